@@ -15,7 +15,7 @@ from setuptools import Extension, find_packages, setup
 from setuptools.command.build_ext import build_ext
 
 SHIPPED_PACKAGES = find_packages(exclude=["tests*", "tools.dev*"])
-CORE_SOURCES_MODULE = runpy.run_path("node/core/sources.py")
+CORE_SOURCES_NAMESPACE = runpy.run_path("node/core/sources.py")
 PURE_PYTHON_REQUESTED = os.environ.get("CLUSTRIO_PURE")
 # The core uses extensions of C that MSVC doesn't have, and free-threaded Python has no limited API.
 CAN_COMPILE = sys.platform != "win32" and not sysconfig.get_config_var("Py_GIL_DISABLED")
@@ -44,10 +44,10 @@ CORE_EXTENSION = Extension(
 def translate_commands_to_cython():
     """Translate the core's commands to Cython. See `node/core/translation.py`."""
     text = (
-        CORE_SOURCES_MODULE["translate_to_cython"]()
-        + f'SOURCE_DIGEST = "{CORE_SOURCES_MODULE["source_digest"]()}"\n'
+        CORE_SOURCES_NAMESPACE["translate_to_cython"]()
+        + f'SOURCE_DIGEST = "{CORE_SOURCES_NAMESPACE["source_digest"]()}"\n'
     )
-    target = CORE_SOURCES_MODULE["TRANSLATION_OUTPUT_PATH"]
+    target = CORE_SOURCES_NAMESPACE["TRANSLATION_OUTPUT_PATH"]
     if not target.exists() or target.read_text(encoding="utf-8") != text:
         target.write_text(text, encoding="utf-8")
 

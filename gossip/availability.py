@@ -67,22 +67,22 @@ def enter_phase(turn: GossipTurn, phase: Phase) -> None:
     if Phase.FENCED in (old, phase):
         state.fencing.election_seen_at = None
         if not state.availability.serves_clients:
-            state.fencing.last_contact_at, state.fencing.unconfirmed_since = turn.now, None
+            state.fencing.last_contact_at, state.fencing.role_unconfirmed_since = turn.now, None
         turn.emit(events.WritesHeld(phase is Phase.FENCED))
-    turn.request_change(outputs.PhaseChanged(phase))
+    turn.request_node_state_change(outputs.PhaseChanged(phase))
 
 
 def update_availability(turn: GossipTurn) -> None:
     """Reevaluate the phase and the slot coverage. `fencing` switches between SERVING and FENCED."""
     state, was_ok = turn.state, turn.state.is_ok
-    phase, reason = _next_phase(turn), _coverage_failure_reason(turn)
+    phase, reason = _next_phase(turn), _slot_coverage_failure_reason(turn)
     state.has_slot_coverage = reason is None
     is_ok = state.has_slot_coverage and phase in (Phase.SERVING, Phase.FENCED)
     if is_ok != was_ok:
         # This comes first, so that any held writes are rejected when they are released.
         is_minority = phase in _PHASES_WITHOUT_MAJORITY
         turn.emit(events.HealthChanged(is_ok, UnhealthyReason.MINORITY if is_minority else reason))
-        turn.request_change(outputs.ClusterStateChanged(is_ok))
+        turn.request_node_state_change(outputs.ClusterStateChanged(is_ok))
     enter_phase(turn, phase)
 
 
@@ -103,13 +103,13 @@ def _next_phase(turn: GossipTurn) -> Phase:
         availability.last_in_minority_at = now
         no_failover_promises.on_minority(state)
         return Phase.AWAITING_MAJORITY
-    if availability.must_compare_data:
+    if availability.must_compare_data_with_replicas:
         if (
             state.myself.is_primary
             and (phase := succession.data_comparison_phase(turn)) is not None
         ):
             return phase
-        availability.must_compare_data = False
+        availability.must_compare_data_with_replicas = False
     if availability.serves_clients:
         return availability.phase
     if state.unconfirmed_claims:
@@ -128,7 +128,7 @@ def skip_startup_delay(state: ClusterState, now: int) -> None:
     """Skip the startup delay in a new cluster, where no node can have taken our slots."""
     availability = state.availability
     availability.started_at = now - STARTUP_WRITABLE_DELAY_MS
-    availability.awaiting_replies_since, availability.must_compare_data = None, False
+    availability.awaiting_replies_since, availability.must_compare_data_with_replicas = None, False
     skip_rejoin_delay(state)
 
 
@@ -197,7 +197,7 @@ def _is_awaiting_startup_replies(turn: GossipTurn) -> bool:
     return turn.state.has_quorum and turn.now - since < STARTUP_WRITABLE_DELAY_MS
 
 
-def _coverage_failure_reason(turn: GossipTurn) -> UnhealthyReason | None:
+def _slot_coverage_failure_reason(turn: GossipTurn) -> UnhealthyReason | None:
     """Return why `cluster-require-full-coverage` stops the cluster, or None."""
     if turn.config.require_full_coverage:
         if turn.state.assigned_slots != ALL_SLOTS:

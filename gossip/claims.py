@@ -34,7 +34,7 @@ from .turn import GossipTurn
 
 #: Maximum number of UPDATE packets sent in response to one stale heartbeat. The rest are sent after
 #: the next heartbeat.
-MAX_UPDATES_PER_HEARTBEAT = 16
+MAX_UPDATE_PACKETS_PER_HEARTBEAT = 16
 
 
 def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -> None:
@@ -85,7 +85,7 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
         turn.must_broadcast_pong = True
     resolve_chained_replication(turn)
     if dirty and myself.is_primary:
-        turn.request_change(outputs.DeleteKeys(mask_to_bitmap(dirty)))
+        turn.request_node_state_change(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
 
 
 def _has_only_released_or_migrating_slots(turn: GossipTurn) -> bool:
@@ -210,7 +210,7 @@ def _slots_with_keys(turn: GossipTurn, mask: int) -> int:
 def on_update_packet(turn: GossipTurn, sender: Node, message: Update) -> None:
     """Handle an UPDATE, in which a member reports the slots that another node owns."""
     state = turn.state
-    node = state.maybe_member(message.node_id)
+    node = state.find_member(message.node_id)
     reason = None
     if message.config_epoch > state.epoch_limit:
         # The owner will send its own heartbeat.
@@ -254,7 +254,7 @@ def send_updates(
     for owner in list(state.slot_owners.values()):
         if owner is node or owner.config_epoch <= config_epoch or not owner.slot_mask & claimed:
             continue
-        if count >= MAX_UPDATES_PER_HEARTBEAT:
+        if count >= MAX_UPDATE_PACKETS_PER_HEARTBEAT:
             break
         count += 1
         turn.emit(events.ClaimOutdated(node.node_id, owner.node_id))
@@ -267,8 +267,8 @@ def send_update(turn: GossipTurn, node: Node, owner: Node, link: Link | None) ->
     mask = owner.slot_mask & ~turn.state.unclaimed_slots
     if owner is turn.state.myself:
         mask &= ~turn.unadvertised_slot_mask
-    update = Update(turn.header(), owner.config_epoch, owner.node_id, mask_to_bitmap(mask))
+    update = Update(turn.build_header(), owner.config_epoch, owner.node_id, mask_to_bitmap(mask))
     if link is not None:
-        turn.send_on(link, update)
+        turn.send_on_link(link, update)
     else:
         turn.send_to(node, update)

@@ -11,7 +11,7 @@ node with more data. If that node owns slots, a majority must reserve the epoch 
 
 from . import epoch_reservations, epochs, events
 from .commands import Refused
-from .epochs import GrantReason
+from .epochs import EpochGrantReason
 from .failover_state import Collision
 from .state import Node
 from .turn import GossipTurn
@@ -37,24 +37,26 @@ def on_tick(turn: GossipTurn) -> None:
     state, myself, collision = turn.state, turn.state.myself, turn.state.epoch_collision
     if collision is None:
         return
-    peer = state.maybe_member(collision.peer_id)
+    peer = state.find_member(collision.peer_id)
     is_still_needed = (
         peer is not None and _has_epoch_collision(myself, peer) and must_take_new_epoch(turn, peer)
     )
-    if not is_still_needed or collision.epoch <= myself.config_epoch:
+    if not is_still_needed or collision.wanted_epoch <= myself.config_epoch:
         state.epoch_collision = None
         return
     if epochs.is_epoch_frozen(turn):
         return
     grant = (
-        epoch_reservations.try_reserve_epoch(turn, collision.epoch) if myself.slot_mask else None
+        epoch_reservations.try_reserve_epoch(turn, collision.wanted_epoch)
+        if myself.slot_mask
+        else None
     )
     if isinstance(grant, Refused):
         return
     state.epoch_collision = None
     turn.emit(events.EpochCollision(collision.peer_id, myself.config_epoch, moves=True))
     if grant is None:
-        epochs.take_next_epoch(turn, GrantReason.NO_SLOTS)
+        epochs.take_next_epoch(turn, EpochGrantReason.NO_SLOTS)
     else:
         epochs.take_config_epoch(turn, grant)
 

@@ -74,7 +74,7 @@ def _replicate(turn: GossipTurn, request: commands.Replicate) -> commands.Comman
     if request.node_id is None:
         return _replicate_no_one(turn)
     state, myself = turn.state, turn.state.myself
-    node = state.maybe_member(request.node_id)
+    node = state.find_member(request.node_id)
     if node is None:
         return _unknown_node_error(request.node_id)
     if node is myself:
@@ -105,7 +105,7 @@ def _stop_following_primary(turn: GossipTurn) -> None:
     end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     if turn.state.myself.is_replica:
         become_primary(turn, reasons.RoleChangeReason.COMMAND)
-        turn.request_change(outputs.FlushData())
+        turn.request_node_state_change(outputs.FlushData())
 
 
 def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
@@ -123,7 +123,7 @@ def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
         epochs.reset_epochs(state)
         state.change_node_id(myself, new_node_id(turn.rng))
         myself.shard_id = new_node_id(turn.rng)
-        turn.request_change(outputs.NodeIdChanged(myself.node_id))
+        turn.request_node_state_change(outputs.NodeIdChanged(myself.node_id))
     turn.schedule_save_and_health_check(sync=True)
     return OK
 
@@ -185,7 +185,7 @@ def _setslot_migrating(
     state, slot = turn.state, request.slot
     is_owner = state.owner_of(slot) is state.myself
     ownership_error = None if is_owner else f"I'm not the owner of hash slot {slot}"
-    refusal = _check_can_open_slot(turn, request.node_id, ownership_error)
+    refusal = _check_can_migrate_or_import(turn, request.node_id, ownership_error)
     if refusal is not None:
         return refusal
     if slot not in state.migrating_to:
@@ -202,7 +202,7 @@ def _setslot_importing(
     state, slot = turn.state, request.slot
     is_owner = state.owner_of(slot) is state.myself
     ownership_error = f"I'm already the owner of hash slot {slot}" if is_owner else None
-    refusal = _check_can_open_slot(turn, request.node_id, ownership_error)
+    refusal = _check_can_migrate_or_import(turn, request.node_id, ownership_error)
     if refusal is not None:
         return refusal
     if state.unconfirmed_claims:
@@ -211,7 +211,7 @@ def _setslot_importing(
     return _finish_setslot(turn)
 
 
-def _check_can_open_slot(
+def _check_can_migrate_or_import(
     turn: GossipTurn, node_id: NodeId, ownership_error: str | None
 ) -> commands.Refused | None:
     """Return why a slot can't be marked as migrating or importing, or None if it can.
@@ -223,7 +223,7 @@ def _check_can_open_slot(
         return refusal
     if ownership_error is not None:
         return commands.Refused(ownership_error)
-    node = turn.state.maybe_member(node_id)
+    node = turn.state.find_member(node_id)
     if node is None:
         return commands.Refused(f"I don't know about node {node_id}")
     return NOT_A_PRIMARY_ERROR if node.is_replica else None
@@ -243,7 +243,7 @@ def _setslot_node(turn: GossipTurn, request: commands.SetSlotNode) -> commands.C
     refusal = _check_setslot_allowed(turn)
     if refusal is not None:
         return refusal
-    node = state.maybe_member(request.node_id)
+    node = state.find_member(request.node_id)
     if node is None:
         return _unknown_node_error(request.node_id)
     if node.is_replica:
@@ -332,7 +332,9 @@ def _set_config_epoch(turn: GossipTurn, request: commands.SetConfigEpoch) -> com
         )
     if myself.config_epoch != 0:
         return commands.Refused("Node config epoch is already non-zero")
-    epochs.take_config_epoch(turn, epochs.EpochGrant(request.epoch, epochs.GrantReason.OVERRIDE))
+    epochs.take_config_epoch(
+        turn, epochs.EpochGrant(request.epoch, epochs.EpochGrantReason.OVERRIDE)
+    )
     turn.schedule_save_and_health_check(sync=True)
     return OK
 
@@ -349,7 +351,7 @@ def _failover(turn: GossipTurn, request: commands.Failover) -> commands.CommandR
         return OK
     if not request.force and (primary.is_failed or not primary.is_linked):
         return commands.Refused("Master is down or failed, please use CLUSTER FAILOVER FORCE")
-    if request.force and turn.config.runs_elections and _has_no_shard_data(turn, primary):
+    if request.force and turn.config.runs_elections and _is_unsynced_empty_replica(turn, primary):
         return commands.Refused(
             "This replica has none of its shard's data. Wait for it to sync, or use "
             "CLUSTER FAILOVER TAKEOVER to promote it without the data"
@@ -360,10 +362,10 @@ def _failover(turn: GossipTurn, request: commands.Failover) -> commands.CommandR
     return OK
 
 
-def _has_no_shard_data(turn: GossipTurn, primary: Node) -> bool:
+def _is_unsynced_empty_replica(turn: GossipTurn, primary: Node) -> bool:
     """Return whether this replica has neither synced with its shard nor any of its keys."""
     local = turn.local_data
-    has_synced = local.replication_offset() > 0 or local.primary_silence_ms() is not None
+    has_synced = local.replication_offset() > 0 or local.primary_link_down_or_idle_ms() is not None
     return not has_synced and not any(map(local.count_keys_in_slot, slots_in(primary.slot_mask)))
 
 
@@ -382,14 +384,14 @@ def _count_failure_reports(
 
 
 def _publish(turn: GossipTurn, request: commands.PublishToNodes) -> commands.CommandResult:
-    message = Publish(turn.header(), request.channel, request.message, request.sharded)
+    message = Publish(turn.build_header(), request.channel, request.message, request.sharded)
     shard_id = turn.state.myself.shard_id
     for node in turn.state.other_members():
         is_recipient = not request.sharded or node.shard_id == shard_id
         # Only use the outbound link. Later messages use it too, and could overtake this one if it
         # went another way. A link that is still connecting sends the message once it's established.
         if is_recipient and node.outbound_link is not None:
-            turn.send_on(node.outbound_link, message)
+            turn.send_on_link(node.outbound_link, message)
     return OK
 
 
@@ -403,7 +405,7 @@ def _drop_packet_types(
 def _set_close_link_on_drop(
     turn: GossipTurn, request: commands.CloseLinkOnPacketDrop
 ) -> commands.CommandResult:
-    turn.state.closes_link_on_drop = request.is_enabled
+    turn.state.closes_link_on_packet_drop = request.is_enabled
     return OK
 
 
@@ -445,12 +447,12 @@ _COMMAND_HANDLERS: Final[dict[type, Callable[..., commands.CommandResult]]] = {
     commands.CloseLinkOnPacketDrop: _set_close_link_on_drop,
     commands.KillLinks: _kill_links,
     commands.ClaimSlotsWithKeys: _claim_slots_with_keys,
-    commands.ProposeEpoch: slot_handover.propose_epoch,
+    commands.ProposeHandoverEpoch: slot_handover.propose_epoch,
     commands.ReserveEpoch: slot_handover.reserve_epoch,
-    commands.FreezeEpoch: slot_handover.freeze_epoch,
+    commands.FreezeOwnConfigEpoch: slot_handover.freeze_epoch,
     commands.TakeSlots: slot_handover.take_slots,
     commands.GiveSlots: slot_handover.give_slots,
     commands.ReclaimSlots: slot_handover.reclaim_slots,
-    commands.RecordOpenSlots: open_slots.record_primary_open_slots,
-    commands.RecordGivenSlots: slot_handover.record_given_slots,
+    commands.RecordPrimaryOpenSlots: open_slots.record_primary_open_slots,
+    commands.RecordSlotsGivenUpByPrimary: slot_handover.record_slots_given_up_by_primary,
 }

@@ -219,7 +219,7 @@ class ClaimSlotsWithKeys:
 
 
 @frozen
-class ProposeEpoch:
+class ProposeHandoverEpoch:
     """Return an epoch with which the target of a handover could take the slots."""
 
 
@@ -232,7 +232,7 @@ class ReserveEpoch:
 
 
 @frozen
-class FreezeEpoch:
+class FreezeOwnConfigEpoch:
     """On the source, don't take a new epoch before this time. None lifts the restriction."""
 
     until: int | None
@@ -258,7 +258,7 @@ class GiveSlots:
 
 
 @frozen
-class RecordGivenSlots:
+class RecordSlotsGivenUpByPrimary:
     """On a replica, record that its primary has given up slots, and will delete their keys."""
 
     slot_mask: int
@@ -275,13 +275,13 @@ class ReclaimSlots:
 
 
 @frozen
-class RecordOpenSlots:
+class RecordPrimaryOpenSlots:
     """On a replica, record the slots its primary is migrating, as (slot, peer ID) pairs."""
 
     migrating_to: tuple[tuple[int, NodeId], ...]
     importing_from: tuple[tuple[int, NodeId], ...]
     #: Slots that the primary will take once this replica has been notified.
-    slots_being_taken: tuple[int, ...] = ()
+    slots_primary_will_take: tuple[int, ...] = ()
 
 
 Request: TypeAlias = (
@@ -311,14 +311,14 @@ Request: TypeAlias = (
     | CloseLinkOnPacketDrop
     | KillLinks
     | ClaimSlotsWithKeys
-    | ProposeEpoch
-    | FreezeEpoch
+    | ProposeHandoverEpoch
+    | FreezeOwnConfigEpoch
     | ReserveEpoch
     | TakeSlots
     | GiveSlots
     | ReclaimSlots
-    | RecordOpenSlots
-    | RecordGivenSlots
+    | RecordPrimaryOpenSlots
+    | RecordSlotsGivenUpByPrimary
 )
 
 

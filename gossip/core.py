@@ -111,9 +111,9 @@ class GossipCore:
         """Restore the node's role and slots. Call this once, before any other step."""
         turn = self._start_turn(now)
         for owner in self.state.slot_owners.values():
-            turn.request_change(outputs.SlotOwnerChanged(owner.slots, owner.node_id))
+            turn.request_node_state_change(outputs.SlotOwnerChanged(owner.slots, owner.node_id))
         turn.report_open_slots()
-        _follow_primary(turn)
+        _ensure_replicating_primary(turn)
         turn.schedule_save(sync=True)
         return self._finish_turn(turn)
 
@@ -171,13 +171,13 @@ class GossipCore:
             availability.update_availability(turn)
         if turn.must_broadcast_pong:
             broadcast_pong(turn)
-        fencing.after_step(turn)
+        fencing.unfence_if_possible(turn)
         if self.check_all_invariants:
             invariants.check_all(self.state)
         else:
             invariants.check_cheap(self.state)
         state = self.state
-        if state.fsync_is_due and turn.sends:
+        if state.fsync_is_due and turn.packets_to_send:
             turn.schedule_save(sync=True)
         elif may_save_later and turn.must_save and _can_defer_save(turn):
             state.save_is_due = True
@@ -192,7 +192,7 @@ def _can_defer_save(turn: GossipTurn) -> bool:
     It can if no packet from this step reveals the change. This matters in large clusters, where
     hundreds of changes arrive together and the file lists every node.
     """
-    return not turn.must_fsync or not (turn.sends or turn.changes)
+    return not turn.must_fsync or not (turn.packets_to_send or turn.node_state_changes)
 
 
 # ---- timers --------------------------------------------------------------------------------------
@@ -202,7 +202,7 @@ def _recheck_health_if_down(turn: GossipTurn) -> None:
     turn.must_check_health = turn.must_check_health or not turn.state.is_ok
 
 
-def _follow_primary(turn: GossipTurn) -> None:
+def _ensure_replicating_primary(turn: GossipTurn) -> None:
     state = turn.state
     if not state.myself.is_replica:
         return
@@ -222,7 +222,7 @@ TICK_HANDLERS: Final[tuple[Callable[[GossipTurn], None], ...]] = (
     claims.on_tick,
     fencing.on_tick,
     collisions.on_tick,
-    _follow_primary,
+    _ensure_replicating_primary,
     manual_failover.on_tick,
     election.on_tick,
     voting.on_tick,
@@ -246,10 +246,10 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
         turn.emit(events.MessageDropped(claimed_sender, reasons.DropReason.STALE_LINK))
         return
     type_number = message_type(message)
-    turn.state.count_message(turn.state.received_counts, type_number)
+    turn.state.count_message(turn.state.received_message_counts, type_number)
     if type_number in turn.state.dropped_packet_types:
         turn.emit(events.MessageDropped(claimed_sender, reasons.DropReason.FILTERED))
-        if turn.state.closes_link_on_drop:
+        if turn.state.closes_link_on_packet_drop:
             turn.close_link(link, reasons.LinkCloseReason.KILLED)
         return
     if isinstance(message, messages.PlanMessage) and turn.config.has_planner:
@@ -267,7 +267,7 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
     if sender is not None:
         links.record_activity(turn, sender, link)
         if header is not None:
-            record_header(turn, sender, header)
+            record_header_epoch_and_offset(turn, sender, header)
         _MESSAGE_HANDLERS[type(message)](turn, link, sender, message)
         # This comes last, because it needs both the offset and the tip of a paused primary.
         manual_failover.on_replication_progress(turn)
@@ -304,7 +304,7 @@ def _resolve_sender(
         turn.emit(events.MessageDropped(header.sender, reasons.DropReason.WRONG_IDENTITY))
         handshake.on_wrong_identity(turn, node, header.sender)
         return None
-    sender = state.maybe_member(header.sender)
+    sender = state.find_member(header.sender)
     if sender is not None:
         links.attach_inbound_link(turn, sender, link)
         return sender
@@ -328,7 +328,7 @@ def _on_unknown_sender(
         turn.emit(events.MessageDropped(header.sender, reasons.DropReason.UNKNOWN_SENDER))
 
 
-def record_header(turn: GossipTurn, sender: Node, header: messages.Header) -> None:
+def record_header_epoch_and_offset(turn: GossipTurn, sender: Node, header: messages.Header) -> None:
     """Update the current epoch and the sender's replication offset from a header."""
     epochs.raise_current_epoch(turn, header.current_epoch)
     sender.reports_cluster_ok = header.cluster_ok
@@ -353,7 +353,9 @@ def _on_fail(turn: GossipTurn, link: Link, sender: Node, message: messages.Messa
 
 def _on_publish(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
     publish = cast("messages.Publish", message)
-    turn.request_change(outputs.DeliverPublish(publish.channel, publish.message, publish.sharded))
+    turn.request_node_state_change(
+        outputs.DeliverPublish(publish.channel, publish.message, publish.sharded)
+    )
 
 
 def _on_failover_auth_request(
@@ -371,7 +373,7 @@ def _on_failover_auth_ack(
 
 
 def _on_mfstart(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    manual_failover.on_request(turn, sender)
+    manual_failover.on_mfstart(turn, sender)
 
 
 def _on_update(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:

@@ -7,7 +7,7 @@ epoch. The other shards can therefore consist of Redis or Valkey nodes.
 
 from . import commands, reasons
 from .availability import skip_rejoin_delay
-from .epochs import GrantReason, take_next_epoch
+from .epochs import EpochGrantReason, take_next_epoch
 from .failover_attempts import end_election, end_manual_failover
 from .messages import ShardMessage
 from .outputs import DeliverShardMessage
@@ -24,7 +24,7 @@ def become_shard_primary(
     """Take over the shard's slots after its members have elected this node."""
     state = turn.state
     end_election(turn, reasons.ElectionEndReason.SUPERSEDED)
-    take_next_epoch(turn, GrantReason.OVERRIDE)
+    take_next_epoch(turn, EpochGrantReason.OVERRIDE)
     if state.myself.is_replica:
         become_primary(turn, reasons.RoleChangeReason.ELECTED)
         # A primary that was in a minority normally waits in case it has been replaced. That's
@@ -54,7 +54,7 @@ def follow_shard_primary(
 
     This is necessary because a shard without slots has no claim to announce its new primary.
     """
-    myself, winner = turn.state.myself, turn.state.maybe_member(request.node_id)
+    myself, winner = turn.state.myself, turn.state.find_member(request.node_id)
     if winner is None or winner is myself or not winner.is_primary:
         return commands.Refused(f"Node {request.node_id} is not known as a primary")
     if myself.slot_mask:
@@ -65,10 +65,10 @@ def follow_shard_primary(
 
 def send_message(turn: GossipTurn, request: commands.SendShardMessage) -> commands.CommandResult:
     """Send a message to a node over the inbound link from that node."""
-    node = turn.state.maybe_member(request.node_id)
+    node = turn.state.find_member(request.node_id)
     if node is None or node.inbound_link is None:
         return commands.Refused(f"No link from node {request.node_id}")
-    turn.send_on(node.inbound_link, ShardMessage(turn.header(), request.payload))
+    turn.send_on_link(node.inbound_link, ShardMessage(turn.build_header(), request.payload))
     return commands.Done()
 
 
@@ -79,4 +79,4 @@ def on_message(turn: GossipTurn, link: Link, sender: Node, message: ShardMessage
     cause data loss. Messages are therefore only accepted on outbound links.
     """
     if link is sender.outbound_link:
-        turn.request_change(DeliverShardMessage(sender.node_id, message.payload))
+        turn.request_node_state_change(DeliverShardMessage(sender.node_id, message.payload))

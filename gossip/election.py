@@ -31,7 +31,7 @@ from typing import Final
 
 from ..slots.history import NO_TIP
 from . import events, failure, no_failover_promises, open_slots, reasons, succession
-from .epochs import EpochGrant, GrantReason, greatest_epoch, mark_vote_used, take_config_epoch
+from .epochs import EpochGrant, EpochGrantReason, greatest_epoch, mark_vote_used, take_config_epoch
 from .failover_attempts import election_node_timeout_ms, end_election
 from .failover_state import Election
 from .messages import FailoverAuthAck, FailoverAuthRequest, MessageFlag, NodeFlag
@@ -46,7 +46,7 @@ MAX_DELAY_STEP_MS: Final = 500
 DELAY_PER_SHARD_MS: Final = 100
 #: Number of steps to wait if a sibling requests votes first. The sibling's own retry would start
 #: after 2 to 4 steps.
-SIBLING_DELAY_STEPS: Final = 5
+DELAY_STEPS_AFTER_SIBLING_REQUEST: Final = 5
 MAX_EARLY_RETRIES: Final = 20
 #: A replica counts as keeping up with its primary if it received data within this interval before
 #: the FAIL.
@@ -58,7 +58,7 @@ def on_tick(turn: GossipTurn) -> None:
     if not turn.config.runs_elections:
         return
     state = turn.state
-    manual = state.manual_failover is not None and state.manual_failover.can_start
+    manual = state.manual_failover is not None and state.manual_failover.can_start_election
     primary = state.primary_of(state.myself)
     if primary is None or not check_election_needed(turn, primary, manual=manual):
         state.no_election_reason = None
@@ -89,7 +89,7 @@ def on_tick(turn: GossipTurn) -> None:
     if election is None:
         return
     if election.epoch is None:
-        _update_ranks(turn, election, primary)
+        _reschedule_by_rank(turn, election, primary)
         if turn.now >= election.starts_at and not _is_bound_by_promise(turn, primary):
             _request_votes(turn, election, primary)
     elif len(election.votes) >= max(election.quorum, state.quorum):
@@ -150,14 +150,14 @@ def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionRe
 
 def _is_data_too_old(turn: GossipTurn) -> bool:
     """Return whether `cluster-replica-validity-factor` rules out this replica."""
-    config, silence_ms = turn.config, turn.local_data.primary_silence_ms()
+    config, silence_ms = turn.config, turn.local_data.primary_link_down_or_idle_ms()
     if not config.replica_validity_factor:
         return False
     if silence_ms is None:
         # This replica hasn't connected since it started. It only stands if the primary would set
         # its newer writes aside when it returns, or if a sibling would otherwise be elected with
         # older data. It also needs something to serve.
-        may_stand = config.has_planner or succession.outranks_connected_sibling(turn)
+        may_stand = config.has_planner or succession.outranks_following_sibling(turn)
         return (
             not may_stand
             or turn.local_data.history_tip() == NO_TIP
@@ -169,7 +169,7 @@ def _is_data_too_old(turn: GossipTurn) -> bool:
 
 def is_behind_primary(turn: GossipTurn, primary: Node) -> bool:
     """Return whether this replica is missing writes and lost contact before the failure."""
-    silence_ms = turn.local_data.primary_silence_ms()
+    silence_ms = turn.local_data.primary_link_down_or_idle_ms()
     if silence_ms is None:
         return True
     failed_ms = turn.now - (primary.failed_at or turn.now)
@@ -199,7 +199,7 @@ def is_outranked_by_newer_data(turn: GossipTurn, primary: Node) -> bool:
     if may_overtake and turn.now > election.starts_at + limit_ms:
         return False
     return any(
-        succession.has_newer_data(turn, sibling)
+        succession.peer_has_newer_data(turn, sibling)
         for sibling in eligible_sibling_replicas(turn, primary)
     )
 
@@ -270,7 +270,7 @@ def _schedule_election(turn: GossipTurn, primary: Node, *, manual: bool) -> None
         send_pong(turn, sibling, primary)
 
 
-def _update_ranks(turn: GossipTurn, election: Election, primary: Node) -> None:
+def _reschedule_by_rank(turn: GossipTurn, election: Election, primary: Node) -> None:
     """Delay the election if better candidates have appeared, or start now if none can."""
     if election.is_manual:
         return
@@ -315,8 +315,8 @@ def _is_bound_by_promise(turn: GossipTurn, primary: Node) -> bool:
 def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     state = turn.state
     state.current_epoch = greatest_epoch(turn) + 1
-    election.epoch, election.requested_at = state.current_epoch, turn.now
-    election.has_rival = election.is_overtaken = False
+    election.epoch, election.votes_requested_at = state.current_epoch, turn.now
+    election.has_rival = election.is_overtaken_by_other_shard = False
     election.votes.clear()
     election.quorum = state.quorum
     mark_vote_used(turn, election.epoch)
@@ -327,7 +327,7 @@ def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     flags = MessageFlag.FORCEACK if _is_failover_requested(turn, primary) else MessageFlag.NONE
     if primary.is_confirmed_failed:
         failure.broadcast_fail(turn, primary)
-    turn.broadcast(FailoverAuthRequest(turn.header(flags)))
+    turn.broadcast(FailoverAuthRequest(turn.build_header(flags)))
     turn.emit(events.VotesAsked(election.epoch))
 
 
@@ -339,15 +339,15 @@ def on_rival_candidate(turn: GossipTurn, candidate: Node, message: FailoverAuthR
     if candidate.replica_of != turn.state.myself.replica_of:
         if election.epoch is not None:
             election.has_rival |= election.epoch == requested_epoch
-            election.is_overtaken |= election.epoch < requested_epoch
+            election.is_overtaken_by_other_shard |= election.epoch < requested_epoch
     elif election.epoch is not None:
         election.sibling_request_epoch = max(requested_epoch, election.sibling_request_epoch)
-        election.is_overtaken &= election.epoch > requested_epoch
+        election.is_overtaken_by_other_shard &= election.epoch > requested_epoch
     elif not election.is_manual:
         # Nodes that voted for the sibling won't vote for us for a while, and requesting votes now
         # would split the vote.
         election.starts_at = max(
-            election.starts_at, turn.now + SIBLING_DELAY_STEPS * delay_step_ms(turn)
+            election.starts_at, turn.now + DELAY_STEPS_AFTER_SIBLING_REQUEST * delay_step_ms(turn)
         )
 
 
@@ -379,11 +379,11 @@ def is_vote_for_election(vote: FailoverAuthAck, election: Election) -> bool:
 def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
     """Retry or abandon the election if a majority hasn't voted in time."""
     state, now = turn.state, turn.now
-    waited_ms = now - election.requested_at
+    waited_ms = now - election.votes_requested_at
     epoch = election.epoch or 0
     # If another shard's replica has won this epoch, its voters can't vote for us.
     is_lost = any(owner.config_epoch >= epoch for owner in state.slot_owners.values())
-    is_overtaken = election.is_overtaken
+    is_overtaken = election.is_overtaken_by_other_shard
     is_overtaken |= (state.current_epoch > epoch or is_lost) and not _may_be_overtaken_by_sibling(
         turn, election
     )
@@ -420,7 +420,9 @@ def _may_be_overtaken_by_sibling(turn: GossipTurn, election: Election) -> bool:
     # A sibling's request precedes its heartbeats in that epoch. Without a request, the epoch was
     # raised by another node, for example by a reservation.
     is_quiet = election.sibling_request_epoch < epoch
-    if not siblings or (is_quiet and all(node.seen_current_epoch > epoch for node in siblings)):
+    if not siblings or (
+        is_quiet and all(node.highest_reported_current_epoch > epoch for node in siblings)
+    ):
         return False
     return not any(o.is_failing for o in turn.state.slot_owners.values() if o is not primary)
 
@@ -431,10 +433,10 @@ def _win_election(turn: GossipTurn, election: Election) -> None:
         state.election = None
         return
     epoch = election.epoch or state.current_epoch
-    take_config_epoch(turn, EpochGrant(epoch, GrantReason.ELECTION))
+    take_config_epoch(turn, EpochGrant(epoch, EpochGrantReason.ELECTION))
     turn.emit(events.ElectionWon(epoch))
     if not election.is_manual:
-        succession.report_missing_members(turn)
+        succession.report_members_not_waited_for(turn)
     take_over_primary_slots(turn, reasons.RoleChangeReason.ELECTED)
 
 

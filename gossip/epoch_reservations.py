@@ -40,7 +40,7 @@ from typing import Final
 
 from . import epochs, former_voters, no_failover_promises
 from .commands import Refused
-from .epochs import EpochGrant, GrantReason
+from .epochs import EpochGrant, EpochGrantReason
 from .failover_state import Phase
 from .messages import Header, MessageFlag
 from .packets import broadcast_pong, send_ping
@@ -81,7 +81,7 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
         for voter in _missing_endorsers(state, voters, epoch)
     ]
     if not missing:
-        return EpochGrant(epoch, GrantReason.RESERVATION)
+        return EpochGrant(epoch, EpochGrantReason.RESERVATION)
     request = state.epoch_reservation
     is_new = epoch > request.epoch
     if is_new or turn.now - request.requested_at >= no_failover_promises.REQUEST_RETRY_MS:
@@ -113,7 +113,7 @@ def _is_election_likely_running(turn: GossipTurn) -> bool:
 def recently_voted_to_replace(turn: GossipTurn, owner: Node) -> bool:
     """Return whether this node has voted to replace an owner, and the result may still arrive."""
     return no_failover_promises.may_have_voted_to_replace(owner) and _is_within_rejoin_delay(
-        turn, owner.voted_to_replace_at
+        turn, owner.we_voted_to_replace_at
     )
 
 

@@ -26,7 +26,7 @@ EPOCH_LIMIT_WINDOW_MS: Final = 60_000
 EPOCH_LIMIT_WITHOUT_PEERS: Final = 3 << 61
 
 
-class GrantReason(Enum):
+class EpochGrantReason(Enum):
     """Why a node may take a config epoch."""
 
     #: A majority has voted for this replica; see `election`.
@@ -44,7 +44,7 @@ class EpochGrant:
     """The permission to take a config epoch."""
 
     epoch: int
-    reason: GrantReason
+    reason: EpochGrantReason
 
 
 def renew_epoch_limit(state: ClusterState, now: int) -> None:
@@ -82,7 +82,7 @@ def clamp_epochs(turn: GossipTurn, message: Message) -> Message:
     current, config = min(header.current_epoch, limit), header.config_epoch
     if config > limit:
         # Ignore claims with an epoch that is still above the limit.
-        known = turn.state.maybe_member(header.sender)
+        known = turn.state.find_member(header.sender)
         config = 0 if known is None else known.config_epoch
     return evolve(message, header=evolve(header, current_epoch=current, config_epoch=config))
 
@@ -107,11 +107,11 @@ def bump_config_epoch(turn: GossipTurn) -> bool:
         return False
     if is_epoch_frozen(turn):
         return False
-    take_next_epoch(turn, GrantReason.OVERRIDE)
+    take_next_epoch(turn, EpochGrantReason.OVERRIDE)
     return True
 
 
-def take_next_epoch(turn: GossipTurn, reason: GrantReason) -> None:
+def take_next_epoch(turn: GossipTurn, reason: EpochGrantReason) -> None:
     """Take an epoch greater than all others, for a reason that doesn't need a majority."""
     epoch = greatest_epoch(turn) + 1
     take_config_epoch(turn, EpochGrant(epoch, reason))
@@ -123,10 +123,10 @@ def take_config_epoch(turn: GossipTurn, grant: EpochGrant) -> None:
     state = turn.state
     state.myself.config_epoch = max(grant.epoch, state.myself.config_epoch)
     state.current_epoch = max(grant.epoch, state.current_epoch)
-    if grant.reason is GrantReason.RESERVATION:
+    if grant.reason is EpochGrantReason.RESERVATION:
         # Receivers order heartbeats by their current epoch; see `heartbeat.is_stale_heartbeat`.
         state.current_epoch += 1
-    if grant.reason is not GrantReason.ELECTION:
+    if grant.reason is not EpochGrantReason.ELECTION:
         open_slots.stop_claiming_migrating_slots(turn)
         turn.emit(events.ConfigEpochTaken(grant.epoch))
     turn.schedule_save(sync=True)

@@ -136,7 +136,7 @@ def _decode_forgotten_node(body: bytes) -> messages.ForgottenNode:
     if len(body) < _FORGOTTEN_NODE_STRUCT.size:
         raise messages.BadPacket(messages.BadPacketReason.EXTENSION_TOO_SHORT)
     raw_id, ttl_s = _FORGOTTEN_NODE_STRUCT.unpack_from(body)
-    if ttl_s > limits.MAX_TTL_S:
+    if ttl_s > limits.MAX_FORGOTTEN_NODE_TTL_S:
         raise messages.BadPacket(messages.BadPacketReason.TTL_TOO_LARGE)
     return messages.ForgottenNode(decode_node_id_untrusted(raw_id), ttl_s)
 

@@ -36,7 +36,7 @@ class Availability:
 
     phase: Phase = Phase.STARTING
     #: Whether this node is a restarted primary that hasn't completed COMPARING yet.
-    must_compare_data: bool = False
+    must_compare_data_with_replicas: bool = False
     started_at: int | None = None
     #: When this node started or its last stall ended. None once a majority has replied since then.
     awaiting_replies_since: int | None = None
@@ -49,7 +49,7 @@ class Availability:
         return self.phase is Phase.SERVING or self.phase is Phase.FENCED
 
 
-class DataReport(NamedTuple):
+class ShardNodeDataReport(NamedTuple):
     """What a node of this shard has reported about its data; see `succession`."""
 
     #: None if the node doesn't support data histories.
@@ -88,7 +88,7 @@ class Collision:
     """A primary that has this node's config epoch, and the epoch that this node wants instead."""
 
     peer_id: NodeId
-    epoch: int
+    wanted_epoch: int
 
 
 @define(eq=False)
@@ -101,13 +101,13 @@ class Election:
     is_manual: bool
     #: The epoch of the election, or None until this node has requested votes.
     epoch: int | None = None
-    requested_at: int = 0
+    votes_requested_at: int = 0
     votes: set[NodeId] = Factory(set)
     #: The quorum at the time of the vote request. It doesn't shrink if voters disappear.
     quorum: int = 0
     has_rival: bool = False
     #: Whether a candidate from another shard, but no sibling, has requested votes in a later epoch.
-    is_overtaken: bool = False
+    is_overtaken_by_other_shard: bool = False
     #: The latest epoch in which a sibling has requested votes.
     sibling_request_epoch: int = 0
     early_retries: int = 0
@@ -124,7 +124,7 @@ class ManualFailover:
     primary_offset: int | None = None
     #: On the replica, an offset at which the primary had no keys. It counts as reached.
     primary_empty_at_offset: int | None = None
-    can_start: bool = False
+    can_start_election: bool = False
 
 
 @define(eq=False)
@@ -134,7 +134,7 @@ class FencingState:
     #: When its replicas, or enough voters, last replied on the bus.
     last_contact_at: int = 0
     #: When it started waiting for proof that it hasn't been replaced by an early election.
-    unconfirmed_since: int | None = None
+    role_unconfirmed_since: int | None = None
     #: The replication offset and the current epoch at the last check.
     last_checked_offset: int = 0
     last_checked_epoch: int = 0

@@ -38,7 +38,7 @@ FAIL_UNDO_TIME_FACTOR: Final = 2
 MAX_VOTERS_TO_NOTIFY: Final = 24
 #: Enough time to read what arrived while this node was stalled, reconnect, and ping again.
 STALL_GRACE_MS: Final = 500
-LINK_READ_GRACE_MS: Final = 200
+LINK_READ_GRACE_AFTER_STALL_MS: Final = 200
 
 
 def on_tick(turn: GossipTurn) -> None:
@@ -144,7 +144,7 @@ def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
     for node in turn.state.awaiting_pong:
         if node.outbound_link is not None:
             # A silent link is replaced after half the timeout. Allow time to read from it first.
-            latest = turn.now - timeout_ms // 2 + LINK_READ_GRACE_MS
+            latest = turn.now - timeout_ms // 2 + LINK_READ_GRACE_AFTER_STALL_MS
             node.outbound_link.created_at = max(
                 node.outbound_link.created_at, min(latest, turn.now)
             )
@@ -180,7 +180,7 @@ def resend_fail_if_missed(turn: GossipTurn, node: Node, reporter: Node) -> None:
     ):
         return
     if turn.now - node.failed_at > turn.config.node_timeout_ms // 2:
-        turn.send_to(reporter, Fail(turn.header(), node.node_id))
+        turn.send_to(reporter, Fail(turn.build_header(), node.node_id))
 
 
 def has_failure_reports(turn: GossipTurn, node: Node) -> bool:
@@ -218,7 +218,7 @@ def mark_failed_if_quorum(turn: GossipTurn, node: Node) -> None:
 def broadcast_fail(turn: GossipTurn, node: Node) -> None:
     """Broadcast a FAIL message for a node."""
     flags = MessageFlag.FAST_FAILURE if node.is_fast_failure else MessageFlag.NONE
-    turn.broadcast(Fail(turn.header(flags), node.node_id))
+    turn.broadcast(Fail(turn.build_header(flags), node.node_id))
 
 
 def mark_failed(turn: GossipTurn, node: Node, via: reasons.FailureSource) -> None:
@@ -238,7 +238,7 @@ def _elect_if_own_primary_failed(turn: GossipTurn, node: Node) -> None:
 
 def on_fail(turn: GossipTurn, sender: Node, message: Fail) -> None:
     """Handle a FAIL message: a majority considers a node failed."""
-    node = turn.state.maybe_member(message.node_id)
+    node = turn.state.find_member(message.node_id)
     if node is None:
         turn.emit(events.MessageDropped(sender.node_id, reasons.DropReason.UNKNOWN_SUBJECT))
     elif node is turn.state.myself:
@@ -252,7 +252,7 @@ def on_fail(turn: GossipTurn, sender: Node, message: Fail) -> None:
             mark_failed(turn, node, reasons.FailureSource.MESSAGE)
 
 
-def on_new_voter(turn: GossipTurn, node: Node) -> None:
+def clear_failure_of_new_voter(turn: GossipTurn, node: Node) -> None:
     """Clear the failure of a node that has won slots, so it can't trigger another election."""
     turn.state.failure_reports.pop(node, None)
     if node.is_failed:
@@ -264,7 +264,7 @@ def on_pong(turn: GossipTurn, node: Node) -> None:
     if node.ping_sent_at is not None and turn.now - node.ping_sent_at <= _fast_reply_threshold_ms(
         turn
     ):
-        node.slow_link_count = 0
+        node.consecutive_slow_links = 0
     if turn.state.is_large_cluster:
         turn.state.recently_replied[node] = None
         turn.state.liveness.record_reply(node.node_id, turn.state.to_unix_ms(turn.now) // 1000)

@@ -66,7 +66,11 @@ def on_connect_failed(turn: GossipTurn, event: inputs.ConnectFailed) -> None:
             turn,
             [voter for voter in voters if voter.is_refusing_connections and not voter.is_failing],
         )
-    if not node.is_failing and not wants_full_node_timeout(node) and has_quorum_without(turn, node):
+    if (
+        not node.is_failing
+        and not wants_full_node_timeout(node)
+        and has_quorum_without_node(turn, node)
+    ):
         _suspect_refusing_nodes(turn, [node])
 
 
@@ -93,7 +97,7 @@ def wants_full_node_timeout(node: Node) -> bool:
     return node.prefers_restart_to_failover
 
 
-def has_quorum_without(turn: GossipTurn, node: Node) -> bool:
+def has_quorum_without_node(turn: GossipTurn, node: Node) -> bool:
     """Return whether this node can reach a majority of the voters without `node`."""
     state = turn.state
     return not state.is_voter(node) or state.quorum <= sum(

@@ -39,10 +39,10 @@ from .state import ClusterState, Node
 from .turn import GossipTurn
 
 #: A replica acknowledges incoming data if its previous acknowledgment is at least this old.
-ACK_INTERVAL_MS: Final = 50
+REPLICA_ACK_INTERVAL_MS: Final = 50
 #: If there has been a write since the last tick, a healthy replica will have sent something within
 #: this interval.
-_RECENT_CONTACT_MS: Final = TICK_MS + ACK_INTERVAL_MS
+_HEALTHY_REPLICA_SILENCE_MAX_MS: Final = TICK_MS + REPLICA_ACK_INTERVAL_MS
 #: How long to wait for overdue replies if an early election is possible (three ticks).
 _FAST_FAILOVER_REPLY_TIMEOUT_MS: Final = 250
 #: Lower bound for very short node timeouts. Regular pings are too infrequent for a lower limit.
@@ -66,21 +66,21 @@ def on_tick(turn: GossipTurn) -> None:
     seen_at = fence.election_seen_at
     if seen_at is not None and now - seen_at >= no_failover_promises.rejoin_delay_ms(turn.config):
         fence.election_seen_at = None
-    if fence.unconfirmed_since is None and (has_written or _has_late_replica(turn)):
-        fence.unconfirmed_since = now
+    if fence.role_unconfirmed_since is None and (has_written or _has_late_replica(turn)):
+        fence.role_unconfirmed_since = now
     # Start pinging well before the limit, but after the regular pings are due.
     since = now - silence_limit_ms(turn) * 2 // 3
-    is_in_contact = fence.unconfirmed_since is None and fence.last_contact_at >= since
+    is_in_contact = fence.role_unconfirmed_since is None and fence.last_contact_at >= since
     if is_in_contact and not turn.state.unconfirmed_claims:
         return
     _update_fencing(turn)
-    if fence.unconfirmed_since is not None:
-        since = max(since, fence.unconfirmed_since - _RECENT_CONTACT_MS)
+    if fence.role_unconfirmed_since is not None:
+        since = max(since, fence.role_unconfirmed_since - _HEALTHY_REPLICA_SILENCE_MAX_MS)
     if fence.last_contact_at < since:
         _ping_silent_nodes(turn, since)
 
 
-def after_step(turn: GossipTurn) -> None:
+def unfence_if_possible(turn: GossipTurn) -> None:
     """Release held writes as soon as contact is restored or this node stops serving."""
     if not _is_fenced(turn):
         return
@@ -102,7 +102,7 @@ def _is_subject_to_fencing(turn: GossipTurn) -> bool:
 
 def _reset_fencing(turn: GossipTurn) -> None:
     fence = turn.state.fencing
-    fence.last_contact_at, fence.unconfirmed_since = turn.now, None
+    fence.last_contact_at, fence.role_unconfirmed_since = turn.now, None
     _set_fenced(turn, is_fenced=False)
 
 
@@ -137,15 +137,15 @@ def _update_fencing(turn: GossipTurn) -> None:
         fence.election_seen_at = now
     fence.last_checked_epoch = state.current_epoch
     replicas = _failover_candidates(state)
-    contact_at = min((replica.replied_at for replica in replicas), default=now)
-    if contact_at < now - _RECENT_CONTACT_MS and fence.election_seen_at is None:
+    contact_at = min((replica.replied_to_us_at for replica in replicas), default=now)
+    if contact_at < now - _HEALTHY_REPLICA_SILENCE_MAX_MS and fence.election_seen_at is None:
         contact_at = max(contact_at, _enough_voters_replied_at(turn))
     fence.last_contact_at = max(fence.last_contact_at, contact_at)
-    if fence.unconfirmed_since is not None and _is_fast_failover_ruled_out(
-        turn, replicas, fence.unconfirmed_since
+    if fence.role_unconfirmed_since is not None and _is_fast_failover_ruled_out(
+        turn, replicas, fence.role_unconfirmed_since
     ):
-        fence.unconfirmed_since = None
-    unconfirmed_times = fence.unconfirmed_since, *state.unconfirmed_claims.values()
+        fence.role_unconfirmed_since = None
+    unconfirmed_times = fence.role_unconfirmed_since, *state.unconfirmed_claims.values()
     is_overdue = any(
         since is not None and now - since >= _FAST_FAILOVER_REPLY_TIMEOUT_MS
         for since in unconfirmed_times
@@ -157,7 +157,7 @@ def _is_fast_failover_ruled_out(
     turn: GossipTurn, replicas: list[Node], unconfirmed_since: int
 ) -> bool:
     """Return whether an early election has been ruled out since `unconfirmed_since`."""
-    fence, since = turn.state.fencing, unconfirmed_since - _RECENT_CONTACT_MS
+    fence, since = turn.state.fencing, unconfirmed_since - _HEALTHY_REPLICA_SILENCE_MAX_MS
     if fence.last_contact_at >= since:
         return True
     # An acknowledgment doesn't release held writes, because it may have been delayed on a broken
@@ -191,7 +191,9 @@ def _enough_voters_replied_at(turn: GossipTurn) -> int:
     state = turn.state
     medians = []
     for voters in (_voters_to_ping(state), *former_voters.former_voter_sets(state)):
-        times = sorted(turn.now if each is state.myself else each.replied_at for each in voters)
+        times = sorted(
+            turn.now if each is state.myself else each.replied_to_us_at for each in voters
+        )
         medians.append(times[len(times) // 2])
     return min(medians)
 
@@ -202,7 +204,11 @@ def _ping_silent_nodes(turn: GossipTurn, since: int) -> None:
     if any(node.ping_sent_at is not None and node.ping_sent_at < turn.now for node in nodes):
         nodes += _voters_to_ping(turn.state)
     for node in nodes:
-        if node is not turn.state.myself and node.replied_at < since and node.ping_sent_at is None:
+        if (
+            node is not turn.state.myself
+            and node.replied_to_us_at < since
+            and node.ping_sent_at is None
+        ):
             send_ping(turn, node)
 
 

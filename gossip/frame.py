@@ -69,11 +69,11 @@ class FrameLimits:
                 limits.HEADER_BYTES + limits.PUBLISH_LENGTH_FIELDS_BYTES + 2 * self.max_bulk_bytes
             )
         # A peer may have more members in its table than we do, especially if this node is new.
-        entry_count = max(limits.MIN_GOSSIP_ENTRY_CAPACITY, 2 * self.known_node_count)
+        entry_count = max(limits.MIN_GOSSIP_ENTRIES_LIMIT, 2 * self.known_node_count)
         return (
             limits.HEADER_BYTES
             + entry_count * limits.GOSSIP_ENTRY_BYTES
-            + limits.EXTENSION_CAPACITY_BYTES
+            + limits.MAX_EXTENSION_BYTES_PER_FRAME
         )
 
 

@@ -105,7 +105,7 @@ def on_other_cluster_message(
     if node is None:
         if isinstance(message, Ping | Meet):
             # When the sender sees our cluster tag in the reply, it gives up and logs the reason.
-            turn.send_on(link, Pong(turn.header()))
+            turn.send_on_link(link, Pong(turn.build_header()))
     elif node.in_handshake:
         _end_handshake(turn, node, reasons.HandshakeEndReason.OTHER_CLUSTER)
     elif link.is_inbound:
@@ -132,7 +132,7 @@ def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartb
         # Accepting it would merge the two clusters.
         _end_handshake(turn, node, reasons.HandshakeEndReason.OTHER_NODE)
         return None
-    known = state.maybe_member(header.sender)
+    known = state.find_member(header.sender)
     if known is not None:
         # An operator can use CLUSTER MEET to announce a member's new address.
         ports = (header.port, header.pport, header.cport)

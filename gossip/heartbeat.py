@@ -33,7 +33,7 @@ from . import (
 from .claims import must_confirm_claim, on_claim, send_updates
 from .handshake import discover_own_address, end_handshake_if_expired, update_address
 from .links import backed_off_timeout_ms, connect_if_due
-from .liveness import UNTRUSTED_NODE_FLAGS, parse_gossip_section
+from .liveness import UNHEALTHY_NODE_FLAGS, parse_gossip_section
 from .members import BAN_DURATION_MS, add_node_from_gossip, forget_node, is_banned
 from .packets import GOSSIP_SECTION_REUSE_TICKS, reply_to_ping, send_ping
 from .roles import record_role, resolve_chained_replication, set_shard_id
@@ -42,7 +42,7 @@ from .turn import GossipTurn
 
 RANDOM_PING_TICKS: Final = 10
 RANDOM_PING_SAMPLE_SIZE: Final = 5
-MAX_FORCED_PINGS_PER_SECOND: Final = 25
+MAX_PERIODIC_PINGS_PER_SECOND: Final = 25
 #: How often a large cluster checks each member per ping interval.
 MEMBER_CHECKS_PER_PING_INTERVAL: Final = 5
 #: The interval at which `GossipCore.tick` should be called.
@@ -60,7 +60,7 @@ def ping_interval_ms(turn: GossipTurn) -> int:
     if turn.config.ping_interval_ms:
         return turn.config.ping_interval_ms
     timeout_ms = turn.config.node_timeout_ms
-    affordable_ms = len(turn.state.nodes) * 1000 // MAX_FORCED_PINGS_PER_SECOND
+    affordable_ms = len(turn.state.nodes) * 1000 // MAX_PERIODIC_PINGS_PER_SECOND
     return min(
         timeout_ms // 2, max(min(SMALL_CLUSTER_PING_INTERVAL_MS, timeout_ms // 4), affordable_ms)
     )
@@ -91,7 +91,7 @@ def _ping_migration_targets(turn: GossipTurn) -> None:
     """
     state = turn.state
     for slot in sorted(state.unadvertised_slots & state.migrating_to.keys()):
-        target = state.maybe_member(state.migrating_to[slot])
+        target = state.find_member(state.migrating_to[slot])
         if target is not None and target.ping_sent_at is None:
             send_ping(turn, target)
 
@@ -120,7 +120,7 @@ def _assign_liveness_bits(state: ClusterState) -> int:
     """Assign each node a liveness bit if that hasn't been done, and return the bit count."""
     if not state.liveness.healthy_nodes_mask:
         for node in state.gossip_order:
-            _trust_if_healthy(state, node)
+            _trust_gossip_if_healthy(state, node)
     return len(state.liveness.bit_index.ids_by_bit)
 
 
@@ -131,8 +131,8 @@ def _silent_members(state: ClusterState, latest: int, first: int) -> list[Node]:
     return [state.nodes[node_id] for node_id in found if node_id in state.nodes]
 
 
-def _trust_if_healthy(state: ClusterState, node: Node) -> None:
-    if not node.flags & UNTRUSTED_NODE_FLAGS and node not in state.failure_reports:
+def _trust_gossip_if_healthy(state: ClusterState, node: Node) -> None:
+    if not node.flags & UNHEALTHY_NODE_FLAGS and node not in state.failure_reports:
         state.liveness.mark_healthy(node.node_id)
 
 
@@ -158,7 +158,7 @@ def _reconnect_if_silent(turn: GossipTurn, node: Node) -> None:
     # If the node is busy sending on its own link, its replies on ours may just be delayed.
     shortest_ms = timeout_ms // 2 if is_silent_at_all else timeout_ms
     if silent_ms > backed_off_timeout_ms(node, shortest_ms, timeout_ms):
-        node.slow_link_count += 1
+        node.consecutive_slow_links += 1
         turn.close_link(link, reasons.LinkCloseReason.SILENT)
         turn.open_link(node)
 
@@ -223,7 +223,7 @@ def _process_heartbeat(
 
 def is_stale_heartbeat(sender: Node, header: messages.Header) -> bool:
     """Return whether a newer heartbeat from the same sender has already been processed."""
-    return header.current_epoch < sender.seen_current_epoch
+    return header.current_epoch < sender.highest_reported_current_epoch
 
 
 def _predates_slot_handover(turn: GossipTurn, sender: Node, header: messages.Header) -> bool:
@@ -246,7 +246,9 @@ def _process_role_and_slots(
     turn: GossipTurn, link: Link, sender: Node, header: messages.Header
 ) -> None:
     late = is_stale_heartbeat(sender, header) or _predates_slot_handover(turn, sender, header)
-    sender.seen_current_epoch = max(header.current_epoch, sender.seen_current_epoch)
+    sender.highest_reported_current_epoch = max(
+        header.current_epoch, sender.highest_reported_current_epoch
+    )
     if late:
         turn.emit(events.LateHeartbeat(sender.node_id, header.current_epoch))
         return
@@ -272,24 +274,24 @@ def _process_role_and_slots(
         return
     if primary is None or has_unchanged_slots(state, primary, header):
         if sender.is_primary:
-            _raise_config_epoch(turn, sender, header)
+            _raise_sender_config_epoch(turn, sender, header)
     else:
         if sender.is_primary:
             had_no_slots = sender.node_id not in state.slot_owners
             _process_slot_claim(turn, sender, header)
             if had_no_slots and sender.node_id in state.slot_owners:
-                failure.on_new_voter(turn, sender)
+                failure.clear_failure_of_new_voter(turn, sender)
         send_updates(turn, sender, header.config_epoch, header.slots)
     if sender.is_primary and header.config_epoch == state.myself.config_epoch:
         collisions.on_collision(turn, sender)
 
 
 def _process_slot_claim(turn: GossipTurn, claimer: Node, header: messages.Header) -> None:
-    _raise_config_epoch(turn, claimer, header)
+    _raise_sender_config_epoch(turn, claimer, header)
     on_claim(turn, claimer, header.config_epoch, header.slots)
 
 
-def _raise_config_epoch(turn: GossipTurn, node: Node, header: messages.Header) -> None:
+def _raise_sender_config_epoch(turn: GossipTurn, node: Node, header: messages.Header) -> None:
     if header.config_epoch > node.config_epoch:
         node.config_epoch = header.config_epoch
         epochs.raise_current_epoch(turn, header.config_epoch)
@@ -305,21 +307,21 @@ def _process_large_cluster_gossip(
     parsed = parse_gossip_section(gossip, liveness.bit_index)
     liveness.merge_reply_times(parsed, state.to_unix_ms(turn.now + CLOCK_TOLERANCE_MS) // 1000)
     untrusted_ids = liveness.bit_index.ids_in(
-        parsed.trusted_nodes_mask & ~liveness.healthy_nodes_mask
+        parsed.healthy_entries_mask & ~liveness.healthy_nodes_mask
     )
     for entry in [
-        *[parsed.trusted_entries[node_id] for node_id in untrusted_ids],
-        *parsed.untrusted_entries,
+        *[parsed.healthy_entries[node_id] for node_id in untrusted_ids],
+        *parsed.unhealthy_or_unknown_entries,
     ]:
         _process_gossip_entry(turn, sender, entry)
         node = state.nodes.get(entry.node_id)
         if node is not None:
-            _trust_if_healthy(state, node)
+            _trust_gossip_if_healthy(state, node)
 
 
 def _process_gossip_entry(turn: GossipTurn, sender: Node, entry: messages.GossipEntry) -> None:
     state = turn.state
-    node = state.maybe_member(entry.node_id)
+    node = state.find_member(entry.node_id)
     if node is None:
         if entry.node_id not in state.nodes:
             add_node_from_gossip(turn, entry, sender)
@@ -412,7 +414,7 @@ def _process_forgotten_node(
     turn: GossipTurn, sender: Node, extension: messages.ForgottenNode
 ) -> None:
     state = turn.state
-    node = state.maybe_member(extension.node_id)
+    node = state.find_member(extension.node_id)
     if node is state.myself and turn.config.has_planner:
         # The planner has given this node's slots away. The others still answer its pings, but don't
         # correct its claims until the ban ends.

@@ -31,7 +31,7 @@ class LocalData(Protocol):
     def history_tip(self) -> BranchTip | None:
         """Return the newest tip of the data's history in this shard, or None while loading."""
 
-    def primary_silence_ms(self) -> int | None:
+    def primary_link_down_or_idle_ms(self) -> int | None:
         """Return how long the link to the primary has been down or idle; None if never up."""
 
     def current_primary_silence_ms(self) -> int | None:

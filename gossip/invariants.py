@@ -1,6 +1,6 @@
 """Invariants of a node's state, which must hold regardless of what peers send."""
 
-from .liveness import UNTRUSTED_NODE_FLAGS
+from .liveness import UNHEALTHY_NODE_FLAGS
 from .messages import NodeFlag, NodeId
 from .state import FAILING_FLAGS, ClusterState, Node, bitmap_to_mask
 
@@ -32,7 +32,7 @@ def check_all(state: ClusterState) -> None:
     )
     for node_id in state.liveness.bit_index.ids_in(state.liveness.healthy_nodes_mask):
         trusted_node = state.nodes[node_id]
-        if trusted_node.flags & UNTRUSTED_NODE_FLAGS or trusted_node in state.failure_reports:
+        if trusted_node.flags & UNHEALTHY_NODE_FLAGS or trusted_node in state.failure_reports:
             raise BrokenInvariant("liveness gossip must only be trusted for healthy nodes")
     for link_id, link in state.links.items():
         if link.link_id != link_id:

@@ -35,19 +35,19 @@ MAX_PORT: Final = 65_535
 #: An epoch of 2^64 - 1 would overflow at the next election, making further elections impossible.
 MAX_EPOCH: Final = (1 << 63) - 1
 MAX_REPLICATION_OFFSET: Final = (1 << 63) - 1
-MAX_TTL_S: Final = (1 << 63) - 1
-MAX_TIME_MS: Final = (1 << 63) - 1
+MAX_FORGOTTEN_NODE_TTL_S: Final = (1 << 63) - 1
+MAX_TIMESTAMP_MS: Final = (1 << 63) - 1
 #: Maximum length of hostnames and human-readable node names. This is the DNS limit.
 MAX_NAME_CHARS: Final = 255
 #: Enough for a new node to read its first PING from a large cluster.
-MIN_GOSSIP_ENTRY_CAPACITY: Final = 1_024
+MIN_GOSSIP_ENTRIES_LIMIT: Final = 1_024
 #: Enough for a host name, a human-readable name, a shard id and about 200 forgotten nodes.
-EXTENSION_CAPACITY_BYTES: Final = 16_384
+MAX_EXTENSION_BYTES_PER_FRAME: Final = 16_384
 #: The default of `proto-max-bulk-len`, which limits the channel and the message of a PUBLISH.
 DEFAULT_MAX_BULK_BYTES: Final = 512 * 1024 * 1024
 #: Bounds the memory that a peer can consume before it's identified as a member.
 MAX_UNKNOWN_NODE_FRAME_BYTES: Final = (
-    HEADER_BYTES + MIN_GOSSIP_ENTRY_CAPACITY * GOSSIP_ENTRY_BYTES + EXTENSION_CAPACITY_BYTES
+    HEADER_BYTES + MIN_GOSSIP_ENTRIES_LIMIT * GOSSIP_ENTRY_BYTES + MAX_EXTENSION_BYTES_PER_FRAME
 )
 
 #: Redis generates hexadecimal IDs, but accepts any lowercase letter.

@@ -40,7 +40,7 @@ def on_accepted(turn: GossipTurn, event: inputs.LinkAccepted) -> None:
     )
 
 
-def toggle_probe_sender_id(node_id: NodeId) -> NodeId:
+def convert_probe_sender_id(node_id: NodeId) -> NodeId:
     """Convert a node's ID to the sender ID of its probes, or vice versa.
 
     If probes used the real ID, a member without a planner would mistake a probe's link for the
@@ -53,8 +53,10 @@ def on_established(turn: GossipTurn, event: inputs.LinkEstablished) -> None:
     """Ping a node as soon as its link is up, so that the link isn't replaced as silent."""
     link = turn.state.links.get(event.link_id)
     if link is not None and link.probe_request is not None:
-        header = evolve(turn.header(), sender=toggle_probe_sender_id(turn.state.myself.node_id))
-        turn.send_on(link, PlanMessage(header, link.probe_request.payload))
+        header = evolve(
+            turn.build_header(), sender=convert_probe_sender_id(turn.state.myself.node_id)
+        )
+        turn.send_on_link(link, PlanMessage(header, link.probe_request.payload))
     if link is None or link.node is None:
         return
     link.is_up, link.local_ip, link.created_at = True, event.local_ip, turn.now
@@ -156,10 +158,10 @@ def connect_if_due(turn: GossipTurn, node: Node) -> None:
     link = node.outbound_link
     if link is not None:
         timeout_ms = max(turn.config.node_timeout_ms // 2, MIN_CONNECT_TIMEOUT_MS)
-        if _may_be_slow(turn, node):
+        if _gets_longer_connect_timeout(turn, node):
             timeout_ms = backed_off_timeout_ms(node, timeout_ms, MAX_CONNECT_TIMEOUT_MS)
         if not link.is_up and turn.now - link.created_at > timeout_ms:
-            node.slow_link_count += 1
+            node.consecutive_slow_links += 1
             turn.close_link(link, reasons.LinkCloseReason.CONNECT_TIMEOUT)
             record_connect_failure(turn, node)
         return
@@ -168,7 +170,7 @@ def connect_if_due(turn: GossipTurn, node: Node) -> None:
     turn.open_link(node)
 
 
-def _may_be_slow(turn: GossipTurn, node: Node) -> bool:
+def _gets_longer_connect_timeout(turn: GossipTurn, node: Node) -> bool:
     """Return whether a node is alive or starting, and so gets a longer connect timeout.
 
     Other nodes are retried more often instead.
@@ -181,7 +183,7 @@ def _may_be_slow(turn: GossipTurn, node: Node) -> bool:
 
 def backed_off_timeout_ms(node: Node, shortest_ms: int, longest_ms: int) -> int:
     """Return the timeout for a node, doubled for each recent link that was too slow."""
-    return max(shortest_ms, min(shortest_ms << min(node.slow_link_count, 16), longest_ms))
+    return max(shortest_ms, min(shortest_ms << min(node.consecutive_slow_links, 16), longest_ms))
 
 
 def record_connect_failure(turn: GossipTurn, node: Node) -> None:

@@ -25,7 +25,7 @@ LARGE_CLUSTER_THRESHOLD: Final = 50
 #: Maximum age of news. At the default timeout, a value of 1 or 3 would require more direct pings.
 RECENT_REPLY_MAX_AGE_S: Final = 2
 #: An entry with any of these flags is unusual.
-UNTRUSTED_NODE_FLAGS: Final = (
+UNHEALTHY_NODE_FLAGS: Final = (
     NodeFlag.PFAIL | NodeFlag.FAIL | NodeFlag.HANDSHAKE | NodeFlag.NOADDR | NodeFlag.MYSELF
 )
 
@@ -61,29 +61,29 @@ class ParsedGossipSection:
 
     bit_index: NodeBitIndex
     #: Mask of the nodes with usual entries.
-    trusted_nodes_mask: int = 0
+    healthy_entries_mask: int = 0
     #: Maps each second to the mask of usual nodes that replied in it.
     reply_masks_by_second: dict[int, int] = Factory(dict)
     #: The usual entries, by node ID.
-    trusted_entries: dict[NodeId, GossipEntry] = Factory(dict)
+    healthy_entries: dict[NodeId, GossipEntry] = Factory(dict)
     #: All other entries, including those of nodes without a bit.
-    untrusted_entries: list[GossipEntry] = Factory(list)
+    unhealthy_or_unknown_entries: list[GossipEntry] = Factory(list)
 
     def add(self, entry: GossipEntry) -> None:
         bit = self.bit_index.bit_by_id.get(entry.node_id)
-        if bit is None or entry.flags & UNTRUSTED_NODE_FLAGS:
-            self.untrusted_entries.append(entry)
+        if bit is None or entry.flags & UNHEALTHY_NODE_FLAGS:
+            self.unhealthy_or_unknown_entries.append(entry)
             return
-        self.trusted_entries[entry.node_id] = entry
-        self.trusted_nodes_mask |= bit
+        self.healthy_entries[entry.node_id] = entry
+        self.healthy_entries_mask |= bit
         second = entry.pong_received_s
         self.reply_masks_by_second[second] = self.reply_masks_by_second.get(second, 0) | bit
 
     def copy_entries_from(self, parsed: "ParsedGossipSection", mask: int) -> None:
         """Copy the entries for the nodes in `mask` from another section."""
         for node_id in self.bit_index.ids_in(mask):
-            self.trusted_entries[node_id] = parsed.trusted_entries[node_id]
-        self.trusted_nodes_mask |= mask
+            self.healthy_entries[node_id] = parsed.healthy_entries[node_id]
+        self.healthy_entries_mask |= mask
         for second, replied in parsed.reply_masks_by_second.items():
             if replied & mask:
                 self.reply_masks_by_second[second] = (
@@ -99,7 +99,9 @@ class GossipSection(tuple[GossipEntry, ...]):
 
 def build_gossip_section(parsed: ParsedGossipSection) -> GossipSection:
     """Build a gossip section from parsed contents."""
-    section = GossipSection((*parsed.trusted_entries.values(), *parsed.untrusted_entries))
+    section = GossipSection(
+        (*parsed.healthy_entries.values(), *parsed.unhealthy_or_unknown_entries)
+    )
     section.parsed = parsed
     return section
 
@@ -182,11 +184,11 @@ class Liveness:
         end = min(end, len(self.bit_index.ids_by_bit))
         return self.bit_index.ids_in((1 << end) - (1 << first) & ~replied)
 
-    def add_recent_replies(self, parsed: ParsedGossipSection, count: int) -> None:
+    def add_recent_replies_to_section(self, parsed: ParsedGossipSection, count: int) -> None:
         """Add news about up to `count` nodes to a section, most recent first."""
         while self.replies_to_forward and count > 0:
             mask, source = self.replies_to_forward.pop()
-            mask &= self.healthy_nodes_mask & ~parsed.trusted_nodes_mask
+            mask &= self.healthy_nodes_mask & ~parsed.healthy_entries_mask
             if mask.bit_count() > count:
                 node_ids = self.bit_index.ids_in(mask)[:count]
                 mask = sum(self.bit_index.bit_by_id[node_id] for node_id in node_ids)

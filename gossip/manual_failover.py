@@ -17,7 +17,7 @@ from typing import Final
 from . import events, outputs, reasons, succession
 from .election import on_tick as elect
 from .election import take_over_primary_slots
-from .epochs import GrantReason, take_next_epoch
+from .epochs import EpochGrantReason, take_next_epoch
 from .failover_attempts import end_election, end_manual_failover
 from .failover_state import ManualFailover
 from .messages import Header, MessageFlag, MfStart
@@ -38,7 +38,7 @@ def start(turn: GossipTurn, *, force: bool, empty_at_offset: int | None) -> None
     end_election(turn, reasons.ElectionEndReason.SUPERSEDED)
     state.election_retry_at = None
     state.manual_failover = ManualFailover(
-        turn.now + TIMEOUT_MS, primary_empty_at_offset=empty_at_offset, can_start=force
+        turn.now + TIMEOUT_MS, primary_empty_at_offset=empty_at_offset, can_start_election=force
     )
     turn.emit(events.ManualFailoverStarted(state.myself.node_id))
     primary = state.primary_of(state.myself)
@@ -47,17 +47,17 @@ def start(turn: GossipTurn, *, force: bool, empty_at_offset: int | None) -> None
     elif primary is not None:
         # In a durable shard, always send MFSTART, so that a live primary releases its lease
         # immediately.
-        turn.send_to(primary, MfStart(turn.header()))
+        turn.send_to(primary, MfStart(turn.build_header()))
 
 
 def take_over_now(turn: GossipTurn) -> None:
     """Promote this replica without a vote (CLUSTER FAILOVER TAKEOVER)."""
     end_election(turn, reasons.ElectionEndReason.SUPERSEDED)
-    take_next_epoch(turn, GrantReason.OVERRIDE)
+    take_next_epoch(turn, EpochGrantReason.OVERRIDE)
     take_over_primary_slots(turn, reasons.RoleChangeReason.TAKEOVER)
 
 
-def on_request(turn: GossipTurn, replica: Node) -> None:
+def on_mfstart(turn: GossipTurn, replica: Node) -> None:
     """Handle MFSTART from one of our replicas by pausing clients."""
     state = turn.state
     if replica.replica_of != state.myself.node_id:
@@ -69,7 +69,7 @@ def on_request(turn: GossipTurn, replica: Node) -> None:
     ends_at = turn.now + TIMEOUT_MS + PRIMARY_EXTRA_PAUSE_MS
     state.manual_failover = ManualFailover(ends_at, replica_id=replica.node_id)
     turn.emit(events.ManualFailoverStarted(replica.node_id))
-    turn.request_change(outputs.PauseWrites(ends_at))
+    turn.request_node_state_change(outputs.PauseWrites(ends_at))
     _send_paused_offset(turn, replica)
 
 
@@ -91,10 +91,10 @@ def record_paused_offset(turn: GossipTurn, sender: Node, header: Header) -> None
 def on_replication_progress(turn: GossipTurn) -> None:
     """Start the election once this replica has caught up with the paused primary."""
     manual = turn.state.manual_failover
-    if manual is None or manual.can_start or manual.primary_offset is None:
+    if manual is None or manual.can_start_election or manual.primary_offset is None:
         return
     if _has_caught_up(turn, manual.primary_offset, manual.primary_empty_at_offset):
-        manual.can_start = True
+        manual.can_start_election = True
         turn.emit(events.OffsetReached(manual.primary_offset))
         elect(turn)
 
@@ -105,7 +105,9 @@ def _has_caught_up(turn: GossipTurn, primary_offset: int, empty_at_offset: int |
         return max(offset, empty_at_offset) >= primary_offset
     # Offsets are only comparable within a history. If the primary has restarted with less data and
     # this replica hasn't noticed yet, its offset is higher although it has none of the new writes.
-    return offset >= primary_offset and not (primary and succession.has_newer_data(turn, primary))
+    return offset >= primary_offset and not (
+        primary and succession.peer_has_newer_data(turn, primary)
+    )
 
 
 def on_tick(turn: GossipTurn) -> None:

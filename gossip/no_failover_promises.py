@@ -4,8 +4,8 @@ A primary normally waits for W (`rejoin_delay_ms`) after being in a minority, an
 startup, because another node may have won its slots or be about to. It can skip the wait if a
 majority of the voters, including itself, rules that out. To request this, its pings carry a
 question (`Header.promise_request_id`, a new number after each minority), and a reply on the same
-link can carry a promise (`Header.granted_promise_id`, the same number). Redis and Valkey leave both
-fields at 0, so they never promise and the primary waits as usual.
+link can carry a promise (`Header.promise_id_granted_to_us`, the same number). Redis and Valkey
+leave both fields at 0, so they never promise and the primary waits as usual.
 
 **The promise.** The voter guarantees that it hasn't voted to give the primary's slots to another
 node in any epoch later than the primary's. (For votes cast before a restart, it only has the last
@@ -80,7 +80,7 @@ def request_promises(turn: GossipTurn) -> None:
         if request.last_id == MAX_PROMISE_REQUEST_ID:
             request.last_id = 0
             for node in state.nodes.values():
-                node.granted_promise_id = 0
+                node.promise_id_granted_to_us = 0
         request.pending_id = request.last_id = request.last_id + 1
     elif now - request.requested_at < REQUEST_RETRY_MS:
         return
@@ -89,7 +89,7 @@ def request_promises(turn: GossipTurn) -> None:
     if len(voters) > MAX_VOTERS_TO_PING:
         return
     for voter in voters:
-        if voter is not state.myself and voter.granted_promise_id != request.pending_id:
+        if voter is not state.myself and voter.promise_id_granted_to_us != request.pending_id:
             send_ping(turn, voter)
 
 
@@ -110,7 +110,7 @@ def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
     """Record a voter's promise, if its reply contains one."""
     request_id = turn.state.promise_request.pending_id
     if request_id and header.granted_promise_id == request_id:
-        voter.granted_promise_id = request_id
+        voter.promise_id_granted_to_us = request_id
         turn.must_check_health = True
 
 
@@ -120,7 +120,7 @@ def has_majority_of_promises(turn: GossipTurn) -> bool:
     if not request.pending_id or state.current_epoch != request.epoch_before_minority:
         return False
     promised = sum(
-        voter is state.myself or voter.granted_promise_id == request.pending_id
+        voter is state.myself or voter.promise_id_granted_to_us == request.pending_id
         for voter in state.voters.values()
     )
     return promised >= state.quorum
@@ -130,17 +130,17 @@ def has_majority_of_promises(turn: GossipTurn) -> bool:
 
 
 def on_promise_request(turn: GossipTurn, requester: Node, header: Header) -> int:
-    """Return the value of `granted_promise_id` for the reply to a ping: its question number, or
-    0.
+    """Return the value of `promise_id_granted_to_us` for the reply to a ping: its question number,
+    or 0.
     """
     if not header.promise_request_id or not _may_promise(turn, requester, header):
         return 0
     if (
-        requester.no_failover_promised_at is None
-        or turn.now - requester.no_failover_promised_at >= rejoin_delay_ms(turn.config)
+        requester.we_promised_no_failover_at is None
+        or turn.now - requester.we_promised_no_failover_at >= rejoin_delay_ms(turn.config)
     ):
         turn.emit(events.PromiseGiven(requester.node_id))
-    requester.no_failover_promised_at = turn.now
+    requester.we_promised_no_failover_at = turn.now
     return header.promise_request_id
 
 
@@ -155,14 +155,14 @@ def _may_promise(turn: GossipTurn, requester: Node, header: Header) -> bool:
 
 def may_have_voted_to_replace(owner: Node) -> bool:
     """Return whether this node may have voted to give the owner's slots to another node."""
-    return owner.voted_to_replace_epoch > owner.config_epoch
+    return owner.we_voted_to_replace_in_epoch > owner.config_epoch
 
 
 def record_vote_to_replace(turn: GossipTurn, claimed: int) -> None:
     """Record a vote for a node that claims these slots."""
     for owner in turn.state.slot_owners.values():
         if owner.slot_mask & claimed:
-            owner.voted_to_replace_epoch, owner.voted_to_replace_at = (
+            owner.we_voted_to_replace_in_epoch, owner.we_voted_to_replace_at = (
                 turn.state.current_epoch,
                 turn.now,
             )
@@ -174,21 +174,21 @@ def is_bound_by_promise(turn: GossipTurn, claimed: int) -> bool:
     if _is_within_rejoin_delay(turn, state.voter_since):
         return True
     return any(
-        owner.no_failover_promised_at is not None
+        owner.we_promised_no_failover_at is not None
         and not owner.requests_replacement
         and owner.slot_mask & claimed
-        and not is_promise_released(turn, owner)
+        and not has_our_promise_ended(turn, owner)
         for owner in state.slot_owners.values()
     )
 
 
-def is_promise_released(turn: GossipTurn, owner: Node) -> bool:
+def has_our_promise_ended(turn: GossipTurn, owner: Node) -> bool:
     """Return whether both conditions for ending the promise to an owner are met."""
     is_lost = is_silent(turn, owner) or (owner.is_fast_failure and owner.is_refusing_connections)
-    return is_lost and not _is_within_rejoin_delay(turn, owner.no_failover_promised_at)
+    return is_lost and not _is_within_rejoin_delay(turn, owner.we_promised_no_failover_at)
 
 
-def may_predecessor_still_vote(turn: GossipTurn) -> bool:
+def may_replaced_primary_still_vote(turn: GossipTurn) -> bool:
     """Return whether the primary that this node replaced may still vote.
 
     That would give the shard two votes. Once the old primary becomes a replica, its heartbeat shows

@@ -8,7 +8,7 @@ The last line is `vars currentEpoch N lastVoteEpoch M`.
 
 * Redis 7.0 treats everything after the first comma as the hostname, so it misreads auxiliary
   fields. Both 7.0 and 7.2 skip unknown variables, however. The default,
-  `AuxFieldStyle.AS_VARIABLES`, therefore writes `vars shard-id:<node id> <value>` lines, which
+  `AuxFieldStyle.IN_VARS_LINE`, therefore writes `vars shard-id:<node id> <value>` lines, which
   every version can load. `AuxFieldStyle.REDIS_7_2` writes auxiliary fields as 7.2 does. Both styles
   can be read.
 * Redis will load a truncated file, and lose its last vote. This parser is stricter: a file that is
@@ -33,7 +33,7 @@ from .records import record
 class AuxFieldStyle(enum.Enum):
     """How to write auxiliary fields."""
 
-    AS_VARIABLES = "as variables; 7.0 and 7.2 load it"
+    IN_VARS_LINE = "as variables; 7.0 and 7.2 load it"
     REDIS_7_2 = "behind the host name, as 7.2 writes them"
 
 
@@ -164,7 +164,7 @@ _PORT_AUX_NAMES: Final = ("tls-port", "tcp-port")
 
 def encode_nodes_conf(
     cluster: StoredCluster,
-    style: AuxFieldStyle = AuxFieldStyle.AS_VARIABLES,
+    style: AuxFieldStyle = AuxFieldStyle.IN_VARS_LINE,
     *,
     tls_cluster: bool = False,
 ) -> bytes:
@@ -174,7 +174,7 @@ def encode_nodes_conf(
     """
     nodes = [node for node in cluster.nodes if not node.flags & NodeFlag.HANDSHAKE]
     lines = [_format_node_line(node, cluster, style, tls_cluster=tls_cluster) for node in nodes]
-    if style is AuxFieldStyle.AS_VARIABLES:
+    if style is AuxFieldStyle.IN_VARS_LINE:
         lines += [
             f"vars {name}:{node.node_id} {value}"
             for node in nodes
@@ -297,7 +297,7 @@ class _NodesConfParser:
     line_number: int = 0
     nodes: dict[NodeId, StoredNode] = Factory(dict)
     #: Mask of the slots that have an owner; see `state`.
-    owned_slots: int = 0
+    assigned_slots: int = 0
     variables: dict[str, str] = Factory(dict)
     migrating_to: dict[int, NodeId] = Factory(dict)
     importing_from: dict[int, NodeId] = Factory(dict)
@@ -342,8 +342,8 @@ class _NodesConfParser:
             cport=cport,
             flags=self._parse_flags(flags),
             replica_of=None if primary == "-" else self._parse_node_id(primary),
-            ping_sent_ms=self.parse_number(ping, limits.MAX_TIME_MS),
-            pong_received_ms=self.parse_number(pong, limits.MAX_TIME_MS),
+            ping_sent_ms=self.parse_number(ping, limits.MAX_TIMESTAMP_MS),
+            pong_received_ms=self.parse_number(pong, limits.MAX_TIMESTAMP_MS),
             config_epoch=self.parse_number(epoch, limits.MAX_EPOCH),
             is_connected=link == "connected",
             slots=self._parse_slots(slot_tokens),
@@ -440,9 +440,9 @@ class _NodesConfParser:
             else:
                 ranges.append(token)
         slots = self._parse_slot_ranges(ranges)
-        if slots & self.owned_slots:
+        if slots & self.assigned_slots:
             raise self.make_error(CorruptionReason.DUPLICATE_SLOT)
-        self.owned_slots |= slots
+        self.assigned_slots |= slots
         return _slot_mask_to_bitmap(slots)
 
     def _parse_slot_ranges(self, ranges: list[str]) -> int:

@@ -48,7 +48,7 @@ def clear_open_slots(turn: GossipTurn) -> None:
 
 
 def record_primary_open_slots(
-    turn: GossipTurn, request: commands.RecordOpenSlots
+    turn: GossipTurn, request: commands.RecordPrimaryOpenSlots
 ) -> commands.CommandResult:
     """Record the slots that this replica's primary is migrating or importing."""
     state = turn.state
@@ -58,7 +58,7 @@ def record_primary_open_slots(
     state.primary_migrating_to = dict(request.migrating_to)
     state.primary_importing_from = dict(request.importing_from)
     primary = state.primary_of(state.myself)
-    mask = sum(1 << slot for slot in set(request.slots_being_taken))
+    mask = sum(1 << slot for slot in set(request.slots_primary_will_take))
     if primary is not None and primary.is_primary and mask & ~primary.slot_mask:
         turn.assign_slots(mask, primary)
     turn.report_open_slots()
@@ -71,7 +71,7 @@ def inherit_open_slots(turn: GossipTurn) -> None:
     myself = state.myself
 
     def is_peer(node_id: NodeId) -> bool:
-        node = state.maybe_member(node_id)
+        node = state.find_member(node_id)
         return node is not None and node.is_primary and node is not myself
 
     for slot, node_id in state.primary_migrating_to.items():

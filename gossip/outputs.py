@@ -4,8 +4,8 @@
    and slots must be on disk before a packet reveals them**. If the write fails, don't continue. The
    core may defer saving changes caused by a message until the next tick, or until the next packet
    that would reveal them.
-2. Apply `changes` to the node, in order. This ensures, for example, that clients are paused before
-   a packet announces the paused offset.
+2. Apply `node_state_changes` to the node, in order. This ensures, for example, that clients are
+   paused before a packet announces the paused offset.
 3. Send the messages in `packets_to_send`, dropping any whose link no longer exists.
 4. Open and close `link_actions`. Close a link only after its pending messages have been sent.
 5. Report `events` to logs, metrics and tests. Events are purely informational.
@@ -60,7 +60,7 @@ class SlotOwnerChanged:
 
 
 @frozen
-class DeleteKeys:
+class DeleteKeysInSlots:
     """Delete the keys in these slots, which now belong to another node."""
 
     slots: bytes = field(repr=slots_repr)
@@ -145,7 +145,7 @@ NodeStateChange: TypeAlias = (
     | StartHistoryBranch
     | FlushData
     | SlotOwnerChanged
-    | DeleteKeys
+    | DeleteKeysInSlots
     | OpenSlotsChanged
     | ClusterStateChanged
     | PauseWrites
@@ -194,7 +194,7 @@ class Outputs:
 
     state_to_save: StoredCluster | None = None
     must_fsync: bool = False
-    changes: tuple[NodeStateChange, ...] = ()
+    node_state_changes: tuple[NodeStateChange, ...] = ()
     packets_to_send: tuple[Send, ...] = ()
     link_actions: tuple[LinkAction, ...] = ()
     events: tuple[Event, ...] = ()

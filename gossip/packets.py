@@ -63,15 +63,17 @@ def _build_gossip_section(turn: GossipTurn) -> GossipSection:
         news_count = entry_count - max(1, entry_count // ROUND_ROBIN_ENTRIES_DIVISOR)
         for node in _pop_recently_replied(state, news_count):
             parsed.add(turn.gossip_entry(node))
-        state.liveness.add_recent_replies(parsed, news_count - len(parsed.trusted_entries))
-    missing = entry_count - len(parsed.trusted_entries)
+        state.liveness.add_recent_replies_to_section(
+            parsed, news_count - len(parsed.healthy_entries)
+        )
+    missing = entry_count - len(parsed.healthy_entries)
     for _ in range(len(gossip_order)):
         if not missing:
             break
         index = index + 1 if index + 1 < len(gossip_order) else 0
         node = gossip_order[index]
         if (
-            node.node_id in parsed.trusted_entries
+            node.node_id in parsed.healthy_entries
             or node.flags & _FLAGS_SKIPPED_IN_ROUND_ROBIN
             or not _should_gossip_about(node)
         ):
@@ -113,22 +115,27 @@ def heartbeat_flags(turn: GossipTurn, receiver: Node | None) -> int:
     if turn.config.has_planner:
         flags |= MessageFlag.HAS_PLANNER
     manual = turn.state.manual_failover
-    if manual and receiver and are_clients_paused_for(manual, receiver) and _is_offset_final(turn):
+    if (
+        manual
+        and receiver
+        and are_clients_paused_for(manual, receiver)
+        and _is_paused_offset_final(turn)
+    ):
         flags |= MessageFlag.PAUSED
     return flags
 
 
-def _is_offset_final(turn: GossipTurn) -> bool:
+def _is_paused_offset_final(turn: GossipTurn) -> bool:
     """Return False while a slot handover or a MIGRATE may still add its result to the stream."""
     return not is_epoch_frozen(turn) and not turn.local_data.is_migrating_keys()
 
 
 def are_clients_paused_for(manual: ManualFailover, replica: Node) -> bool:
     """Return whether our clients are paused for this replica's manual failover."""
-    return replica.node_id == manual.replica_id and _is_identity_confirmed(replica)
+    return replica.node_id == manual.replica_id and _is_peer_identity_confirmed(replica)
 
 
-def _is_identity_confirmed(node: Node) -> bool:
+def _is_peer_identity_confirmed(node: Node) -> bool:
     """Return False if a node's link is up but the peer's identity isn't confirmed yet.
 
     Another node may have taken over its address.
@@ -147,11 +154,13 @@ def send_ping(turn: GossipTurn, node: Node) -> None:
     link = node.outbound_link
     if link is None or not link.is_up:
         return
-    needs_meet = node.flags & NodeFlag.MEET and (node.in_handshake or _is_identity_confirmed(node))
+    needs_meet = node.flags & NodeFlag.MEET and (
+        node.in_handshake or _is_peer_identity_confirmed(node)
+    )
     kind: type[Ping] | type[Meet] = Ping
     if needs_meet and _may_send_meet(turn, link):
         kind, link.meet_sent_at = Meet, turn.now
-    turn.send_on(link, _build_heartbeat(turn, kind, node))
+    turn.send_on_link(link, _build_heartbeat(turn, kind, node))
     turn.state.start_awaiting_pong(node, turn.now)
 
 
@@ -181,11 +190,11 @@ def reply_to_ping(
     flags = heartbeat_flags(turn, node) | (
         MessageFlag.NONE if endorses else MessageFlag.NO_ENDORSEMENT
     )
-    header = turn.header(flags, granted_promise_id=granted_promise_id)
+    header = turn.build_header(flags, granted_promise_id=granted_promise_id)
     extensions = (
         _extensions_for(turn, node) if ping_header.message_flags & MessageFlag.EXT_DATA else ()
     )
-    turn.send_on(link, Pong(header, gossip_section(turn), extensions))
+    turn.send_on_link(link, Pong(header, gossip_section(turn), extensions))
 
 
 def send_pong(turn: GossipTurn, node: Node, *first_nodes: Node) -> None:
@@ -196,7 +205,7 @@ def send_pong(turn: GossipTurn, node: Node, *first_nodes: Node) -> None:
 def broadcast_pong(turn: GossipTurn) -> None:
     """Announce this node's state to all members without waiting for the next pings."""
     gossip = gossip_section(turn)
-    header = turn.header(heartbeat_flags(turn, None) | MessageFlag.NO_ENDORSEMENT)
+    header = turn.build_header(heartbeat_flags(turn, None) | MessageFlag.NO_ENDORSEMENT)
     plain = Pong(header, gossip)
     extended = Pong(header, gossip, turn.heartbeat_extensions())
     for node in turn.state.other_members():
@@ -223,7 +232,9 @@ def _build_heartbeat(
     promise_request_id = turn.state.promise_request.pending_id if kind is Ping else 0
     flags = MessageFlag.NO_ENDORSEMENT if kind is Pong else MessageFlag.NONE
     return kind(
-        turn.header(heartbeat_flags(turn, node) | flags, promise_request_id=promise_request_id),
+        turn.build_header(
+            heartbeat_flags(turn, node) | flags, promise_request_id=promise_request_id
+        ),
         gossip_section(turn, *first_nodes),
         _extensions_for(turn, node) if extended else (),
     )

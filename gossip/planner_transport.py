@@ -13,7 +13,7 @@ from . import commands, reasons
 from .claims import on_claim
 from .epochs import raise_current_epoch
 from .handshake import parse_ip_address
-from .links import toggle_probe_sender_id
+from .links import convert_probe_sender_id
 from .members import add_primary_without_address, is_banned
 from .messages import PlanMessage
 from .nodes_conf import is_node_id, is_valid_aux_value
@@ -40,10 +40,13 @@ def open_probe_link(turn: GossipTurn, request: commands.ProbeAddress) -> command
 def send_plan_message(
     turn: GossipTurn, request: commands.SendPlanMessage
 ) -> commands.CommandResult:
-    full, light = PlanMessage(turn.header(), request.payload), PlanMessage(None, request.payload)
+    full, light = (
+        PlanMessage(turn.build_header(), request.payload),
+        PlanMessage(None, request.payload),
+    )
     for link_id in request.link_ids:
         if (link := turn.state.links.get(link_id)) is not None:
-            turn.send_on(link, light if link.peer_has_planner else full)
+            turn.send_on_link(link, light if link.peer_has_planner else full)
     return commands.Done()
 
 
@@ -61,12 +64,12 @@ def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
         turn.close_link(link, reasons.LinkCloseReason.REMOVED)
     elif link.is_inbound:
         ip, cport = parse_ip_address(header.ip) or link.peer_ip, header.cport
-        sender = toggle_probe_sender_id(header.sender)
+        sender = convert_probe_sender_id(header.sender)
     elif node is not None and node.node_id == header.sender:
         ip, cport, sender = "", 0, node.node_id
     else:
         return
-    turn.request_change(
+    turn.request_node_state_change(
         DeliverPlanMessage(sender, link.link_id, link.is_inbound, ip, cport, message.payload)
     )
 

@@ -23,7 +23,7 @@ def become_primary(turn: GossipTurn, reason: reasons.RoleChangeReason) -> None:
     if reason is not reasons.RoleChangeReason.ELECTED:
         end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     turn.state.election = None
-    turn.request_change(outputs.BecomePrimary())
+    turn.request_node_state_change(outputs.BecomePrimary())
     turn.emit(events.BecamePrimary(reason, former))
     turn.schedule_save_and_health_check(sync=True)
 
@@ -32,7 +32,7 @@ def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeRe
     """Make this node a replica, or change its primary."""
     myself = turn.state.myself
     open_slots.clear_open_slots(turn)
-    turn.state.availability.must_compare_data = myself.requests_replacement = False
+    turn.state.availability.must_compare_data_with_replicas = myself.requests_replacement = False
     set_replica_of(turn, myself, primary.node_id)
     end_manual_failover(turn, reasons.ManualFailoverEndReason.DONE)
     end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)

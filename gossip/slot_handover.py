@@ -3,10 +3,10 @@
 The handover starts once the source is holding back requests for the slots and the target has all
 their keys.
 
-The source chooses an epoch greater than all others (`ProposeEpoch`), and both nodes reserve it with
-a majority (`ReserveEpoch`; see `epoch_reservations`). The source then promises not to take a new
-epoch for a while (`FreezeEpoch`), and instructs the target to take the slots with exactly that
-epoch (`TakeSlots`). There are two possible outcomes:
+The source chooses an epoch greater than all others (`ProposeHandoverEpoch`), and both nodes reserve
+it with a majority (`ReserveEpoch`; see `epoch_reservations`). The source then promises not to take
+a new epoch for a while (`FreezeOwnConfigEpoch`), and instructs the target to take the slots with
+exactly that epoch (`TakeSlots`). There are two possible outcomes:
 
 * The target confirms, and the source gives up the slots (`GiveSlots`), regardless of how its own
   epoch has changed in the meantime.
@@ -18,8 +18,8 @@ operator's command) would win the slots back just before deleting their keys.
 
 The source's replica could do the same by winning an election, because the target's claim may reach
 it later than the deletions. The source therefore sends the new owner through the replication stream
-first (`RecordGivenSlots`), and the replica saves it before it deletes a key. This is essential,
-because any election after the reservation has a greater epoch than the target.
+first (`RecordSlotsGivenUpByPrimary`), and the replica saves it before it deletes a key. This is
+essential, because any election after the reservation has a greater epoch than the target.
 """
 
 from collections.abc import Iterable
@@ -47,7 +47,9 @@ def _mask_from_slots(slots: Iterable[int]) -> int:
     return bitmap_to_mask(bytes(bits))
 
 
-def propose_epoch(turn: GossipTurn, request: commands.ProposeEpoch) -> commands.CommandResult:
+def propose_epoch(
+    turn: GossipTurn, request: commands.ProposeHandoverEpoch
+) -> commands.CommandResult:
     """Propose an epoch greater than any known epoch."""
     if epochs.is_epoch_frozen(turn):
         return HANDOVER_IN_PROGRESS_ERROR
@@ -56,7 +58,7 @@ def propose_epoch(turn: GossipTurn, request: commands.ProposeEpoch) -> commands.
 
 def reserve_epoch(turn: GossipTurn, request: commands.ReserveEpoch) -> commands.CommandResult:
     """Ask a majority for an epoch, and refuse the request until it has been granted."""
-    source = turn.state.maybe_member(request.source_id)
+    source = turn.state.find_member(request.source_id)
     grant = (
         _NOT_OWNER_ERROR if source is None else _reserve_handover_epoch(turn, request.epoch, source)
     )
@@ -73,7 +75,9 @@ def _reserve_handover_epoch(
     return epoch_reservations.try_reserve_epoch(turn, epoch)
 
 
-def freeze_epoch(turn: GossipTurn, request: commands.FreezeEpoch) -> commands.CommandResult:
+def freeze_epoch(
+    turn: GossipTurn, request: commands.FreezeOwnConfigEpoch
+) -> commands.CommandResult:
     """Promise not to take a new epoch before this time; None ends the promise."""
     turn.state.epoch_frozen_until = request.until
     return commands.Done()
@@ -82,7 +86,7 @@ def freeze_epoch(turn: GossipTurn, request: commands.FreezeEpoch) -> commands.Co
 def take_slots(turn: GossipTurn, request: commands.TakeSlots) -> commands.CommandResult:
     """Take slots from their owner, which has agreed to that."""
     state, myself = turn.state, turn.state.myself
-    source = state.maybe_member(request.source_id)
+    source = state.find_member(request.source_id)
     mask = _mask_from_slots(request.slots)
     if myself.is_replica:
         return commands.Refused("The target node is not a primary")
@@ -106,7 +110,7 @@ def take_slots(turn: GossipTurn, request: commands.TakeSlots) -> commands.Comman
 def give_slots(turn: GossipTurn, request: commands.GiveSlots) -> commands.CommandResult:
     """Give up slots after the new owner has confirmed taking them."""
     state, myself = turn.state, turn.state.myself
-    node = state.maybe_member(request.target_id)
+    node = state.find_member(request.target_id)
     mask = _mask_from_slots(request.slots) & myself.slot_mask
     if node is None or not mask:
         # The target's claim has already arrived via the bus.
@@ -122,13 +126,13 @@ def give_slots(turn: GossipTurn, request: commands.GiveSlots) -> commands.Comman
         become_replica(turn, node, reasons.RoleChangeReason.LOST_LAST_SLOT)
         return commands.Done()
     if dirty:
-        turn.request_change(outputs.DeleteKeys(mask_to_bitmap(dirty)))
+        turn.request_node_state_change(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
     broadcast_pong(turn)
     return commands.Done()
 
 
-def record_given_slots(
-    turn: GossipTurn, request: commands.RecordGivenSlots
+def record_slots_given_up_by_primary(
+    turn: GossipTurn, request: commands.RecordSlotsGivenUpByPrimary
 ) -> commands.CommandResult:
     """On a replica, treat its primary's report about given slots as a claim by their new owner."""
     state = turn.state
@@ -163,7 +167,7 @@ def _get_or_add_new_owner(turn: GossipTurn, node_id: NodeId) -> Node | None:
 def _record_new_owner_epoch(turn: GossipTurn, owner: Node, epoch: int) -> None:
     """Record the new owner's epoch, so that older heartbeats and vote requests count as stale."""
     owner.config_epoch = max(owner.config_epoch, epoch)
-    owner.seen_current_epoch = max(owner.seen_current_epoch, epoch)
+    owner.highest_reported_current_epoch = max(owner.highest_reported_current_epoch, epoch)
     owner.took_our_slots_at = turn.now
     epochs.raise_current_epoch(turn, epoch)
 

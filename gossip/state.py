@@ -24,12 +24,12 @@ from .electorate import select_voters
 from .failover_state import (
     Availability,
     Collision,
-    DataReport,
     Election,
     EpochReservation,
     FencingState,
     ManualFailover,
     PromiseRequest,
+    ShardNodeDataReport,
 )
 from .inputs import LinkId
 from .limits import SLOT_COUNT, SLOTS_BITMAP_BYTES
@@ -131,12 +131,12 @@ class Node(NodeHeartbeatFields):
     config_epoch: int = 0
     #: The greatest current epoch in the node's own packets. A packet with a smaller one is out of
     #: order.
-    seen_current_epoch: int = 0
+    highest_reported_current_epoch: int = 0
     replica_of: NodeId | None = None
     slots: bytes = field(default=NO_SLOTS, repr=False)
     data_received_at: int | None = None
     #: When the node last replied to us directly on the outbound link, or 0 if it never has.
-    replied_at: int = 0
+    replied_to_us_at: int = 0
     #: Whether the node reports the cluster state as ok.
     reports_cluster_ok: bool = True
     #: When the node was flagged FAIL. None if the flag was only loaded from nodes.conf (see
@@ -151,30 +151,30 @@ class Node(NodeHeartbeatFields):
     prefers_restart_to_failover: bool = False
     replication_offset: int = 0
     #: What a node of our shard last reported about its data, in its current role.
-    data_report: DataReport | None = None
+    data_report: ShardNodeDataReport | None = None
     supports_data_history: bool = False
     #: Whether the node restarted with less data than a replica and has asked to be replaced.
     requests_replacement: bool = False
     #: When we last voted for one of the node's replicas.
-    voted_for_replica_at: int | None = None
-    voted_for_replica_id: NodeId | None = None
+    we_voted_for_its_replica_at: int | None = None
+    replica_id_we_voted_for: NodeId | None = None
     #: The last epoch in which we may have voted for a new owner of the node's slots.
-    voted_to_replace_epoch: int = 0
-    voted_to_replace_at: int | None = None  # When we last may have done so.
+    we_voted_to_replace_in_epoch: int = 0
+    we_voted_to_replace_at: int | None = None  # When we last may have done so.
     #: The node's current epoch when it last endorsed us; see `epoch_reservations`.
     endorsed_us_in_epoch: int = 0
     took_our_slots_at: int | None = None  # When our shard last gave it slots; see `slot_handover`.
     #: When we last promised not to vote for a new owner of the node's slots.
-    no_failover_promised_at: int | None = None
+    we_promised_no_failover_at: int | None = None
     #: The number of our last question that the node answered with a promise.
-    granted_promise_id: int = 0
+    promise_id_granted_to_us: int = 0
     orphaned_at: int | None = None
     inbound_link: Link | None = None
     #: When to reconnect after a failed attempt.
     reconnect_at: int | None = None
     connect_failures: int = 0
     #: The number of consecutive links that were too slow; see `links.backed_off_timeout_ms`.
-    slow_link_count: int = 0
+    consecutive_slow_links: int = 0
     #: The node's most recent nodes.conf record; see `storage`.
     cached_stored_node: StoredNode | None = field(default=None, repr=False)
     #: If the node initiated the handshake, its ID. A different node may reply at the same address.
@@ -258,7 +258,7 @@ class ClusterState:
     slot_owners: dict[NodeId, Node] = Factory(dict)
     replicas_vote: bool = False
     #: The voters at the last tick, and whether they included nodes without slots.
-    last_voters: tuple[tuple[NodeId, ...], bool] = ((), False)
+    voters_at_last_tick: tuple[tuple[NodeId, ...], bool] = ((), False)
     #: Former voter sets that still count, and when they were replaced; see `former_voters`.
     former_voters: dict[tuple[NodeId, ...], int] = Factory(dict)
     #: Identifies a `cluster-join` cluster, and is 0 otherwise. See
@@ -297,7 +297,7 @@ class ClusterState:
     availability: Availability = Factory(Availability)
     #: False while `cluster-require-full-coverage` stops the cluster.
     has_slot_coverage: bool = False
-    replacement_requested_at: int = 0
+    own_replacement_requested_at: int = 0
     promise_request: PromiseRequest = Factory(PromiseRequest)
     epoch_reservation: EpochReservation = Factory(EpochReservation)
     epoch_collision: Collision | None = None
@@ -330,9 +330,9 @@ class ClusterState:
     may_have_orphaned_primaries: bool = True
     dropped_packet_types: frozenset[int] = frozenset()
     #: Whether dropping a message in `dropped_packet_types` also closes its link.
-    closes_link_on_drop: bool = False
-    sent_counts: dict[int, int] = Factory(dict)
-    received_counts: dict[int, int] = Factory(dict)
+    closes_link_on_packet_drop: bool = False
+    sent_message_counts: dict[int, int] = Factory(dict)
+    received_message_counts: dict[int, int] = Factory(dict)
 
     def __attrs_post_init__(self) -> None:
         self.nodes[self.myself.node_id] = self.myself
@@ -357,7 +357,7 @@ class ClusterState:
         """Iterate over all other nodes, excluding those in handshake."""
         return (node for node in self.other_nodes() if not node.in_handshake)
 
-    def maybe_member(self, node_id: NodeId) -> Node | None:
+    def find_member(self, node_id: NodeId) -> Node | None:
         """Return the member with this ID, or None."""
         node = self.nodes.get(node_id)
         return None if node is None or node.in_handshake else node
@@ -408,7 +408,7 @@ class ClusterState:
 
     def record_pong(self, node: Node, now: int) -> None:
         """Record a node's reply and stop waiting for it."""
-        node.pong_received_at = node.replied_at = now
+        node.pong_received_at = node.replied_to_us_at = now
         node.ping_sent_at = None
         self.awaiting_pong.pop(node, None)
 

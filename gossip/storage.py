@@ -132,7 +132,7 @@ def load_state(
         if mask and node.is_primary:
             state.assign_slots(mask, node)
         # The file doesn't record which candidate this node voted for, or when.
-        node.voted_to_replace_epoch, node.voted_to_replace_at = state.last_vote_epoch, now
+        node.we_voted_to_replace_in_epoch, node.we_voted_to_replace_at = state.last_vote_epoch, now
         primary = state.primary_of(node)
         if primary is not None and primary.is_primary:
             primary.flags |= NodeFlag.MIGRATE_TO
@@ -147,7 +147,7 @@ def load_state(
         }
         # The targets may have taken these slots while this node was down.
         state.unadvertised_slots = set(state.migrating_to)
-        state.availability.must_compare_data = bool(myself.slot_mask)
+        state.availability.must_compare_data_with_replicas = bool(myself.slot_mask)
     apply_config(state, config)
     return state
 

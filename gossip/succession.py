@@ -23,7 +23,7 @@ from typing import Final
 
 from ..slots import history
 from . import events, outputs
-from .failover_state import DataReport, Phase
+from .failover_state import Phase, ShardNodeDataReport
 from .messages import Fail, Heartbeat, HistoryTipExtension, MessageFlag, NodeFlag
 from .state import ClusterState, Node
 from .turn import GossipTurn
@@ -66,9 +66,9 @@ def on_heartbeat(turn: GossipTurn, sender: Node, message: Heartbeat) -> None:
         (each for each in message.extensions if isinstance(each, HistoryTipExtension)), None
     )
     if found is not None:
-        sender.data_report = DataReport(found.tip, found.was_following_primary, turn.now)
+        sender.data_report = ShardNodeDataReport(found.tip, found.was_following_primary, turn.now)
     elif not sender.supports_data_history:
-        sender.data_report = DataReport(None, header.replication_offset > 0, turn.now)
+        sender.data_report = ShardNodeDataReport(None, header.replication_offset > 0, turn.now)
     elif sender.data_report is not None:
         # The sender has restarted, and is loading its data.
         sender.data_report = sender.data_report._replace(
@@ -88,7 +88,7 @@ def compare_data_recency(turn: GossipTurn, node: Node) -> int:
     return history.is_ahead(theirs, mine) - history.is_ahead(mine, theirs)
 
 
-def has_newer_data(turn: GossipTurn, node: Node) -> bool:
+def peer_has_newer_data(turn: GossipTurn, node: Node) -> bool:
     """Return whether a node's last report outranks this node."""
     return compare_data_recency(turn, node) > 0
 
@@ -101,7 +101,7 @@ def was_following_primary(turn: GossipTurn) -> bool:
     )
     if primary is None or silence_ms is None or turn.state.replicating_from != primary.node_id:
         return False
-    if any(isinstance(change, outputs.BecomeReplica) for change in turn.changes):
+    if any(isinstance(change, outputs.BecomeReplica) for change in turn.node_state_changes):
         # Until that change is applied, the link is still the one to the previous primary.
         return False
     # A link may close long after it stopped working, so only received data counts. The stream of an
@@ -133,7 +133,7 @@ def _has_reported_data(node: Node) -> bool:
     return node.data_report is not None and node.data_report.is_current and not node.is_failing
 
 
-def _connected_replicas(state: ClusterState) -> list[Node]:
+def _siblings_that_were_following(state: ClusterState) -> list[Node]:
     """Return the shard's other replicas that report that they were following the primary."""
     primary_id = state.myself.replica_of or state.myself.node_id
     return [
@@ -146,13 +146,15 @@ def _connected_replicas(state: ClusterState) -> list[Node]:
     ]
 
 
-def _has_connected_replica(turn: GossipTurn) -> bool:
-    return was_following_primary(turn) or bool(_connected_replicas(turn.state))
+def _was_any_replica_following(turn: GossipTurn) -> bool:
+    return was_following_primary(turn) or bool(_siblings_that_were_following(turn.state))
 
 
-def outranks_connected_sibling(turn: GossipTurn) -> bool:
+def outranks_following_sibling(turn: GossipTurn) -> bool:
     """Return whether this replica has newer data than one that was following their primary."""
-    return any(compare_data_recency(turn, node) < 0 for node in _connected_replicas(turn.state))
+    return any(
+        compare_data_recency(turn, node) < 0 for node in _siblings_that_were_following(turn.state)
+    )
 
 
 def has_report_wait_expired(turn: GossipTurn, node: Node) -> bool:
@@ -174,18 +176,18 @@ def _must_wait_for_data_report(turn: GossipTurn, node: Node, *, is_strict: bool)
         is_returning = (
             node.is_primary and not node.slot_mask and turn.now - node.created_at < limit_ms
         )
-        return is_returning and has_newer_data(turn, node)
+        return is_returning and peer_has_newer_data(turn, node)
     if is_strict or not has_report_wait_expired(turn, node):
         return True
     # Without `cluster-join`, a replica's elections are as prompt as in Redis.
     may_wait_longer = turn.config.has_planner or turn.state.myself.is_primary
     is_recent = node.data_report is not None and turn.now - node.data_report.received_at < limit_ms
-    return may_wait_longer and is_recent and has_newer_data(turn, node)
+    return may_wait_longer and is_recent and peer_has_newer_data(turn, node)
 
 
 def must_wait_for_newer_data(turn: GossipTurn) -> bool:
     """Return whether this node must wait for a member that may have newer data."""
-    has_connected = _has_connected_replica(turn)
+    has_connected = _was_any_replica_following(turn)
     if has_connected and turn.state.myself.is_replica:
         return False
     is_strict = turn.config.waits_for_all_shard_nodes and not has_connected
@@ -197,16 +199,16 @@ def must_wait_for_newer_data(turn: GossipTurn) -> bool:
 
 def sibling_wait_limit_ms(turn: GossipTurn) -> int:
     """Return how long a sibling may wait for a silent member that this replica knows nothing of."""
-    is_waiting = turn.config.has_planner and not _has_connected_replica(turn)
+    is_waiting = turn.config.has_planner and not _was_any_replica_following(turn)
     return _NEWER_DATA_WAIT_TIMEOUT_FACTOR * turn.config.node_timeout_ms if is_waiting else 0
 
 
-def report_missing_members(turn: GossipTurn) -> None:
+def report_members_not_waited_for(turn: GossipTurn) -> None:
     """Report the members that this node has stopped waiting for, when it starts to serve."""
     missing = [
         node.node_id for node in _eligible_shard_members(turn.state) if not _has_reported_data(node)
     ]
-    if missing and not _has_connected_replica(turn):
+    if missing and not _was_any_replica_following(turn):
         turn.emit(events.WaitExpired(tuple(missing)))
 
 
@@ -222,28 +224,28 @@ def data_comparison_phase(turn: GossipTurn) -> Phase | None:
         replicas = (
             node for node in _eligible_shard_members(state) if node.replica_of == myself.node_id
         )
-        if any(_has_reported_data(node) and has_newer_data(turn, node) for node in replicas):
-            _request_replacement(turn)
+        if any(_has_reported_data(node) and peer_has_newer_data(turn, node) for node in replicas):
+            _request_own_replacement(turn)
             return Phase.YIELDING_TO_REPLICA
         if must_wait_for_newer_data(turn):
             return Phase.COMPARING_DATA
-        report_missing_members(turn)
+        report_members_not_waited_for(turn)
     myself.requests_replacement = False
-    turn.request_change(outputs.StartHistoryBranch())
+    turn.request_node_state_change(outputs.StartHistoryBranch())
     return None
 
 
-def _request_replacement(turn: GossipTurn) -> None:
+def _request_own_replacement(turn: GossipTurn) -> None:
     state, myself = turn.state, turn.state.myself
     if not myself.requests_replacement:
         myself.requests_replacement = True
         turn.emit(events.DataMissed(myself.node_id))
-    elif turn.now - state.replacement_requested_at < _FAIL_RESEND_INTERVAL_MS:
+    elif turn.now - state.own_replacement_requested_at < _FAIL_RESEND_INTERVAL_MS:
         return
-    state.replacement_requested_at = turn.now
+    state.own_replacement_requested_at = turn.now
     # The replicas need this node's new tip.
     turn.must_broadcast_pong = True
-    turn.broadcast(Fail(turn.header(), myself.node_id))
+    turn.broadcast(Fail(turn.build_header(), myself.node_id))
 
 
 def on_replacement_request(turn: GossipTurn, primary: Node) -> None:

@@ -32,7 +32,7 @@ from .storage import to_stored_cluster
 #: The empty result, which most ticks and replies produce.
 EMPTY_OUTPUTS: Final = Outputs()
 #: Limits the packet size. It's rare for more nodes than this to be forgotten within a minute.
-MAX_FORGOTTEN_PER_PACKET: Final = 100
+MAX_FORGOTTEN_NODES_PER_PACKET: Final = 100
 
 
 @define(eq=False)
@@ -44,8 +44,8 @@ class GossipTurn:
     rng: RandomGenerator
     local_data: LocalData
     now: int
-    changes: list[NodeStateChange] = Factory(list)
-    sends: list[Send] = Factory(list)
+    node_state_changes: list[NodeStateChange] = Factory(list)
+    packets_to_send: list[Send] = Factory(list)
     link_actions: list[LinkAction] = Factory(list)
     events: list[Event] = Factory(list)
     must_save: bool = False
@@ -72,9 +72,9 @@ class GossipTurn:
             self.emit(AssertionFailed(rule))
         return condition
 
-    def request_change(self, change: NodeStateChange) -> None:
+    def request_node_state_change(self, change: NodeStateChange) -> None:
         """Request a change to the local node."""
-        self.changes.append(change)
+        self.node_state_changes.append(change)
 
     def schedule_save(self, *, sync: bool = False) -> None:
         """Schedule a save of nodes.conf. Pass `sync` if a packet may reveal the change.
@@ -94,7 +94,13 @@ class GossipTurn:
 
     def outputs(self) -> Outputs:
         """Return the outputs of this step."""
-        if not (self.must_save or self.changes or self.sends or self.link_actions or self.events):
+        if not (
+            self.must_save
+            or self.node_state_changes
+            or self.packets_to_send
+            or self.link_actions
+            or self.events
+        ):
             return EMPTY_OUTPUTS
         # This save also includes any deferred changes.
         must_sync = self.must_save and (self.must_fsync or self.state.fsync_is_due)
@@ -103,25 +109,25 @@ class GossipTurn:
         return Outputs(
             state_to_save=to_stored_cluster(self.state) if self.must_save else None,
             must_fsync=must_sync,
-            changes=tuple(self.changes),
-            packets_to_send=tuple(self.sends),
+            node_state_changes=tuple(self.node_state_changes),
+            packets_to_send=tuple(self.packets_to_send),
             link_actions=tuple(self.link_actions),
             events=tuple(self.events),
         )
 
     # ---- packets ----
 
-    def send_on(self, link: Link, message: messages.Message) -> None:
+    def send_on_link(self, link: Link, message: messages.Message) -> None:
         """Send a message over a link."""
-        self.state.count_message(self.state.sent_counts, messages.message_type(message))
-        self.sends.append(Send(link.link_id, message))
+        self.state.count_message(self.state.sent_message_counts, messages.message_type(message))
+        self.packets_to_send.append(Send(link.link_id, message))
 
     def send_to(self, node: Node, message: messages.Message) -> bool:
         """Send a message to a node over either link. Return False if it has no link."""
         link = node.outbound_link if node.is_linked else node.inbound_link
         if link is None:
             return False
-        self.send_on(link, message)
+        self.send_on_link(link, message)
         return True
 
     def broadcast(self, message: messages.Message) -> None:
@@ -129,7 +135,7 @@ class GossipTurn:
         for node in self.state.other_members():
             self.send_to(node, message)
 
-    def header(
+    def build_header(
         self,
         message_flags: int = messages.MessageFlag.NONE,
         *,
@@ -194,7 +200,7 @@ class GossipTurn:
             found.append(messages.HumanNodename(self.config.human_nodename))
         banned = [entry for entry in self.state.banned_until.items() if entry[1] > self.now]
         # Prefer the most recent bans, which other nodes are most likely to have missed.
-        for node_id, until in banned[-MAX_FORGOTTEN_PER_PACKET:]:
+        for node_id, until in banned[-MAX_FORGOTTEN_NODES_PER_PACKET:]:
             found.append(messages.ForgottenNode(node_id, -(-(until - self.now) // 1000)))
         found.append(messages.ShardId(self.state.myself.shard_id))
         return tuple(found)
@@ -225,7 +231,7 @@ class GossipTurn:
         """Assign slots to `owner`, or unassign them. Return the mask each former owner lost."""
         had_migrations = bool(self.state.migrating_to)
         lost = self.state.assign_slots(mask, owner)
-        self.request_change(
+        self.request_node_state_change(
             SlotOwnerChanged(mask_to_bitmap(mask), None if owner is None else owner.node_id)
         )
         if had_migrations:
@@ -238,7 +244,7 @@ class GossipTurn:
         """Report the migrating and importing slots."""
         state = self.state
         migrating_to = state.migrating_to or state.primary_migrating_to
-        self.request_change(
+        self.request_node_state_change(
             OpenSlotsChanged(
                 tuple(sorted(migrating_to.items())),
                 tuple(sorted(state.importing_from.items())),
@@ -250,7 +256,7 @@ class GossipTurn:
         self.state.replicating_from = None
         if primary.has_address:
             self.state.replicating_from = primary.node_id
-            self.request_change(
+            self.request_node_state_change(
                 BecomeReplica(primary.node_id, primary.ip, primary.port, primary.pport)
             )
 

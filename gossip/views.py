@@ -247,7 +247,10 @@ def format_cluster_info(
         "cluster_current_epoch": state.current_epoch,
         "cluster_my_epoch": shown.config_epoch,
     }
-    for direction, by_type in (("sent", state.sent_counts), ("received", state.received_counts)):
+    for direction, by_type in (
+        ("sent", state.sent_message_counts),
+        ("received", state.received_message_counts),
+    ):
         for type_number in sorted(by_type):
             if type_number < len(MESSAGE_NAMES):
                 name = MESSAGE_NAMES[type_number]

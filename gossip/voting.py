@@ -44,11 +44,14 @@ def on_vote_request(
     primary = state.primary_of(candidate)
     state.last_vote_epoch = state.current_epoch
     if primary is not None:
-        primary.voted_for_replica_at, primary.voted_for_replica_id = turn.now, candidate.node_id
+        primary.we_voted_for_its_replica_at, primary.replica_id_we_voted_for = (
+            turn.now,
+            candidate.node_id,
+        )
     no_failover_promises.record_vote_to_replace(turn, bitmap_to_mask(message.header.slots))
     turn.schedule_save(sync=True)
     turn.emit(events.VoteGranted(candidate.node_id, state.current_epoch))
-    turn.send_on(link, FailoverAuthAck(turn.header()))
+    turn.send_on_link(link, FailoverAuthAck(turn.build_header()))
 
 
 def on_tick(turn: GossipTurn) -> None:
@@ -66,7 +69,7 @@ def on_tick(turn: GossipTurn) -> None:
         if is_expired:
             # The candidate has given up by now.
             continue
-        candidate = state.maybe_member(candidate_id)
+        candidate = state.find_member(candidate_id)
         link = None if candidate is None else candidate.inbound_link or candidate.outbound_link
         if candidate is not None and link is not None and link.is_up:
             on_vote_request(turn, link, candidate, message)
@@ -102,7 +105,7 @@ def _vote_refusal_reason(
 
 def _must_defer_vote(turn: GossipTurn, header: Header) -> bool:
     if header.message_flags & MessageFlag.FORCEACK:
-        return no_failover_promises.may_predecessor_still_vote(turn)
+        return no_failover_promises.may_replaced_primary_still_vote(turn)
     return no_failover_promises.is_bound_by_promise(turn, bitmap_to_mask(header.slots))
 
 
@@ -113,9 +116,12 @@ def has_voted(state: ClusterState) -> bool:
 
 def voted_for_other_replica(turn: GossipTurn, primary: Node, candidate: Node) -> bool:
     """Return whether this node recently voted for another replica of the same primary."""
-    if primary.voted_for_replica_at is None or primary.voted_for_replica_id == candidate.node_id:
+    if (
+        primary.we_voted_for_its_replica_at is None
+        or primary.replica_id_we_voted_for == candidate.node_id
+    ):
         return False
-    return turn.now - primary.voted_for_replica_at < 2 * turn.config.node_timeout_ms
+    return turn.now - primary.we_voted_for_its_replica_at < 2 * turn.config.node_timeout_ms
 
 
 def is_stale_claim(turn: GossipTurn, slots: bytes, config_epoch: int) -> bool:

@@ -78,7 +78,7 @@ from .scripting.scripts import ScriptCache
 from .settings import apply_settings
 from .sources.hooks import SourceHooks
 from .sources.loads import SourceLoads
-from .sources.reading import ReadThrough
+from .sources.read_through import ReadThrough
 from .sources.write_behind import WriteBehindQueue, write_behind_info_fields
 from .sources.write_through import SaveConfirmations
 from .values.producers import ProducerExpiryCycle
@@ -193,14 +193,14 @@ class Machine:
             shutdown.advance,
             traffic.on_tick,
         ]
-        self.parts[ResidentMemory].usage_by_category = self._memory_categories
+        self.parts[ResidentMemory].usage_by_category = self._non_data_memory_by_category
         #: The sections of INFO.
         sections = add(create_info_registry(self.parts))
-        sections.add("modules", modules_info_section)
-        sections.add("modules", metadata_info_section)
-        sections.add("stats", write_behind_info_fields)
+        sections.add_provider("modules", modules_info_section)
+        sections.add_provider("modules", metadata_info_section)
+        sections.add_provider("stats", write_behind_info_fields)
 
-    def _memory_categories(self) -> dict[str, int]:
+    def _non_data_memory_by_category(self) -> dict[str, int]:
         """Return the memory usage other than data, by the names that the log uses."""
         use = measure_memory_usage(self._context, self.clients, self.persistence, self.replication)
         return {
@@ -227,7 +227,7 @@ class Machine:
             cluster.routing.check_can_serve, cluster.routing.fast_path_slots
         )
         links = add(make(ShardLinks, cluster.durable_shard))
-        cluster.durable_shard.set_link_handler(links)
+        cluster.durable_shard.set_replication_link_hooks(links)
         add(make(NodeAuthentication))
         self.parts[ReadThrough].redirect_to_primary = cluster.routing.ask_redirect_to_primary
         migration = add(make(SlotMigrationCoordinator))
@@ -272,4 +272,4 @@ class Machine:
         is_halted = (
             switches.cron_is_paused or self.clock.are_clients_paused or self.loading.is_active
         )
-        return switches.active_expiry and not is_halted
+        return switches.is_active_expiry_enabled and not is_halted

@@ -65,7 +65,7 @@ def apply_settings(parts: NodeParts) -> None:
         log.threshold = config.slowlog_log_slower_than
         log.set_max_length(config.slowlog_max_len)
         # With such a low threshold, each command must be timed, which only the gate does.
-        gate.set_required_for_all("slowlog", 0 <= config.slowlog_log_slower_than < 1000)
+        gate.require_gate_for_all_clients("slowlog", 0 <= config.slowlog_log_slower_than < 1000)
 
     def large_commands() -> None:
         requests, replies = stats.large_request_log, stats.large_reply_log
@@ -73,21 +73,21 @@ def apply_settings(parts: NodeParts) -> None:
         replies.threshold = config.commandlog_reply_larger_than
         requests.set_max_length(config.commandlog_large_request_max_len)
         replies.set_max_length(config.commandlog_large_reply_max_len)
-        gate.measure_command_sizes(requests.threshold >= 0 or replies.threshold >= 0)
+        gate.set_commandlog_sizes_enabled(requests.threshold >= 0 or replies.threshold >= 0)
 
     def slot_use() -> None:
-        gate.measure_slots(config.cluster_enabled and config.cluster_slot_stats_enabled)
+        gate.set_slot_stats_enabled(config.cluster_enabled and config.cluster_slot_stats_enabled)
 
     def latency() -> None:
         stats.latency.set_threshold(config.latency_monitor_threshold)
-        gate.set_required_for_all("latency", 0 < config.latency_monitor_threshold <= 1)
+        gate.require_gate_for_all_clients("latency", 0 < config.latency_monitor_threshold <= 1)
 
     def memory_policy() -> None:
         memory.set_policy(EvictionPolicy(config.maxmemory_policy))
 
     def bulk_length() -> None:
         for session in parts[Clients].sessions.values():
-            session.stream.set_bulk_max(config.proto_max_bulk_len)
+            session.request_stream.set_bulk_max(config.proto_max_bulk_len)
 
     def collection_limits() -> None:
         for name in _ENCODING_LIMIT_NAMES:
@@ -134,7 +134,7 @@ def _apply_compression(context: NodeContext) -> str | None:
 def _apply_slowlog_entry_limits(context: NodeContext) -> None:
     stats, config = context.request_stats, context.config
     for log in (stats.slow_log, stats.large_request_log, stats.large_reply_log):
-        log.arguments_max = config.slowlog_entry_max_argc
+        log.logged_args_max = config.slowlog_entry_max_argc
         log.argument_max_bytes = config.slowlog_entry_max_string_len
 
 
@@ -145,7 +145,7 @@ def _validate_cluster_durable(config: Config) -> str | None:
 
 def _apply_user_and_rename_lines(config: Config, gate: Gate, accounts: Accounts) -> None:
     """Apply the `user` and `rename-command` lines of the configuration file, in order."""
-    users = [args for name, args in config.unhandled_lines if name == "user"]
+    users = [args for name, args in config.lines_without_handler if name == "user"]
     if config.aclfile and users:
         raise _config_line_error("aclfile", [config.aclfile], _ACL_SOURCES_CONFLICT_MESSAGE)
     if config.aclfile:
@@ -154,7 +154,7 @@ def _apply_user_and_rename_lines(config: Config, gate: Gate, accounts: Accounts)
     reason = accounts.load_user_lines(users)
     if reason is not None:
         raise ConfigFileError(None, "user", reason)
-    for name, args in config.unhandled_lines:
+    for name, args in config.lines_without_handler:
         if name == "rename-command":
             reason = gate.rename_command(encode_lossless(args[0]), encode_lossless(args[1]))
             if reason is not None:

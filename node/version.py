@@ -9,4 +9,4 @@ REDIS_VERSION = "8.8.0"
 REDIS_VERSION_NUMBER = 80800
 #: The version that replicas report to their primary. Only Valkey uses it: replicas with at least
 #: this version receive Valkey's own format, which includes hash field TTLs.
-VALKEY_VERSION = "9.0.0"
+REPORTED_VALKEY_VERSION = "9.0.0"

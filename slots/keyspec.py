@@ -29,14 +29,14 @@ class InvalidKeySpecError(Exception):
 
 
 @frozen
-class BeginIndex:
+class BeginAtIndex:
     """The keys start at a fixed position."""
 
     position: int
 
 
 @frozen
-class BeginKeyword:
+class BeginAfterKeyword:
     """The keys follow a keyword, searched for from `start_from` (backward if negative)."""
 
     keyword: str
@@ -62,10 +62,10 @@ class FindRange:
 
 
 @frozen
-class FindKeyNumber:
+class FindByKeyCount:
     """An argument gives the number of keys. Both positions are relative to the start."""
 
-    key_number_index: int
+    key_count_index: int
     first_key: int
     key_step: int
 
@@ -80,8 +80,8 @@ class KeySpec:
     """The description of one group of keys in a command's arguments."""
 
     flags: tuple[str, ...]
-    begin_search: BeginIndex | BeginKeyword | BeginUnknown
-    find: FindRange | FindKeyNumber | FindUnknown
+    begin_search: BeginAtIndex | BeginAfterKeyword | BeginUnknown
+    find: FindRange | FindByKeyCount | FindUnknown
     notes: str = ""
     custom_finder: CustomKeyFinder | None = field(default=None, eq=False, repr=False)
 
@@ -92,7 +92,7 @@ class KeySpec:
 
 def single_key_spec(position: int, *flags: str, notes: str = "") -> KeySpec:
     """Return a spec for a single key at a fixed position."""
-    return KeySpec(flags, BeginIndex(position), FindRange(0, 1, 0), notes)
+    return KeySpec(flags, BeginAtIndex(position), FindRange(0, 1, 0), notes)
 
 
 def key_range_spec(
@@ -102,19 +102,19 @@ def key_range_spec(
 
     `last` is relative to `first`, or to the end of the arguments if it is negative.
     """
-    return KeySpec(flags, BeginIndex(first), FindRange(last, step, limit), notes)
+    return KeySpec(flags, BeginAtIndex(first), FindRange(last, step, limit), notes)
 
 
 def keynum_spec(position: int, *flags: str, first_key: int = 1, step: int = 1) -> KeySpec:
     """Return a spec for keys that follow a key count at `position`."""
-    return KeySpec(flags, BeginIndex(position), FindKeyNumber(0, first_key, step))
+    return KeySpec(flags, BeginAtIndex(position), FindByKeyCount(0, first_key, step))
 
 
 def keyword_key_spec(
-    keyword: str, start_from: int, find: FindRange | FindKeyNumber, *flags: str, notes: str = ""
+    keyword: str, start_from: int, find: FindRange | FindByKeyCount, *flags: str, notes: str = ""
 ) -> KeySpec:
     """Return a spec for keys that follow a keyword."""
-    return KeySpec(flags, BeginKeyword(keyword, start_from), find, notes)
+    return KeySpec(flags, BeginAfterKeyword(keyword, start_from), find, notes)
 
 
 def unknown_key_spec(*flags: str, notes: str = "") -> KeySpec:
@@ -130,7 +130,7 @@ def with_custom_finder(spec: KeySpec, custom_finder: CustomKeyFinder) -> KeySpec
 def _maybe_first_key_position(spec: KeySpec, args: Sequence[bytes]) -> int | None:
     """Return the position at which a spec's keys start, or None if it can't be found."""
     begin = spec.begin_search
-    if isinstance(begin, BeginIndex):
+    if isinstance(begin, BeginAtIndex):
         return begin.position
     if isinstance(begin, BeginUnknown):
         return None
@@ -163,8 +163,8 @@ def _positions_from_start(
             last = first + (count - first) // find.limit + find.last_key
         else:
             last = count + find.last_key
-    elif isinstance(find, FindKeyNumber):
-        number_at = first + find.key_number_index
+    elif isinstance(find, FindByKeyCount):
+        number_at = first + find.key_count_index
         if number_at >= count:
             raise InvalidKeySpecError
         key_count = _parse_key_count_untrusted(args[number_at])
@@ -246,9 +246,9 @@ def key_range_for_core(specs: Sequence[KeySpec]) -> tuple[int, int, int]:
     if not specs:
         return 0, 0, 1
     begin, find = specs[0].begin_search, specs[0].find
-    if len(specs) == 1 and begin == BeginIndex(2) and find == FindKeyNumber(0, 1, 1):
+    if len(specs) == 1 and begin == BeginAtIndex(2) and find == FindByKeyCount(0, 1, 1):
         return -2, -1, 1
-    if isinstance(begin, BeginKeyword) and begin.keyword == "STREAMS":
+    if isinstance(begin, BeginAfterKeyword) and begin.keyword == "STREAMS":
         return -3, -1, 1
     if has_movable_keys(specs) or any(
         spec.custom_finder is not None or (isinstance(spec.find, FindRange) and spec.find.limit)
@@ -270,12 +270,12 @@ def has_movable_keys(specs: Sequence[KeySpec]) -> bool:
 
 
 def _is_fixed_index_range(spec: KeySpec) -> bool:
-    return isinstance(spec.begin_search, BeginIndex) and isinstance(spec.find, FindRange)
+    return isinstance(spec.begin_search, BeginAtIndex) and isinstance(spec.find, FindRange)
 
 
 def _first_last_step(spec: KeySpec) -> tuple[int, int, int]:
     """Return (first key, last key, step) for a range. A negative last counts from the end."""
-    assert isinstance(spec.begin_search, BeginIndex)
+    assert isinstance(spec.begin_search, BeginAtIndex)
     assert isinstance(spec.find, FindRange)
     first, last = spec.begin_search.position, spec.find.last_key
     return first, last if last < 0 else first + last, spec.find.key_step

@@ -88,7 +88,7 @@ def plan_create(
     mixed = _interleave_by(nodes, lambda node: node.location.machine)
     mixed = _interleave_by(mixed, lambda node: node.location.zone)
     primaries, rest = mixed[:primary_count], mixed[primary_count:]
-    shards = _attach_replicas(primaries, rest, replicas_per_primary)
+    shards = _assign_replicas_to_primaries(primaries, rest, replicas_per_primary)
     _spread_replicas(shards)
     return CreatePlan(
         tuple(
@@ -122,7 +122,7 @@ def _interleave_by(nodes: Sequence[_Node], key: Callable[[_Node], str]) -> list[
     return [node for turn in zip_longest(*groups.values()) for node in turn if node is not None]
 
 
-def _attach_replicas(
+def _assign_replicas_to_primaries(
     primaries: Sequence[_Node], free_nodes: Sequence[_Node], replicas_per_primary: int
 ) -> list[list[_Node]]:
     """Assign the replicas, and return the nodes of each shard with the primary first."""

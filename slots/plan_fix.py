@@ -9,7 +9,7 @@ on the nodes in order.
   keys in it. If both ends still have a migration open, it is completed rather than reverted.
 * A slot with exactly one owner keeps that owner. If several nodes or none claim a slot, it goes to
   the node with the most keys. A claim that the cluster hasn't agreed on needs a new config epoch
-  (`TakeSlot`).
+  (`ForceClaimSlot`).
 * An unreachable primary may own slots that appear unassigned, and hold keys that appear lost.
   Nothing is repaired while a primary is unreachable, unless `with_unreachable_primaries` is set.
 
@@ -34,12 +34,12 @@ class NodeView:
 
     node_id: str
     #: The slots that the node claims to own.
-    slots: SlotSet = field(factory=SlotSet)
+    claimed_slots: SlotSet = field(factory=SlotSet)
     #: Map each open slot to the ID of its target or source node.
     migrating: Mapping[int, str] = field(factory=dict)
     importing: Mapping[int, str] = field(factory=dict)
     #: The number of keys in each slot that has any, whether the node owns it or not.
-    key_counts: Mapping[int, int] = field(factory=dict)
+    key_count_by_slot: Mapping[int, int] = field(factory=dict)
     is_replica: bool = False
     is_reachable: bool = True
     #: The node's view of each owner's slots, or None if it wasn't queried.
@@ -62,7 +62,7 @@ class SlotProblem(Enum):
 
 
 @frozen
-class TakeSlot:
+class ForceClaimSlot:
     """Run DELSLOTS, ADDSLOTS, SETSLOT STABLE and BUMPEPOCH on a node in one transaction."""
 
     node_id: str
@@ -122,7 +122,7 @@ class SetSlotStable:
 
 
 RepairAction = (
-    TakeSlot | SetSlotOwner | SetSlotImporting | MoveKeys | FinishMigration | SetSlotStable
+    ForceClaimSlot | SetSlotOwner | SetSlotImporting | MoveKeys | FinishMigration | SetSlotStable
 )
 
 
@@ -161,7 +161,7 @@ def find_ownership_disagreements(views: Iterable[NodeView]) -> dict[str, SlotSet
     table = SlotTable()
     for view in views:
         if not view.is_replica:
-            table.assign_all(view.slots, view.node_id)
+            table.assign_all(view.claimed_slots, view.node_id)
     truth = {owner: table.slots_of(owner) for owner in table.owners()}
     found = {}
     for view in views:
@@ -186,17 +186,17 @@ def plan_fix(
     if not primaries:
         return FixPlan(no_repair_reason=NoRepairReason.NO_PRIMARY)
     diagnosis = _Diagnosis.of(primaries, search_several_owners)
-    if not diagnosis.all_slots():
+    if not diagnosis.all_slots_to_repair():
         return FixPlan()
     if len(primaries) < len(all_primaries) and not with_unreachable_primaries:
         return FixPlan(no_repair_reason=NoRepairReason.UNREACHABLE_PRIMARIES)
-    slot_counts = {view.node_id: len(view.slots) for view in primaries}
+    slot_counts = {view.node_id: len(view.claimed_slots) for view in primaries}
     repairs = []
     for slot in diagnosis.open_slots:
-        repairs.append(_SlotRepairBuilder.of(slot, primaries).repair_open())
+        repairs.append(_SlotRepairBuilder.of(slot, primaries).repair_open_slot())
     repairs += _cover_unassigned_slots(diagnosis.uncovered_slots, primaries, slot_counts)
     for slot in diagnosis.multi_owner_slots:
-        repairs.append(_SlotRepairBuilder.of(slot, primaries).repair_disputed())
+        repairs.append(_SlotRepairBuilder.of(slot, primaries).repair_multi_owner_slot())
     return FixPlan(tuple(repairs))
 
 
@@ -206,7 +206,7 @@ def _cover_unassigned_slots(
     """Assign uncovered slots. Empty slots go in contiguous runs to balance the nodes."""
     repairs, empty, owner_ids = [], [], []
     for slot in slots:
-        repair = _SlotRepairBuilder.of(slot, primaries).repair_uncovered(slot_counts)
+        repair = _SlotRepairBuilder.of(slot, primaries).repair_uncovered_slot(slot_counts)
         slot_counts[repair.owner_id] += 1
         if repair.problem is SlotProblem.UNCOVERED_WITHOUT_KEYS:
             empty.append(repair)
@@ -214,7 +214,7 @@ def _cover_unassigned_slots(
         else:
             repairs.append(repair)
     for repair, owner_id in zip(empty, sorted(owner_ids), strict=True):
-        take = TakeSlot(owner_id, repair.slot, repair.problem.value)
+        take = ForceClaimSlot(owner_id, repair.slot, repair.problem.value)
         repairs.append(SlotRepair(repair.slot, repair.problem, owner_id, (take,)))
     return repairs
 
@@ -232,11 +232,11 @@ class _Diagnosis:
         covered, claimed_twice, stray = SlotSet(), SlotSet(), SlotSet()
         marks: set[int] = set()
         for view in primaries:
-            claimed_twice |= covered & view.slots
-            covered |= view.slots
+            claimed_twice |= covered & view.claimed_slots
+            covered |= view.claimed_slots
             marks |= view.migrating.keys() | view.importing.keys()
-            held = SlotSet.of(slot for slot, count in view.key_counts.items() if count)
-            stray |= held - view.slots
+            held = SlotSet.of(slot for slot, count in view.key_count_by_slot.items() if count)
+            stray |= held - view.claimed_slots
         open_slots = SlotSet.of(marks)
         disputed = (claimed_twice | stray) & covered - open_slots
         return cls(
@@ -245,7 +245,7 @@ class _Diagnosis:
             disputed if search_several_owners else SlotSet(),
         )
 
-    def all_slots(self) -> SlotSet:
+    def all_slots_to_repair(self) -> SlotSet:
         """Return all slots that need repair."""
         return self.open_slots | self.uncovered_slots | self.multi_owner_slots
 
@@ -264,10 +264,10 @@ class _SlotRepairBuilder:
         return cls(slot, primaries)
 
     def _key_count(self, node: NodeView) -> int:
-        return node.key_counts.get(self.slot, 0)
+        return node.key_count_by_slot.get(self.slot, 0)
 
     def _claimants(self) -> list[NodeView]:
-        return [node for node in self.nodes if self.slot in node.slots]
+        return [node for node in self.nodes if self.slot in node.claimed_slots]
 
     def _node_with_most_keys(self, nodes: Sequence[NodeView]) -> NodeView:
         """Return the node with the most keys. Ties go to the first, for determinism."""
@@ -282,7 +282,7 @@ class _SlotRepairBuilder:
         """Point a node at the slot's owner, move its keys there, and close the slot on it."""
         slot, key_count = self.slot, self._key_count(node)
         is_marked = slot in node.importing or slot in node.migrating
-        if is_new_owner or slot in node.slots:
+        if is_new_owner or slot in node.claimed_slots:
             self._announce_owner(node, owner, reason)
         if key_count:
             if slot not in node.importing:
@@ -295,7 +295,7 @@ class _SlotRepairBuilder:
 
     def _announce_owner(self, node: NodeView, owner: NodeView, reason: str) -> None:
         # An owner that has keys rejects SETSLOT NODE, so its claim must be dropped first.
-        claims = self.slot in node.slots
+        claims = self.slot in node.claimed_slots
         self.actions.append(SetSlotOwner(node.node_id, self.slot, owner.node_id, claims, reason))
 
     def _announce_owner_to_others(
@@ -307,7 +307,7 @@ class _SlotRepairBuilder:
             if node is not owner and node.node_id not in known:
                 self._announce_owner(node, owner, reason)
 
-    def repair_uncovered(self, slot_counts: Mapping[str, int]) -> SlotRepair:
+    def repair_uncovered_slot(self, slot_counts: Mapping[str, int]) -> SlotRepair:
         """Assign the slot to the node with the most keys in it, or else the fewest slots."""
         holders = [node for node in self.nodes if self._key_count(node)]
         if not holders:
@@ -321,19 +321,19 @@ class _SlotRepairBuilder:
                 else SlotProblem.UNCOVERED_KEYS_ON_ONE
             )
             owner = self._node_with_most_keys(holders)
-        self.actions.append(TakeSlot(owner.node_id, self.slot, case.value))
+        self.actions.append(ForceClaimSlot(owner.node_id, self.slot, case.value))
         for node in holders:
             if node is not owner:
                 self._move_keys_to_owner(node, owner, case.value, is_new_owner=True)
         return self._build_repair(case, owner)
 
-    def repair_disputed(self) -> SlotRepair:
+    def repair_multi_owner_slot(self) -> SlotRepair:
         """Choose a single owner, and move all keys to it."""
         claimants = self._claimants()
         owner = self._node_with_most_keys(claimants)
         if len(claimants) > 1:
             case = SlotProblem.SEVERAL_OWNERS
-            self.actions.append(TakeSlot(owner.node_id, self.slot, case.value))
+            self.actions.append(ForceClaimSlot(owner.node_id, self.slot, case.value))
         else:
             case = SlotProblem.STRAY_KEYS
         involved = [node for node in claimants if node is not owner]
@@ -344,7 +344,7 @@ class _SlotRepairBuilder:
             self._announce_owner_to_others(owner, involved, case.value)
         return self._build_repair(case, owner)
 
-    def repair_open(self) -> SlotRepair:
+    def repair_open_slot(self) -> SlotRepair:
         """Complete the migration if possible, or otherwise revert it."""
         slot = self.slot
         claimants = self._claimants()
@@ -373,14 +373,14 @@ class _SlotRepairBuilder:
             node
             for node in self.nodes
             if node is not owner
-            and (node in marked or self._key_count(node) or self.slot in node.slots)
+            and (node in marked or self._key_count(node) or self.slot in node.claimed_slots)
         ]
 
     def _repair_open_without_owner(
         self, owner: NodeView, claimants: Sequence[NodeView]
     ) -> SlotRepair:
         case = SlotProblem.SEVERAL_OWNERS if claimants else self._classify_uncovered_slot()
-        self.actions.append(TakeSlot(owner.node_id, self.slot, case.value))
+        self.actions.append(ForceClaimSlot(owner.node_id, self.slot, case.value))
         marked = [
             node
             for node in self.nodes

@@ -49,7 +49,7 @@ def index_primaries_by_id(primaries: Sequence[Primary]) -> dict[str, Primary]:
     return found
 
 
-def pick_slots(sources: Sequence[Primary], count: int) -> list[tuple[int, str]]:
+def pick_slots_proportionally(sources: Sequence[Primary], count: int) -> list[tuple[int, str]]:
     """Pick `count` slots from the sources, proportionally. Return (slot, owner) pairs.
 
     As in redis-cli, the largest source's share is rounded up, the other shares are rounded down,

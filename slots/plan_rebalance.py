@@ -16,7 +16,13 @@ from attrs import define, field, frozen
 
 from .arithmetic import to_float32
 from .hashing import SLOT_COUNT
-from .plan_moves import PlanError, Primary, SlotMove, index_primaries_by_id, pick_slots
+from .plan_moves import (
+    PlanError,
+    Primary,
+    SlotMove,
+    index_primaries_by_id,
+    pick_slots_proportionally,
+)
 from .slotset import SlotSet
 
 DEFAULT_THRESHOLD_PERCENT: Final = 2.0
@@ -128,7 +134,7 @@ def _move_surplus_to_deficit(
         target, source = ordered[low], ordered[high]
         count = min(-target.surplus_slots, source.surplus_slots)
         if count > 0:
-            picked = pick_slots([Primary(source.node_id, source.slots)], count)
+            picked = pick_slots_proportionally([Primary(source.node_id, source.slots)], count)
             source.slots -= SlotSet.of(slot for slot, _ in picked)
             transfers.append(Transfer(source.node_id, target.node_id, count))
             moves += [SlotMove(slot, source.node_id, target.node_id) for slot, _ in picked]
@@ -147,13 +153,13 @@ class _NodeLoad:
 
     node_id: str
     surplus_load: float
-    threshold: float
+    tolerated_surplus_load: float
     #: (load, slot) pairs, lightest first. Slots without load are never moved.
     slot_loads: list[tuple[float, int]] = field(factory=list)
 
     @property
     def is_beyond_threshold(self) -> bool:
-        return abs(self.surplus_load) > self.threshold
+        return abs(self.surplus_load) > self.tolerated_surplus_load
 
 
 def plan_rebalance_by_load(
@@ -181,7 +187,7 @@ def plan_rebalance_by_load(
     for node in nodes:
         expected = total * weight_of[node.node_id] / total_weight
         node.surplus_load -= expected
-        node.threshold = expected * threshold_percent / 100
+        node.tolerated_surplus_load = expected * threshold_percent / 100
     excess = {node.node_id: node.surplus_load for node in nodes}
     moves = _plan_load_moves(nodes, {slot: p.node_id for p in primaries for slot in p.slots})
     return RebalancePlan(excess, tuple(_transfers_of(moves)), tuple(moves))
@@ -196,7 +202,7 @@ def _plan_load_moves(nodes: Sequence[_NodeLoad], owner_of: Mapping[int, str]) ->
     while any(node.is_beyond_threshold for node in nodes):
         source = max(nodes, key=lambda node: node.surplus_load)
         target = min(nodes, key=lambda node: node.surplus_load)
-        picked = _maybe_pick_slot(source, target)
+        picked = _maybe_pick_slot_to_move(source, target)
         if picked is None:
             break
         load, slot = picked
@@ -212,7 +218,7 @@ def _plan_load_moves(nodes: Sequence[_NodeLoad], owner_of: Mapping[int, str]) ->
     ]
 
 
-def _maybe_pick_slot(source: _NodeLoad, target: _NodeLoad) -> tuple[float, int] | None:
+def _maybe_pick_slot_to_move(source: _NodeLoad, target: _NodeLoad) -> tuple[float, int] | None:
     """Return the heaviest slot that doesn't overshoot, or else one that still helps."""
     capacity = min(source.surplus_load, -target.surplus_load)
     index = bisect_right(source.slot_loads, capacity, key=lambda pair: pair[0])

@@ -7,7 +7,13 @@ to resume it.
 
 from collections.abc import Sequence
 
-from .plan_moves import PlanError, Primary, SlotMove, index_primaries_by_id, pick_slots
+from .plan_moves import (
+    PlanError,
+    Primary,
+    SlotMove,
+    index_primaries_by_id,
+    pick_slots_proportionally,
+)
 from .slotset import SlotSet
 
 
@@ -32,11 +38,12 @@ def plan_reshard(
         sources = [known[source_id] for source_id in dict.fromkeys(source_ids)]
     _require(bool(sources), "there is no source")
     return [
-        SlotMove(slot, source_id, target_id) for slot, source_id in pick_slots(sources, slot_count)
+        SlotMove(slot, source_id, target_id)
+        for slot, source_id in pick_slots_proportionally(sources, slot_count)
     ]
 
 
-def plan_reshard_slots(
+def plan_reshard_specific_slots(
     primaries: Sequence[Primary], target_id: str, slots: SlotSet
 ) -> list[SlotMove]:
     """Return the moves that give the target these slots, skipping any it already owns."""

@@ -96,7 +96,7 @@ class RoutingRequest:
     #: EXEC itself writes nothing, but one of the queued commands does.
     has_queued_write: bool = False
     #: SPUBLISH, SSUBSCRIBE, SUNSUBSCRIBE: channels are routed, but need not exist.
-    is_pubsub_shard: bool = False
+    is_sharded_pubsub: bool = False
     is_migrate: bool = False
     #: MOVE and COPY: whether a key is here can differ from one database to the other.
     spans_databases: bool = False
@@ -113,7 +113,7 @@ class RoutingState:
     #: The node we replicate from; None for a primary.
     primary_id: str | None = None
     #: The cluster state. The caller decides whether uncovered slots make the cluster unhealthy.
-    is_healthy: bool = True
+    is_cluster_state_ok: bool = True
     allow_reads_when_down: bool = False
     allow_pubsubshard_when_down: bool = True
     #: Serve commands with keys in several slots if this node owns all of them.
@@ -146,8 +146,8 @@ def route(
             if not view.allow_cross_slot:
                 return _CROSS_SLOT
             return _route_multiple_slots(view, request, has_key, is_asking, is_readonly)
-    if not view.is_healthy:
-        refusal = _check_allowed_while_down(view, request)
+    if not view.is_cluster_state_ok:
+        refusal = _maybe_cluster_down_error(view, request)
         if refusal is not None:
             return refusal
     open_slot = _maybe_route_open_slot(view, request, slot, owner, has_key, is_asking, is_readonly)
@@ -155,7 +155,7 @@ def route(
         return open_slot
     if owner == view.my_id:
         return ServeLocally(slot)
-    may_read_here = is_readonly or request.is_pubsub_shard
+    may_read_here = is_readonly or request.is_sharded_pubsub
     writes = request.is_write or request.has_queued_write
     if may_read_here and not writes and owner == view.primary_id:
         return ServeLocally(slot)
@@ -188,8 +188,8 @@ def _route_multiple_slots(
     return decisions[0] if len(nodes) == 1 else _CROSS_SLOT
 
 
-def _check_allowed_while_down(view: RoutingState, request: RoutingRequest) -> ClusterDown | None:
-    if request.is_pubsub_shard:
+def _maybe_cluster_down_error(view: RoutingState, request: RoutingRequest) -> ClusterDown | None:
+    if request.is_sharded_pubsub:
         if view.allow_pubsubshard_when_down:
             return None
         return ClusterDown(DownReason.CLUSTER_DOWN)
@@ -221,7 +221,7 @@ def _maybe_route_open_slot(
         return _TRY_AGAIN
     missing_count = 0
     # The source serves a shard channel until the slot's ownership changes.
-    if not request.is_pubsub_shard:
+    if not request.is_sharded_pubsub:
         missing_count = sum(not has_key(key) for key in request.keys)
     if target is not None:
         if not missing_count:
@@ -241,7 +241,7 @@ def route_blocked_client(
     While the cluster is down, the client is unblocked even if reads are allowed, because the write
     it is waiting for may never arrive.
     """
-    if not view.is_healthy:
+    if not view.is_cluster_state_ok:
         return ClusterDown(DownReason.CLUSTER_DOWN)
     slot = key_slot(key)
     owner = view.table.owner(slot)

@@ -14,7 +14,7 @@ from .hashing import SLOT_COUNT
 
 _ALL_SLOTS: Final = range(SLOT_COUNT)
 #: Translates the ASCII digits `0` and `1` to falsy and truthy bytes.
-_DIGIT_TO_BOOL_TABLE: Final = bytes.maketrans(b"01", b"\0\1")
+_BIT_CHAR_TO_BYTE_TABLE: Final = bytes.maketrans(b"01", b"\0\1")
 _FULL_MASK: Final = (1 << SLOT_COUNT) - 1
 
 
@@ -132,7 +132,7 @@ class SlotSet:
         return self._mask != 0
 
     def __iter__(self) -> Iterator[int]:
-        return compress(_ALL_SLOTS, self._bit_string().encode().translate(_DIGIT_TO_BOOL_TABLE))
+        return compress(_ALL_SLOTS, self._bit_string().encode().translate(_BIT_CHAR_TO_BYTE_TABLE))
 
     def __repr__(self) -> str:
         return f"SlotSet.of_text({self.text()!r})"

@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, settings
 
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
-from clustrio.tools.local.server_process import CLUSTRIO, fast_launchers
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, fast_launchers
 
 from .support.compressing import ForcedCompressionPatch
 from .support.engines import INSTALL_COMMAND, are_all_installed
@@ -116,7 +116,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if IS_LINUX:
-        fast_launchers[CLUSTRIO] = fork_server
+        fast_launchers[CLUSTRIO_SERVER_COMMAND] = fork_server
     # A node that recovered from internal errors would hide them from the tests.
     os.environ[FATAL_BUGS_ENV_VAR] = "1"
     # There are many tests, and each in-memory node has tens of thousands of dicts. With the default

@@ -134,7 +134,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         terminal.redirect_stdout_to_null()
         return 1
     except (OSError, UnsupportedError) as failure:
-        from .common.parsing import format_os_error
+        from .common.argument_parsing import format_os_error
 
         text = format_os_error(failure) if isinstance(failure, OSError) else failure
         print(" ".join(["clustrio", *args[:1]]) + f": {text}", file=sys.stderr)
@@ -156,7 +156,7 @@ def _dispatch(args: Sequence[str]) -> int:
         return 0
     subcommand = SUBCOMMANDS.get(first)
     if subcommand is None:
-        from .common.parsing import did_you_mean
+        from .common.argument_parsing import did_you_mean
 
         hint = did_you_mean(_SYNONYMS.get(first, first), SUBCOMMANDS) or "\n\n" + help_text()
         print(f"clustrio: unknown subcommand {first!r}.{hint}", file=sys.stderr)

@@ -12,7 +12,7 @@ from typing import Final
 
 from .__main__ import SUBCOMMANDS
 from .admin import cli as admin
-from .common.parsing import HelpFormatter, Parser, visible_option_names
+from .common.argument_parsing import HelpFormatter, Parser, visible_option_names
 
 #: Maps the words typed so far (such as " cluster check") to the possible next words and their
 #: descriptions.
@@ -32,13 +32,13 @@ def make_parser() -> argparse.ArgumentParser:
         description="Print the completion script for a shell.",
         epilog=_SETUP_HELP,
     )
-    parser.add_argument("shell", choices=list(SCRIPT_GENERATORS))
+    parser.add_argument("shell", choices=list(SCRIPT_GENERATORS_BY_SHELL))
     return parser
 
 
 def main(arguments: Sequence[str]) -> int:
     options = make_parser().parse_args(arguments)
-    sys.stdout.write(SCRIPT_GENERATORS[options.shell](build_completion_table()))
+    sys.stdout.write(SCRIPT_GENERATORS_BY_SHELL[options.shell](build_completion_table()))
     return 0
 
 
@@ -158,7 +158,7 @@ def _fish_script(table: CompletionTable) -> str:
     return "\n".join(lines) + "\n"
 
 
-SCRIPT_GENERATORS: Final[Mapping[str, Callable[[CompletionTable], str]]] = {
+SCRIPT_GENERATORS_BY_SHELL: Final[Mapping[str, Callable[[CompletionTable], str]]] = {
     "bash": _bash_script,
     "zsh": _zsh_script,
     "fish": _fish_script,

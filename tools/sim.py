@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import Final
 
-from .common.parsing import Parser
+from .common.argument_parsing import Parser
 from .laboratory.sim import cli as gossip
 from .laboratory.sim.durable import cli as durable
 from .laboratory.sim.nodes import cli as cluster

@@ -47,8 +47,8 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           name: packages
-      - run: python tools/dev/release/trial.py dist
-      - run: python tools/dev/release/trial.py dist/*-none-any.whl
+      - run: python tools/dev/release/smoke_test_install.py dist
+      - run: python tools/dev/release/smoke_test_install.py dist/*-none-any.whl
         shell: bash
 
   try-musl:
@@ -64,7 +64,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           name: packages
-      - run: docker run --rm --volume "$PWD:/work" --workdir /work python:3.13-alpine python tools/dev/release/trial.py dist
+      - run: docker run --rm --volume "$PWD:/work" --workdir /work python:3.13-alpine python tools/dev/release/smoke_test_install.py dist
 
   publish:
     if: github.ref_type == 'tag'

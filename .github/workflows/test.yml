@@ -77,7 +77,7 @@ jobs:
       - run: python -m pip install --require-hashes --no-deps --requirement tools/dev/locks/build.txt --requirement tools/dev/locks/dev.txt
       - run: python -m pip install --no-index --no-build-isolation --editable .
       - run: python -c "from clustrio.node.core import IS_COMPILED; assert IS_COMPILED"
-      - run: python tools/dev/release/trial.py dist
+      - run: python tools/dev/release/smoke_test_install.py dist
       - run: python -m pytest -n 4 --dist worksteal -m 'not slow'
         if: ${{ !cancelled() }}
       - run: python -m pytest -m slow tests/platforms tests/node/core

@@ -75,7 +75,7 @@ class Member:
         if self.state.log_position < hard_state.min_log_position:
             self.state.is_log_incomplete = True
         # The member may have promised not to vote just before the restart.
-        self.state.promise_expires_at = now + hard_state.max_promise_ms
+        self.state.own_promise_expires_at = now + hard_state.max_promise_ms
         self._reusable_turn = MemberTurn(self.state, now, rng, imports)
 
     # --- events -----------------------------------------------------------------------------------
@@ -148,11 +148,11 @@ class Member:
 
     def on_replication_link_lost(self) -> None:
         """Record that the replication link to the primary was lost."""
-        self.state.detach()
+        self.state.reset_replication_link()
 
-    def mark_link_accepted(self) -> None:
+    def on_link_accepted_by_primary(self) -> None:
         """Keep the link that the primary accepted, even if the full sync is slow to start."""
-        self.state.is_link_accepted = True
+        self.state.is_link_accepted_by_primary = True
 
     def on_replication_traffic(self, now: int) -> None:
         """Record activity on the replication link, even if only part of a write arrived."""
@@ -173,7 +173,7 @@ class Member:
         follower.request_replication(turn, copies_all=True)
         return turn.take_outputs()
 
-    def begin_reload(self) -> None:
+    def on_data_reload_started(self) -> None:
         """Record that the data in memory won't match the log until `on_log_replaced`.
 
         The member can't be elected in the meantime, but it still votes, and a restart loads the old
@@ -188,7 +188,7 @@ class Member:
         turn = self._start_turn(now)
         state = turn.state
         state.config_history, state.log_end, state.written_offset = history, end, end
-        state.is_attached, state.is_in_full_sync, turn.must_save = True, False, True
+        state.is_attached_to_primary, state.is_in_full_sync, turn.must_save = True, False, True
         state.is_reloading = False
         follower.acknowledge_written_offset(turn)
         return turn.take_outputs()
@@ -231,7 +231,7 @@ class Member:
 
     def start_election(self, now: int) -> None:
         """Start an election as soon as the promise to the current primary allows it."""
-        self.state.election_at = now
+        self.state.next_election_at = now
 
     def add_learner(self, node_id: NodeId) -> None:
         """Let a node replicate the log without being a member. Ignored on a replica."""
@@ -265,7 +265,7 @@ class Member:
         turn = self._start_turn(now)
         if turn.state.role is Role.PRIMARY:
             leader.step_down(turn)
-            turn.state.election_at = now + turn.state.timeout_ms * 3 // 2
+            turn.state.next_election_at = now + turn.state.timeout_ms * 3 // 2
         return turn.take_outputs()
 
     def set_stopping(self, now: int, *, is_stopping: bool) -> Outputs:
@@ -382,10 +382,10 @@ def dispatch_message(turn: MemberTurn, sender: NodeId, message: messages.Message
             follower.on_heartbeat(turn, sender, message)
         case messages.HeartbeatReply():
             leader.on_heartbeat_reply(turn, sender, message)
-        case messages.Attach():
-            leader.on_attach(turn, sender, message)
-        case messages.Attached():
-            follower.on_attached(turn, sender, message)
+        case messages.AttachRequest():
+            leader.on_attach_request(turn, sender, message)
+        case messages.AttachReply():
+            follower.on_attach_reply(turn, sender, message)
         case messages.Stopping():
             graceful_shutdown.on_stopping(turn, sender, message)
         case messages.MayStop():
@@ -396,7 +396,7 @@ def dispatch_message(turn: MemberTurn, sender: NodeId, message: messages.Message
             handover.on_offer(turn, sender, message)
         case messages.HandoverReply():
             handover.on_reply(turn, sender, message)
-        case messages.Claim():
+        case messages.SlotClaim():
             slot_conflicts.on_claim(turn, sender, message)
         case messages.WitnessUpdate():
             pass  # Meant for a witness, which has no `Member` for this shard.

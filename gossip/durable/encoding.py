@@ -134,7 +134,7 @@ def parse_shard_config(tokens: Sequence[str]) -> ShardConfig:
             source_shard, ConfigVersion(*version), "" if copy_id == NONE_PLACEHOLDER else copy_id
         )
         for source_shard, copy_id, version in map(
-            _parse_shard_copy_and_version, values.repeated_values
+            _parse_handover_ids_and_version, values.repeated_values
         )
     )
     config = ShardConfig(
@@ -233,7 +233,7 @@ def parse_id(token: str) -> str:
 def parse_handover(token: str) -> Handover:
     """Parse a slot handover."""
     copy_ref, _, slots = token.partition(":")
-    shard_id, copy_id, version = _parse_shard_copy_and_version(copy_ref)
+    shard_id, copy_id, version = _parse_handover_ids_and_version(copy_ref)
     return Handover(ConfigVersion(*version), parse_slot_ranges(slots), shard_id, copy_id)
 
 
@@ -242,7 +242,7 @@ def _parse_witness(token: str) -> Witness:
     return Witness(parse_id(node_id), ConfigVersion(*parse_number_pair(since)))
 
 
-def _parse_shard_copy_and_version(token: str) -> tuple[str, str, tuple[int, int]]:
+def _parse_handover_ids_and_version(token: str) -> tuple[str, str, tuple[int, int]]:
     """Parse `shard_id/copy_id@version`."""
     names, _, version = token.partition("@")
     shard_id, _, copy_id = names.partition("/")

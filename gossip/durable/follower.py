@@ -15,7 +15,15 @@ are still arriving.
 
 from ..messages import NodeId
 from .leader import step_down
-from .messages import Ack, Attach, Attached, Heartbeat, HeartbeatReply, HigherTerm, Stopping
+from .messages import (
+    Ack,
+    AttachReply,
+    AttachRequest,
+    Heartbeat,
+    HeartbeatReply,
+    HigherTerm,
+    Stopping,
+)
 from .records import term_end_positions, truncate_history
 from .state import Role
 from .turn import CaughtUp, MemberTurn, Stalled
@@ -36,10 +44,10 @@ def on_heartbeat(turn: MemberTurn, sender: NodeId, message: Heartbeat) -> None:
     state.failed_elections, state.is_witness_acked = 0, message.is_witness_acked
     if message.term > state.promised_term:
         state.promised_term, turn.must_save = message.term, True
-    state.promise_expires_at = max(state.promise_expires_at, turn.now + state.timeout_ms)
-    state.election_at = turn.jittered_deadline(8) + state.timeout_ms
+    state.own_promise_expires_at = max(state.own_promise_expires_at, turn.now + state.timeout_ms)
+    state.next_election_at = turn.jittered_deadline(8) + state.timeout_ms
     _drop_link_if_stalled(turn, message)
-    state.heartbeat_sent_at = message.sent_at
+    state.primary_heartbeat_sent_at = message.sent_at
     announce_shutdown(turn)
     is_electable = state.is_disk_writable and state.has_complete_data
     answer = HeartbeatReply(
@@ -54,14 +62,14 @@ def announce_shutdown(turn: MemberTurn) -> None:
     """Notify the primary if this member is shutting down. See `graceful_shutdown`."""
     state = turn.state
     if state.is_stopping and state.primary_id is not None:
-        turn.send(state.primary_id, Stopping(state.term, state.heartbeat_sent_at))
+        turn.send(state.primary_id, Stopping(state.term, state.primary_heartbeat_sent_at))
 
 
 def _drop_link_if_stalled(turn: MemberTurn, message: Heartbeat) -> None:
     """Drop the link if log entries or our acknowledgments aren't getting through."""
     state = turn.state
     # The primary ignores acknowledgments from an incomplete member.
-    progress = message.acked_offset if state.has_complete_data else state.written_offset
+    progress = message.receiver_acked_offset if state.has_complete_data else state.written_offset
     # If the file lags behind the log, the disk is slow, not the link.
     is_due = progress < state.written_offset or state.log_end == progress < message.log_end
     # It isn't a stall if the bus was silent too, or if an empty log awaits a full sync.
@@ -69,20 +77,20 @@ def _drop_link_if_stalled(turn: MemberTurn, message: Heartbeat) -> None:
     state.last_heartbeat_at = turn.now
     if (
         was_silent
-        or progress != state.progress_offset
-        or not (is_due and state.is_attached and state.log_end)
+        or progress != state.last_progress_offset
+        or not (is_due and state.is_attached_to_primary and state.log_end)
     ):
-        state.progress_offset, state.progress_at = progress, turn.now
-    elif turn.now - state.progress_at > state.timeout_ms:
-        state.detach()
+        state.last_progress_offset, state.last_progress_at = progress, turn.now
+    elif turn.now - state.last_progress_at > state.timeout_ms:
+        state.reset_replication_link()
         turn.emit(Stalled())
 
 
 def on_replication_traffic(turn: MemberTurn) -> None:
     """Count incoming bytes as progress, since a large write may outlast the timeout."""
     state = turn.state
-    if state.progress_offset >= state.written_offset:
-        state.progress_at = turn.now
+    if state.last_progress_offset >= state.written_offset:
+        state.last_progress_at = turn.now
 
 
 def request_replication(turn: MemberTurn, *, copies_all: bool) -> None:
@@ -91,33 +99,33 @@ def request_replication(turn: MemberTurn, *, copies_all: bool) -> None:
     if state.primary_id is not None:
         state.is_in_full_sync, state.attach_retry_at = copies_all, turn.now + state.timeout_ms
         ends = () if copies_all else term_end_positions(state.config_history, state.log_end)
-        turn.send(state.primary_id, Attach(state.term, ends))
+        turn.send(state.primary_id, AttachRequest(state.term, ends))
 
 
-def on_attached(turn: MemberTurn, sender: NodeId, message: Attached) -> None:
+def on_attach_reply(turn: MemberTurn, sender: NodeId, message: AttachReply) -> None:
     """Resume replication at the primary's offset, truncating the log if necessary."""
     state = turn.state
     if sender != state.primary_id or message.term != state.term:
         return
-    state.complete_at_offset = message.log_end
+    state.log_complete_at_offset = message.log_end
     if state.is_in_full_sync:
         return
     if message.resume_offset < state.log_end:
-        turn.truncate_at = message.resume_offset
+        turn.truncate_log_at_offset = message.resume_offset
         state.config_history, state.log_end = (
             truncate_history(state.config_history, message.resume_offset),
             message.resume_offset,
         )
         state.written_offset = min(state.written_offset, message.resume_offset)
         turn.must_save = True
-    state.is_attached = True
+    state.is_attached_to_primary = True
     acknowledge_written_offset(turn)
 
 
 def acknowledge_written_offset(turn: MemberTurn) -> None:
     """Report to the primary how much of the log has been written to the file."""
     state = turn.state
-    if state.primary_id is None or not state.is_attached:
+    if state.primary_id is None or not state.is_attached_to_primary:
         return
     if not turn.assert_rule(
         state.term >= state.promised_term, "no acknowledgment after a newer vote"
@@ -125,7 +133,8 @@ def acknowledge_written_offset(turn: MemberTurn) -> None:
         state.follow(None)
         return
     is_complete = (
-        state.complete_at_offset is not None and state.written_offset >= state.complete_at_offset
+        state.log_complete_at_offset is not None
+        and state.written_offset >= state.log_complete_at_offset
     )
     # Suppose A was running alone and handed over to B, but the witness missed that and still only
     # votes for A. If A stopped syncing and then lost power, it would be incomplete, and no member

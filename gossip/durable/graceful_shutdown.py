@@ -12,7 +12,7 @@ Safety doesn't depend on any of this: a member may stop at any time, as it would
 """
 
 from ..messages import NodeId
-from .leader import is_stopping, may_commit_alone, progress_of
+from .leader import follower_progress, is_stopping, may_commit_alone
 from .messages import MayStop, Stopping
 from .state import FOREVER, Role
 from .turn import MemberTurn
@@ -28,8 +28,10 @@ def on_stopping(turn: MemberTurn, sender: NodeId, message: Stopping) -> None:
         or message.heartbeat_sent_at > turn.now
     ):
         return
-    progress = progress_of(turn, sender)
-    progress.stopping_at = max(progress.stopping_at or 0, message.heartbeat_sent_at)
+    progress = follower_progress(turn, sender)
+    progress.shutdown_announced_at = max(
+        progress.shutdown_announced_at or 0, message.heartbeat_sent_at
+    )
     if not is_stopping(progress):
         return
     progress.catch_up_round_ms = FOREVER

@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import Final
 
 from ..messages import NodeId
-from .messages import Ack, Attach, Attached, Heartbeat, HeartbeatReply, TimeoutNow
+from .messages import Ack, AttachReply, AttachRequest, Heartbeat, HeartbeatReply, TimeoutNow
 from .records import ShardConfig, divergence_offset, term_end_positions, truncate_history
 from .state import FOREVER, NEVER, FollowerProgress, MemberState, Role
 from .turn import MemberTurn, SteppedDown, Unfit
@@ -24,7 +24,7 @@ from .turn import MemberTurn, SteppedDown, Unfit
 UNRESPONSIVE_TIMEOUT_FRACTION: Final = 0.4
 INITIAL_UNRESPONSIVE_TIMEOUT_FRACTION: Final = 0.1
 #: How many timeouts a primary waits for reachable members to open replication links.
-LINK_TIMEOUT_FACTOR: Final = 2
+REPLICATION_LINK_WAIT_TIMEOUTS: Final = 2
 #: A member has caught up if it acknowledges a write within this time.
 CAUGHT_UP_THRESHOLD_MS: Final = 50
 _GET_MATCH_OFFSET: Final = attrgetter("match_offset")
@@ -94,7 +94,7 @@ def advance_commit(turn: MemberTurn) -> None:
         and not should_wait_for_partner(turn, other_member_progress(turn))
     ):
         offset = state.written_offset
-    if offset > primary_state.commit_offset and may_commit(turn, offset):
+    if offset > primary_state.commit_offset and may_commit_offset(turn, offset):
         # Later commits of the term follow the first one, so they needn't be checked.
         is_current_term = primary_state.commit_offset > 0 or _term_at(state, offset) == state.term
         if not turn.assert_rule(is_current_term, "commit only entries of the current term"):
@@ -114,7 +114,7 @@ def _term_at(state: MemberState, offset: int) -> int:
     )
 
 
-def may_commit(turn: MemberTurn, offset: int) -> bool:
+def may_commit_offset(turn: MemberTurn, offset: int) -> bool:
     """Return whether `offset` includes the record that opened the current term."""
     opened_at = turn.primary_state.term_start_offset
     return opened_at is not None and offset >= opened_at
@@ -129,7 +129,7 @@ def is_config_committed(turn: MemberTurn) -> bool:
     return (
         primary_state is not None
         and turn.record_to_append is None
-        and may_commit(turn, primary_state.commit_offset)
+        and may_commit_offset(turn, primary_state.commit_offset)
         and primary_state.commit_offset >= state.config_history[-1].end_offset
     )
 
@@ -137,7 +137,7 @@ def is_config_committed(turn: MemberTurn) -> bool:
 # --- followers ------------------------------------------------------------------------------------
 
 
-def progress_of(turn: MemberTurn, node_id: NodeId) -> FollowerProgress:
+def follower_progress(turn: MemberTurn, node_id: NodeId) -> FollowerProgress:
     """Return a follower's replication progress, creating the entry if necessary."""
     followers = turn.primary_state.followers
     if node_id not in followers:
@@ -150,7 +150,7 @@ def progress_of(turn: MemberTurn, node_id: NodeId) -> FollowerProgress:
 def other_member_progress(turn: MemberTurn) -> FollowerProgress:
     """Return the progress of the other member in a two-member shard."""
     (partner,) = (member for member in turn.config.members if member != turn.state.node_id)
-    return progress_of(turn, partner)
+    return follower_progress(turn, partner)
 
 
 def is_lagging(turn: MemberTurn, progress: FollowerProgress) -> bool:
@@ -158,7 +158,7 @@ def is_lagging(turn: MemberTurn, progress: FollowerProgress) -> bool:
     timeout_ms = turn.state.timeout_ms
     # A new primary waits less, because the other node is often the failed primary.
     replied_at = max(
-        progress.replied_at,
+        progress.answered_heartbeat_sent_at,
         turn.primary_state.elected_at
         - int((UNRESPONSIVE_TIMEOUT_FRACTION - INITIAL_UNRESPONSIVE_TIMEOUT_FRACTION) * timeout_ms),
     )
@@ -172,7 +172,10 @@ def is_lagging(turn: MemberTurn, progress: FollowerProgress) -> bool:
 
 def is_stopping(progress: FollowerProgress) -> bool:
     """Return whether a node has announced its shutdown and hasn't returned since."""
-    return progress.stopping_at is not None and progress.stopping_at >= progress.replied_at
+    return (
+        progress.shutdown_announced_at is not None
+        and progress.shutdown_announced_at >= progress.answered_heartbeat_sent_at
+    )
 
 
 def is_catching_up(progress: FollowerProgress) -> bool:
@@ -205,8 +208,10 @@ def on_heartbeat_reply(turn: MemberTurn, sender: NodeId, message: HeartbeatReply
         and message.term == state.term
         and message.heartbeat_sent_at <= turn.now
     ):
-        progress = progress_of(turn, sender)
-        progress.replied_at = max(progress.replied_at, message.heartbeat_sent_at)
+        progress = follower_progress(turn, sender)
+        progress.answered_heartbeat_sent_at = max(
+            progress.answered_heartbeat_sent_at, message.heartbeat_sent_at
+        )
         progress.promise_expires_at = max(
             progress.promise_expires_at, lease_expiry_from_reply(turn, message)
         )
@@ -218,14 +223,14 @@ def on_heartbeat_reply(turn: MemberTurn, sender: NodeId, message: HeartbeatReply
 
 def lease_expiry_from_reply(turn: MemberTurn, message: HeartbeatReply) -> int:
     """Return the local time until which the primary may rely on a promise."""
-    return message.heartbeat_sent_at + message.promise_ms * 9 // 10
+    return message.heartbeat_sent_at + message.no_vote_promise_ms * 9 // 10
 
 
-def on_attach(turn: MemberTurn, sender: NodeId, message: Attach) -> None:
+def on_attach_request(turn: MemberTurn, sender: NodeId, message: AttachRequest) -> None:
     """Reply to a replica's request for the log with the offset to resume from."""
     state = turn.state
     if state.role is Role.PRIMARY and message.term == state.term:
-        progress = progress_of(turn, sender)
+        progress = follower_progress(turn, sender)
         progress.match_offset, progress.awaited_offset, progress.ack_awaited_since = (
             0,
             state.log_end,
@@ -235,7 +240,7 @@ def on_attach(turn: MemberTurn, sender: NodeId, message: Attach) -> None:
         offset = divergence_offset(
             term_end_positions(state.config_history, state.log_end), message.term_ends
         )
-        turn.send(sender, Attached(state.term, offset, state.log_end))
+        turn.send(sender, AttachReply(state.term, offset, state.log_end))
 
 
 def on_ack(turn: MemberTurn, sender: NodeId, message: Ack) -> None:
@@ -243,7 +248,7 @@ def on_ack(turn: MemberTurn, sender: NodeId, message: Ack) -> None:
     state = turn.state
     if state.role is not Role.PRIMARY or message.term != state.term or not message.is_log_complete:
         return
-    progress = progress_of(turn, sender)
+    progress = follower_progress(turn, sender)
     progress.match_offset = max(progress.match_offset, message.offset)
     if progress.match_offset >= progress.awaited_offset:
         if progress.catch_up_round_ms is not None and not is_stopping(progress):
@@ -293,7 +298,7 @@ def on_tick(turn: MemberTurn) -> None:
         step_down(turn)
         # This node has the longest log, so it would win again unless it waits for the other
         # members' promises to expire.
-        state.election_at = turn.now + state.timeout_ms * 3 // 2
+        state.next_election_at = turn.now + state.timeout_ms * 3 // 2
     elif not state.is_disk_writable and (successor := _pick_successor(turn)) is not None:
         turn.emit(Unfit("it cannot write to its disk"))
         transfer_leadership_to(turn, successor)
@@ -357,7 +362,7 @@ def has_too_few_replication_links(turn: MemberTurn) -> bool:
     """
     linked_at = value_reached_by_quorum(turn, turn.config, FOREVER, attrgetter("link_confirmed_at"))
     waited_ms = turn.now - max(linked_at, turn.primary_state.elected_at)
-    is_late = waited_ms > LINK_TIMEOUT_FACTOR * turn.state.timeout_ms
+    is_late = waited_ms > REPLICATION_LINK_WAIT_TIMEOUTS * turn.state.timeout_ms
     return is_late and turn.config.witness is None and bool(_electable_members(turn))
 
 
@@ -366,7 +371,7 @@ def _pick_successor(turn: MemberTurn) -> NodeId | None:
 
 
 def _can_be_successor(turn: MemberTurn, member: NodeId) -> bool:
-    progress = progress_of(turn, member)
+    progress = follower_progress(turn, member)
     has_all = progress.match_offset >= turn.state.log_end
     return has_all and is_config_committed(turn) and not is_stopping(progress)
 
@@ -400,7 +405,7 @@ def transfer_leadership_to(turn: MemberTurn, successor: NodeId) -> bool:
         return False
     turn.send(successor, TimeoutNow(state.term))
     step_down(turn)
-    state.election_at = turn.now + state.timeout_ms
+    state.next_election_at = turn.now + state.timeout_ms
     return True
 
 
@@ -410,4 +415,4 @@ def step_down(turn: MemberTurn) -> None:
     turn.emit(SteppedDown(state.term))
     state.role, state.primary_state = Role.FOLLOWER, None
     state.follow(None)
-    state.promise_expires_at, state.election_at = NEVER, turn.jittered_deadline(8)
+    state.own_promise_expires_at, state.next_election_at = NEVER, turn.jittered_deadline(8)

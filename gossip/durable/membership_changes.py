@@ -14,11 +14,11 @@ from attrs import frozen
 
 from ..messages import NodeId
 from .leader import (
+    follower_progress,
     is_config_committed,
     is_in_sync,
     is_lagging,
     may_commit_alone,
-    progress_of,
     step_down,
     value_reached_by_quorum,
 )
@@ -66,8 +66,10 @@ ShardChange: TypeAlias = (
     AddMember | RemoveMember | SetWitness | AddShardSlots | ReleaseDisputedSlots
 )
 
-WITNESS_PRESENT_ERROR: Final = "dismiss the witness first: only a shard of two members needs one"
-MEMBER_REACHABLE_ERROR: Final = "dismiss the witness first: the member is still reachable"
+DISMISS_WITNESS_FIRST_ERROR: Final = (
+    "dismiss the witness first: only a shard of two members needs one"
+)
+MEMBER_STILL_REACHABLE_ERROR: Final = "dismiss the witness first: the member is still reachable"
 
 
 def become_sole_member(turn: MemberTurn, slots: int) -> None:
@@ -119,12 +121,12 @@ def _add_member(turn: MemberTurn, node_id: NodeId) -> str | None:
     config = turn.config
     if node_id in config.voters:
         return "that node is already a member"
-    progress = progress_of(turn, node_id)
+    progress = follower_progress(turn, node_id)
     if progress.match_offset < turn.primary_state.commit_offset or is_lagging(turn, progress):
         turn.primary_state.learners.add(node_id)
         return "that node is not in sync yet: try again"
     if config.witness is not None:
-        return WITNESS_PRESENT_ERROR
+        return DISMISS_WITNESS_FIRST_ERROR
     turn.primary_state.learners.discard(node_id)
     return turn.append_config(members=(*config.members, node_id))
 
@@ -141,7 +143,7 @@ def _remove_member(turn: MemberTurn, node_id: NodeId) -> str | None:
     if config.witness is None:
         return _apply_if_quorum_reachable(turn, members=remaining_members)
     if not may_commit_alone(state):
-        return MEMBER_REACHABLE_ERROR
+        return MEMBER_STILL_REACHABLE_ERROR
     # The witness will never vote for anyone else, so the removed node can't win an election.
     return turn.append_config(members=remaining_members, witness=None)
 

@@ -1,6 +1,7 @@
 """The messages of the durable shard protocol.
 
-`Attach`, `Attached` and `Ack` are sent over the replication link, all others over the cluster bus.
+`AttachRequest`, `AttachReply` and `Ack` are sent over the replication link, all others over the
+cluster bus.
 """
 
 from typing import TypeAlias
@@ -21,7 +22,7 @@ class VoteRequest:
     #: The record that appointed the receiver as the witness; None for a member.
     witness_appointed_in: ConfigVersion | None
     #: The term whose primary resigned in favor of the sender, or 0.
-    resigned_term: int = 0
+    resigned_primary_term: int = 0
 
     @property
     def is_pre_vote(self) -> bool:
@@ -64,19 +65,19 @@ class Heartbeat:
     is_witness_acked: bool = True
     #: The end of the primary's log, and the offset that the receiver has acknowledged.
     log_end: int = 0
-    acked_offset: int = 0
+    receiver_acked_offset: int = 0
 
 
 @record
 class HeartbeatReply:
-    """A promise not to vote for anyone else for `promise_ms`.
+    """A promise not to vote for anyone else for `no_vote_promise_ms`.
 
     `heartbeat_sent_at` is echoed from the `Heartbeat`.
     """
 
     term: int
     heartbeat_sent_at: int
-    promise_ms: int
+    no_vote_promise_ms: int
     #: Whether the sender has a replication link for streaming or a full sync.
     has_replication_link: bool = True
     #: Whether the sender's data is complete and its disk is writable.
@@ -84,7 +85,7 @@ class HeartbeatReply:
 
 
 @record
-class Attach:
+class AttachRequest:
     """A replica asks for the log from the point where the two logs diverge."""
 
     term: int
@@ -92,8 +93,11 @@ class Attach:
 
 
 @record
-class Attached:
-    """The reply to `Attach`: resume replication at `resume_offset`. The log ends at `log_end`."""
+class AttachReply:
+    """The reply to `AttachRequest`: resume replication at `resume_offset`.
+
+    The log ends at `log_end`.
+    """
 
     term: int
     resume_offset: int
@@ -166,7 +170,7 @@ class HandoverReply:
 
 
 @record
-class Claim:
+class SlotClaim:
     """The slots in the committed record of the sender's shard; used to detect conflicts."""
 
     shard_id: str
@@ -180,8 +184,8 @@ Message: TypeAlias = (
     | TimeoutNow
     | Heartbeat
     | HeartbeatReply
-    | Attach
-    | Attached
+    | AttachRequest
+    | AttachReply
     | Ack
     | Stopping
     | MayStop
@@ -189,5 +193,5 @@ Message: TypeAlias = (
     | WitnessAck
     | HandoverOffer
     | HandoverReply
-    | Claim
+    | SlotClaim
 )

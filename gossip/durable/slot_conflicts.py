@@ -11,7 +11,7 @@ delayed claim that was sent before a handover therefore only pauses the slots te
 
 from ..messages import NodeId
 from .leader import has_lease, is_config_committed
-from .messages import Claim
+from .messages import SlotClaim
 from .turn import Disputed, MemberTurn
 
 
@@ -23,10 +23,10 @@ def _is_config_current(turn: MemberTurn) -> bool:
 def send_slot_claim(turn: MemberTurn, node_id: NodeId) -> None:
     """Send this shard's slots to the primary of another shard."""
     if _is_config_current(turn):
-        turn.send(node_id, Claim(turn.state.shard_id, turn.config.slots))
+        turn.send(node_id, SlotClaim(turn.state.shard_id, turn.config.slots))
 
 
-def on_claim(turn: MemberTurn, sender: NodeId, message: Claim) -> None:
+def on_claim(turn: MemberTurn, sender: NodeId, message: SlotClaim) -> None:
     """Stop serving the slots that another shard also owns."""
     if _is_config_current(turn) and message.shard_id != turn.state.shard_id:
         turn.primary_state.conflicting_primaries[sender] = (

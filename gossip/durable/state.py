@@ -52,8 +52,8 @@ class FollowerProgress:
     #: When the node's promise not to vote for anyone else expires, on the primary's clock.
     promise_expires_at: int = NEVER
     #: The send time of the last `Heartbeat` that the node answered.
-    replied_at: int = NEVER
-    #: Like `replied_at`, but only for replies that reported a replication link.
+    answered_heartbeat_sent_at: int = NEVER
+    #: Like `answered_heartbeat_sent_at`, but only for replies that reported a replication link.
     link_confirmed_at: int = NEVER
     #: `HeartbeatReply.is_electable` from the node's last reply.
     is_electable: bool = False
@@ -64,7 +64,7 @@ class FollowerProgress:
     #: While the node is catching up, how long it took to acknowledge the last awaited offset.
     catch_up_round_ms: int | None = None
     #: The send time of the last `Heartbeat` that the node answered with `Stopping`.
-    stopping_at: int | None = None
+    shutdown_announced_at: int | None = None
 
 
 @define(eq=False)
@@ -121,13 +121,13 @@ class MemberState:
     #: The highest term seen so far.
     highest_seen_term: int = 0
     #: Until this time, the member only votes for `primary_id`.
-    promise_expires_at: int = NEVER
+    own_promise_expires_at: int = NEVER
     primary_id: NodeId | None = None
     #: Whether the log is a prefix of the primary's log and is receiving new entries.
-    is_attached: bool = False
+    is_attached_to_primary: bool = False
     attach_retry_at: int = NEVER
     #: Whether the primary has accepted the current link, even if no data has arrived yet.
-    is_link_accepted: bool = False
+    is_link_accepted_by_primary: bool = False
     #: Whether a full sync is in progress to replace the log.
     is_in_full_sync: bool = False
     #: Whether a full sync has replaced or dropped its data in memory, but not yet its log on disk.
@@ -135,25 +135,25 @@ class MemberState:
     #: `is_witness_acked` from the last `Heartbeat`.
     is_witness_acked: bool = False
     #: The member is complete once its file reaches this offset.
-    complete_at_offset: int | None = None
+    log_complete_at_offset: int | None = None
     #: When the last `Heartbeat` arrived, and its send time on the primary's clock.
     last_heartbeat_at: int = NEVER
-    heartbeat_sent_at: int = 0
+    primary_heartbeat_sent_at: int = 0
     #: The replication offset at the last heartbeat, and when it last advanced or was idle.
-    progress_offset: int = 0
-    progress_at: int = NEVER
+    last_progress_offset: int = 0
+    last_progress_at: int = NEVER
     #: Whether the disk is writable.
     is_disk_writable: bool = True
     #: Whether the member is shutting down, and whether its primary has agreed.
     is_stopping: bool = False
     may_stop: bool = False
     # ---- elections
-    election_at: int = NEVER
+    next_election_at: int = NEVER
     votes: set[NodeId] = Factory(set)
     #: The number of consecutive inconclusive elections.
     failed_elections: int = 0
     #: The term whose primary resigned in favor of this node.
-    resigned_term: int = 0
+    resigned_primary_term: int = 0
     primary_state: PrimaryState | None = None
 
     @property
@@ -174,16 +174,20 @@ class MemberState:
     def follow(self, primary_id: NodeId | None) -> None:
         """Switch to another primary, or to none."""
         self.primary_id, self.may_stop = primary_id, False
-        self.detach()
+        self.reset_replication_link()
 
-    def detach(self) -> None:
+    def reset_replication_link(self) -> None:
         """Reset the state of the replication link."""
-        self.is_attached = self.is_link_accepted = self.is_in_full_sync = False
+        self.is_attached_to_primary = self.is_link_accepted_by_primary = self.is_in_full_sync = (
+            False
+        )
 
     @property
     def has_replication_link(self) -> bool:
         """Whether streaming or a full sync is in progress or about to start."""
-        return self.is_attached or self.is_link_accepted or self.is_in_full_sync
+        return (
+            self.is_attached_to_primary or self.is_link_accepted_by_primary or self.is_in_full_sync
+        )
 
     @property
     def hard_state(self) -> HardState:

@@ -96,7 +96,7 @@ class Outputs:
     #: State to write to disk and fsync. If `syncs` has just been set, fsync the log as well.
     state_to_save: HardState | None = None
     #: The offset at which to truncate the log. Later entries were never committed.
-    truncate_at: int | None = None
+    truncate_log_at_offset: int | None = None
     events: tuple[Event, ...] = ()
     messages_to_send: tuple[Send, ...] = ()
     #: A shard record to append to the stream.
@@ -116,15 +116,15 @@ class MemberTurn:
     rng: RandomGenerator
     slot_imports: SlotImports
     must_save: bool = False
-    truncate_at: int | None = None
+    truncate_log_at_offset: int | None = None
     record_to_append: ShardConfig | None = None
-    _sends: list[Send] = field(factory=list)
+    _messages_to_send: list[Send] = field(factory=list)
     _events: list[Event] = field(factory=list)
     _invariants: Invariants = field(factory=Invariants)
 
     def send(self, receiver: str, message: Message) -> None:
         """Queue a message to be sent after the state is saved."""
-        self._sends.append(Send(receiver, message))
+        self._messages_to_send.append(Send(receiver, message))
 
     def emit(self, event: Event) -> None:
         """Report an event to the caller."""
@@ -174,15 +174,25 @@ class MemberTurn:
         """Check the invariants, then return and reset the accumulated outputs."""
         self._invariants.check(self.state)
         if (
-            not (self._sends or self._events or self.must_save or self.record_to_append)
-            and self.truncate_at is None
+            not (self._messages_to_send or self._events or self.must_save or self.record_to_append)
+            and self.truncate_log_at_offset is None
         ):
             return EMPTY_OUTPUTS
         save = self.state.hard_state if self.must_save else None
         outputs = Outputs(
-            save, self.truncate_at, tuple(self._events), tuple(self._sends), self.record_to_append
+            save,
+            self.truncate_log_at_offset,
+            tuple(self._events),
+            tuple(self._messages_to_send),
+            self.record_to_append,
         )
-        self.must_save, self.truncate_at, self.record_to_append, self._events, self._sends = (
+        (
+            self.must_save,
+            self.truncate_log_at_offset,
+            self.record_to_append,
+            self._events,
+            self._messages_to_send,
+        ) = (
             False,
             None,
             None,

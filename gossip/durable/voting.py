@@ -27,7 +27,7 @@ MAX_TIMEOUT_DOUBLINGS: Final = 3
 def on_tick(turn: MemberTurn) -> None:
     """Start an election if the primary has been unresponsive for too long."""
     state = turn.state
-    is_due = turn.now >= max(state.election_at, state.promise_expires_at)
+    is_due = turn.now >= max(state.next_election_at, state.own_promise_expires_at)
     if state.role is not Role.PRIMARY and is_due and not state.is_stopping:
         start_pre_vote(turn)
 
@@ -43,7 +43,7 @@ def start_pre_vote(turn: MemberTurn) -> None:
         # match its log.
         return
     state.role, state.votes = Role.FOLLOWER, {state.node_id}
-    state.election_at = turn.jittered_deadline(4) + state.timeout_ms // 16
+    state.next_election_at = turn.jittered_deadline(4) + state.timeout_ms // 16
     _request_votes(turn, 0)
 
 
@@ -52,7 +52,9 @@ def _request_votes(turn: MemberTurn, term: int) -> None:
     for voter in config.voters:
         if voter != state.node_id:
             since = witness_appointment_version(config, voter)
-            turn.send(voter, VoteRequest(term, state.log_position, since, state.resigned_term))
+            turn.send(
+                voter, VoteRequest(term, state.log_position, since, state.resigned_primary_term)
+            )
     _count_votes(turn)
 
 
@@ -76,7 +78,7 @@ def on_timeout_now(turn: MemberTurn, sender: NodeId, message: TimeoutNow) -> Non
     """
     state = turn.state
     if sender == state.primary_id and message.term == state.term:
-        state.resigned_term, state.promise_expires_at = message.term, NEVER
+        state.resigned_primary_term, state.own_promise_expires_at = message.term, NEVER
         start_pre_vote(turn)
 
 
@@ -96,7 +98,7 @@ def _count_votes(turn: MemberTurn) -> None:
         return
     if state.role is Role.CANDIDATE:
         state.role, state.primary_state, state.votes = Role.PRIMARY, PrimaryState(turn.now), set()
-        state.resigned_term = state.failed_elections = 0
+        state.resigned_primary_term = state.failed_elections = 0
         turn.emit(BecamePrimary(state.term))
         turn.append_config()
     else:
@@ -104,7 +106,7 @@ def _count_votes(turn: MemberTurn) -> None:
         state.promised_term = state.term = max(state.highest_seen_term, state.promised_term) + 1
         state.follow(None)
         # The pre-vote succeeded, so it is worth waiting longer for votes on slow links.
-        state.election_at = _election_deadline(turn)
+        state.next_election_at = _election_deadline(turn)
         turn.must_save = True
         _request_votes(turn, state.term)
 
@@ -139,11 +141,11 @@ def grant_or_refuse_vote(turn: MemberTurn, candidate: NodeId, message: VoteReque
     is_eligible = (
         is_log_complete(state)
         and not is_log_older(message.log_position, state.log_position)
-        and not is_bound_by_promise(turn, candidate, message.resigned_term)
+        and not is_bound_by_promise(turn, candidate, message.resigned_primary_term)
     )
     if not is_eligible:
         return
-    if not has_voted(state.promised_term, message.term):
+    if not is_vote_used_in_term(state.promised_term, message.term):
         if not (
             turn.assert_rule(message.term > state.promised_term, "one vote per term")
             and turn.assert_rule(
@@ -157,7 +159,7 @@ def grant_or_refuse_vote(turn: MemberTurn, candidate: NodeId, message: VoteReque
         state.promised_term = state.term = message.term
         state.role, state.votes = Role.FOLLOWER, set()
         state.follow(None)
-        state.promise_expires_at, state.election_at = NEVER, _election_deadline(turn)
+        state.own_promise_expires_at, state.next_election_at = NEVER, _election_deadline(turn)
         turn.must_save = True
         turn.emit(VotedFor(message.term, candidate))
     elif not message.is_pre_vote:
@@ -165,11 +167,11 @@ def grant_or_refuse_vote(turn: MemberTurn, candidate: NodeId, message: VoteReque
     elif state.votes and (message.log_position, candidate) > (state.log_position, state.node_id):
         # Defer to the other candidate to avoid a split vote.
         state.votes.clear()
-        state.election_at = turn.jittered_deadline(8) + state.timeout_ms // 8
+        state.next_election_at = turn.jittered_deadline(8) + state.timeout_ms // 8
     turn.send(candidate, Vote(message.term, state.promised_term))
 
 
-def has_voted(promised_term: int, term: int) -> bool:
+def is_vote_used_in_term(promised_term: int, term: int) -> bool:
     """Return whether no vote can be cast in a term. Always true for a pre-vote (term 0)."""
     return term <= promised_term
 
@@ -191,4 +193,4 @@ def is_bound_by_promise(turn: MemberTurn, candidate: NodeId, resigned_term: int)
         return has_lease(state, turn.now)
     if candidate == state.primary_id or (resigned_term and resigned_term == state.term):
         return False
-    return turn.now < state.promise_expires_at
+    return turn.now < state.own_promise_expires_at

@@ -1,8 +1,8 @@
 """Text encoding of the durable shard protocol's messages.
 
 On the cluster bus, they are sent as module messages, which Redis and Valkey nodes silently ignore.
-On a replication link, `Attach` and `Attached` are arguments of REPLCONF, and `Ack` is a separate
-request. Malformed input always raises `ValueError`.
+On a replication link, `AttachRequest` and `AttachReply` are arguments of REPLCONF, and `Ack` is a
+separate request. Malformed input always raises `ValueError`.
 """
 
 from collections.abc import Callable, Mapping
@@ -94,8 +94,8 @@ _MESSAGE_FORMATS: Final[Mapping[str, tuple[type[BusMessage], tuple[_FieldCodec, 
         messages.HeartbeatReply,
         (_NUMBER_CODEC, _NUMBER_CODEC, _NUMBER_CODEC, _FLAG_CODEC, _FLAG_CODEC),
     ),
-    "attach": (messages.Attach, (_NUMBER_CODEC, _TERM_ENDS_CODEC)),
-    "attached": (messages.Attached, (_NUMBER_CODEC, _NUMBER_CODEC, _NUMBER_CODEC)),
+    "attach": (messages.AttachRequest, (_NUMBER_CODEC, _TERM_ENDS_CODEC)),
+    "attached": (messages.AttachReply, (_NUMBER_CODEC, _NUMBER_CODEC, _NUMBER_CODEC)),
     "stopping": (messages.Stopping, (_NUMBER_CODEC, _NUMBER_CODEC)),
     "may-stop": (messages.MayStop, (_NUMBER_CODEC,)),
     "notice": (
@@ -105,7 +105,7 @@ _MESSAGE_FORMATS: Final[Mapping[str, tuple[type[BusMessage], tuple[_FieldCodec, 
     "noted": (messages.WitnessAck, (_NUMBER_CODEC, _NUMBER_CODEC)),
     "give": (messages.HandoverOffer, (_ID_CODEC, _FieldCodec(encode_handover, parse_handover))),
     "taken": (messages.HandoverReply, (_ID_CODEC, _VERSION_CODEC, _FLAG_CODEC)),
-    "claim": (messages.Claim, (_ID_CODEC, _FieldCodec(encode_slot_ranges, parse_slot_ranges))),
+    "claim": (messages.SlotClaim, (_ID_CODEC, _FieldCodec(encode_slot_ranges, parse_slot_ranges))),
     "witness-wanted": (WitnessWanted, ()),
     "witness-offered": (WitnessOffered, ()),
 }

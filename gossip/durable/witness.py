@@ -32,7 +32,7 @@ from .leader import (
     is_catching_up,
     is_lagging,
     is_stopping,
-    may_commit,
+    may_commit_offset,
     other_member_progress,
     update_commit_and_lease,
 )
@@ -40,7 +40,7 @@ from .messages import HigherTerm, Message, Vote, VoteRequest, WitnessAck, Witnes
 from .records import ConfigVersion
 from .state import FollowerProgress
 from .turn import MemberTurn
-from .voting import has_voted
+from .voting import is_vote_used_in_term
 
 NEVER_APPOINTED: Final = ConfigVersion(0, 0)
 
@@ -65,7 +65,7 @@ def handle_as_witness(
         case VoteRequest(witness_appointed_in=ConfigVersion() as appointed_in) if may_vote(
             witness_state, sender, appointed_in
         ):
-            if not has_voted(witness_state.promised_term, message.term):
+            if not is_vote_used_in_term(witness_state.promised_term, message.term):
                 witness_state = WitnessState(
                     appointed_in, message.term, 0, _ahead_node_id(witness_state, appointed_in)
                 )
@@ -155,7 +155,7 @@ def _must_probe_witness(turn: MemberTurn, appointed_in: ConfigVersion) -> bool:
 
 def has_partner_caught_up(turn: MemberTurn, partner: FollowerProgress) -> bool:
     """Return whether the other member has everything that was committed without it."""
-    return partner.match_offset >= turn.primary_state.commit_offset and may_commit(
+    return partner.match_offset >= turn.primary_state.commit_offset and may_commit_offset(
         turn, partner.match_offset
     )
 

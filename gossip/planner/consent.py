@@ -17,23 +17,23 @@ from ..messages import NodeId
 class ConsentPromise:
     """The actor that this node last consented to, and when that consent expires."""
 
-    actor_id: NodeId = ""
+    promised_to_id: NodeId = ""
     expires_at: int = 0
 
     def try_grant(self, actor_id: NodeId, now: int, timeout_ms: int) -> bool:
         """Consent unless this node is bound to another actor, and return whether it did."""
         if is_promised_to_other_actor(self, actor_id, now):
             return False
-        self.actor_id, self.expires_at = actor_id, now + timeout_ms
+        self.promised_to_id, self.expires_at = actor_id, now + timeout_ms
         return True
 
     def release(self, actor_id: NodeId) -> None:
-        if actor_id == self.actor_id:
+        if actor_id == self.promised_to_id:
             self.expires_at = 0
 
 
 def is_promised_to_other_actor(promise: ConsentPromise, actor_id: NodeId, now: int) -> bool:
-    return now < promise.expires_at and promise.actor_id != actor_id
+    return now < promise.expires_at and promise.promised_to_id != actor_id
 
 
 @define
@@ -41,14 +41,14 @@ class ConsentRound:
     """An actor's attempt to get consent for a step."""
 
     step: Step
-    sent_at: int
+    proposal_sent_at: int
     consenting_ids: set[NodeId] = Factory(set)
 
 
 def has_consent(current: ConsentRound, plan: Plan) -> bool:
     ids = current.consenting_ids
     return len(ids & plan.voter_ids) >= plan.quorum and ids.issuperset(
-        current.step.required_consent_ids
+        current.step.must_consent_node_ids
     )
 
 
@@ -62,7 +62,7 @@ def may_proceed_without_consent(
     """
     is_harmless = (
         step.kind is StepKind.REPLICATE
-        and len(step.required_consent_ids) == 1
+        and len(step.must_consent_node_ids) == 1
         and not report.has_keys
     )
     return is_harmless and waited_ms >= 2 * timeout_ms

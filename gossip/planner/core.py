@@ -49,7 +49,7 @@ MAX_STEP_ATTEMPTS: Final = 3
 SKIP_FAILED_STEP_MS: Final = 60_000
 _STEP_RETRY_MS: Final = 1_000
 #: New links are often replaced at first. Absences this short don't count as instability.
-_IGNORED_NODE_ABSENCE_MS: Final = 1_000
+_TOLERATED_MEMBER_ABSENCE_MS: Final = 1_000
 _DISCOVERY_INTERVAL_MS: Final = 200
 _IDLE_SLEEP_MS: Final = 2_450
 _EMPTY_REPORT: Final = NodeReport()
@@ -90,13 +90,13 @@ class Planner:
         self._membership_stable_at = now if saved is None else now + 2 * settings.node_timeout_ms
         # The status that this node reports.
         self._own_status: Status | None = None
-        self._new_links: list[LinkId] = []
+        self._new_inbound_link_ids: list[LinkId] = []
         #: The new links from nodes that aren't in a shard, and may have just joined.
-        self._new_spare_links: list[LinkId] = []
+        self._new_link_ids_from_spares: list[LinkId] = []
         self._manual_change: ManualChange | None = None
         self._skipped_step: SkippedStep | None = None
         # Steps.
-        self._proposals: dict[NodeId, tuple[int, Proposal]] = {}
+        self._received_proposals: dict[NodeId, tuple[int, Proposal]] = {}
         self._consent_round: ConsentRound | None = None
         self._step_planned_at = now
         self._step_attempts: StepAttempts | None = None
@@ -160,23 +160,25 @@ class Planner:
         """All members, including this node, as of the last tick."""
         return self._members.values()
 
-    def needed_node_names(self) -> list[str] | None:
+    def names_of_nodes_needed_for_data(self) -> list[str] | None:
         """Return the names of the nodes that hold or may soon receive data, or None if unknown."""
         view, members = self._planner_input, self._members.values()
         if (
             view is None
             or view.unassigned_slots
-            or any(m.availability is NodeAvailability.STATUS_UNKNOWN for m in members)
+            or any(m.availability is NodeAvailability.UP_WITHOUT_REPORT for m in members)
         ):
             return None
         # Slots may still be migrating to a spare because of the previous shape.
         is_changing = any(
-            node.report.is_changing_slots_or_role
+            node.self_report.is_changing_slots_or_role
             or self._statuses[node.node_id][1].declaration != self.declaration
             for node in members
             if node.is_up and node.node_id in self._statuses
         )
-        needed_ids = self.plan.voter_ids | (self.plan.spare_ids if is_changing else frozenset())
+        needed_ids = self.plan.voter_ids | (
+            self.plan.idle_spare_ids if is_changing else frozenset()
+        )
         return sorted({node.name for node in members if node.node_id in needed_ids})
 
     # ---- messages ----
@@ -210,12 +212,12 @@ class Planner:
                 if is_sane and merged != ours:
                     self._adopt_declaration(merged)
             case Proposal(step=None):
-                self._proposals.pop(sender, None)
+                self._received_proposals.pop(sender, None)
                 self._consent_promise.release(sender)
             case Proposal():
-                self._proposals[sender] = (now, message)
+                self._received_proposals[sender] = (now, message)
             case Consent(sent_at) if (
-                self._consent_round is not None and self._consent_round.sent_at == sent_at
+                self._consent_round is not None and self._consent_round.proposal_sent_at == sent_at
             ):
                 self._consent_round.consenting_ids.add(sender)
             case WhoIsSilent(checksum):
@@ -288,7 +290,7 @@ class Planner:
             else:
                 self.declaration = found
                 # Consent to create a cluster is no longer needed.
-                self._consent_promise.release(self._consent_promise.actor_id)
+                self._consent_promise.release(self._consent_promise.promised_to_id)
                 self._refresh_peers(now)
         elif not local.is_loading:
             # A manually created cluster is left unchanged until it is given a shape. All members
@@ -309,9 +311,9 @@ class Planner:
             if peer.inbound_link_id is not None and (
                 old is None or old.inbound_link_id != peer.inbound_link_id
             ):
-                self._new_links.append(peer.inbound_link_id)
+                self._new_inbound_link_ids.append(peer.inbound_link_id)
                 if peer.primary_id == peer.node_id and not peer.slots:
-                    self._new_spare_links.append(peer.inbound_link_id)
+                    self._new_link_ids_from_spares.append(peer.inbound_link_id)
             if peer.is_silent:
                 self._silent_since.setdefault(peer.node_id, now)
             else:
@@ -338,26 +340,27 @@ class Planner:
         is_up = not (local.is_loading or local.is_stopping)
         name, slot_count = self._settings.node_name, len(myself.slots)
         status = Status(name, declaration, myself.primary_id, slot_count, is_up, report)
-        if self._new_spare_links and self._silent_since:
+        if self._new_link_ids_from_spares and self._silent_since:
             # This precedes the status, or a new spare would report that no node is missing.
-            self._host.send(self._new_spare_links, SilentNodes(self._silent_nodes()))
+            self._host.send(self._new_link_ids_from_spares, SilentNodes(self._silent_nodes()))
         if status != self._own_status:
             self._own_status = status
             self._statuses[myself.node_id] = (None, status)
             self._changed_member_ids.add(myself.node_id)
             self._broadcast(status)
-        elif self._new_links:
-            self._host.send(self._new_links, status)
-        if self._new_links and self._consent_round is not None:
+        elif self._new_inbound_link_ids:
+            self._host.send(self._new_inbound_link_ids, status)
+        if self._new_inbound_link_ids and self._consent_round is not None:
             # Otherwise, the first step of a new cluster would wait until its round has expired.
             self._host.send(
-                self._new_links, Proposal(self._consent_round.sent_at, self._consent_round.step)
+                self._new_inbound_link_ids,
+                Proposal(self._consent_round.proposal_sent_at, self._consent_round.step),
             )
-        self._new_links, self._new_spare_links = [], []
+        self._new_inbound_link_ids, self._new_link_ids_from_spares = [], []
 
     # ---- planning ----
 
-    def _presence_of_silent_node(self, since: int, now: int) -> NodeAvailability:
+    def _availability_of_silent_node(self, since: int, now: int) -> NodeAvailability:
         # The node had already been unresponsive for one timeout when this was detected.
         timeout_ms = self._settings.node_timeout_ms
         if now - since + timeout_ms >= self._settings.replace_lost_node_after_ms:
@@ -373,11 +376,11 @@ class Planner:
         name = peer.name if status is None else status.name
         is_myself = peer.node_id == self._host.node_id
         if peer.is_silent:
-            presence = self._presence_of_silent_node(self._silent_since[peer.node_id], now)
+            presence = self._availability_of_silent_node(self._silent_since[peer.node_id], now)
         elif peer.outbound_link_id is None and not is_myself:
             presence = NodeAvailability.BRIEFLY_UNAVAILABLE
         elif status is None or link_id != peer.outbound_link_id:
-            presence = NodeAvailability.STATUS_UNKNOWN
+            presence = NodeAvailability.UP_WITHOUT_REPORT
         else:
             report, slots = status.report, peer.slots
             if (status.primary_id, status.slot_count) != (peer.primary_id, len(slots)):
@@ -398,7 +401,7 @@ class Planner:
         for node_id, since in self._silent_since.items():
             if node_id in members and members[
                 node_id
-            ].availability is not self._presence_of_silent_node(since, now):
+            ].availability is not self._availability_of_silent_node(since, now):
                 self._changed_member_ids.add(node_id)
         has_new = not members.keys() >= self._changed_member_ids
         for node_id in self._changed_member_ids:
@@ -436,7 +439,7 @@ class Planner:
             self._member_missing_since = None
         elif self._member_missing_since is None:
             self._member_missing_since = now
-        elif now - self._member_missing_since >= _IGNORED_NODE_ABSENCE_MS:
+        elif now - self._member_missing_since >= _TOLERATED_MEMBER_ABSENCE_MS:
             self._membership_stable_at = now + 2 * self._settings.node_timeout_ms
         return now >= self._membership_stable_at
 
@@ -482,11 +485,11 @@ class Planner:
         timeout_ms, step = self._settings.consent_timeout_ms, self.plan.step
         if self._consent_round is not None and self._consent_round.step != step:
             self._end_consent_round()
-        for sender, (received_at, proposal) in list(self._proposals.items()):
+        for sender, (received_at, proposal) in list(self._received_proposals.items()):
             if now - received_at > timeout_ms // 2:
-                del self._proposals[sender]
+                del self._received_proposals[sender]
             elif proposal.step == step and self._consent_promise.try_grant(sender, now, timeout_ms):
-                del self._proposals[sender]
+                del self._received_proposals[sender]
                 self._send(sender, Consent(proposal.sent_at))
 
     def _end_consent_round(self) -> None:
@@ -516,7 +519,10 @@ class Planner:
                 SkippedStep(now + SKIP_FAILED_STEP_MS, failed_step),
             )
             return False
-        if self._consent_round is None or now - self._consent_round.sent_at > timeout_ms // 2:
+        if (
+            self._consent_round is None
+            or now - self._consent_round.proposal_sent_at > timeout_ms // 2
+        ):
             self._end_consent_round()
             if self._consent_promise.try_grant(host.node_id, now, timeout_ms):
                 self._consent_round = ConsentRound(step, now, {host.node_id})

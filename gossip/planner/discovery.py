@@ -280,7 +280,7 @@ class Discovery:
         resolved = [
             address for address in self._resolved_addresses if address not in self._own_addresses
         ]
-        if (first := self._pick_delegate_address(resolved)) is not None:
+        if (first := self._pick_node_to_delegate_to(resolved)) is not None:
             text = f"waiting for {self._replies[first].identity.name} to create or join a cluster"
             self._probe_due_addresses([first], FAST_PROBE_INTERVAL_MS, now)
             return Plan(PlanState.WAITING, f"{text}; run CLUSTER PLAN on that node for details")
@@ -313,7 +313,7 @@ class Discovery:
             addresses, now
         )
 
-    def _pick_delegate_address(self, resolved: list[Address]) -> Address | None:
+    def _pick_node_to_delegate_to(self, resolved: list[Address]) -> Address | None:
         """Return the address of a node to delegate discovery to, or None.
 
         Without delegation, every node would probe every other node until the last one starts.
@@ -365,7 +365,7 @@ class Discovery:
         first = [answers[address].identity.name for address in resolved if address in answers]
         first += [own_name] if len(resolved) < len(self._resolved_addresses) else []
         founder = min(first, key=natural_sort_key, default=own_name)
-        size = self.settings.shape.node_count
+        size = self.settings.initial_shape.node_count
         if len(names) < size:
             text = f"a new cluster needs {size} nodes; found {len(names)}"
             return Plan(PlanState.NEEDS_NODES, text)
@@ -416,7 +416,9 @@ class Discovery:
         # Node IDs are random, but survive a reset, so add the time to make the cluster ID unique.
         cluster_id = f"{host.node_id[:24]}{now:x}"
         awaits_restore = settings.awaits_restore
-        declaration = Declaration(1, host.node_id, cluster_id, settings.shape, awaits_restore)
+        declaration = Declaration(
+            1, host.node_id, cluster_id, settings.initial_shape, awaits_restore
+        )
         host.create_cluster(declaration)
         return declaration
 

@@ -24,7 +24,7 @@ class Settings:
 
     node_name: str
     #: The shape of a new cluster.
-    shape: Shape
+    initial_shape: Shape
     node_timeout_ms: int
     replace_lost_node_after_ms: int
     slots_per_step: int = SLOTS_PER_STEP

@@ -64,7 +64,7 @@ class Channel:
         self._last_pipeline_id = 0
         #: The ticket and the expected number of replies for each pending pipeline.
         self._pending_pipelines: deque[tuple[int, int]] = deque()
-        self._partial_pipeline_replies: list[Reply] = []
+        self._current_pipeline_replies: list[Reply] = []
 
     def encode_pipeline(self, *commands: Command) -> tuple[int, bytes]:
         """Register a pipeline; return the ticket that identifies its answer and the
@@ -88,11 +88,11 @@ class Channel:
                 continue
             if not self._pending_pipelines:
                 raise hiredis.ProtocolError("the server sent a reply without a request")
-            self._partial_pipeline_replies.append(reply)
+            self._current_pipeline_replies.append(reply)
             pipeline_id, count = self._pending_pipelines[0]
-            if len(self._partial_pipeline_replies) == count:
+            if len(self._current_pipeline_replies) == count:
                 self._pending_pipelines.popleft()
-                replies, self._partial_pipeline_replies = self._partial_pipeline_replies, []
+                replies, self._current_pipeline_replies = self._current_pipeline_replies, []
                 yield PipelineReplies(pipeline_id, replies)
 
     def _next_reply(self) -> Reply | EllipsisType:

@@ -86,7 +86,9 @@ def myself_line(lines: Mapping[str, ClusterNodesLine]) -> ClusterNodesLine:
     return next(line for line in lines.values() if "myself" in line.flags)
 
 
-def comparable_view(lines: Mapping[str, ClusterNodesLine]) -> dict[str, tuple[object, ...]]:
+def fields_nodes_must_agree_on(
+    lines: Mapping[str, ClusterNodesLine],
+) -> dict[str, tuple[object, ...]]:
     """Return the fields that all nodes must agree on: addresses, roles, epochs, slots, health."""
     return {
         line.node_id: (

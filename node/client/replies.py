@@ -60,7 +60,7 @@ class ReplyReader:
         """Create a reader. `receive` must return more bytes or raise OSError."""
         self._data = data
         self._position = 0
-        self._receive = receive
+        self._receive_bytes_callback = receive
 
     def __iter__(self) -> Iterator[TypedReply]:
         """Yield replies until the buffer is empty."""
@@ -73,7 +73,7 @@ class ReplyReader:
 
     def take_remaining_bytes(self) -> bytes:
         """Remove and return the buffered bytes that follow the last reply."""
-        return self._take(len(self._data) - self._position)
+        return self._read_exactly(len(self._data) - self._position)
 
     def _read(self, depth: int) -> TypedReply:
         line = self._read_line()
@@ -103,25 +103,25 @@ class ReplyReader:
 
     def _read_line(self) -> bytes:
         while (end := self._data.find(b"\r\n", self._position)) < 0:
-            self._data = self._data[self._position :] + self._receive()
+            self._data = self._data[self._position :] + self._receive_bytes_callback()
             self._position = 0
         line = self._data[self._position : end]
         self._position = end + 2
         return line
 
     def _read_bulk(self, size: int) -> bytes:
-        data = self._take(size + 2)
+        data = self._read_exactly(size + 2)
         if not data.endswith(b"\r\n"):
             raise hiredis.ProtocolError("a bulk string does not match its declared length")
         return data[:-2]
 
-    def _take(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         start, self._position = self._position, self._position + size
         if self._position > len(self._data):
             parts = [self._data[start:]]
             missing = self._position - len(self._data)
             while missing > 0:
-                parts.append(self._receive())
+                parts.append(self._receive_bytes_callback())
                 missing -= len(parts[-1])
             self._data, start, self._position = b"".join(parts), 0, size
         return self._data[start : self._position]

@@ -79,7 +79,7 @@ class Greeting(NamedTuple):
     cluster_id_hash: int
     #: The address that the source has dialed.
     dialed_address: Address
-    login: bytes
+    requested_login: bytes
 
     @classmethod
     def parse(cls, text: bytes) -> "Greeting":
@@ -101,7 +101,7 @@ class Greeting(NamedTuple):
             self.cluster_id_hash,
             *self.dialed_address,
         )
-        return " ".join(map(str, fields)).encode() + b" " + self.login
+        return " ".join(map(str, fields)).encode() + b" " + self.requested_login
 
     def signing_context(self, target_tag: int) -> bytes:
         """Return the facts that both proofs are bound to."""
@@ -118,7 +118,7 @@ class OutboundHandshake:
         #: The address to connect to.
         self.address = greeting.dialed_address
 
-    def begin(self) -> bytes:
+    def first_request(self) -> bytes:
         """Return the first request."""
         return encode_command((b"AUTH", AUTH_KEYWORD, b"GREETING", self._greeting.encode()))
 
@@ -265,7 +265,9 @@ class NodeAuthentication:
                     f"Rejected a link from node {greeting.source_id} ({session.address}): {reason}."
                 )
             raise CommandError(f"ERR {reason}".encode())
-        verdict = _ACCEPTED_REPLY if self._log_in(session, greeting.login) else _NO_SUCH_USER
+        verdict = (
+            _ACCEPTED_REPLY if self._log_in(session, greeting.requested_login) else _NO_SUCH_USER
+        )
         return f"+{signer.sign(verdict).hex()}\r\n".encode()
 
     def _wrong_recipient_reason(self, session: Session, greeting: Greeting) -> str | None:
@@ -302,7 +304,7 @@ class NodeAuthentication:
         if user is not self._accounts.peer_node_user:
             # This node doesn't have the user's password, so it must redirect instead of forwarding.
             session.start_feature(ClusterAwareClient())
-        session.stream.on_authenticated()
+        session.request_stream.on_authenticated()
         session.reevaluate_gating()
         return True
 

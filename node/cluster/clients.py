@@ -74,7 +74,7 @@ class ClusterClients:
         else:
             self._request_holds.resume("out_of_contact")
 
-    def redirect_blocked(self, view: RoutingState, routing: Routing) -> None:
+    def redirect_blocked_clients(self, view: RoutingState, routing: Routing) -> None:
         """Redirect blocked clients whose keys have moved to another node."""
         for waiter in self._blocked_clients.waiters():
             for _, key in waiter.db_keys:
@@ -83,7 +83,7 @@ class ClusterClients:
                     view, key, is_write=waiter.is_write, is_readonly=is_readonly
                 )
                 if decision is not None:
-                    error = routing.error_for(decision, waiter.session)
+                    error = routing.error_for_decision(decision, waiter.session)
                     assert error is not None
                     self._clients.unpark(waiter.session, error)
                     break

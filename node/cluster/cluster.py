@@ -29,7 +29,7 @@ from ...gossip.outputs import (
     BecomePrimary,
     BecomeReplica,
     ClusterStateChanged,
-    DeleteKeys,
+    DeleteKeysInSlots,
     DeliverPlanMessage,
     DeliverPublish,
     DeliverShardMessage,
@@ -75,7 +75,7 @@ from .trimming import SlotTrimmer
 #: How long slot ownership may take to settle after startup or a promotion.
 _OWNERSHIP_SETTLE_MS: Final = 2000
 #: How long a command may run before other nodes may consider this one failing.
-_BUSY_HEARTBEAT_MAX_MS: Final = 10_000
+_HEARTBEATS_WHILE_BUSY_MAX_MS: Final = 10_000
 
 _BACKUP_TIME_KEY: Final = "backup-time"
 _BACKUP_TIME_DIGITS_MAX: Final = 19
@@ -123,7 +123,7 @@ class Cluster:
         self.has_previous_primary_data = False
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
-        self.trimmer = SlotTrimmer(context)
+        self.slot_trimmer = SlotTrimmer(context)
         self.open_slot_sender = OpenSlotSender(replication, self.routing_state.table)
         #: Notified when slots move or the node's role changes.
         self.listeners: list[ClusterListener] = []
@@ -134,7 +134,7 @@ class Cluster:
         #: Called after this node has taken over the slots of a lost shard, without its data.
         self.on_lost_shard_taken_over: Callable[[], None] | None = None
         slots = ShardSlots(
-            context.keyspace, self.routing.restrict_to_slots, self.trimmer.delete_slot_keys
+            context.keyspace, self.routing.restrict_to_slots, self.slot_trimmer.delete_slot_keys
         )
         self.durable_shard = Shard(context, process, persistence, replication, slots, self)
         self.shard_members = ShardMembers(context, persistence, self.durable_shard, self)
@@ -156,7 +156,7 @@ class Cluster:
         """Set the planner and the data guard of a node with `cluster-join`."""
         self.planning, self.data_guard = planning, guard
 
-    def prepare_discard(self, reason: str, slots: Collection[int] | None = None) -> bool:
+    def prepare_to_discard_keys(self, reason: str, slots: Collection[int] | None = None) -> bool:
         """Return whether keys may be discarded now; see `DataGuard.prepare_to_discard_keys`."""
         return self.data_guard is None or self.data_guard.prepare_to_discard_keys(reason, slots)
 
@@ -171,7 +171,7 @@ class Cluster:
         #: Whether the node's shard allows it to serve. Used by both requests and health checks.
         self.may_serve = not self.durable_shard.is_durable_mode_on
         self._holds_requests = False
-        self.routing_state.is_healthy = self._is_ok and self.may_serve
+        self.routing_state.is_cluster_state_ok = self._is_ok and self.may_serve
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         if state.myself.is_replica:
             self.routing_state.primary_id = state.myself.replica_of
@@ -200,7 +200,7 @@ class Cluster:
             return None
         return last_tip(self._replication.history_in_own_shard() or ())
 
-    def primary_silence_ms(self) -> int | None:
+    def primary_link_down_or_idle_ms(self) -> int | None:
         """Return the time since the primary last sent data, or None if it never has."""
         return self._replication.primary_idle_ms()
 
@@ -292,7 +292,7 @@ class Cluster:
         Heartbeats stop after a time limit, because a node that is stuck should be replaced.
         """
         now_ms = self._context.clock.monotonic_ms + elapsed_ms
-        if now_ms < self._heartbeat_due_ms or elapsed_ms > _BUSY_HEARTBEAT_MAX_MS:
+        if now_ms < self._heartbeat_due_ms or elapsed_ms > _HEARTBEATS_WHILE_BUSY_MAX_MS:
             return
         timeout_ms = self._context.config.cluster_node_timeout
         self._context.clock.set_cluster_tick_deadline(now_ms + timeout_ms)
@@ -334,7 +334,7 @@ class Cluster:
         self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=True)
 
     @property
-    def last_backup_s(self) -> int | None:
+    def last_backup_unix_s(self) -> int | None:
         """The Unix time of the last backup that this node was notified of, or None."""
         text = self.core.state.extra_vars.get(_BACKUP_TIME_KEY, "")
         return int(text) if text.isdigit() and len(text) <= _BACKUP_TIME_DIGITS_MAX else None
@@ -351,7 +351,7 @@ class Cluster:
         """Publish a message on all other nodes."""
         self.run_command(PublishToNodes(channel, message))
 
-    def save_config(self) -> str:
+    def save_nodes_conf_on_request(self) -> str:
         """Write nodes.conf at an operator's request. Return an error message or an empty string.
 
         A failure is harmless, because all essential state is already on disk.
@@ -363,9 +363,9 @@ class Cluster:
         runtime = self._runtime
         if outputs.state_to_save is not None:
             runtime.save_nodes_conf(outputs.state_to_save, outputs.must_fsync)
-        for change in outputs.changes:
+        for change in outputs.node_state_changes:
             self._apply_change(change)
-        if outputs.changes:
+        if outputs.node_state_changes:
             self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
         if outputs.state_to_save is not None:
             self.history.update_shard_id(self.routing_state.primary_id)
@@ -382,7 +382,7 @@ class Cluster:
         for order in outputs.link_actions:
             runtime.apply_link_action(order)
         if self.planning is not None and (
-            outputs.changes or outputs.events or outputs.link_actions
+            outputs.node_state_changes or outputs.events or outputs.link_actions
         ):
             self.planning.wake()
 
@@ -393,8 +393,8 @@ class Cluster:
             case OpenSlotsChanged(migrating_to, importing_from):
                 self._on_open_slots_changed(dict(migrating_to), dict(importing_from))
             case ClusterStateChanged(is_ok):
-                self._on_state_changed(is_ok)
-            case DeleteKeys(slots):
+                self._on_cluster_ok_changed(is_ok)
+            case DeleteKeysInSlots(slots):
                 self._delete_keys_in_slots(slots)
             case PauseWrites(until):
                 clock = self._context.clock
@@ -454,16 +454,16 @@ class Cluster:
             table.assign_all(slots, owner_id)
         self.routing.refresh_fast_path_slots(slots)
         self._clients.reset_slot_stats(slots)
-        self._clients.redirect_blocked(self.routing_state, self.routing)
+        self._clients.redirect_blocked_clients(self.routing_state, self.routing)
         if owner_id == self.routing_state.my_id:
-            self.trimmer.propagate_pending(slots)
+            self.slot_trimmer.propagate_pending(slots)
         for listener in self.listeners:
             listener.on_slots_moved(slots, owner_id)
 
     def _propagate_new_owner(self, slots: Collection[int], owner_id: NodeId) -> None:
         """Notify the replicas if this primary has lost slots to another shard."""
         state = self.core.state
-        owner = state.maybe_member(owner_id)
+        owner = state.find_member(owner_id)
         # The records of a durable shard already list its slots.
         has_stream = not (
             self._replication.is_replica or self.durable_shard.controls_slot_ownership
@@ -475,7 +475,7 @@ class Cluster:
         self, migrating: dict[int, NodeId], importing: dict[int, NodeId]
     ) -> None:
         table = self.routing_state.table
-        self.trimmer.propagate_pending(importing.keys() - table.importing.keys())
+        self.slot_trimmer.propagate_pending(importing.keys() - table.importing.keys())
         self._maintenance_notifications.announce_migrating(
             migrating.keys() - table.migrating.keys()
         )
@@ -486,7 +486,7 @@ class Cluster:
         self.routing.refresh_fast_path_slots(touched)
         self.open_slot_sender.propagate_current_marks()
 
-    def _on_state_changed(self, is_ok: bool) -> None:
+    def _on_cluster_ok_changed(self, is_ok: bool) -> None:
         self._is_ok = is_ok
         self._context.log.warning(f"Cluster state changed: {'ok' if is_ok else 'fail'}")
         self.update_health()
@@ -495,7 +495,12 @@ class Cluster:
         """Return whether the state of this node's shard allows it to serve requests."""
         shard, is_replica = self.durable_shard, self.routing_state.primary_id is not None
         is_new = shard.latest_shard_record is None and not self.owns_slots()
-        return not shard.is_durable_mode_on or is_replica or is_new or shard.accepts_requests
+        return (
+            not shard.is_durable_mode_on
+            or is_replica
+            or is_new
+            or shard.serves_or_postpones_requests
+        )
 
     def update_health_if_changed(self) -> None:
         """Call `update_health`, which is expensive, only if its result would change."""
@@ -510,9 +515,9 @@ class Cluster:
             self.durable_shard.is_awaiting_successor,
         )
         self._clients.hold_data_requests(self._holds_requests)
-        self.routing_state.is_healthy = self._is_ok and self.may_serve
+        self.routing_state.is_cluster_state_ok = self._is_ok and self.may_serve
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
-        self._clients.redirect_blocked(self.routing_state, self.routing)
+        self._clients.redirect_blocked_clients(self.routing_state, self.routing)
 
     def _on_node_id_changed(self, node_id: NodeId) -> None:
         table, old_id = self.routing_state.table, self.routing_state.my_id
@@ -529,11 +534,11 @@ class Cluster:
         lost = list(slots_in(bitmap_to_mask(slots)))
         # The guard can only save keys that are completely loaded.
         is_still_loading = self.data_guard is not None and self._loading.is_active
-        if not is_still_loading and self.prepare_discard(
+        if not is_still_loading and self.prepare_to_discard_keys(
             "another node has taken their slots", lost
         ):
-            self.trimmer.delete_slot_keys(lost)
-            if self.trimmer.pending_slot_count:
+            self.slot_trimmer.delete_slot_keys(lost)
+            if self.slot_trimmer.pending_slot_count:
                 # Otherwise, a snapshot without these keys would have the offset of a copy that
                 # still has them.
                 self._replication.bump_offset_for_pending_change()
@@ -558,12 +563,12 @@ class Cluster:
 
     def has_received_message_since(self, node_id: NodeId, since_ms: int) -> bool:
         """Return whether a node has a bus link and has sent a message after `since_ms`."""
-        node = self.core.state.maybe_member(node_id)
+        node = self.core.state.find_member(node_id)
         return node is not None and node.is_linked and (node.data_received_at or 0) > since_ms
 
     def replication_address_of(self, node_id: NodeId) -> PrimaryAddress | None:
         """Return a node's replication address, or None if it is unknown."""
-        node = self.core.state.maybe_member(node_id)
+        node = self.core.state.find_member(node_id)
         if node is None or not node.has_address:
             return None
         return self._replication_address(node.ip, node.port, node.pport)
@@ -580,8 +585,8 @@ class Cluster:
         self._clients.cancel_shard_subscriptions(foreign)
         for listener in self.listeners:
             listener.on_demoted()
-        if self.trimmer.pending_slot_count:
-            self.trimmer.discard_pending()
+        if self.slot_trimmer.pending_slot_count:
+            self.slot_trimmer.discard_pending()
             self._replication.invalidate_history()
         if self.durable_shard.controls_replication_role:
             self.update_health()
@@ -593,7 +598,7 @@ class Cluster:
             self._followed_shard_id = shard_id
             self._replication.replicate_from(address.host, address.port, is_same_node=is_same_node)
 
-    def has_keys_of_primary(self) -> bool:
+    def has_keys_in_primary_slots(self) -> bool:
         """Return whether this replica has keys in its primary's slots.
 
         A replica that has changed shards has none until its first full sync.
@@ -616,7 +621,7 @@ class Cluster:
         self._foreign_key_check_due_ms = self._context.clock.monotonic_ms + _OWNERSHIP_SETTLE_MS
 
     def _drop_foreign_keys_if_due(self) -> None:
-        is_settled = self.routing_state.is_healthy and not self._loading.is_active
+        is_settled = self.routing_state.is_cluster_state_ok and not self._loading.is_active
         if is_settled and self._context.clock.monotonic_ms >= (self._foreign_key_check_due_ms or 0):
             self._foreign_key_check_due_ms = None
             # Don't use `view.primary_id`, which is also None on a replica whose primary has no
@@ -643,8 +648,8 @@ class Cluster:
         """Delete the keys in `unowned_slots_with_keys`, which clients can't access here."""
         if not (foreign := self.unowned_slots_with_keys()):
             return
-        if self.prepare_discard("their slots belong to other nodes", foreign):
-            count = self.trimmer.delete_slot_keys(foreign)
+        if self.prepare_to_discard_keys("their slots belong to other nodes", foreign):
+            count = self.slot_trimmer.delete_slot_keys(foreign)
             self._context.log.warning(
                 f"Removed {count} keys in {len(foreign)} slots that belong to other nodes"
             )

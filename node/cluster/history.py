@@ -10,13 +10,15 @@ from ..persistence.status import Persistence
 from ..replication.state import Replication
 
 #: A restart doesn't change the config epoch, so this count orders the branches of one primary.
-_START_COUNT_KEY: Final = "history-starts"
+_START_COUNT_VAR: Final = "history-starts"
 #: Older versions identified a node's data by this note.
 _LEGACY_DATA_ID_VAR: Final = "planner-data-set"
 
 
 class ShardHistory:
-    """The `BranchShardInfo` of a cluster node. nodes.conf must be saved after it is created."""
+    """The `ShardAndTermProvider` of a cluster node. nodes.conf must be saved after it is
+    created.
+    """
 
     def __init__(
         self,
@@ -29,13 +31,13 @@ class ShardHistory:
         self._persistence = persistence
         self._replication = replication
         self._state = state
-        text = state.extra_vars.get(_START_COUNT_KEY, "")[:10]
+        text = state.extra_vars.get(_START_COUNT_VAR, "")[:10]
         self._start_count = min(int(text), PRIMARY_START_COUNT_MAX - 1) if text.isdigit() else 0
         if state.myself.is_primary and (state.myself.slot_mask or len(state.nodes) > 1):
             self._start_count += 1
-            state.extra_vars[_START_COUNT_KEY] = str(self._start_count)
+            state.extra_vars[_START_COUNT_VAR] = str(self._start_count)
         state.extra_vars.pop(_LEGACY_DATA_ID_VAR, None)
-        replication.branch_shard_info = self
+        replication.shard_and_term_provider = self
         replication.begin_history_branch()
 
     def shard_id(self) -> str:
@@ -46,7 +48,7 @@ class ShardHistory:
         if (primary := state.primary_of(state.myself)) is not None:
             return primary.config_epoch, 0
         # Before the comparison, a write such as FLUSHDB doesn't get a term above the replicas'.
-        if state.availability.must_compare_data:
+        if state.availability.must_compare_data_with_replicas:
             return NO_TERM
         return state.myself.config_epoch, self._start_count
 
@@ -61,7 +63,7 @@ class ShardHistory:
         """Restore the history, replication ID and offset of the data loaded at startup."""
         replication, lineage = self._replication, self._replication.lineage
         loaded, position = (
-            self._persistence.loaded_history,
+            self._persistence.loaded_history_reader,
             self._persistence.loaded_stream_position,
         )
         lineage.replace_history(loaded.record)

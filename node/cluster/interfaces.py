@@ -69,7 +69,7 @@ class DataGuard(Protocol):
         """Back off, because a snapshot from the primary or a set-aside file couldn't be written."""
 
     @property
-    def is_backing_off(self) -> bool:
+    def is_backing_off_after_disk_error(self) -> bool:
         """Whether it is too early to request a snapshot or to set keys aside again."""
 
 

@@ -9,7 +9,7 @@ which redis-server doesn't.
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from ...gossip.commands import RecordOpenSlots
+from ...gossip.commands import RecordPrimaryOpenSlots
 from ...slots.slotset import SlotSet
 from ...slots.table import SlotTable
 from ..data.propagation import encode_command
@@ -23,7 +23,7 @@ ACK_TIMEOUT_MS: Final = 2000
 _MIGRATING: Final = b"MIGRATING"
 _IMPORTING: Final = b"IMPORTING"
 _TAKEN_SLOTS_KEYWORD: Final = b"TAKEN"
-NO_REPLICAS: Final = CommandError(b"NOREPLICAS Not enough good replicas to write.")
+NO_REPLICAS_ERROR: Final = CommandError(b"NOREPLICAS Not enough good replicas to write.")
 
 OpenSlotMarks = Mapping[int, str]
 
@@ -33,7 +33,7 @@ class OpenSlotSender:
 
     def __init__(self, replication: Replication, table: SlotTable) -> None:
         self._replication = replication
-        self._table = table
+        self._slot_table = table
         #: The most recently sent marks, or None if none have been sent.
         self._last_sent_marks: tuple[bytes, ...] | None = None
         #: The nodes that have taken slots from this one, with the config epochs that they used.
@@ -83,13 +83,13 @@ class OpenSlotSender:
 
     def propagate_current_marks(self) -> bool:
         """Send the current marks."""
-        return self.propagate(self._table.migrating, self._table.importing)
+        return self.propagate(self._slot_table.migrating, self._slot_table.importing)
 
     def on_replica_online(self) -> None:
         """Send a new replica the marks and new owners, which snapshots and AOFs don't have."""
         new_owner_epochs, self._new_owner_epochs = self._new_owner_epochs, {}
         for owner_id, epoch in () if self._replication.is_replica else new_owner_epochs.items():
-            if slots := self._table.slots_of(owner_id):
+            if slots := self._slot_table.slots_of(owner_id):
                 self.propagate_owner(slots, owner_id, epoch)
         if self._last_sent_marks is not None:
             # The replica may have old marks, so even an empty list must be sent.
@@ -115,7 +115,7 @@ class OpenSlotSender:
             return action()
 
         def finish(is_acknowledged: bool) -> bytes:
-            error = NO_REPLICAS
+            error = NO_REPLICAS_ERROR
             if is_acknowledged:
                 try:
                     return action()
@@ -127,7 +127,7 @@ class OpenSlotSender:
         return waits.wait_for_healthy_replicas(session, timeout_ms, finish)
 
 
-def parse_open_slots(args: Sequence[bytes]) -> RecordOpenSlots | None:
+def parse_open_slots(args: Sequence[bytes]) -> RecordPrimaryOpenSlots | None:
     """Parse the marks received by a replica. Return None if they are invalid."""
     found: dict[bytes, list[tuple[int, str]]] = {
         _MIGRATING: [],
@@ -141,7 +141,7 @@ def parse_open_slots(args: Sequence[bytes]) -> RecordOpenSlots | None:
         if kind not in found or slot is None:
             return None
         found[kind].append((slot, node_id.decode("latin-1")))
-    return RecordOpenSlots(
+    return RecordPrimaryOpenSlots(
         tuple(found[_MIGRATING]),
         tuple(found[_IMPORTING]),
         tuple(slot for slot, _ in found[_TAKEN_SLOTS_KEYWORD]),

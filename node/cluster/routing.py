@@ -27,7 +27,7 @@ from ..dispatch.context import NodeContext
 from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
 from ..errors import CROSS_SLOT, REQUEST_SPANS_ALL_NODES, CommandError, RedirectError
-from ..features.maintenance import Endpoints
+from ..features.maintenance import NodeAddresses
 from ..features.watching import remote_watched_keys
 from ..replication.rejections import ReadonlyMode
 
@@ -66,7 +66,9 @@ class Routing:
         table = view.table
         for slot in slots:
             is_mine = table.owner(slot) == view.my_id and slot not in self.slots_not_to_serve
-            self.fast_path_slots[slot] = view.is_healthy and is_mine and slot not in table.migrating
+            self.fast_path_slots[slot] = (
+                view.is_cluster_state_ok and is_mine and slot not in table.migrating
+            )
 
     def restrict_to_slots(self, slots: int | None) -> None:
         """Restrict serving to the slots in a bitmask, or lift the restriction if it is None."""
@@ -81,7 +83,7 @@ class Routing:
         table = self._routing_state.table
         owner = table.owner(slot)
         return (
-            self._routing_state.is_healthy
+            self._routing_state.is_cluster_state_ok
             and owner is not None
             and owner != self._routing_state.my_id
             and slot not in table.importing
@@ -91,15 +93,17 @@ class Routing:
         """Raise a redirect or cluster error unless this node can serve the request."""
         asking = session.was_asking = session.asking
         # ASKING applies to one request or one transaction.
-        in_transaction = session.queue is not None or Trait.BEGINS_TRANSACTION in command.traits
+        in_transaction = (
+            session.multi_queue is not None or Trait.BEGINS_TRANSACTION in command.traits
+        )
         session.asking = asking and in_transaction and Trait.ENDS_TRANSACTION not in command.traits
         if (keys_of := command.key_finder) is None:
-            if Trait.RUNS_TRANSACTION in command.traits and session.queue:
+            if Trait.RUNS_TRANSACTION in command.traits and session.multi_queue:
                 self._check_transaction(session, asking)
             elif command.first_key and ClusterAwareClient not in session.features:
                 raise REQUEST_SPANS_ALL_NODES
             elif Flag.WRITE in command.flags and command.full_name not in _FLUSH_COMMANDS:
-                self._check_keyless_write()
+                self._check_keyless_write_allowed()
             return
         keys = keys_of(args)
         if keys:
@@ -117,18 +121,18 @@ class Routing:
             keys,
             is_write=Flag.WRITE in command.flags,
             spans_databases=self._spans_databases(command),
-            is_pubsub_shard=Trait.KEYS_ONLY_FOR_ROUTING in command.traits,
+            is_sharded_pubsub=Trait.KEYS_ONLY_FOR_ROUTING in command.traits,
             is_migrate=Trait.MIGRATES_KEYS in command.traits,
             implies_asking=Flag.ASKING in command.flags,
         )
         self._raise_redirect(self._route(session, request, asking), session)
 
-    def _check_keyless_write(self) -> None:
+    def _check_keyless_write_allowed(self) -> None:
         """Reject a write such as FUNCTION LOAD until a restarted primary has compared its data.
 
         Otherwise, its size could make a stale primary outrank a replica with newer keys.
         """
-        if self._core.state.availability.must_compare_data:
+        if self._core.state.availability.must_compare_data_with_replicas:
             raise _CLUSTERDOWN_ERRORS[DownReason.CLUSTER_DOWN]
 
     def _spans_databases(self, command: Command) -> bool:
@@ -143,7 +147,7 @@ class Routing:
         """Recheck the keys of all queued commands, because slots may have moved since MULTI."""
         keys = remote_watched_keys(session)
         is_write, is_pubsub_shard, spans_databases = False, True, False
-        for command, args in session.queue or ():
+        for command, args in session.multi_queue or ():
             spans_databases = spans_databases or self._spans_databases(command)
             is_write = is_write or Flag.WRITE in command.flags
             if command.key_finder is not None:
@@ -152,7 +156,7 @@ class Routing:
         request = router.RoutingRequest(
             keys,
             has_queued_write=is_write,
-            is_pubsub_shard=is_pubsub_shard and bool(keys),
+            is_sharded_pubsub=is_pubsub_shard and bool(keys),
             spans_databases=spans_databases,
         )
         self._raise_redirect(self._route(session, request, asking), session)
@@ -177,14 +181,16 @@ class Routing:
         """Return an ASK redirect to the primary that owns a key, or None if it has no owner."""
         slot = key_slot(key)
         owner = self._routing_state.table.owner(slot)
-        return None if owner is None else self.error_for(Ask(slot, owner), session)
+        return None if owner is None else self.error_for_decision(Ask(slot, owner), session)
 
     def _raise_redirect(self, decision: RoutingDecision, session: Session) -> None:
-        error = self.error_for(decision, session)
+        error = self.error_for_decision(decision, session)
         if error is not None:
             raise error
 
-    def error_for(self, decision: RoutingDecision, session: Session) -> CommandError | None:
+    def error_for_decision(
+        self, decision: RoutingDecision, session: Session
+    ) -> CommandError | None:
         """Convert a routing decision to an error reply, or None if the request is served here."""
         match decision:
             case ServeLocally():
@@ -235,7 +241,7 @@ class Routing:
     def _redirect_address(self, node_id: NodeId, session: Session) -> str:
         return views.redirect_address(self._core, node_id, self.client_view_options(session))
 
-    def endpoints_of(self, node_id: NodeId) -> Endpoints:
+    def endpoints_of(self, node_id: NodeId) -> NodeAddresses:
         """Return a node's addresses for maintenance notifications, which clients connect to."""
         # Unlike in a redirect, an empty host can't stand for the client's current host.
         uses_names = (
@@ -245,7 +251,9 @@ class Routing:
         viewers = (
             views.ClientViewOptions(tls=tls, endpoint_type=endpoint) for tls in (False, True)
         )
-        return Endpoints(*(views.redirect_address(self._core, node_id, each) for each in viewers))
+        return NodeAddresses(
+            *(views.redirect_address(self._core, node_id, each) for each in viewers)
+        )
 
     def client_view_options(self, session: Session) -> views.ClientViewOptions:
         """Return the endpoint type and port type to use in addresses sent to this client."""

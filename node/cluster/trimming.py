@@ -29,9 +29,9 @@ class SlotTrimmer:
         self._unpropagated_keys: OrderedDict[tuple[int, int], list[bytes]] = OrderedDict()
         #: The number of slots removed from a database, and how many of them were fully propagated
         #: or canceled.
-        self.started_count = 0
-        self.completed_count = 0
-        self.cancelled_count = 0
+        self.started_slot_count = 0
+        self.completed_slot_count = 0
+        self.cancelled_slot_count = 0
         #: The number of keys propagated since the queue was last empty.
         self.propagated_key_count = 0
         context.chores.add(
@@ -84,7 +84,7 @@ class SlotTrimmer:
             self.queue_deletions(database.index, slot, keys)
         count = sum(map(database.count_keys_in_slot, filled))
         if count:
-            self._context.lazy_free.enqueue_removed_keys(database.take_slots(filled))
+            self._context.lazy_free.enqueue_removed_keys(database.remove_keys_of_slots(filled))
             effects.deliver()
         return count
 
@@ -93,17 +93,17 @@ class SlotTrimmer:
         if not keys:
             return
         slot_and_db = slot, database
-        self.started_count += slot_and_db not in self._unpropagated_keys
+        self.started_slot_count += slot_and_db not in self._unpropagated_keys
         if self._context.keyspace.effects.has_consumers:
             if not self._unpropagated_keys:
                 self.propagated_key_count = 0
             self._unpropagated_keys.setdefault(slot_and_db, []).extend(keys)
         else:
-            self.completed_count += slot_and_db not in self._unpropagated_keys
+            self.completed_slot_count += slot_and_db not in self._unpropagated_keys
 
     def discard_pending(self) -> None:
         """Drop all pending deletions, because a replica doesn't propagate anything itself."""
-        self.cancelled_count += len(self._unpropagated_keys)
+        self.cancelled_slot_count += len(self._unpropagated_keys)
         self._unpropagated_keys.clear()
 
     def propagate_pending(self, slots: Iterable[int]) -> None:
@@ -114,7 +114,7 @@ class SlotTrimmer:
         for slot_and_db in [
             slot_and_db for slot_and_db in self._unpropagated_keys if slot_and_db[0] in requested
         ]:
-            self.completed_count += 1
+            self.completed_slot_count += 1
             self._propagate(slot_and_db[1], self._unpropagated_keys.pop(slot_and_db))
 
     def _propagate_until_time_up(self, is_time_up: Callable[[], bool]) -> bool:
@@ -124,7 +124,7 @@ class SlotTrimmer:
             batch = keys[-_KEYS_PER_UNLINK_MAX:]
             del keys[-_KEYS_PER_UNLINK_MAX:]
             if not keys:
-                self.completed_count += 1
+                self.completed_slot_count += 1
                 del self._unpropagated_keys[slot_and_db]
             self._propagate(slot_and_db[1], batch)
             if is_time_up():
@@ -135,7 +135,7 @@ class SlotTrimmer:
         effects = self._context.keyspace.effects
         self.propagated_key_count += len(keys)
         for start in range(0, len(keys), _KEYS_PER_UNLINK_MAX):
-            effects.propagate_before(
+            effects.propagate_before_current(
                 database, (b"UNLINK", *keys[start : start + _KEYS_PER_UNLINK_MAX])
             )
             effects.deliver()

@@ -21,7 +21,7 @@ _ADMIN_FLAGS: Final = "admin noscript loading stale"
 _NON_ADMIN_FLAGS: Final = "noscript loading stale"
 _PASSWORD_BITS_MAX: Final = 4096
 _PASSWORD_BITS_DEFAULT: Final = 256
-_LOG_COUNT_DEFAULT: Final = 10
+_LOG_ENTRIES_SHOWN_DEFAULT: Final = 10
 _PER_USER_COMPLEXITY: Final = "O(N) in the number of users"
 
 _BAD_GENPASS_BITS: Final = CommandError(
@@ -213,8 +213,8 @@ def acl_log(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     """Returns or clears the log of denied requests."""
     if len(args) > 3:
         raise subcommand_syntax_error("ACL", args[1])
-    entries = accounts.log
-    count = _LOG_COUNT_DEFAULT
+    entries = accounts.acl_log
+    count = _LOG_ENTRIES_SHOWN_DEFAULT
     if len(args) == 3:
         if args[2].upper() == b"RESET":
             entries.clear()
@@ -234,7 +234,7 @@ def _log_entry_fields(entry: LogEntry, now_ms: int) -> dict[str, object]:
         "object": entry.denied_object,
         "username": entry.user,
         "age-seconds": (now_ms - entry.updated_ms) / 1000,
-        "client-info": entry.client,
+        "client-info": entry.client_info,
         "entry-id": entry.id,
         "timestamp-created": entry.created_ms,
         "timestamp-last-updated": entry.updated_ms,

@@ -25,8 +25,8 @@ from ..core.call.call import (
 from ..dispatch.acl.access import READ, READ_WRITE
 from ..dispatch.registry import (
     EDITS_STRING_TRAITS,
-    READ_KEY,
-    READ_UPDATE_KEY,
+    READ_KEY_SPECS,
+    READ_UPDATE_KEY_SPECS,
     READS_STRING_TRAITS,
     command_group,
     since,
@@ -46,13 +46,13 @@ _BITFIELD_RO_ONLY_GET: Final = CommandError(b"ERR BITFIELD_RO only supports the 
 #: ASCII codes of "i", "u" and "#".
 _SIGNED_PREFIX: Final = 105
 _UNSIGNED_PREFIX: Final = 117
-_FIELD_INDEX_PREFIX: Final = 35
+_OFFSET_IN_FIELDS_PREFIX: Final = 35
 
 
 def _parse_bit_offset(call: Call, index: int, bits: int) -> int:
     """Parse a bit offset; `#3` means the fourth field of the given width."""
     arg = call.arg(index)
-    is_field_index = bits > 0 and byte_at(arg, 0) == _FIELD_INDEX_PREFIX
+    is_field_index = bits > 0 and byte_at(arg, 0) == _OFFSET_IN_FIELDS_PREFIX
     if is_field_index:
         arg = substring(arg, 1, slice_length(arg))
     offset: int = parse_int_or_raise(arg) if is_integer(arg) else -1
@@ -60,7 +60,7 @@ def _parse_bit_offset(call: Call, index: int, bits: int) -> int:
         raise _BAD_OFFSET
     if is_field_index:
         offset *= bits
-    if not call.is_valid_length((offset >> 3) + 1):
+    if not call.is_valid_string_length((offset >> 3) + 1):
         raise _BAD_OFFSET
     return offset
 
@@ -104,7 +104,10 @@ def _write_sum_to_bits(
 
 
 @command(
-    "SETBIT key offset value:integer", "write denyoom", READ_UPDATE_KEY, traits=EDITS_STRING_TRAITS
+    "SETBIT key offset value:integer",
+    "write denyoom",
+    READ_UPDATE_KEY_SPECS,
+    traits=EDITS_STRING_TRAITS,
 )
 @since("2.2.0")
 @in_core
@@ -121,7 +124,7 @@ def setbit(call: Call) -> None:
     call.reply_integer(old)
 
 
-@command("GETBIT key offset", "readonly fast", READ_KEY, traits=READS_STRING_TRAITS)
+@command("GETBIT key offset", "readonly fast", READ_KEY_SPECS, traits=READS_STRING_TRAITS)
 @since("2.2.0")
 @in_core
 def getbit(call: Call) -> None:
@@ -164,7 +167,7 @@ def _operation_arg_count(call: Call, index: int) -> int:
         count = 4
     elif call.is_option(index, b"OVERFLOW"):
         count = 2
-    if not count or index + count > call.count:
+    if not count or index + count > call.arg_count:
         raise SYNTAX_ERROR
     return count
 
@@ -176,7 +179,7 @@ def _required_string_length(call: Call) -> int:
     """
     size: int = 0
     index: int = 2
-    while index < call.count:
+    while index < call.arg_count:
         count = _operation_arg_count(call, index)
         if count > 2:
             bits = _parse_bit_width(call, index + 1)
@@ -242,7 +245,7 @@ def _run_operations(call: Call, text: Slice, has_grown: bool) -> int:
     overflow_arg_index: int = 0
     replies: int = 0
     changes: int = 0
-    while index < call.count:
+    while index < call.arg_count:
         count = _operation_arg_count(call, index)
         if count == 2:
             overflow_arg_index = index + 1
@@ -258,7 +261,7 @@ def _run_operations(call: Call, text: Slice, has_grown: bool) -> int:
     return changes
 
 
-def _bitfield_key_access(args: Sequence[bytes]) -> int:
+def _bitfield_key_access_flags(args: Sequence[bytes]) -> int:
     position = 2
     while position < len(args):
         arg = args[position].upper()
@@ -282,7 +285,7 @@ def _bitfield_key_access(args: Sequence[bytes]) -> int:
             1, "RW", "ACCESS", "UPDATE", "VARIABLE_FLAGS", notes="`GET` alone only reads it"
         ),
     ),
-    access=_bitfield_key_access,
+    access=_bitfield_key_access_flags,
     traits=EDITS_STRING_TRAITS,
 )
 @since("3.2.0", "O(1) for each operation")
@@ -291,7 +294,7 @@ def bitfield(call: Call) -> None:
     """Reads, sets and increments integers of any width in a string."""
     size = _required_string_length(call)
     if not size:
-        call.treat_as_read()
+        call.count_lookups_as_reads()
         _run_operations(call, call.key_string(1), False)
         return
     text = call.key_string(1)
@@ -303,15 +306,15 @@ def bitfield(call: Call) -> None:
         # As in Redis, the string grows even if every operation fails, so the command must still be
         # replicated.
         call.record_string_edit(1, b"", 0)
-        call.propagate_as(b"BITFIELD", call.count - 1)
-        for index in range(1, call.count):
+        call.propagate_as(b"BITFIELD", call.arg_count - 1)
+        for index in range(1, call.arg_count):
             call.propagate_arg(call.arg(index))
 
 
 @command(
     "BITFIELD_RO key [GET (encoding offset)]...",
     "readonly fast",
-    READ_KEY,
+    READ_KEY_SPECS,
     traits=READS_STRING_TRAITS,
 )
 @since("6.0.0", "O(1) for each operation")

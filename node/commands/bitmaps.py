@@ -10,7 +10,7 @@ from ...slots.keyspec import key_range_spec, single_key_spec
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.registry import (
     EDITS_STRING_TRAITS,
-    READ_KEY,
+    READ_KEY_SPECS,
     READS_STRING_TRAITS,
     command_group,
     since,
@@ -37,7 +37,7 @@ def _parse_is_bit_unit(unit: bytes) -> bool:
 @command(
     "BITCOUNT key [range:block(start end [BYTE|BIT])]",
     "readonly",
-    READ_KEY,
+    READ_KEY_SPECS,
     traits=READS_STRING_TRAITS,
 )
 @since("2.6.0", "O(N), N bytes examined")
@@ -56,7 +56,7 @@ def bitcount(session: Session, args: list[bytes]) -> bytes:
 @command(
     "BITPOS key bit [range:block(start [end-unit:block(end [BYTE|BIT])])]",
     "readonly",
-    READ_KEY,
+    READ_KEY_SPECS,
     traits=READS_STRING_TRAITS,
 )
 @since("2.8.7", "O(N), N bytes examined")
@@ -91,7 +91,7 @@ def bitop(session: Session, args: list[bytes]) -> bytes:
         raise SYNTAX_ERROR
     if operation == b"NOT" and len(args) != 4:
         raise CommandError(b"ERR BITOP NOT must be called with a single source key.")
-    if operation in bitstrings.BITOPS_NEEDING_TWO_KEYS and len(args) == 4:
+    if operation in bitstrings.BITOPS_NEEDING_TWO_SOURCES and len(args) == 4:
         raise CommandError(
             b"ERR BITOP %b must be called with at least two source keys." % operation
         )

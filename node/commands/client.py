@@ -20,19 +20,19 @@ from ..resp.encoder import OK, bulk, integer
 from .client_filters import CLIENT_FILTER_SYNTAX, client_capabilities, client_flags, select_clients
 from .container_commands import declare_container_command
 
-_ALWAYS_ALLOWED_FLAGS = "noscript loading stale"
+_NON_ADMIN_FLAGS = "noscript loading stale"
 _ADMIN_FLAGS = "admin noscript loading stale"
-_DEBUG_SCRIPT_SAFE_TRAITS = (Trait.ALLOWED_IN_DEBUG_SCRIPTS,)
+_DEBUG_SCRIPT_SAFE_TRAITS = (Trait.SCRIPTABLE_WITH_DEBUG_SWITCH,)
 _UNBLOCKED_ERROR = CommandError(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
-_KEEPS_CACHING_TRAITS = (Trait.KEEPS_CLIENT_CACHING,)
+_KEEPS_CLIENT_CACHING_TRAITS = (Trait.KEEPS_CLIENT_CACHING,)
 declare_container_command(
     "CLIENT",
     "Manages connections.",
     "2.4.0",
     "5.0.0",
     group="connection",
-    traits=_KEEPS_CACHING_TRAITS,
+    traits=_KEEPS_CLIENT_CACHING_TRAITS,
 )
 
 
@@ -50,7 +50,7 @@ def set_client_name(session: Session, name: bytes) -> None:
     session.name = name
 
 
-@command("CLIENT SETNAME connection-name", _ALWAYS_ALLOWED_FLAGS)
+@command("CLIENT SETNAME connection-name", _NON_ADMIN_FLAGS)
 @since("2.6.9", tips="request_policy:all_nodes response_policy:all_succeeded")
 def client_setname(session: Session, args: list[bytes]) -> bytes:
     """Sets the name of this connection."""
@@ -58,14 +58,14 @@ def client_setname(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("CLIENT GETNAME", _ALWAYS_ALLOWED_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
+@command("CLIENT GETNAME", _NON_ADMIN_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
 @since("2.6.9")
 def client_getname(session: Session, args: list[bytes]) -> bytes:
     """Returns the name of this connection."""
     return bulk(session.name) if session.name else session.encoder.null
 
 
-@command("CLIENT SETINFO LIB-NAME libname|LIB-VER libver", _ALWAYS_ALLOWED_FLAGS, arity=4)
+@command("CLIENT SETINFO LIB-NAME libname|LIB-VER libver", _NON_ADMIN_FLAGS, arity=4)
 @since("7.2.0", tips="request_policy:all_nodes response_policy:all_succeeded")
 def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     """Sets the name or version of the client library."""
@@ -83,7 +83,7 @@ def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("CLIENT CAPA capability:string...", _ALWAYS_ALLOWED_FLAGS + " allow_busy")
+@command("CLIENT CAPA capability:string...", _NON_ADMIN_FLAGS + " allow_busy")
 @since("8.0.0")
 def client_capa(session: Session, args: list[bytes]) -> bytes:
     """Declares client capabilities; with REDIRECT, replicas redirect to their primary."""
@@ -92,7 +92,7 @@ def client_capa(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("CLIENT ID", _ALWAYS_ALLOWED_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
+@command("CLIENT ID", _NON_ADMIN_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
 @since("5.0.0")
 def client_id(session: Session, args: list[bytes]) -> bytes:
     """Returns the ID of this connection."""
@@ -105,7 +105,7 @@ def client_id(session: Session, args: list[bytes]) -> bytes:
 def format_client_info(session: Session) -> bytes:
     """Return the CLIENT LIST line for a connection, without the trailing newline."""
     now_ms = session.context.clock.unfrozen_now_ms
-    pending = session.stream.pending_bytes
+    pending = session.request_stream.pending_bytes
     last = session.last_command
     subscriptions, watch = (
         session.feature_state(Subscriptions),
@@ -126,8 +126,8 @@ def format_client_info(session: Session) -> bytes:
         "sub": len(subscriptions.channels) if subscriptions else 0,
         "psub": len(subscriptions.patterns) if subscriptions else 0,
         "ssub": len(subscriptions.shard_channels) if subscriptions else 0,
-        "multi": len(session.queue) if session.queue is not None else -1,
-        "watch": watch.stored_name_count if watch else 0,
+        "multi": len(session.multi_queue) if session.multi_queue is not None else -1,
+        "watch": watch.registration_count if watch else 0,
         "qbuf": pending,
         "qbuf-free": 0,
         "argv-mem": 0,
@@ -135,10 +135,10 @@ def format_client_info(session: Session) -> bytes:
         "rbs": 0,
         "rbp": 0,
         "obl": 0,
-        "oll": 1 if session.output_bytes else 0,
-        "omem": session.output_bytes + session.spooled_replication_bytes,
+        "oll": 1 if session.buffered_output_bytes else 0,
+        "omem": session.buffered_output_bytes + session.spooled_replication_bytes,
         "tot-mem": client_bytes(session),
-        "events": "rw" if session.output_bytes else "r",
+        "events": "rw" if session.buffered_output_bytes else "r",
         "cmd": last.full_name if last is not None else "NULL",
         "user": session.acl_user.name.decode("latin-1"),
         "redir": tracker.redirect_id if tracker is not None else -1,
@@ -160,7 +160,7 @@ def client_list(session: Session, args: list[bytes], clients: Clients, accounts:
     return session.encoder.verbatim(b"".join(format_client_info(other) + b"\n" for other in chosen))
 
 
-@command("CLIENT INFO", _ALWAYS_ALLOWED_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
+@command("CLIENT INFO", _NON_ADMIN_FLAGS, traits=_DEBUG_SCRIPT_SAFE_TRAITS)
 @since("6.2.0", tips="nondeterministic_output")
 def client_info(session: Session, args: list[bytes]) -> bytes:
     """Describes this connection."""
@@ -241,16 +241,16 @@ def client_unblock(session: Session, args: list[bytes], clients: Clients) -> byt
         raise subcommand_syntax_error("CLIENT", args[1])
     number = parse_int_or_raise(args[2])
     other = clients.sessions.get(number)
-    if other is None or other.wait is None or other.wait.reason == "paused":
+    if other is None or other.current_wait is None or other.current_wait.reason == "paused":
         return integer(0)
     if as_error:
         clients.unpark(other, _UNBLOCKED_ERROR)
     else:
-        clients.unpark(other, other.wait.on_timeout())
+        clients.unpark(other, other.current_wait.on_timeout())
     return integer(1)
 
 
-@command("CLIENT REPLY ON|OFF|SKIP", _ALWAYS_ALLOWED_FLAGS)
+@command("CLIENT REPLY ON|OFF|SKIP", _NON_ADMIN_FLAGS)
 @since("3.2.0")
 def client_reply(session: Session, args: list[bytes]) -> bytes:
     """Turns replies to this client on or off, or skips the next one."""
@@ -288,7 +288,7 @@ def no_evict(session: Session, args: list[bytes]) -> bytes:
     return _set_client_feature(session, NoEvict, args[2])
 
 
-@command("CLIENT NO-TOUCH ON|OFF", _ALWAYS_ALLOWED_FLAGS)
+@command("CLIENT NO-TOUCH ON|OFF", _NON_ADMIN_FLAGS)
 @since("7.2.0")
 def no_touch(session: Session, args: list[bytes]) -> bytes:
     """Sets whether this client's commands update the access times of keys."""

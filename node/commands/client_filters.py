@@ -54,8 +54,8 @@ def client_flags(session: Session) -> str:
     flags = {
         "S": session.kind is ClientKind.REPLICA,
         "M": session.kind is ClientKind.MASTER,
-        "x": session.queue is not None,
-        "b": session.wait is not None,
+        "x": session.multi_queue is not None,
+        "b": session.current_wait is not None,
         "c": session.closes_after_reply,
         "A": session.is_closing_now,
     }
@@ -142,7 +142,7 @@ def _make_filter(session: Session, name: bytes, value: bytes, accounts: Accounts
                 raise CommandError(b"ERR Unknown client type '%b'" % value)
             return lambda other: other.kind is requested
         case b"USER":
-            if not accounts.exists(value) and value != accounts.peer_node_user.name:
+            if not accounts.has_user(value) and value != accounts.peer_node_user.name:
                 raise CommandError(b"ERR No such user '%b'" % value)
             return lambda other: other.acl_user.name == value
         case b"FLAGS":

@@ -54,7 +54,7 @@ def cluster_meet(session: Session, args: list[bytes], cluster: Cluster, clients:
     wait = Wait("lookup", None, bytes, do_nothing)
 
     def on_found(ip: str) -> None:
-        if session.wait is not wait:
+        if session.current_wait is not wait:
             return  # The client has disconnected.
         try:
             if not ip:
@@ -145,7 +145,7 @@ def set_config_epoch(session: Session, args: list[bytes], cluster: Cluster) -> b
 @since("3.0.0")
 def save_config(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Saves nodes.conf."""
-    reason = cluster.save_config()
+    reason = cluster.save_nodes_conf_on_request()
     if reason:
         session.context.log.warning(f"CLUSTER SAVECONFIG failed: {reason}")
         raise CommandError(b"ERR error saving the cluster node config: " + reason.encode())

@@ -19,10 +19,10 @@ from ..resp.encoder import array, bulk
 from .arguments import parse_slot
 from .scan import scan_until_slot
 
-_SLOT_BITS: Final = 14
+_CURSOR_SLOT_BITS: Final = 14
 #: A position past the last key of any slot.
 _POSITION_PAST_SLOT_END: Final = 1 << 48
-_FINGERPRINT_DIGITS: Final = 8
+_CURSOR_RUN_ID_DIGITS: Final = 8
 _CURSOR_PATTERN: Final = re.compile(rb"([^{}]{1,64})-\{[^}]*\}-([0-9]{1,19})", re.DOTALL)
 
 
@@ -67,14 +67,14 @@ def clusterscan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
             return _scan_reply(_format_cursor(only_slot or 0), encoded_keys)
         reason = b"Cursor slot mismatch with SLOT argument" if matched else b"Invalid cursor"
         raise CommandError(b"ERR " + reason)
-    fingerprint = session.context.run_id[:_FINGERPRINT_DIGITS]
+    fingerprint = session.context.run_id[:_CURSOR_RUN_ID_DIGITS]
     position = min(int(matched[2]), _POSITION_PAST_SLOT_END) if matched[1] == fingerprint else 0
-    end = slot + 1 if only_slot is not None else _end_of_served_range(cluster, slot)
+    end = slot + 1 if only_slot is not None else _end_of_served_slot_range(cluster, slot)
     next_cursor, encoded_keys = _scan_local_node(
-        session, scan_args, position << _SLOT_BITS | slot, end
+        session, scan_args, position << _CURSOR_SLOT_BITS | slot, end
     )
     if next_cursor:
-        position, slot = next_cursor >> _SLOT_BITS, next_cursor & (SLOT_COUNT - 1)
+        position, slot = next_cursor >> _CURSOR_SLOT_BITS, next_cursor & (SLOT_COUNT - 1)
         return _scan_reply(_format_cursor(slot, position, fingerprint), encoded_keys)
     return _scan_reply(
         b"0" if only_slot is not None or end == SLOT_COUNT else _format_cursor(end), encoded_keys
@@ -92,7 +92,7 @@ def _scan_local_node(
     return int(next_cursor), encoded_keys
 
 
-def _end_of_served_range(cluster: Cluster, slot: int) -> int:
+def _end_of_served_slot_range(cluster: Cluster, slot: int) -> int:
     """Return the end of the run of slots after `slot` that this node definitely serves.
 
     A single call can scan the whole run.

@@ -252,8 +252,8 @@ def trim_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
 
 def _delete_keys_in_slots(session: Session, cluster: Cluster, slots: list[int]) -> bytes:
     effects = session.context.keyspace.effects
-    effects.dirty += cluster.trimmer.delete_slot_keys(slots)
-    cluster.trimmer.propagate_pending(slots)
+    effects.dirty += cluster.slot_trimmer.delete_slot_keys(slots)
+    cluster.slot_trimmer.propagate_pending(slots)
     # The deletions were already propagated as UNLINK. Don't propagate this command, since some
     # replicas may not support it.
     effects.propagate_instead(session.db.index)

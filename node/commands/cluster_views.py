@@ -84,7 +84,7 @@ def cluster_myshardid(session: Session, args: list[bytes], cluster: Cluster) -> 
 
 def _cluster_replicas_reply(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     node_id = decode_node_id(args[2])
-    node = cluster.core.state.maybe_member(node_id)
+    node = cluster.core.state.find_member(node_id)
     if node is None:
         raise CommandError(b"ERR Unknown node %b" % args[2])
     if node.is_replica:

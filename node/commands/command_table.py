@@ -62,9 +62,9 @@ def _key_search_spec_fields(kind: str, **fields: str | int) -> dict[str, object]
 
 def _begin_search_fields(spec: keyspec.KeySpec) -> dict[str, object]:
     match spec.begin_search:
-        case keyspec.BeginIndex(position):
+        case keyspec.BeginAtIndex(position):
             return _key_search_spec_fields("index", index=position)
-        case keyspec.BeginKeyword(keyword, start_from):
+        case keyspec.BeginAfterKeyword(keyword, start_from):
             return _key_search_spec_fields("keyword", keyword=keyword, startfrom=start_from)
     return _key_search_spec_fields("unknown")
 
@@ -73,7 +73,7 @@ def _find_keys_fields(spec: keyspec.KeySpec) -> dict[str, object]:
     match spec.find:
         case keyspec.FindRange(last_key, step, limit):
             return _key_search_spec_fields("range", lastkey=last_key, keystep=step, limit=limit)
-        case keyspec.FindKeyNumber(index, first_key, step):
+        case keyspec.FindByKeyCount(index, first_key, step):
             return _key_search_spec_fields(
                 "keynum", keynumidx=index, firstkey=first_key, keystep=step
             )
@@ -196,9 +196,9 @@ def _encode_command_docs(encoder: Resp2, spec: CommandSpec) -> RawReply:
         "group": spec.group,
         "complexity": spec.complexity,
     }
-    if spec.deprecated is not None:
+    if spec.deprecation_info is not None:
         fields["doc_flags"] = _simple_string_set(["deprecated"])
-        fields["deprecated_since"], fields["replaced_by"] = spec.deprecated
+        fields["deprecated_since"], fields["replaced_by"] = spec.deprecation_info
     if spec.args_syntax:
         fields["arguments"] = _encode_argument_docs(encoder, spec.args_syntax)
     if spec.subcommands:

@@ -44,7 +44,7 @@ def config_set(session: Session, args: list[bytes], loading: LoadingState) -> by
     config.set(
         zip(pairs[::2], pairs[1::2], strict=True),
         is_local=is_local_client(session),
-        is_loading=session.context.clock.is_loading or loading.is_async_loading,
+        is_loading=session.context.clock.is_loading_data or loading.is_async_loading,
     )
     for warning in config.warnings:
         session.context.log.warning(warning)

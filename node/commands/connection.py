@@ -40,15 +40,15 @@ _PING_ARITY_ERROR = wrong_arity("ping")
 @in_core
 def ping(call: Call) -> None:
     """Returns PONG, or the given message."""
-    if call.count > 2:
+    if call.arg_count > 2:
         raise _PING_ARITY_ERROR
     if call.client.is_subscribed and not call.is_resp3:
         call.reply_raw(b"*2\r\n$4\r\npong\r\n")
-        if call.count == 1:
+        if call.arg_count == 1:
             call.reply_raw(b"$0\r\n\r\n")
-    elif call.count == 1:
+    elif call.arg_count == 1:
         call.reply_raw(b"+PONG\r\n")
-    if call.count == 2:
+    if call.arg_count == 2:
         call.reply_bulk(call.arg(1))
 
 
@@ -101,7 +101,7 @@ def log_in(
     """Authenticate a client. On failure, raise an error and leave the session unchanged."""
     if not accounts.log_in(session, user, password, command_name):
         raise WRONG_PASSWORD
-    session.stream.on_authenticated()
+    session.request_stream.on_authenticated()
     session.reevaluate_gating()
 
 

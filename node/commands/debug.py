@@ -46,7 +46,7 @@ SubcommandFunction = Callable[..., bytes]
 _LRU_CLOCK_MASK: Final = (1 << 24) - 1
 _SLEEP_MAX_S: Final = 86_400.0
 _POPULATE_KEY_LENGTH_MAX: Final = 127
-_POPULATE_BYTES_MAX: Final = 512 * 1024 * 1024
+_POPULATE_VALUE_BYTES_MAX: Final = 512 * 1024 * 1024
 _QUICKLIST_PACKED_THRESHOLD_MAX: Final = 4 * 1024**3
 _BAD_PACKED_THRESHOLD: Final = CommandError(
     b"ERR argument must be a memory value bigger than 1 and smaller than 4gb"
@@ -127,7 +127,7 @@ def _debug_digest(session: Session, args: list[bytes]) -> bytes:
 
 
 @_register_subcommand("DIGEST-VALUE [key ...]", 2, _UNLIMITED_ARGS)
-def _digest_value(session: Session, args: list[bytes]) -> bytes:
+def _debug_digest_value(session: Session, args: list[bytes]) -> bytes:
     """Returns the digests of the values of the given keys."""
     return array([simple_string(key_digest(session.db, key).hex().encode()) for key in args[2:]])
 
@@ -162,7 +162,7 @@ def _debug_populate(session: Session, args: list[bytes]) -> bytes:
     # Redis formats the key as a C string in a small buffer, so truncate it the same way.
     prefix = args[3].partition(b"\0")[0] if len(args) > 3 else b"key"
     size = _parse_non_negative(args[4]) if len(args) > 4 else 0
-    if size > _POPULATE_BYTES_MAX:
+    if size > _POPULATE_VALUE_BYTES_MAX:
         raise OUT_OF_RANGE
     db = session.db
     for number in range(count):
@@ -270,7 +270,7 @@ def _debug_segfault(session: Session, args: list[bytes], process: Process) -> by
 @_register_subcommand("SET-ACTIVE-EXPIRE 0|1", 3, 3)
 def _set_active_expire(session: Session, args: list[bytes], switches: DebugSwitches) -> bytes:
     """Sets whether expired keys are deleted before they are accessed."""
-    switches.active_expiry = _is_nonzero_integer(args[2])
+    switches.is_active_expiry_enabled = _is_nonzero_integer(args[2])
     return OK
 
 
@@ -312,7 +312,7 @@ def _change_replication_id(session: Session, args: list[bytes], replication: Rep
 def _debug_replicate(session: Session, args: list[bytes]) -> bytes:
     """Sends a command to replicas and the append-only file without running it."""
     db = session.db
-    db.effects.propagate_before(db.index, args[2:])
+    db.effects.propagate_before_current(db.index, args[2:])
     return OK
 
 
@@ -357,7 +357,9 @@ def _debug_skip_checksum_validation(
 
 
 @_register_subcommand("SET-DISABLE-DENY-SCRIPTS 0|1", 3, 3)
-def _disable_deny_scripts(session: Session, args: list[bytes], switches: DebugSwitches) -> bytes:
+def _debug_set_disable_deny_scripts(
+    session: Session, args: list[bytes], switches: DebugSwitches
+) -> bytes:
     """Sets whether scripts may run commands that are not allowed in scripts."""
     switches.allow_noscript_commands = _is_nonzero_integer(args[2])
     return OK

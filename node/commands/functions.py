@@ -51,7 +51,7 @@ def _run_fcall(
         function.name,
         args,
         keys_count,
-        function.read_only_permissions if read_only else function.permissions,
+        function.fcall_ro_permissions if read_only else function.permissions,
     )
 
 
@@ -109,7 +109,7 @@ def function_load(session: Session, args: list[bytes], functions: Functions) -> 
 @since("7.0.0", tips=_ALL_SHARDS_TIPS)
 def function_delete(session: Session, args: list[bytes], functions: Functions) -> bytes:
     """Deletes a library and its functions."""
-    if not functions.delete(args[2]):
+    if not functions.delete_library(args[2]):
         raise CommandError(b"ERR Library not found")
     session.context.keyspace.effects.dirty += 1
     return OK

@@ -20,7 +20,7 @@ from ..core.call.call import Call
 from ..core.types.geo import meters_between, reply_distance, reply_geohash, reply_position
 from ..core.types.geohash import parse_position_to_score
 from ..core.types.zsets import zset_at
-from ..dispatch.registry import READ_KEY, UPDATE_KEY, command_group, since
+from ..dispatch.registry import READ_KEY_SPECS, UPDATE_KEY_SPECS, command_group, since
 from ..errors import SYNTAX_ERROR
 from .geo_search import parse_distance_unit, run_georadius, run_geosearch
 
@@ -37,7 +37,7 @@ _STORE_OPTIONS: Final = frozenset({b"STORE", b"STOREDIST"})
 @command(
     "GEOADD key [condition:oneof(NX|XX)] [CH] (longitude latitude member)...",
     "write denyoom",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since("3.2.0", "O(log(N)) for each member")
 @in_core
@@ -47,7 +47,7 @@ def geoadd(call: Call) -> None:
     only_existing: bool = False
     counts_changes: bool = False
     first = 2
-    while first < call.count:
+    while first < call.arg_count:
         if call.is_option(first, b"NX"):
             only_new = True
         elif call.is_option(first, b"XX"):
@@ -57,17 +57,17 @@ def geoadd(call: Call) -> None:
         else:
             break
         first += 1
-    count = (call.count - first) // 3
-    if not count or (call.count - first) % 3 or (only_new and only_existing):
+    count = (call.arg_count - first) // 3
+    if not count or (call.arg_count - first) % 3 or (only_new and only_existing):
         raise SYNTAX_ERROR
-    for index in range(first, call.count, 3):
+    for index in range(first, call.arg_count, 3):
         parse_position_to_score(call.arg(index), call.arg(index + 1))
     zset = zset_at(call, 1)
     if not (call.is_key_missing and only_existing):
         zset.prepare_encoding(count)
     added = 0
     changed = 0
-    for index in range(first, call.count, 3):
+    for index in range(first, call.arg_count, 3):
         member = call.arg(index + 2)
         if (only_new or only_existing) and zset.find(member) != only_existing:
             continue
@@ -79,20 +79,20 @@ def geoadd(call: Call) -> None:
         call.propagate_as(b"ZADD", first - 1 + 2 * count)
         for index in range(1, first):
             call.propagate_arg(call.arg(index))
-        for index in range(first, call.count, 3):
-            call.propagate_number(parse_position_to_score(call.arg(index), call.arg(index + 1)))
+        for index in range(first, call.arg_count, 3):
+            call.propagate_double(parse_position_to_score(call.arg(index), call.arg(index + 1)))
             call.propagate_arg(call.arg(index + 2))
         call.record_change(zset, b"zadd", changed)
 
 
-@command("GEODIST key member1 member2 [unit:oneof(M|KM|FT|MI)]", "readonly", READ_KEY)
+@command("GEODIST key member1 member2 [unit:oneof(M|KM|FT|MI)]", "readonly", READ_KEY_SPECS)
 @since("3.2.0")
 @in_core
 def geodist(call: Call) -> None:
     """Returns the distance between two members."""
-    if call.count > 5:
+    if call.arg_count > 5:
         raise SYNTAX_ERROR
-    unit = parse_distance_unit(call, 4) if call.count == 5 else 1.0
+    unit = parse_distance_unit(call, 4) if call.arg_count == 5 else 1.0
     zset = zset_at(call, 1)
     if not zset.find(call.arg(2)):
         call.reply_null()
@@ -104,28 +104,28 @@ def geodist(call: Call) -> None:
     reply_distance(call, meters_between(score, zset.found_score) / unit)
 
 
-@command("GEOHASH key [member...]", "readonly", READ_KEY)
+@command("GEOHASH key [member...]", "readonly", READ_KEY_SPECS)
 @since("3.2.0", "O(N), N members")
 @in_core
 def geohash(call: Call) -> None:
     """Returns the geohashes of members, with null for missing ones."""
     zset = zset_at(call, 1)
-    call.reply_array(call.count - 2)
-    for index in range(2, call.count):
+    call.reply_array(call.arg_count - 2)
+    for index in range(2, call.arg_count):
         if zset.find(call.arg(index)):
             reply_geohash(call, zset.found_score)
         else:
             call.reply_null()
 
 
-@command("GEOPOS key [member...]", "readonly", READ_KEY)
+@command("GEOPOS key [member...]", "readonly", READ_KEY_SPECS)
 @since("3.2.0", "O(N), N members")
 @in_core
 def geopos(call: Call) -> None:
     """Returns the positions of members, with null for missing ones."""
     zset = zset_at(call, 1)
-    call.reply_array(call.count - 2)
-    for index in range(2, call.count):
+    call.reply_array(call.arg_count - 2)
+    for index in range(2, call.arg_count):
         if zset.find(call.arg(index)):
             reply_position(call, zset.found_score)
         else:
@@ -135,7 +135,7 @@ def geopos(call: Call) -> None:
 # --- searching -----------------------------------------------------------------------------------
 
 
-def _store_key_index(args: Sequence[bytes], first_option: int) -> int | None:
+def _destination_key_index(args: Sequence[bytes], first_option: int) -> int | None:
     """Return the position of GEORADIUS's destination key, or None.
 
     The last STORE or STOREDIST option wins. ACL checks and routing rely on this function, so it
@@ -151,11 +151,11 @@ def _store_key_index(args: Sequence[bytes], first_option: int) -> int | None:
     return found
 
 
-def _store_key_spec(option: str, first_option: int) -> KeySpec:
+def _destination_key_spec(option: str, first_option: int) -> KeySpec:
     """Return a key spec for the destination of `option`, which is STORE or STOREDIST."""
 
     def find(args: Sequence[bytes]) -> Sequence[int]:
-        position = _store_key_index(args, first_option)
+        position = _destination_key_index(args, first_option)
         if position is None or args[position - 1].upper() != option.encode():
             return ()
         return (position,)
@@ -178,8 +178,8 @@ _STORE_SYNTAX: Final = "[store:oneof(STORE key|STOREDIST key)]"
     "write denyoom",
     (
         single_key_spec(1, "RO", "ACCESS"),
-        _store_key_spec("STORE", 6),
-        _store_key_spec("STOREDIST", 6),
+        _destination_key_spec("STORE", 6),
+        _destination_key_spec("STOREDIST", 6),
     ),
 )
 @since(
@@ -196,7 +196,7 @@ def georadius(call: Call) -> None:
 @command(
     f"GEORADIUS_RO key longitude latitude radius {_UNIT_SYNTAX} {_GEORADIUS_OPTIONS_SYNTAX}",
     "readonly",
-    READ_KEY,
+    READ_KEY_SPECS,
 )
 @since(
     "3.2.10", _SEARCH_COMPLEXITY, deprecated=("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")
@@ -213,8 +213,8 @@ def georadius_ro(call: Call) -> None:
     "write denyoom",
     (
         single_key_spec(1, "RO", "ACCESS"),
-        _store_key_spec("STORE", 5),
-        _store_key_spec("STOREDIST", 5),
+        _destination_key_spec("STORE", 5),
+        _destination_key_spec("STOREDIST", 5),
     ),
 )
 @since(
@@ -234,7 +234,7 @@ def georadiusbymember(call: Call) -> None:
 @command(
     f"GEORADIUSBYMEMBER_RO key member radius {_UNIT_SYNTAX} {_GEORADIUS_OPTIONS_SYNTAX}",
     "readonly",
-    READ_KEY,
+    READ_KEY_SPECS,
 )
 @since(
     "3.2.10",
@@ -261,7 +261,7 @@ _SEARCH_AREA_SYNTAX: Final = (
     f"GEOSEARCH key {_SEARCH_CENTER_SYNTAX} {_SEARCH_AREA_SYNTAX} {_ORDER_SYNTAX} {_COUNT_SYNTAX} "
     f"{_WITH_OPTIONS_SYNTAX}",
     "readonly",
-    READ_KEY,
+    READ_KEY_SPECS,
     arity=-7,
 )
 @since("6.2.0", _SEARCH_COMPLEXITY)

@@ -92,7 +92,7 @@ def _parse_polygon(call: Call, search: GeoSearch, index: int) -> int:
     if not is_integer(call.arg(index)) or not _INT32_MIN <= call.int_arg(index) <= _INT32_MAX:
         raise _BAD_VERTICES
     count = call.int_arg(index)
-    if count < 3 or 2 * count >= call.count - index:
+    if count < 3 or 2 * count >= call.arg_count - index:
         raise _TOO_FEW_VERTICES
     search.begin_polygon()
     for corner in range(index + 1, index + 1 + 2 * count, 2):
@@ -108,7 +108,7 @@ def _parse_geosearch_option(
 
     Return the number of arguments consumed.
     """
-    remaining = call.count - index - 1
+    remaining = call.arg_count - index - 1
     if is_store and call.is_option(index, b"STOREDIST"):
         search.stores_distance = True
         return 1
@@ -149,16 +149,16 @@ def _parse_options(
     Return the index of the key after STORE or STOREDIST, or 0 if there is none.
     """
     target = 0
-    while index < call.count:
-        has_more = index + 1 < call.count
+    while index < call.arg_count:
+        has_more = index + 1 < call.arg_count
         if call.is_option(index, b"WITHDIST"):
             search.shows_distance = True
         elif call.is_option(index, b"WITHHASH"):
             search.shows_hash = True
         elif call.is_option(index, b"WITHCOORD"):
-            search.shows_position = True
+            search.shows_coordinates = True
         elif call.is_option(index, b"ANY"):
-            search.is_any = True
+            search.has_any_option = True
         elif call.is_option(index, b"ASC"):
             search.sort_direction = 1
         elif call.is_option(index, b"DESC"):
@@ -185,7 +185,7 @@ def _parse_options(
 
 
 def _validate_options(call: Call, search: GeoSearch, is_geosearch: bool, is_store: bool) -> None:
-    if is_store and (search.shows_distance or search.shows_hash or search.shows_position):
+    if is_store and (search.shows_distance or search.shows_hash or search.shows_coordinates):
         raise (
             _GEOSEARCHSTORE_WITH_OPTION_ERROR
             if is_geosearch
@@ -195,7 +195,7 @@ def _validate_options(call: Call, search: GeoSearch, is_geosearch: bool, is_stor
         call.raise_with_arg(b"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ", 0)
     if is_geosearch and not search.shape:
         call.raise_with_arg(b"ERR exactly one of BYRADIUS and BYBOX can be specified for ", 0)
-    if search.is_any and not search.limit:
+    if search.has_any_option and not search.limit:
         raise _ANY_WITHOUT_COUNT
 
 
@@ -203,18 +203,18 @@ def _validate_options(call: Call, search: GeoSearch, is_geosearch: bool, is_stor
 
 
 def _reply_search_results(call: Call, search: GeoSearch) -> None:
-    parts = 1 + search.shows_distance + search.shows_hash + search.shows_position
+    parts = 1 + search.shows_distance + search.shows_hash + search.shows_coordinates
     call.reply_array(search.result_count)
     for index in range(search.result_count):
         if parts > 1:
             call.reply_array(parts)
-        call.reply_bulk(search.member(index))
+        call.reply_bulk(search.result_member(index))
         if search.shows_distance:
-            reply_distance(call, search.distance(index))
+            reply_distance(call, search.result_distance(index))
         if search.shows_hash:
             call.reply_integer(search.geohash_as_integer(index))
-        if search.shows_position:
-            reply_position(call, search.score(index))
+        if search.shows_coordinates:
+            reply_position(call, search.result_score(index))
 
 
 def _store_search_results(
@@ -222,8 +222,10 @@ def _store_search_results(
 ) -> None:
     result = new_zset(zset)
     for index in range(search.result_count):
-        score = search.distance(index) if search.stores_distance else search.score(index)
-        result.put(search.member(index), score)
+        score = (
+            search.result_distance(index) if search.stores_distance else search.result_score(index)
+        )
+        result.put(search.result_member(index), score)
     call.reply_integer(search.result_count)
     if search.result_count:
         call.store_collection(target, result, "z", event, search.result_count)
@@ -237,7 +239,7 @@ def _store_search_results(
 def run_georadius(call: Call, by_member: bool, is_store: bool) -> None:
     """Run GEORADIUS or one of its variants."""
     search = GeoSearch()
-    call.treat_as_read()
+    call.count_lookups_as_reads()
     zset = zset_at(call, 1)
     first = 3 if by_member else 4
     _parse_center(call, search, zset, 2, _CENTER_FROM_MEMBER if by_member else _CENTER_FROM_LONLAT)
@@ -255,7 +257,7 @@ def run_georadius(call: Call, by_member: bool, is_store: bool) -> None:
 def run_geosearch(call: Call, source: int, is_store: bool) -> None:
     """Run GEOSEARCH or GEOSEARCHSTORE; `source` is the index of the key to search."""
     search = GeoSearch()
-    call.treat_as_read()
+    call.count_lookups_as_reads()
     zset = zset_at(call, source)
     _parse_options(call, search, zset, source + 1, True, is_store)
     _validate_options(call, search, True, is_store)

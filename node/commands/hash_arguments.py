@@ -20,7 +20,7 @@ _NUMFIELDS_MISMATCH: Final = CommandError(
 _NUMFIELDS_NOT_POSITIVE: Final = CommandError(b"ERR Number of fields must be a positive integer")
 _NUMFIELDS_TOO_SMALL: Final = CommandError(b"ERR Parameter `numFields` should be greater than 0")
 _INVALID_NUMFIELDS: Final = CommandError(b"ERR invalid number of fields")
-_FIELDS_EMPTY: Final = CommandError(
+_FIELDS_WITHOUT_ARGS_ERROR: Final = CommandError(
     b"ERR FIELDS requires at least numfields and one field argument"
 )
 _TOO_FEW_FIELDS: Final = CommandError(b"ERR wrong number of arguments")
@@ -53,7 +53,7 @@ def parse_expiry_unit(call: Call, index: int) -> int:
 
 def parse_expiry_option(call: Call, index: int) -> int:
     """Parse EX, PX, EXAT or PXAT and its argument into a Unix time in milliseconds."""
-    if index + 1 == call.count:
+    if index + 1 == call.arg_count:
         raise _MISSING_EXPIRE_TIME
     unit = parse_expiry_unit(call, index)
     return parse_expire_time(call, index + 1, abs(unit), unit > 0)
@@ -64,20 +64,20 @@ def parse_fields_end_index(call: Call, index: int, args_per_field: int) -> int:
 
     `args_per_field` is the number of arguments per field.
     """
-    if index + 1 == call.count:
+    if index + 1 == call.arg_count:
         raise wrong_arity(slice_to_bytes(call.arg(0)).decode().lower())
     count = call.non_negative_int_arg(index + 1)
     if not 1 <= count <= _NUMFIELDS_MAX:
         raise _INVALID_NUMFIELDS
-    if count * args_per_field > call.count - index - 2:
+    if count * args_per_field > call.arg_count - index - 2:
         raise _TOO_FEW_FIELDS
     return index + 2 + count * args_per_field
 
 
 def parse_hexpire_fields_end_index(call: Call, index: int) -> int:
     """Like `parse_fields_end_index`, but with the error messages of HEXPIRE."""
-    if index + 2 >= call.count:
-        raise _FIELDS_EMPTY
+    if index + 2 >= call.arg_count:
+        raise _FIELDS_WITHOUT_ARGS_ERROR
     if not 1 <= call.non_negative_int_arg(index + 1) <= _NUMFIELDS_MAX:
         raise _NUMFIELDS_TOO_SMALL
     return parse_fields_end_index(call, index, 1)
@@ -90,6 +90,6 @@ def parse_fields_start_index(call: Call) -> int:
     count = call.non_negative_int_arg(3)
     if count < 1:
         raise _NUMFIELDS_NOT_POSITIVE
-    if count != call.count - 4:
+    if count != call.arg_count - 4:
         raise _NUMFIELDS_MISMATCH
     return 4

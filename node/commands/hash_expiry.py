@@ -20,7 +20,13 @@ from ..core.types.hashes import (
     record_changed_field_names,
     schedule_field_expiry,
 )
-from ..dispatch.registry import READ_DELETE_KEY, READ_KEY, UPDATE_KEY, command_group, since
+from ..dispatch.registry import (
+    READ_DELETE_KEY_SPECS,
+    READ_KEY_SPECS,
+    UPDATE_KEY_SPECS,
+    command_group,
+    since,
+)
 from ..errors import SYNTAX_ERROR, CommandError
 from .hash_arguments import (
     parse_expire_time,
@@ -81,17 +87,17 @@ def _condition_allows(condition: int, old_ms: int, new_ms: int) -> bool:
 # --- changes -------------------------------------------------------------------------------------
 
 
-def _propagate_remembered_fields(call: Call) -> None:
-    for position in range(call.remembered_count):
+def _propagate_selected_fields(call: Call) -> None:
+    for position in range(call.remembered_arg_count):
         call.propagate_arg(call.remembered_arg(position))
 
 
 def _record_field_deletion(call: Call, fields: HashValue) -> None:
     """Record the deletion of the selected fields and propagate it as HDEL."""
-    call.propagate_as(b"HDEL", 1 + call.remembered_count)
+    call.propagate_as(b"HDEL", 1 + call.remembered_arg_count)
     call.propagate_arg(call.arg(1))
-    _propagate_remembered_fields(call)
-    call.record_change(fields, b"hdel", call.remembered_count)
+    _propagate_selected_fields(call)
+    call.record_change(fields, b"hdel", call.remembered_arg_count)
     record_changed_field_names(call)
 
 
@@ -102,20 +108,20 @@ def _record_expiry_change(
 
     `is_due_sooner` means that a field had an earlier time, so the hash is already scheduled.
     """
-    if not call.remembered_count:
+    if not call.remembered_arg_count:
         return
     if is_expired:
         _record_field_deletion(call, fields)
         return
     # The conditions have already been checked, so only replicate the result.
-    call.propagate_as(b"HPEXPIREAT", 4 + call.remembered_count)
+    call.propagate_as(b"HPEXPIREAT", 4 + call.remembered_arg_count)
     call.propagate_arg(call.arg(1))
     call.propagate_integer(expire_at_ms)
     call.propagate_literal(b"FIELDS")
-    call.propagate_integer(call.remembered_count)
-    _propagate_remembered_fields(call)
+    call.propagate_integer(call.remembered_arg_count)
+    _propagate_selected_fields(call)
     is_first = not is_due_sooner and fields.is_earliest_expiry(expire_at_ms)
-    call.record_change(fields, b"hexpire", call.remembered_count)
+    call.record_change(fields, b"hexpire", call.remembered_arg_count)
     record_changed_field_names(call)
     if is_first:
         schedule_field_expiry(call, expire_at_ms)
@@ -136,7 +142,7 @@ def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
     has_conflict = is_due_sooner = False
     index = 3
     # The condition may also follow the fields, and may be repeated.
-    while index < call.count:
+    while index < call.arg_count:
         if call.is_option(index, b"FIELDS"):
             if first:
                 raise _FIELDS_KEYWORD_REPEATED_ERROR
@@ -176,7 +182,7 @@ def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
     _record_expiry_change(call, fields, expire_at_ms, is_expired, is_due_sooner)
 
 
-@command(f"HEXPIRE {_EXPIRE_SYNTAX.format('seconds')}", "write fast", UPDATE_KEY)
+@command(f"HEXPIRE {_EXPIRE_SYNTAX.format('seconds')}", "write fast", UPDATE_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY)
 @in_core
 def hexpire(call: Call) -> None:
@@ -184,7 +190,7 @@ def hexpire(call: Call) -> None:
     _set_fields_expiry(call, 1000, True)
 
 
-@command(f"HPEXPIRE {_EXPIRE_SYNTAX.format('milliseconds')}", "write fast", UPDATE_KEY)
+@command(f"HPEXPIRE {_EXPIRE_SYNTAX.format('milliseconds')}", "write fast", UPDATE_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY)
 @in_core
 def hpexpire(call: Call) -> None:
@@ -192,7 +198,7 @@ def hpexpire(call: Call) -> None:
     _set_fields_expiry(call, 1, True)
 
 
-@command(f"HEXPIREAT {_EXPIRE_SYNTAX.format('unix-time-seconds')}", "write fast", UPDATE_KEY)
+@command(f"HEXPIREAT {_EXPIRE_SYNTAX.format('unix-time-seconds')}", "write fast", UPDATE_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY)
 @in_core
 def hexpireat(call: Call) -> None:
@@ -203,7 +209,7 @@ def hexpireat(call: Call) -> None:
 @command(
     f"HPEXPIREAT {_EXPIRE_SYNTAX.format('unix-time-milliseconds')}",
     "write fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since("7.4.0", _PER_FIELD_COMPLEXITY)
 @in_core
@@ -219,15 +225,15 @@ def _reply_field_ttls(call: Call, base_ms: int, unit_ms: int) -> None:
     """Reply with the fields' expiration times, relative to `base_ms` and rounded up."""
     fields = hash_at(call, 1)
     first = parse_fields_start_index(call)
-    call.reply_array(call.count - first)
-    for index in range(first, call.count):
+    call.reply_array(call.arg_count - first)
+    for index in range(first, call.arg_count):
         expire_at_ms = fields.field_expiry(call.arg(index))
         if expire_at_ms >= 0:
             expire_at_ms = (expire_at_ms - base_ms + unit_ms - 1) // unit_ms
         call.reply_integer(expire_at_ms)
 
 
-@command(f"HTTL {_FIELDS_SYNTAX}", "readonly fast", READ_KEY)
+@command(f"HTTL {_FIELDS_SYNTAX}", "readonly fast", READ_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY, tips="nondeterministic_output")
 @in_core
 def httl(call: Call) -> None:
@@ -235,7 +241,7 @@ def httl(call: Call) -> None:
     _reply_field_ttls(call, call.now_ms, 1000)
 
 
-@command(f"HPTTL {_FIELDS_SYNTAX}", "readonly fast", READ_KEY)
+@command(f"HPTTL {_FIELDS_SYNTAX}", "readonly fast", READ_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY, tips="nondeterministic_output")
 @in_core
 def hpttl(call: Call) -> None:
@@ -243,7 +249,7 @@ def hpttl(call: Call) -> None:
     _reply_field_ttls(call, call.now_ms, 1)
 
 
-@command(f"HEXPIRETIME {_FIELDS_SYNTAX}", "readonly fast", READ_KEY)
+@command(f"HEXPIRETIME {_FIELDS_SYNTAX}", "readonly fast", READ_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY)
 @in_core
 def hexpiretime(call: Call) -> None:
@@ -251,7 +257,7 @@ def hexpiretime(call: Call) -> None:
     _reply_field_ttls(call, 0, 1000)
 
 
-@command(f"HPEXPIRETIME {_FIELDS_SYNTAX}", "readonly fast", READ_KEY)
+@command(f"HPEXPIRETIME {_FIELDS_SYNTAX}", "readonly fast", READ_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY)
 @in_core
 def hpexpiretime(call: Call) -> None:
@@ -269,17 +275,17 @@ def _persist_field(call: Call, fields: HashValue, index: int) -> int:
     return 1
 
 
-@command(f"HPERSIST {_FIELDS_SYNTAX}", "write fast", UPDATE_KEY)
+@command(f"HPERSIST {_FIELDS_SYNTAX}", "write fast", UPDATE_KEY_SPECS)
 @since("7.4.0", _PER_FIELD_COMPLEXITY)
 @in_core
 def hpersist(call: Call) -> None:
     """Removes the expiry times of fields."""
     fields = hash_at(call, 1)
     first = parse_fields_start_index(call)
-    call.reply_array(call.count - first)
-    for index in range(first, call.count):
+    call.reply_array(call.arg_count - first)
+    for index in range(first, call.arg_count):
         call.reply_integer(_persist_field(call, fields, index))
-    if call.remembered_count:
+    if call.remembered_arg_count:
         call.record_change(fields, b"hpersist", 1)
         record_changed_field_names(call)
 
@@ -297,19 +303,19 @@ def _reply_field_value(call: Call, fields: HashValue, index: int) -> bool:
     return True
 
 
-@command(f"HGETDEL {_FIELDS_SYNTAX}", "write fast", READ_DELETE_KEY)
+@command(f"HGETDEL {_FIELDS_SYNTAX}", "write fast", READ_DELETE_KEY_SPECS)
 @since("8.0.0", _PER_FIELD_COMPLEXITY)
 @in_core
 def hgetdel(call: Call) -> None:
     """Returns the values of fields, and deletes them."""
     fields = hash_at(call, 1)
     first = parse_fields_start_index(call)
-    call.reply_array(call.count - first)
-    for index in range(first, call.count):
+    call.reply_array(call.arg_count - first)
+    for index in range(first, call.arg_count):
         if _reply_field_value(call, fields, index):
             fields.remove_field(call.arg(index))
             call.remember_arg(index)
-    if call.remembered_count:
+    if call.remembered_arg_count:
         _record_field_deletion(call, fields)
 
 
@@ -332,7 +338,7 @@ def hgetex(call: Call) -> None:
     persists = False
     first = end = 0
     index = 2
-    while index < call.count:
+    while index < call.arg_count:
         if call.is_option(index, b"FIELDS"):
             if first:
                 raise _FIELDS_KEYWORD_REPEATED_ERROR
@@ -367,17 +373,17 @@ def hgetex(call: Call) -> None:
             call.remember_arg(index)
     if not persists:
         _record_expiry_change(call, fields, expire_at_ms, is_expired, False)
-    elif call.remembered_count:
-        call.propagate_as(b"HPERSIST", 3 + call.remembered_count)
+    elif call.remembered_arg_count:
+        call.propagate_as(b"HPERSIST", 3 + call.remembered_arg_count)
         call.propagate_arg(call.arg(1))
         call.propagate_literal(b"FIELDS")
-        call.propagate_integer(call.remembered_count)
-        _propagate_remembered_fields(call)
-        call.record_change(fields, b"hpersist", call.remembered_count)
+        call.propagate_integer(call.remembered_arg_count)
+        _propagate_selected_fields(call)
+        call.record_change(fields, b"hpersist", call.remembered_arg_count)
         record_changed_field_names(call)
 
 
-def _all_fields_meet_condition(
+def _all_fields_meet_nx_or_xx(
     call: Call, fields: HashValue, first: int, end: int, condition: int
 ) -> bool:
     """Return whether all fields exist (XX) or none of them does (NX)."""
@@ -395,7 +401,7 @@ def _all_fields_meet_condition(
     "EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL)] "
     "FIELDS (numfields (field value)...)",
     "write denyoom fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since("8.0.0", _PER_FIELD_COMPLEXITY)
 @in_core
@@ -408,7 +414,7 @@ def hsetex(call: Call) -> None:
     first = 0
     end = 0
     index = 2
-    while index < call.count:
+    while index < call.arg_count:
         if call.is_option(index, b"FIELDS"):
             if first:
                 raise _FIELDS_KEYWORD_REPEATED_ERROR
@@ -441,7 +447,7 @@ def hsetex(call: Call) -> None:
         raise _FIELDS_KEYWORD_MISSING_ERROR
     fields = hash_at(call, 1)
     is_refused = key_condition != 0 and call.is_key_missing == (key_condition == _XX)
-    if is_refused or not _all_fields_meet_condition(call, fields, first, end, condition):
+    if is_refused or not _all_fields_meet_nx_or_xx(call, fields, first, end, condition):
         call.reply_integer(0)
     else:
         _set_fields(call, fields, first, end, expire_at_ms, keep_ttl)
@@ -458,7 +464,7 @@ def _set_fields(
         call.remember_arg(index)
     call.reply_integer(1)
     # If the fields also get a TTL, the changes are counted below.
-    call.record_change(fields, b"hset", 0 if expire_at_ms >= 0 else call.remembered_count)
+    call.record_change(fields, b"hset", 0 if expire_at_ms >= 0 else call.remembered_arg_count)
     record_changed_field_names(call)
     if expire_at_ms < 0:
         return
@@ -474,6 +480,6 @@ def _set_fields(
     call.propagate_integer(expire_at_ms)
     for index in range(first - 2, end):
         call.propagate_arg(call.arg(index))
-    call.record_change(fields, b"hexpire", call.remembered_count)
+    call.record_change(fields, b"hexpire", call.remembered_arg_count)
     record_changed_field_names(call)
     schedule_field_expiry(call, expire_at_ms)

@@ -22,12 +22,12 @@ from ..core.types.hashes import (
 )
 from ..core.types.members import reply_one_random_member, reply_random_members
 from ..dispatch.registry import (
-    DELETE_KEY,
-    INSERT_KEY,
-    READ_KEY,
-    READ_KEY_WITHOUT_VALUE,
-    READ_UPDATE_KEY,
-    UPDATE_KEY,
+    DELETE_KEY_SPECS,
+    INSERT_KEY_SPECS,
+    KEY_METADATA_READ_SPECS,
+    READ_KEY_SPECS,
+    READ_UPDATE_KEY_SPECS,
+    UPDATE_KEY_SPECS,
     command_group,
     since,
 )
@@ -51,30 +51,30 @@ def _set_field_value_pairs(call: Call) -> int:
     """Set the field-value pairs from argument 2 onward and return the number of new fields."""
     fields = hash_at(call, 1)
     created = 0
-    for index in range(2, call.count, 2):
+    for index in range(2, call.arg_count, 2):
         created += fields.set_field(call.arg(index), call.arg(index + 1), False)
         call.remember_arg(index)
-    call.record_change(fields, b"hset", call.count // 2 - 1)
+    call.record_change(fields, b"hset", call.arg_count // 2 - 1)
     record_changed_field_names(call)
     return created
 
 
-@command("HSET key (field value)...", "write denyoom fast", UPDATE_KEY)
+@command("HSET key (field value)...", "write denyoom fast", UPDATE_KEY_SPECS)
 @since("2.0.0", "O(N), N fields")
 @in_core
 def hset(call: Call) -> None:
     """Sets fields of a hash; returns the number of new ones."""
-    if call.count & 1:
+    if call.arg_count & 1:
         raise _HSET_ARITY_ERROR
     call.reply_integer(_set_field_value_pairs(call))
 
 
-@command("HMSET key (field value)...", "write denyoom fast", UPDATE_KEY)
+@command("HMSET key (field value)...", "write denyoom fast", UPDATE_KEY_SPECS)
 @since("2.0.0", "O(N), N fields", deprecated=("4.0.0", "`HSET` with several fields"))
 @in_core
 def hmset(call: Call) -> None:
     """Sets fields of a hash."""
-    if call.count & 1:
+    if call.arg_count & 1:
         raise _HMSET_ARITY_ERROR
     _set_field_value_pairs(call)
     call.reply_ok()
@@ -88,7 +88,7 @@ def _set_field_keeping_ttl(call: Call, fields: HashValue, text: Slice, event: by
     record_changed_field_names(call)
 
 
-@command("HSETNX key field value", "write denyoom fast", INSERT_KEY)
+@command("HSETNX key field value", "write denyoom fast", INSERT_KEY_SPECS)
 @since("2.0.0")
 @in_core
 def hsetnx(call: Call) -> None:
@@ -102,7 +102,7 @@ def hsetnx(call: Call) -> None:
     call.reply_integer(1)
 
 
-@command("HINCRBY key field increment:integer", "write denyoom fast", READ_UPDATE_KEY)
+@command("HINCRBY key field increment:integer", "write denyoom fast", READ_UPDATE_KEY_SPECS)
 @since("2.0.0")
 @in_core
 def hincrby(call: Call) -> None:
@@ -118,7 +118,7 @@ def hincrby(call: Call) -> None:
     call.reply_integer(number)
 
 
-@command("HINCRBYFLOAT key field increment:double", "write denyoom fast", READ_UPDATE_KEY)
+@command("HINCRBYFLOAT key field increment:double", "write denyoom fast", READ_UPDATE_KEY_SPECS)
 @since("2.6.0")
 @in_core
 def hincrbyfloat(call: Call) -> None:
@@ -145,18 +145,18 @@ def hincrbyfloat(call: Call) -> None:
     _set_field_keeping_ttl(call, fields, text, b"hincrbyfloat")
 
 
-@command("HDEL key field...", "write fast", DELETE_KEY)
+@command("HDEL key field...", "write fast", DELETE_KEY_SPECS)
 @since("2.0.0", "O(N), N fields")
 @in_core
 def hdel(call: Call) -> None:
     """Deletes fields of a hash; returns the number of fields deleted."""
     fields = hash_at(call, 1)
-    for index in range(2, call.count):
+    for index in range(2, call.arg_count):
         if fields.remove_field(call.arg(index)):
             call.remember_arg(index)
-    call.reply_integer(call.remembered_count)
-    if call.remembered_count:
-        call.record_change(fields, b"hdel", call.remembered_count)
+    call.reply_integer(call.remembered_arg_count)
+    if call.remembered_arg_count:
+        call.record_change(fields, b"hdel", call.remembered_arg_count)
         record_changed_field_names(call)
 
 
@@ -171,7 +171,7 @@ def _reply_field_value(call: Call, fields: HashValue, field: Slice) -> None:
         call.reply_bulk(text)
 
 
-@command("HGET key field", "readonly fast", READ_KEY)
+@command("HGET key field", "readonly fast", READ_KEY_SPECS)
 @since("2.0.0")
 @in_core
 def hget(call: Call) -> None:
@@ -179,18 +179,18 @@ def hget(call: Call) -> None:
     _reply_field_value(call, hash_at(call, 1), call.arg(2))
 
 
-@command("HMGET key field...", "readonly fast", READ_KEY)
+@command("HMGET key field...", "readonly fast", READ_KEY_SPECS)
 @since("2.0.0", "O(N), N fields")
 @in_core
 def hmget(call: Call) -> None:
     """Returns the values of several fields, with null for missing ones."""
     fields = hash_at(call, 1)
-    call.reply_array(call.count - 2)
-    for index in range(2, call.count):
+    call.reply_array(call.arg_count - 2)
+    for index in range(2, call.arg_count):
         _reply_field_value(call, fields, call.arg(index))
 
 
-@command("HSTRLEN key field", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("HSTRLEN key field", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("3.2.0")
 @in_core
 def hstrlen(call: Call) -> None:
@@ -198,7 +198,7 @@ def hstrlen(call: Call) -> None:
     call.reply_integer(slice_length(hash_at(call, 1).read_field(call.arg(2))))
 
 
-@command("HEXISTS key field", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("HEXISTS key field", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("2.0.0")
 @in_core
 def hexists(call: Call) -> None:
@@ -211,7 +211,7 @@ def hexists(call: Call) -> None:
 # --- whole hashes --------------------------------------------------------------------------------
 
 
-@command("HLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("HLEN key", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("2.0.0")
 @in_core
 def hlen(call: Call) -> None:
@@ -219,7 +219,7 @@ def hlen(call: Call) -> None:
     call.reply_integer(hash_for_full_read(call, 1).size)
 
 
-@command("HGETALL key", "readonly", READ_KEY)
+@command("HGETALL key", "readonly", READ_KEY_SPECS)
 @since("2.0.0", "O(N) in the size of the hash", tips="nondeterministic_output_order")
 @in_core
 def hgetall(call: Call) -> None:
@@ -227,7 +227,7 @@ def hgetall(call: Call) -> None:
     reply_fields(call, hash_for_full_read(call, 1), True, True)
 
 
-@command("HKEYS key", "readonly", READ_KEY)
+@command("HKEYS key", "readonly", READ_KEY_SPECS)
 @since("2.0.0", "O(N) in the size of the hash", tips="nondeterministic_output_order")
 @in_core
 def hkeys(call: Call) -> None:
@@ -235,7 +235,7 @@ def hkeys(call: Call) -> None:
     reply_fields(call, hash_for_full_read(call, 1), True, False)
 
 
-@command("HVALS key", "readonly", READ_KEY)
+@command("HVALS key", "readonly", READ_KEY_SPECS)
 @since("2.0.0", "O(N) in the size of the hash", tips="nondeterministic_output_order")
 @in_core
 def hvals(call: Call) -> None:
@@ -243,23 +243,23 @@ def hvals(call: Call) -> None:
     reply_fields(call, hash_for_full_read(call, 1), False, True)
 
 
-@command("HRANDFIELD key [options:block(count [WITHVALUES])]", "readonly", READ_KEY)
+@command("HRANDFIELD key [options:block(count [WITHVALUES])]", "readonly", READ_KEY_SPECS)
 @since("6.2.0", "O(N), N fields returned", tips="nondeterministic_output")
 @in_core
 def hrandfield(call: Call) -> None:
     """Returns one or more random fields."""
-    if call.count == 2:
+    if call.arg_count == 2:
         reply_one_random_member(call, hash_for_full_read(call, 1))
         return
     count = parse_signed_count(call, 2)
-    if call.count > 4 or (call.count == 4 and not call.is_option(3, b"WITHVALUES")):
+    if call.arg_count > 4 or (call.arg_count == 4 and not call.is_option(3, b"WITHVALUES")):
         raise SYNTAX_ERROR
-    if call.count == 4 and not -_HRANDFIELD_PAIRS_MAX <= count <= _HRANDFIELD_PAIRS_MAX:
+    if call.arg_count == 4 and not -_HRANDFIELD_PAIRS_MAX <= count <= _HRANDFIELD_PAIRS_MAX:
         raise OUT_OF_RANGE
-    reply_random_members(call, hash_for_full_read(call, 1), count, call.count == 4)
+    reply_random_members(call, hash_for_full_read(call, 1), count, call.arg_count == 4)
 
 
-@command("HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "readonly", READ_KEY)
+@command("HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "readonly", READ_KEY_SPECS)
 @since("2.8.0", "O(1) per call, O(N) for a whole round", tips="nondeterministic_output")
 @in_core
 def hscan(call: Call) -> None:

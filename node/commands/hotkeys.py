@@ -150,7 +150,7 @@ def hotkeys_get(
     if measurement is None:
         return session.encoder.null
     options, cpu_before = measurement.options, measurement.cpu_at_start
-    ended_ms, cpu = measurement.end_times or tracking.wall_and_cpu_times()
+    ended_ms, cpu = measurement.wall_and_cpu_times_at_end or tracking.wall_and_cpu_times()
     slots = options.slots or _own_shard_slots(parts.get(Cluster))
     costs = {"all-commands-all-slots": measurement.total_cost}
     if options.slots is not None:

@@ -15,7 +15,7 @@ from ..core.call.call import Call, byte_at
 from ..core.types import hyperloglog_format
 from ..core.types.hyperloglog import add_elements, is_hyperloglog
 from ..dispatch.acl.access import READ_WRITE
-from ..dispatch.registry import INSERT_KEY, command_group, since
+from ..dispatch.registry import INSERT_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..resp.encoder import OK, ONE, ZERO, array, bulk, integer, simple_string
@@ -27,7 +27,7 @@ _CORRUPT_HLL_ERROR: Final = CommandError(b"INVALIDOBJ Corrupted HLL object detec
 
 
 #: Exceptions raised for invalid values, and the corresponding error replies.
-_FORMAT_EXCEPTIONS: Final = (
+_INVALID_HLL_EXCEPTIONS: Final = (
     hyperloglog_format.NotHyperLogLogError,
     hyperloglog_format.CorruptedHyperLogLogError,
 )
@@ -37,7 +37,7 @@ _ERROR_REPLY_BY_EXCEPTION: Final = {
 }
 
 
-@command("PFADD key [element...]", "write denyoom fast", INSERT_KEY)
+@command("PFADD key [element...]", "write denyoom fast", INSERT_KEY_SPECS)
 @since("2.8.9", "O(1) for each element")
 @in_core
 def pfadd(call: Call) -> None:
@@ -54,7 +54,7 @@ def pfadd(call: Call) -> None:
 @in_core
 def _reply_cached_estimate(call: Call) -> None:
     """Reply with the cached estimate if there is a single key and its cache is valid."""
-    if call.count == 2:
+    if call.arg_count == 2:
         text = call.key_string(1)
         if call.is_key_missing or (is_hyperloglog(text) and byte_at(text, 15) < 128):
             estimate: int = 0
@@ -83,7 +83,7 @@ def pfcount(session: Session, args: list[bytes]) -> bytes:
         if value is None:
             return ZERO
         estimate, updated_value = hyperloglog_format.count(bytes(value))
-    except _FORMAT_EXCEPTIONS as error:
+    except _INVALID_HLL_EXCEPTIONS as error:
         raise _ERROR_REPLY_BY_EXCEPTION[type(error)] from None
     if updated_value is not None:
         # Updating the cached estimate modifies the value, so this read counts as a write.
@@ -123,14 +123,14 @@ def pfmerge(session: Session, args: list[bytes]) -> bytes:
         new = hyperloglog_format.merge(
             destination_value, values, session.context.config.hll_sparse_max_bytes
         )
-    except _FORMAT_EXCEPTIONS as error:
+    except _INVALID_HLL_EXCEPTIONS as error:
         raise _ERROR_REPLY_BY_EXCEPTION[type(error)] from None
     db.set_keeping_ttl(destination, new)
     db.record_change(destination, "$", b"pfadd")
     return OK
 
 
-def _pfdebug_key_access(args: Sequence[bytes]) -> int:
+def _pfdebug_key_access_flags(args: Sequence[bytes]) -> int:
     # Some subcommands change the encoding, although the command is declared as read-only.
     return READ_WRITE
 
@@ -139,7 +139,7 @@ def _pfdebug_key_access(args: Sequence[bytes]) -> int:
     "PFDEBUG subcommand key",
     "write denyoom admin",
     (single_key_spec(2, "RW", "ACCESS"),),
-    access=_pfdebug_key_access,
+    access=_pfdebug_key_access_flags,
 )
 @since("2.8.9", "Depends on the subcommand")
 def pfdebug(session: Session, args: list[bytes]) -> bytes:
@@ -151,7 +151,7 @@ def pfdebug(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR The specified key does not exist")
     try:
         return _run_pfdebug_subcommand(session, subcommand, key, bytes(found))
-    except _FORMAT_EXCEPTIONS as error:
+    except _INVALID_HLL_EXCEPTIONS as error:
         raise _ERROR_REPLY_BY_EXCEPTION[type(error)] from None
 
 

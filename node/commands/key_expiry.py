@@ -10,7 +10,7 @@ from typing import Final
 
 from ..core import in_core
 from ..core.call.call import INTEGER_MAXIMUM, INTEGER_MINIMUM, NEVER_EXPIRES, Call
-from ..dispatch.registry import READ_KEY, UPDATE_KEY, command_group, since
+from ..dispatch.registry import READ_KEY_SPECS, UPDATE_KEY_SPECS, command_group, since
 from ..errors import CommandError, invalid_expire_time
 
 command = command_group("generic")
@@ -27,7 +27,7 @@ _XX: Final = 2
 _GT: Final = 4
 _LT: Final = 8
 
-_NX_CONFLICT: Final = CommandError(
+_NX_WITH_OTHER_CONDITION_ERROR: Final = CommandError(
     b"ERR NX and XX, GT or LT options at the same time are not compatible"
 )
 _GT_LT_CONFLICT: Final = CommandError(b"ERR GT and LT options at the same time are not compatible")
@@ -39,7 +39,7 @@ _PEXPIREAT_TIME_ERROR: Final = invalid_expire_time(b"pexpireat")
 
 def _parse_conditions(call: Call) -> int:
     conditions = 0
-    for index in range(3, call.count):
+    for index in range(3, call.arg_count):
         if call.is_option(index, b"NX"):
             conditions |= _NX
         elif call.is_option(index, b"XX"):
@@ -51,7 +51,7 @@ def _parse_conditions(call: Call) -> int:
         else:
             call.raise_with_arg(b"ERR Unsupported option ", index)
     if conditions & _NX and conditions != _NX:
-        raise _NX_CONFLICT
+        raise _NX_WITH_OTHER_CONDITION_ERROR
     if conditions & _GT and conditions & _LT:
         raise _GT_LT_CONFLICT
     return conditions
@@ -68,7 +68,7 @@ def _conditions_allow(conditions: int, old_ms: int, new_ms: int) -> bool:
 
 def _run_expire_command(call: Call, base_ms: int, unit_ms: int) -> bool:
     """Run EXPIRE or one of its variants. Return False if the time is out of range."""
-    conditions = _parse_conditions(call) if call.count > 3 else 0
+    conditions = _parse_conditions(call) if call.arg_count > 3 else 0
     amount = call.int_arg(2)
     if unit_ms > 1:
         if not _EXPIRE_SECONDS_MIN <= amount <= _EXPIRE_SECONDS_MAX:
@@ -84,7 +84,7 @@ def _run_expire_command(call: Call, base_ms: int, unit_ms: int) -> bool:
         return True
     if expire_at_ms <= call.now_ms and call.may_delete_expired_keys():
         call.delete(1, b"del")
-        if call.is_lazy_expire():
+        if call.uses_lazyfree_expire():
             call.propagate_as(b"UNLINK", 1)
         else:
             call.propagate_as(b"DEL", 1)
@@ -92,16 +92,16 @@ def _run_expire_command(call: Call, base_ms: int, unit_ms: int) -> bool:
     else:
         call.set_expiry(1, expire_at_ms, b"expire")
         if base_ms or unit_ms > 1:
-            call.propagate_as(b"PEXPIREAT", call.count - 1)
+            call.propagate_as(b"PEXPIREAT", call.arg_count - 1)
             call.propagate_arg(call.arg(1))
             call.propagate_integer(expire_at_ms)
-            for index in range(3, call.count):
+            for index in range(3, call.arg_count):
                 call.propagate_arg(call.arg(index))
     call.reply_integer(1)
     return True
 
 
-@command("EXPIRE key seconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY)
+@command("EXPIRE key seconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY_SPECS)
 @since("1.0.0")
 @in_core
 def expire(call: Call) -> None:
@@ -110,7 +110,7 @@ def expire(call: Call) -> None:
         raise _EXPIRE_TIME_ERROR
 
 
-@command("PEXPIRE key milliseconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY)
+@command("PEXPIRE key milliseconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY_SPECS)
 @since("2.6.0")
 @in_core
 def pexpire(call: Call) -> None:
@@ -119,7 +119,7 @@ def pexpire(call: Call) -> None:
         raise _PEXPIRE_TIME_ERROR
 
 
-@command("EXPIREAT key unix-time-seconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY)
+@command("EXPIREAT key unix-time-seconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY_SPECS)
 @since("1.2.0")
 @in_core
 def expireat(call: Call) -> None:
@@ -128,7 +128,7 @@ def expireat(call: Call) -> None:
         raise _EXPIREAT_TIME_ERROR
 
 
-@command("PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY)
+@command("PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT]", "write fast", UPDATE_KEY_SPECS)
 @since("2.6.0")
 @in_core
 def pexpireat(call: Call) -> None:
@@ -151,7 +151,7 @@ def _reply_expiry_time(call: Call, base_ms: int, unit_ms: int) -> None:
         )
 
 
-@command("TTL key", "readonly fast", READ_KEY)
+@command("TTL key", "readonly fast", READ_KEY_SPECS)
 @since("1.0.0", tips="nondeterministic_output")
 @in_core
 def ttl(call: Call) -> None:
@@ -159,7 +159,7 @@ def ttl(call: Call) -> None:
     _reply_expiry_time(call, call.now_ms, 1000)
 
 
-@command("PTTL key", "readonly fast", READ_KEY)
+@command("PTTL key", "readonly fast", READ_KEY_SPECS)
 @since("2.6.0", tips="nondeterministic_output")
 @in_core
 def pttl(call: Call) -> None:
@@ -167,7 +167,7 @@ def pttl(call: Call) -> None:
     _reply_expiry_time(call, call.now_ms, 1)
 
 
-@command("EXPIRETIME key", "readonly fast", READ_KEY)
+@command("EXPIRETIME key", "readonly fast", READ_KEY_SPECS)
 @since("7.0.0")
 @in_core
 def expiretime(call: Call) -> None:
@@ -175,7 +175,7 @@ def expiretime(call: Call) -> None:
     _reply_expiry_time(call, 0, 1000)
 
 
-@command("PEXPIRETIME key", "readonly fast", READ_KEY)
+@command("PEXPIRETIME key", "readonly fast", READ_KEY_SPECS)
 @since("7.0.0")
 @in_core
 def pexpiretime(call: Call) -> None:
@@ -183,7 +183,7 @@ def pexpiretime(call: Call) -> None:
     _reply_expiry_time(call, 0, 1)
 
 
-@command("PERSIST key", "write fast", UPDATE_KEY)
+@command("PERSIST key", "write fast", UPDATE_KEY_SPECS)
 @since("2.2.0")
 @in_core
 def persist(call: Call) -> None:

@@ -10,8 +10,8 @@ from ..core.store.keys import rename_or_copy_key
 from ..data.database import Database
 from ..dispatch.registry import (
     EDITS_STRING_TRAITS,
-    READ_KEY_WITHOUT_VALUE,
-    READ_UPDATE_KEY,
+    KEY_METADATA_READ_SPECS,
+    READ_UPDATE_KEY_SPECS,
     Trait,
     command_group,
     since,
@@ -45,7 +45,11 @@ _ALL_DATABASES_INDEX: Final = -1
     "DEL key...",
     "write",
     (key_range_spec(1, "RM", "DELETE"),),
-    traits=(Trait.LINEAR_IN_ARGS, Trait.WRITES_TO_SOURCE, Trait.ALWAYS_DELETES_SOURCE_ROW),
+    traits=(
+        Trait.TIME_LINEAR_IN_ARG_COUNT,
+        Trait.WRITES_TO_SOURCE,
+        Trait.ALWAYS_DELETES_SOURCE_ROW,
+    ),
 )
 @since("1.0.0", "O(N) in the number of keys", tips=_MULTI_KEY_TIPS)
 @in_core
@@ -56,7 +60,7 @@ def del_(call: Call) -> None:
 
 def _delete_keys(call: Call) -> None:
     deleted = 0
-    for index in range(1, call.count):
+    for index in range(1, call.arg_count):
         call.prefetch_keys(index, 1)
         deleted += call.delete(index, b"del")
     call.reply_integer(deleted)
@@ -84,7 +88,7 @@ def unlink(call: Call) -> None:
 def exists(call: Call) -> None:
     """Counts the keys that exist; a key that is named twice counts twice."""
     found = 0
-    for index in range(1, call.count):
+    for index in range(1, call.arg_count):
         call.prefetch_keys(index, 1)
         found += call.lookup_no_touch(index)
     call.reply_integer(found)
@@ -98,18 +102,18 @@ def exists(call: Call) -> None:
 def touch(call: Call) -> None:
     """Updates the access times of keys; returns the number of keys that exist."""
     found = 0
-    for index in range(1, call.count):
+    for index in range(1, call.arg_count):
         found += call.access_key(index)
     call.reply_integer(found)
 
 
-@command("TYPE key", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("TYPE key", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("1.0.0")
 @in_core
 def type_(call: Call) -> None:
     """Returns the type of a value, or none."""
     if call.lookup_no_touch(1):
-        call.reply_type(1)
+        call.reply_key_type(1)
     else:
         call.reply_raw(b"+none\r\n")
 
@@ -163,7 +167,7 @@ def _validate_db_index(index: int, count: int) -> int:
 @command(
     "MOVE key db",
     "write fast",
-    READ_UPDATE_KEY,
+    READ_UPDATE_KEY_SPECS,
     traits=(Trait.SPANS_DATABASES,),
     databases=lambda _: (2,),
 )
@@ -186,7 +190,7 @@ def move(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-def _db_option_positions_of_copy(args: Sequence[bytes]) -> list[int]:
+def _copy_db_index_arg_positions(args: Sequence[bytes]) -> list[int]:
     return [index + 1 for index in range(3, len(args) - 1) if args[index].upper() == b"DB"]
 
 
@@ -195,7 +199,7 @@ def _db_option_positions_of_copy(args: Sequence[bytes]) -> list[int]:
     "write denyoom",
     (single_key_spec(1, "RO", "ACCESS"), single_key_spec(2, "OW", "UPDATE")),
     traits=(Trait.SPANS_DATABASES, Trait.LOADS_MISSING_FROM_SOURCE, Trait.WRITES_TO_SOURCE),
-    databases=_db_option_positions_of_copy,
+    databases=_copy_db_index_arg_positions,
 )
 @since("6.2.0", "O(N) in the number of elements; O(1) for a string")
 @in_core
@@ -204,10 +208,10 @@ def copy(call: Call) -> None:
     target = call.client.db
     replaces: bool = False
     index: int = 3
-    while index < call.count:
+    while index < call.arg_count:
         if call.is_option(index, b"REPLACE"):
             replaces = True
-        elif call.is_option(index, b"DB") and index + 1 < call.count:
+        elif call.is_option(index, b"DB") and index + 1 < call.arg_count:
             index += 1
             keyspace = call.client.context.keyspace
             number: int = _validate_db_index(call.int_arg(index), keyspace.database_count)
@@ -217,7 +221,7 @@ def copy(call: Call) -> None:
         index += 1
     if target is call.client.db and slices_equal(call.arg(1), call.arg(2)):
         raise SAME_SOURCE_AND_DESTINATION
-    call.treat_as_read()
+    call.count_lookups_as_reads()
     call.reply_integer(
         1 if call.access_key(1) and rename_or_copy_key(call, target, True, replaces) else 0
     )
@@ -306,7 +310,7 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
         raise DB_OUT_OF_RANGE
     effects = keyspace.effects
     if first != second:
-        keyspace.swap(first, second)
+        keyspace.swap_databases(first, second)
         effects.record_flush(first)
         effects.record_flush(second)
     effects.dirty += 1
@@ -320,9 +324,9 @@ def time_(call: Call) -> None:
     """Returns the Unix time in seconds, and the microseconds."""
     client = call.client
     # The clock is frozen while a script runs.
-    if client.is_in_script and not client.script_time_us:
-        client.script_time_us = call.time_us()
-    now_us: int = client.script_time_us
+    if client.is_in_script and not client.script_clock_us:
+        client.script_clock_us = call.time_us()
+    now_us: int = client.script_clock_us
     if not client.is_in_script or now_us < 0:
         now_us = call.time_us()
     call.reply_array(2)

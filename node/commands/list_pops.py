@@ -11,7 +11,7 @@ from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import ListValue, in_core
 from ..core.call.call import Call, slice_length
 from ..core.types.lists import list_at
-from ..dispatch.registry import READ_DELETE_KEY, command_group, since
+from ..dispatch.registry import READ_DELETE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import (
     COUNT_NOT_POSITIVE,
@@ -51,28 +51,28 @@ def _parse_is_left(call: Call, index: int) -> bool:
 # --- popping -------------------------------------------------------------------------------------
 
 
-@command("LPOP key [count]", "write fast", READ_DELETE_KEY)
+@command("LPOP key [count]", "write fast", READ_DELETE_KEY_SPECS)
 @since("1.0.0", "O(N) in the number of elements returned")
 @in_core
 def lpop(call: Call) -> None:
     """Removes and returns elements from the head of a list."""
-    if call.count > 3:
+    if call.arg_count > 3:
         raise _LPOP_ARITY_ERROR
     _pop(call, True)
 
 
-@command("RPOP key [count]", "write fast", READ_DELETE_KEY)
+@command("RPOP key [count]", "write fast", READ_DELETE_KEY_SPECS)
 @since("1.0.0", "O(N) in the number of elements returned")
 @in_core
 def rpop(call: Call) -> None:
     """Removes and returns elements from the tail of a list, last one first."""
-    if call.count > 3:
+    if call.arg_count > 3:
         raise _RPOP_ARITY_ERROR
     _pop(call, False)
 
 
 def _pop(call: Call, at_head: bool) -> None:
-    has_count = call.count > 2
+    has_count = call.arg_count > 2
     count = call.non_negative_int_arg(2) if has_count else 1
     if count < 0:
         raise MUST_BE_POSITIVE
@@ -135,18 +135,18 @@ def _run_lmpop(call: Call, position: int) -> bool:
     key_count = call.non_negative_int_arg(position)
     if key_count < 1:
         raise NUMKEYS_NOT_POSITIVE
-    if key_count >= call.count - position - 1:
+    if key_count >= call.arg_count - position - 1:
         raise SYNTAX_ERROR
     end = position + 1 + key_count
     at_head = _parse_is_left(call, end)
     count = 1
-    if call.count > end + 1:
-        if not call.is_option(end + 1, b"COUNT") or call.count == end + 2:
+    if call.arg_count > end + 1:
+        if not call.is_option(end + 1, b"COUNT") or call.arg_count == end + 2:
             raise SYNTAX_ERROR
         count = call.non_negative_int_arg(end + 2)
         if count < 1:
             raise COUNT_NOT_POSITIVE
-        if call.count > end + 3:
+        if call.arg_count > end + 3:
             raise SYNTAX_ERROR
     if position == 2 and not _is_fast_path_timeout(call, 1):
         return False
@@ -224,9 +224,9 @@ def _run_lmovem(call: Call, options_index: int) -> bool:
     count = 1
     is_exact = False
     keeps_order = False
-    if call.count > options_index:
+    if call.arg_count > options_index:
         is_exact = call.is_option(options_index, b"EXACTLY")
-        if call.count != options_index + 3 or not (
+        if call.arg_count != options_index + 3 or not (
             is_exact or call.is_option(options_index, b"COUNT")
         ):
             raise SYNTAX_ERROR
@@ -294,7 +294,7 @@ def lmovem(call: Call) -> None:
     """Moves elements from one end of a list to one end of another, and returns them."""
     if _run_lmovem(call, 5):
         return
-    if call.count > 5 and call.is_option(5, b"EXACTLY"):
+    if call.arg_count > 5 and call.is_option(5, b"EXACTLY"):
         call.reply_null_array()
     else:
         call.reply_array(0)
@@ -309,8 +309,8 @@ def _is_fast_path_timeout(call: Call, index: int) -> bool:
 
 @in_core
 def _blpop_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.count - 1):
-        _pop_from_first_nonempty(call, 1, call.count - 1, 0, True)
+    if _is_fast_path_timeout(call, call.arg_count - 1):
+        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, True)
 
 
 @command(
@@ -324,8 +324,8 @@ def blpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes
 
 @in_core
 def _brpop_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.count - 1):
-        _pop_from_first_nonempty(call, 1, call.count - 1, 0, False)
+    if _is_fast_path_timeout(call, call.arg_count - 1):
+        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, False)
 
 
 @command(

@@ -6,11 +6,11 @@ from ..core import ListValue, in_core
 from ..core.call.call import Call, slice_length
 from ..core.types.lists import list_at
 from ..dispatch.registry import (
-    DELETE_KEY,
-    INSERT_KEY,
-    READ_KEY,
-    READ_KEY_WITHOUT_VALUE,
-    UPDATE_KEY,
+    DELETE_KEY_SPECS,
+    INSERT_KEY_SPECS,
+    KEY_METADATA_READ_SPECS,
+    READ_KEY_SPECS,
+    UPDATE_KEY_SPECS,
     command_group,
     since,
 )
@@ -33,13 +33,13 @@ _NEGATIVE_MAXLEN: Final = CommandError(b"ERR MAXLEN can't be negative")
 
 def _push(call: Call, value: ListValue, at_head: bool) -> None:
     size = 0
-    for index in range(2, call.count):
+    for index in range(2, call.arg_count):
         size += slice_length(call.arg(index))
-    value.prepare_encoding(size, call.count - 2)
-    for index in range(2, call.count):
+    value.prepare_encoding(size, call.arg_count - 2)
+    for index in range(2, call.arg_count):
         value.push(call.arg(index), at_head)
     call.reply_integer(value.size)
-    call.record_change(value, b"lpush" if at_head else b"rpush", call.count - 2)
+    call.record_change(value, b"lpush" if at_head else b"rpush", call.arg_count - 2)
 
 
 def _push_if_exists(call: Call, at_head: bool) -> None:
@@ -50,7 +50,7 @@ def _push_if_exists(call: Call, at_head: bool) -> None:
         call.reply_integer(0)
 
 
-@command("LPUSH key element...", "write denyoom fast", INSERT_KEY)
+@command("LPUSH key element...", "write denyoom fast", INSERT_KEY_SPECS)
 @since("1.0.0", "O(1) per element")
 @in_core
 def lpush(call: Call) -> None:
@@ -58,7 +58,7 @@ def lpush(call: Call) -> None:
     _push(call, list_at(call, 1), True)
 
 
-@command("RPUSH key element...", "write denyoom fast", INSERT_KEY)
+@command("RPUSH key element...", "write denyoom fast", INSERT_KEY_SPECS)
 @since("1.0.0", "O(1) per element")
 @in_core
 def rpush(call: Call) -> None:
@@ -66,7 +66,7 @@ def rpush(call: Call) -> None:
     _push(call, list_at(call, 1), False)
 
 
-@command("LPUSHX key element...", "write denyoom fast", INSERT_KEY)
+@command("LPUSHX key element...", "write denyoom fast", INSERT_KEY_SPECS)
 @since("2.2.0", "O(1) per element")
 @in_core
 def lpushx(call: Call) -> None:
@@ -74,7 +74,7 @@ def lpushx(call: Call) -> None:
     _push_if_exists(call, True)
 
 
-@command("RPUSHX key element...", "write denyoom fast", INSERT_KEY)
+@command("RPUSHX key element...", "write denyoom fast", INSERT_KEY_SPECS)
 @since("2.2.0", "O(1) per element")
 @in_core
 def rpushx(call: Call) -> None:
@@ -82,7 +82,7 @@ def rpushx(call: Call) -> None:
     _push_if_exists(call, False)
 
 
-@command("LINSERT key where:oneof(BEFORE|AFTER) pivot element", "write denyoom", INSERT_KEY)
+@command("LINSERT key where:oneof(BEFORE|AFTER) pivot element", "write denyoom", INSERT_KEY_SPECS)
 @since("2.2.0", "O(N) in the number of elements up to the pivot")
 @in_core
 def linsert(call: Call) -> None:
@@ -107,7 +107,7 @@ def linsert(call: Call) -> None:
 # --- reading -------------------------------------------------------------------------------------
 
 
-@command("LLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("LLEN key", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("1.0.0")
 @in_core
 def llen(call: Call) -> None:
@@ -115,7 +115,7 @@ def llen(call: Call) -> None:
     call.reply_integer(list_at(call, 1).size)
 
 
-@command("LINDEX key index", "readonly", READ_KEY)
+@command("LINDEX key index", "readonly", READ_KEY_SPECS)
 @since("1.0.0", "O(log N)")
 @in_core
 def lindex(call: Call) -> None:
@@ -143,7 +143,7 @@ def _normalize_range_stop(last: int, size: int) -> int:
     return max(min(last + size if last < 0 else last, size - 1), -1) + 1
 
 
-@command("LRANGE key start stop", "readonly", READ_KEY)
+@command("LRANGE key start stop", "readonly", READ_KEY_SPECS)
 @since("1.0.0", "O(N) in the number of elements returned")
 @in_core
 def lrange(call: Call) -> None:
@@ -159,7 +159,7 @@ def lrange(call: Call) -> None:
 @command(
     "LPOS key element [RANK rank:integer] [COUNT num-matches:integer] [MAXLEN len:integer]",
     "readonly",
-    READ_KEY,
+    READ_KEY_SPECS,
 )
 @since("6.0.6", "O(N) in the length of the list")
 @in_core
@@ -168,8 +168,8 @@ def lpos(call: Call) -> None:
     rank = 1
     max_matches = -1
     max_comparisons = 0
-    for index in range(3, call.count, 2):
-        if index + 1 == call.count:
+    for index in range(3, call.arg_count, 2):
+        if index + 1 == call.arg_count:
             raise SYNTAX_ERROR
         if call.is_option(index, b"RANK"):
             rank = parse_signed_count(call, index + 1)
@@ -227,7 +227,7 @@ def _reply_lpos_matches(
 # --- editing -------------------------------------------------------------------------------------
 
 
-@command("LSET key index element", "write denyoom", UPDATE_KEY)
+@command("LSET key index element", "write denyoom", UPDATE_KEY_SPECS)
 @since("1.0.0", "O(log N)")
 @in_core
 def lset(call: Call) -> None:
@@ -246,7 +246,7 @@ def lset(call: Call) -> None:
     call.record_change(value, b"lset", 1)
 
 
-@command("LREM key count element", "write", DELETE_KEY)
+@command("LREM key count element", "write", DELETE_KEY_SPECS)
 @since("1.0.0", "O(N) in the length of the list")
 @in_core
 def lrem(call: Call) -> None:
@@ -270,7 +270,7 @@ def lrem(call: Call) -> None:
         call.record_change(value, b"lrem", removed)
 
 
-@command("LTRIM key start stop", "write", DELETE_KEY)
+@command("LTRIM key start stop", "write", DELETE_KEY_SPECS)
 @since("1.0.0", "O(N) in the number of elements removed")
 @in_core
 def ltrim(call: Call) -> None:

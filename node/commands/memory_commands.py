@@ -25,7 +25,7 @@ _ALL_SHARDS_TIPS: Final = (
 #: MEMORY DOCTOR doesn't analyze nodes that use less memory than this.
 _DOCTOR_MIN_BYTES: Final = 5 * 1024 * 1024
 _DOCTOR_HIGH_PEAK_RATIO: Final = 1.5
-_HIGH_RESIDENT_RATIO: Final = 2.0
+_DOCTOR_RSS_TO_ALLOCATED_RATIO: Final = 2.0
 _DOCTOR_BIG_CLIENT_BUFFER_BYTES: Final = 200 * 1024
 
 declare_container_command(
@@ -87,7 +87,7 @@ def memory_stats(
             "overhead.hashtable.main": count * KEY_OVERHEAD_BYTES,
             "overhead.hashtable.expires": database.volatile_key_count * TTL_OVERHEAD_BYTES,
         }
-    fragmentation_bytes = report.resident - report.allocated
+    fragmentation_bytes = report.resident - report.allocated_bytes
     fields |= {
         "overhead.db.hashtable.lut": keys * KEY_OVERHEAD_BYTES,
         "overhead.db.hashtable.rehashing": 0,
@@ -98,12 +98,12 @@ def memory_stats(
         "dataset.bytes": report.dataset,
         "dataset.percentage": report.dataset_percentage,
         "peak.percentage": report.peak_percentage,
-        "allocator.allocated": report.allocated,
+        "allocator.allocated": report.allocated_bytes,
         "allocator.active": report.allocator_active,
         "allocator.resident": report.allocator_resident,
         "allocator.muzzy": 0,
         **_ratio_and_bytes_fields(
-            "allocator-fragmentation", report.allocator_active, report.allocated
+            "allocator-fragmentation", report.allocator_active, report.allocated_bytes
         ),
         **_ratio_and_bytes_fields(
             "allocator-rss", report.allocator_resident, report.allocator_active
@@ -139,7 +139,7 @@ def _memory_doctor_text(report: MemoryReport, client_count: int) -> str:
             f"{_human_readable_size(report.used_memory_bytes)}. Unused memory is returned to the "
             "operating system within seconds, except for some memory used by extensions."
         )
-    if report.resident > report.allocated * _HIGH_RESIDENT_RATIO:
+    if report.resident > report.allocated_bytes * _DOCTOR_RSS_TO_ALLOCATED_RATIO:
         findings.append(
             f"Fragmentation: the process occupies {_human_readable_size(report.resident)}, "
             f"{report.fragmentation_ratio:.1f} times what is in use. If this ratio grows while "

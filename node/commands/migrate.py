@@ -103,7 +103,7 @@ def migrate(session: Session, args: list[bytes], transfers: KeyTransfers) -> byt
         replaces_existing=replaces,
         auth_args=login,
     )
-    return transfers.begin(session, transfer)
+    return transfers.start_transfer(session, transfer)
 
 
 def _parse_port(text: bytes) -> int:

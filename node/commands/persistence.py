@@ -14,10 +14,10 @@ _NO_BGSAVE_TO_CANCEL_ERROR: Final = CommandError(
     b"ERR Background saving is currently not in progress or scheduled"
 )
 _SAVE_IN_PROGRESS: Final = CommandError(b"ERR Background save already in progress")
-_REWRITE_IN_PROGRESS: Final = CommandError(
+_AOF_REWRITE_IN_PROGRESS_ERROR: Final = CommandError(
     b"ERR Background append only file rewriting already in progress"
 )
-_OTHER_CHILD_ACTIVE: Final = CommandError(
+_OTHER_CHILD_PROCESS_ERROR: Final = CommandError(
     b"ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in "
     b"order to schedule a BGSAVE whenever possible."
 )
@@ -55,8 +55,8 @@ def background_save(session: Session, args: list[bytes], persistence: Persistenc
         raise _SAVE_IN_PROGRESS
     if state.background_save is not None or not session.may_block:
         if not may_schedule and session.may_block:
-            raise _OTHER_CHILD_ACTIVE
-        state.snapshots.schedule()
+            raise _OTHER_CHILD_PROCESS_ERROR
+        state.rdb_save_stats.schedule()
         return simple_string(b"Background saving scheduled")
     if not state.files.start_background_save():
         raise _SAVE_FAILED
@@ -71,8 +71,8 @@ def _cancel_background_save(state: Persistence) -> bytes:
     ):
         state.files.stop_saving()
         return simple_string(b"Background saving cancelled")
-    if state.snapshots.is_scheduled:
-        state.snapshots.schedule(False)
+    if state.rdb_save_stats.is_scheduled:
+        state.rdb_save_stats.schedule(False)
         return simple_string(b"Scheduled background saving cancelled")
     raise _NO_BGSAVE_TO_CANCEL_ERROR
 
@@ -83,7 +83,7 @@ def rewrite_aof(session: Session, args: list[bytes], persistence: Persistence) -
     """Rewrites the append-only file in the background, which makes it smaller."""
     state = persistence
     if state.is_rewriting:
-        raise _REWRITE_IN_PROGRESS
+        raise _AOF_REWRITE_IN_PROGRESS_ERROR
     if state.background_save is not None or not session.may_block:
         state.rewrite_stats.schedule()
         # A manual request bypasses the backoff after failed rewrites.

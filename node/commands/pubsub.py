@@ -178,8 +178,8 @@ def _active_channels_reply(table: SubscriberTable, args: list[bytes]) -> bytes:
 
 def _reply_subscriber_counts(call: Call, listeners: dict[bytes, Sized]) -> None:
     """Reply with each requested channel and its number of subscribers."""
-    call.reply_array(2 * (call.count - 2))
-    for index in range(2, call.count):
+    call.reply_array(2 * (call.arg_count - 2))
+    for index in range(2, call.arg_count):
         call.reply_bulk(call.arg(index))
         call.reply_integer(len(listeners.get(slice_to_bytes(call.arg(index)), ())))
 

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import frozen
 
 from ..data.database import Database
-from ..dispatch.registry import READ_UPDATE_KEY, command, since
+from ..dispatch.registry import READ_UPDATE_KEY_SPECS, command, since
 from ..dispatch.session import Session
 from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
 from ..resp.encoder import array, integer
@@ -37,7 +37,7 @@ class RateLimitRequest:
     burst: int
     cost: int
     #: The remaining TTL of the key.
-    key_ttl_us: int
+    remaining_key_ttl_us: int
 
 
 @frozen
@@ -45,7 +45,7 @@ class RateLimitDecision:
     """A rate limiter's decision. Times are in microseconds."""
 
     is_allowed: bool
-    remaining: int
+    remaining_quota: int
     retry_after_us: int
     #: Time until the limiter has fully reset.
     reset_after_us: int
@@ -74,9 +74,12 @@ def apply_fixed_window(state: bytes, request: RateLimitRequest) -> RateLimitDeci
     used = int(state or 0)
     if used + request.cost > request.count_per_period:
         return RateLimitDecision(
-            False, request.count_per_period - used, request.key_ttl_us, request.key_ttl_us
+            False,
+            request.count_per_period - used,
+            request.remaining_key_ttl_us,
+            request.remaining_key_ttl_us,
         )
-    ttl_us = request.key_ttl_us if used else request.period_us
+    ttl_us = request.remaining_key_ttl_us if used else request.period_us
     used += request.cost
     return RateLimitDecision(True, request.count_per_period - used, 0, ttl_us, b"%d" % used)
 
@@ -160,7 +163,7 @@ def _store_limiter_state(db: Database, key: bytes, state: bytes, expire_at_ms: i
 @command(
     "THROTTLE key count milliseconds [BURST burst] [COST cost] [kind:oneof(SMOOTH|FIXED|SLIDING)]",
     "write denyoom fast",
-    READ_UPDATE_KEY,
+    READ_UPDATE_KEY_SPECS,
     group="string",
 )
 @since("0.1.0")
@@ -185,7 +188,7 @@ def throttle(session: Session, args: list[bytes]) -> bytes:
     decision = _apply_rate_limit(session, key, kind, count, period, burst, cost)
     numbers = (
         decision.is_allowed,
-        max(0, decision.remaining),
+        max(0, decision.remaining_quota),
         decision.retry_after_us,
         decision.reset_after_us,
     )
@@ -195,7 +198,7 @@ def throttle(session: Session, args: list[bytes]) -> bytes:
 @command(
     "CL.THROTTLE key max_burst count_per_period period [quantity]",
     "write denyoom fast",
-    READ_UPDATE_KEY,
+    READ_UPDATE_KEY_SPECS,
     group="string",
 )
 @since("0.1.0")
@@ -219,5 +222,11 @@ def cl_throttle(session: Session, args: list[bytes]) -> bytes:
         -1 if decision.is_allowed else math.ceil(decision.retry_after_us / _MICROSECONDS_PER_SECOND)
     )
     reset_s = math.ceil(decision.reset_after_us / _MICROSECONDS_PER_SECOND)
-    numbers = (not decision.is_allowed, max_burst + 1, max(0, decision.remaining), wait_s, reset_s)
+    numbers = (
+        not decision.is_allowed,
+        max_burst + 1,
+        max(0, decision.remaining_quota),
+        wait_s,
+        reset_s,
+    )
     return array([integer(number) for number in numbers])

@@ -89,7 +89,7 @@ def role(session: Session, args: list[bytes], replication: Replication) -> bytes
 
 def _check_can_serve_sync(replication: Replication, cluster: Cluster | None) -> None:
     """Raise an error that makes a replica retry later, if this node's data may be outdated."""
-    if cluster is not None and cluster.core.state.availability.must_compare_data:
+    if cluster is not None and cluster.core.state.availability.must_compare_data_with_replicas:
         raise CommandError(b"NOMASTERLINK Can't SYNC while a replica may have more data")
     if replication.is_replica and not replication.is_link_up:
         raise CommandError(b"NOMASTERLINK Can't SYNC while not connected with my master")
@@ -97,7 +97,7 @@ def _check_can_serve_sync(replication: Replication, cluster: Cluster | None) -> 
 
 def _replconf_history(session: Session, value: bytes, parts: NodeParts) -> bytes:
     """Reply to REPLCONF history. `value` has the arguments of the replica's next PSYNC."""
-    if session.context.clock.is_loading:
+    if session.context.clock.is_loading_data:
         raise LOADING
     _check_can_serve_sync(parts[Replication], parts[Cluster])
     replication_id, _, offset = value.partition(b":")
@@ -120,7 +120,7 @@ def _start_sync(
         # A filtered snapshot must be streamed, since it must not replace the snapshot on disk.
         raise CommandError(b"ERR Filtered replica requires EOF capability")
     links = parts.get(ShardLinks)
-    if links is not None and not links.may_sync(peer):
+    if links is not None and not links.may_peer_sync(peer):
         raise _DURABLE_SHARD_SYNC_DENIED
     peer.uses_legacy_sync = is_legacy_sync
     replication.handle_psync(peer, replication_id, offset)
@@ -185,7 +185,7 @@ def replconf(
             if value != parts[Cluster].core.node_id.encode():
                 raise CommandError(b"ERR This node has a different ID")
             continue
-        if name == b"history" and replication.branch_shard_info is not None:
+        if name == b"history" and replication.shard_and_term_provider is not None:
             return _replconf_history(session, value, parts)
         if name == b"attach":
             # An attached client acknowledges writes in the name of the node that it claims to be.
@@ -210,7 +210,7 @@ def replconf(
             )
         elif name == b"version":
             # Take the major version from a string such as 9.1.2. Other formats are ignored.
-            peer.valkey_version = parse_integer(value.partition(b".")[0]) or 0
+            peer.valkey_major_version = parse_integer(value.partition(b".")[0]) or 0
         elif name == b"set-cluster-node-id":
             # The node ID is already available from the cluster bus.
             continue

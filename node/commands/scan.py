@@ -49,7 +49,7 @@ def randomkey(session: Session, args: list[bytes]) -> bytes:
 
 def _parse_count_option(call: Call, index: int) -> int:
     """Parse `COUNT count`, raising a syntax error for any other option."""
-    if index + 1 == call.count or not call.is_option(index, b"COUNT"):
+    if index + 1 == call.arg_count or not call.is_option(index, b"COUNT"):
         raise SYNTAX_ERROR
     count: int = call.int_arg(index + 1)
     if count < 1:
@@ -57,17 +57,17 @@ def _parse_count_option(call: Call, index: int) -> int:
     return count
 
 
-def _scan_keyspace_step(call: Call, first_option: int, end: int) -> None:
+def _run_keyspace_scan_step(call: Call, first_option: int, end: int) -> None:
     """Parse the cursor and the MATCH, COUNT and TYPE options, and run one scan step."""
     cursor: int = parse_scan_cursor(call.arg(1))
     count: int = _SCAN_COUNT_DEFAULT
     pattern: int = 0
     kind: int = 0
     index: int
-    for index in range(first_option, call.count, 2):
-        if index + 1 < call.count and call.is_option(index, b"MATCH"):
+    for index in range(first_option, call.arg_count, 2):
+        if index + 1 < call.arg_count and call.is_option(index, b"MATCH"):
             pattern = index + 1
-        elif index + 1 < call.count and call.is_option(index, b"TYPE"):
+        elif index + 1 < call.arg_count and call.is_option(index, b"TYPE"):
             kind = index + 1
         else:
             count = _parse_count_option(call, index)
@@ -86,14 +86,14 @@ def scan_collection_step(
     pattern: int = 0
     members_only: bool = not has_values and not has_scores
     index: int = 3
-    while index < call.count and len(value):
+    while index < call.arg_count and len(value):
         if (has_values and call.is_option(index, b"NOVALUES")) or (
             has_scores and call.is_option(index, b"NOSCORES")
         ):
             members_only = True
             index += 1
             continue
-        if index + 1 < call.count and call.is_option(index, b"MATCH"):
+        if index + 1 < call.arg_count and call.is_option(index, b"MATCH"):
             pattern = index + 1
         else:
             count = _parse_count_option(call, index)
@@ -110,10 +110,10 @@ def scan_collection_step(
 @in_core
 def scan(call: Call) -> None:
     """Returns some of the keys, and the cursor for the next call."""
-    _scan_keyspace_step(call, 2, INTEGER_MAXIMUM)
+    _run_keyspace_scan_step(call, 2, INTEGER_MAXIMUM)
 
 
 @in_core
 def scan_until_slot(call: Call) -> None:
     """Run SCAN up to, but not including, the slot given as the argument after the cursor."""
-    _scan_keyspace_step(call, 3, call.int_arg(2))
+    _run_keyspace_scan_step(call, 3, call.int_arg(2))

@@ -5,7 +5,7 @@ from functools import partial
 from ...slots.keyspec import keynum_spec
 from ..core import EvalCommand
 from ..dispatch.gate import Gate
-from ..dispatch.parts import FunctionBuiltFromParts, NodeParts
+from ..dispatch.parts import HandlerFactoryUsingParts, NodeParts
 from ..dispatch.registry import RUNS_SCRIPT_TRAITS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
@@ -31,7 +31,7 @@ def _make_eval_handler(parts: NodeParts, *, takes_digests: bool, is_read_only: b
     gate, memory = parts[Gate], parts[Eviction]
 
     def check(session: Session, script: Script) -> None:
-        replication_rules, declaration = gate.replication_rules, script.declaration
+        replication_rules, declaration = gate.replication_rules, script.declared_flags
         check_script_can_start(
             session,
             declaration,
@@ -53,7 +53,7 @@ _READ_ONLY_KEY_SPEC = keynum_spec(2, "RO", "ACCESS")
     f"EVAL script {_EVAL_SYNTAX}", _EVAL_FLAGS + " may_replicate", (_READ_WRITE_KEY_SPEC,)
 )
 @since("2.6.0", _EVAL_COMPLEXITY)
-@FunctionBuiltFromParts
+@HandlerFactoryUsingParts
 def eval_(parts: NodeParts) -> EvalCommand:
     """Runs a script."""
     return _make_eval_handler(parts, takes_digests=False, is_read_only=False)
@@ -63,7 +63,7 @@ def eval_(parts: NodeParts) -> EvalCommand:
     f"EVAL_RO script {_EVAL_SYNTAX}", _EVAL_FLAGS + " readonly", (_READ_ONLY_KEY_SPEC,)
 )
 @since("7.0.0", _EVAL_COMPLEXITY)
-@FunctionBuiltFromParts
+@HandlerFactoryUsingParts
 def eval_ro(parts: NodeParts) -> EvalCommand:
     """Runs a read-only script."""
     return _make_eval_handler(parts, takes_digests=False, is_read_only=True)
@@ -73,7 +73,7 @@ def eval_ro(parts: NodeParts) -> EvalCommand:
     f"EVALSHA sha1 {_EVAL_SYNTAX}", _EVAL_FLAGS + " may_replicate", (_READ_WRITE_KEY_SPEC,)
 )
 @since("2.6.0", _EVAL_COMPLEXITY)
-@FunctionBuiltFromParts
+@HandlerFactoryUsingParts
 def evalsha(parts: NodeParts) -> EvalCommand:
     """Runs a cached script."""
     return _make_eval_handler(parts, takes_digests=True, is_read_only=False)
@@ -83,7 +83,7 @@ def evalsha(parts: NodeParts) -> EvalCommand:
     f"EVALSHA_RO sha1 {_EVAL_SYNTAX}", _EVAL_FLAGS + " readonly", (_READ_ONLY_KEY_SPEC,)
 )
 @since("7.0.0", _EVAL_COMPLEXITY)
-@FunctionBuiltFromParts
+@HandlerFactoryUsingParts
 def evalsha_ro(parts: NodeParts) -> EvalCommand:
     """Runs a cached read-only script."""
     return _make_eval_handler(parts, takes_digests=True, is_read_only=True)

@@ -5,7 +5,7 @@ from typing import Final
 from ...slots.keyspec import single_key_spec
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.debug_switches import DebugSwitches
-from ..dispatch.registry import READ_KEY, READS_STRING_TRAITS, command_group, since
+from ..dispatch.registry import READ_KEY_SPECS, READS_STRING_TRAITS, command_group, since
 from ..dispatch.session import Session
 from ..errors import BUSY_KEY, SYNTAX_ERROR, CommandError
 from ..formats.rdb import (
@@ -14,7 +14,7 @@ from ..formats.rdb import (
     RdbDialect,
     decode_value_untrusted,
     encode_value,
-    has_portable_version,
+    is_readable_by_redis_7_0,
 )
 from ..formats.rewriting import commands_to_replace_key
 from ..resp.encoder import OK, bulk
@@ -25,7 +25,7 @@ command = command_group("generic")
 
 #: These are messages rather than shared exceptions, because a shared exception's traceback would
 #: keep the payload alive.
-_BAD_VERSION_OR_CHECKSUM: Final = b"ERR DUMP payload version or checksum are wrong"
+_BAD_VERSION_OR_CHECKSUM_MESSAGE: Final = b"ERR DUMP payload version or checksum are wrong"
 _BAD_PAYLOAD_FORMAT_MESSAGE: Final = b"ERR Bad data format"
 _LFU_FREQUENCY_MAX: Final = 255
 
@@ -37,7 +37,7 @@ _RESTORE_SYNTAX: Final = (
 _RESTORE_COMPLEXITY: Final = "O(N) in the size of the value"
 
 
-@command("DUMP key", "readonly", READ_KEY, traits=READS_STRING_TRAITS)
+@command("DUMP key", "readonly", READ_KEY_SPECS, traits=READS_STRING_TRAITS)
 @since("2.6.0", "O(N) in the size of the value", tips="nondeterministic_output")
 def dump(session: Session, args: list[bytes]) -> bytes:
     """Returns a serialized value for RESTORE."""
@@ -108,7 +108,7 @@ def restore(
     if ttl_ms:
         db.expire_at(key, ttl_ms)
     if db.effects.has_consumers:
-        if not has_portable_version(args[3]):
+        if not is_readable_by_redis_7_0(args[3]):
             # Replicas and future readers of the AOF may not support this payload version, so
             # propagate a compatible form.
             access_options = [arg for arg in args[4:] if arg.upper() not in (b"REPLACE", b"ABSTTL")]
@@ -133,7 +133,7 @@ def _is_already_expired(session: Session, expire_at_ms: int) -> bool:
     if expire_at_ms > INTEGER_MAXIMUM:
         return True
     db = session.db
-    may_remove = not db.is_replica and not session.context.clock.is_loading
+    may_remove = not db.is_replica and not session.context.clock.is_loading_data
     return may_remove and 0 < expire_at_ms <= db.clock.now_ms
 
 
@@ -145,7 +145,7 @@ def _decode_payload(session: Session, payload: bytes, switches: DebugSwitches) -
             check_checksum=not switches.skip_checksums,
         )
     except PayloadFooterError:
-        raise CommandError(_BAD_VERSION_OR_CHECKSUM) from None
+        raise CommandError(_BAD_VERSION_OR_CHECKSUM_MESSAGE) from None
     except CorruptSnapshotError as failure:
         session.context.log.warning(
             f"RESTORE of a damaged payload, integrity check failed: {failure}"

@@ -13,11 +13,11 @@ from ..core.store.scanning import parse_scan_cursor
 from ..core.types.members import reply_one_random_member, reply_random_members
 from ..core.types.sets import random_member, reply_all_members, set_at
 from ..dispatch.registry import (
-    DELETE_KEY,
-    INSERT_KEY,
-    READ_DELETE_KEY,
-    READ_KEY,
-    READ_KEY_WITHOUT_VALUE,
+    DELETE_KEY_SPECS,
+    INSERT_KEY_SPECS,
+    KEY_METADATA_READ_SPECS,
+    READ_DELETE_KEY_SPECS,
+    READ_KEY_SPECS,
     command_group,
     since,
 )
@@ -28,35 +28,35 @@ from .scan import scan_collection_step
 command = command_group("set")
 
 #: The maximum number of members that SPOP replicates in one SREM.
-_MEMBERS_PER_SREM: Final = 1024
+_MEMBERS_PER_PROPAGATED_SREM: Final = 1024
 
 
 # --- adding and removing -------------------------------------------------------------------------
 
 
-@command("SADD key member...", "write denyoom fast", INSERT_KEY)
+@command("SADD key member...", "write denyoom fast", INSERT_KEY_SPECS)
 @since("1.0.0", "O(1) per member")
 @in_core
 def sadd(call: Call) -> None:
     """Adds members to a set, which is created if necessary."""
     members = set_at(call, 1)
-    members.prepare_encoding(call.count - 2, call.arg(2))
+    members.prepare_encoding(call.arg_count - 2, call.arg(2))
     added = 0
-    for index in range(2, call.count):
+    for index in range(2, call.arg_count):
         added += members.insert(call.arg(index))
     call.reply_integer(added)
     if added:
         call.record_change(members, b"sadd", added)
 
 
-@command("SREM key member...", "write fast", DELETE_KEY)
+@command("SREM key member...", "write fast", DELETE_KEY_SPECS)
 @since("1.0.0", "O(1) per member")
 @in_core
 def srem(call: Call) -> None:
     """Removes members from a set."""
     members = set_at(call, 1)
     removed = 0
-    for index in range(2, call.count):
+    for index in range(2, call.arg_count):
         removed += members.remove_member(call.arg(index))
     call.reply_integer(removed)
     if removed:
@@ -90,18 +90,18 @@ def smove(call: Call) -> None:
         call.record_change(target, b"sadd", 1)
 
 
-@command("SPOP key [count]", "write fast", READ_DELETE_KEY)
+@command("SPOP key [count]", "write fast", READ_DELETE_KEY_SPECS)
 @since("1.0.0", "O(1) per member", tips="nondeterministic_output")
 @in_core
 def spop(call: Call) -> None:
     """Removes and returns random members of a set."""
-    if call.count > 3:
+    if call.arg_count > 3:
         raise SYNTAX_ERROR
-    count = 1 if call.count == 2 else call.non_negative_int_arg(2)
+    count = 1 if call.arg_count == 2 else call.non_negative_int_arg(2)
     if count < 0:
         raise MUST_BE_POSITIVE
     members = set_at(call, 1)
-    if call.count == 2:
+    if call.arg_count == 2:
         if call.is_key_missing:
             call.reply_null()
             return
@@ -111,8 +111,8 @@ def spop(call: Call) -> None:
     else:
         call.reply_set(count)
     for index in range(count):
-        if index % _MEMBERS_PER_SREM == 0:
-            call.propagate_as(b"SREM", 1 + min(count - index, _MEMBERS_PER_SREM))
+        if index % _MEMBERS_PER_PROPAGATED_SREM == 0:
+            call.propagate_as(b"SREM", 1 + min(count - index, _MEMBERS_PER_PROPAGATED_SREM))
             call.propagate_arg(call.arg(1))
         member = random_member(call, members)
         call.reply_bulk(member)
@@ -135,7 +135,7 @@ def _pop_all(call: Call, members: SetValue) -> None:
 # --- reading -------------------------------------------------------------------------------------
 
 
-@command("SCARD key", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("SCARD key", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("1.0.0")
 @in_core
 def scard(call: Call) -> None:
@@ -143,7 +143,7 @@ def scard(call: Call) -> None:
     call.reply_integer(set_at(call, 1).size)
 
 
-@command("SISMEMBER key member", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("SISMEMBER key member", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("1.0.0")
 @in_core
 def sismember(call: Call) -> None:
@@ -151,18 +151,18 @@ def sismember(call: Call) -> None:
     call.reply_integer(set_at(call, 1).has_member(call.arg(2)))
 
 
-@command("SMISMEMBER key member...", "readonly fast", READ_KEY)
+@command("SMISMEMBER key member...", "readonly fast", READ_KEY_SPECS)
 @since("6.2.0", "O(1) per member")
 @in_core
 def smismember(call: Call) -> None:
     """Returns for each of several members whether a set contains it."""
     members = set_at(call, 1)
-    call.reply_array(call.count - 2)
-    for index in range(2, call.count):
+    call.reply_array(call.arg_count - 2)
+    for index in range(2, call.arg_count):
         call.reply_integer(members.has_member(call.arg(index)))
 
 
-@command("SMEMBERS key", "readonly", READ_KEY)
+@command("SMEMBERS key", "readonly", READ_KEY_SPECS)
 @since("1.0.0", "O(N) in the number of members", tips="nondeterministic_output_order")
 @in_core
 def smembers(call: Call) -> None:
@@ -170,21 +170,21 @@ def smembers(call: Call) -> None:
     reply_all_members(call, set_at(call, 1))
 
 
-@command("SRANDMEMBER key [count]", "readonly", READ_KEY)
+@command("SRANDMEMBER key [count]", "readonly", READ_KEY_SPECS)
 @since("1.0.0", "O(1) per member", tips="nondeterministic_output")
 @in_core
 def srandmember(call: Call) -> None:
     """Returns random members of a set; with a negative count, they can repeat."""
-    if call.count > 3:
+    if call.arg_count > 3:
         raise SYNTAX_ERROR
-    if call.count == 2:
+    if call.arg_count == 2:
         reply_one_random_member(call, set_at(call, 1))
         return
     count = parse_signed_count(call, 2)
     reply_random_members(call, set_at(call, 1), count, False)
 
 
-@command("SSCAN key cursor [MATCH pattern] [COUNT count]", "readonly", READ_KEY)
+@command("SSCAN key cursor [MATCH pattern] [COUNT count]", "readonly", READ_KEY_SPECS)
 @since("2.8.0", "O(1) per call, O(N) for a whole round", tips="nondeterministic_output")
 @in_core
 def sscan(call: Call) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ...gossip.commands import RecordGivenSlots
+from ...gossip.commands import RecordSlotsGivenUpByPrimary
 from ...gossip.durable.encoding import parse_id
 from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
@@ -26,8 +26,8 @@ from .cluster_requests import CLUSTER_ADMIN_FLAGS, execute_cluster_request
 _NODE_ID_LENGTH: Final = 40
 _SYNCSLOTS_MARKS_KEYWORD: Final = b"MARKS"
 _SYNCSLOTS_OWNER_KEYWORD: Final = b"OWNER"
-_SHARD_KEYWORD: Final = b"SHARD"
-_TASK_KEYWORD: Final = b"TASK"
+_SYNCSLOTS_SHARD_KEYWORD: Final = b"SHARD"
+_SYNCSLOTS_TASK_KEYWORD: Final = b"TASK"
 _UNKNOWN_ARGUMENT: Final = CommandError(b"ERR unknown argument")
 
 SlotRanges = list[tuple[int, int]]
@@ -122,7 +122,7 @@ def _parse_target_node(cluster: Cluster, text: bytes) -> str:
     if len(text) != _NODE_ID_LENGTH:
         raise CommandError(b"ERR Invalid node name: %b" % text)
     node_id = text.decode("latin-1")
-    node = cluster.core.state.maybe_member(node_id)
+    node = cluster.core.state.find_member(node_id)
     if node is None:
         raise CommandError(b"ERR Unknown node name: %b" % text)
     if node_id == cluster.routing_state.my_id:
@@ -161,7 +161,7 @@ def cancel_slot_migrations(
     arity=-4,
 )
 @since("8.4.0", "O(N) in the number of slots")
-def migration_task(
+def cluster_migration(
     session: Session, args: list[bytes], cluster: Cluster, tasks: MigrationTasks
 ) -> bytes:
     """Starts, shows or cancels a task that moves slots with their keys to this node."""
@@ -227,7 +227,7 @@ def sync_slots(session: Session, args: list[bytes], cluster: Cluster, parts: Nod
     if session.context.clock.is_replaying and name not in (
         _SYNCSLOTS_MARKS_KEYWORD,
         _SYNCSLOTS_OWNER_KEYWORD,
-        _SHARD_KEYWORD,
+        _SYNCSLOTS_SHARD_KEYWORD,
     ):
         # While importing slots, a Valkey primary propagates everything that the source sends. A
         # replica only needs the keys, so ignore the other steps.
@@ -238,7 +238,7 @@ def sync_slots(session: Session, args: list[bytes], cluster: Cluster, parts: Nod
     return parts.bind(step, 2)(session, args)
 
 
-def _parse_job_args(args: Sequence[bytes]) -> tuple[dict[bytes, str], SlotRanges]:
+def _parse_syncslots_args(args: Sequence[bytes]) -> tuple[dict[bytes, str], SlotRanges]:
     """Parse a step's named arguments and its SLOTSRANGE."""
     names: dict[bytes, str] = {}
     ranges: SlotRanges = []
@@ -248,7 +248,8 @@ def _parse_job_args(args: Sequence[bytes]) -> tuple[dict[bytes, str], SlotRanges
         if arg == b"SLOTSRANGE" and not ranges:
             ranges, index = _parse_slot_ranges(list(args), index + 1)
         elif (
-            arg in (b"SOURCE", b"TARGET", b"NAME", _TASK_KEYWORD, _SHARD_KEYWORD)
+            arg
+            in (b"SOURCE", b"TARGET", b"NAME", _SYNCSLOTS_TASK_KEYWORD, _SYNCSLOTS_SHARD_KEYWORD)
             and arg not in names
             and index + 1 < len(args)
             and len(args[index + 1]) == _NODE_ID_LENGTH
@@ -266,12 +267,12 @@ def _syncslots_export(
     session: Session, args: list[bytes], cluster: Cluster, tasks: MigrationTasks
 ) -> bytes:
     """Start the export that a target node requested for CLUSTER MIGRATION IMPORT."""
-    names, ranges = _parse_job_args(args)
+    names, ranges = _parse_syncslots_args(args)
     try:
         # Validate the names now: they are written to a durable shard's log, and its members reject
         # malformed records.
         target, name, task_id = (
-            parse_id(names[arg]) for arg in (b"TARGET", b"NAME", _TASK_KEYWORD)
+            parse_id(names[arg]) for arg in (b"TARGET", b"NAME", _SYNCSLOTS_TASK_KEYWORD)
         )
     except (KeyError, ValueError):
         raise SYNTAX_ERROR from None
@@ -284,19 +285,19 @@ def _syncslots_export(
 def _syncslots_establish(
     session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
-    names, ranges = _parse_job_args(args)
+    names, ranges = _parse_syncslots_args(args)
     source_id = names.get(b"SOURCE")
     if source_id is None:
         raise SYNTAX_ERROR
-    if cluster.durable_shard.is_durable_mode_on != (_SHARD_KEYWORD in names):
+    if cluster.durable_shard.is_durable_mode_on != (_SYNCSLOTS_SHARD_KEYWORD in names):
         raise CommandError(f"ERR {DURABILITY_MISMATCH_MESSAGE}".encode())
-    if cluster.core.state.maybe_member(source_id) is None:
+    if cluster.core.state.find_member(source_id) is None:
         raise CommandError(b"ERR Target node does not know the source node")
     if source_id == cluster.routing_state.my_id:
         raise CommandError(b"ERR Source node is target node itself")
     name = names[b"NAME"]
     slot_migration.establish_import(
-        session, name, source_id, ranges, is_requested=_TASK_KEYWORD in names
+        session, name, source_id, ranges, is_requested=_SYNCSLOTS_TASK_KEYWORD in names
     )
     return (
         bulk(cluster.durable_shard.shard_id.encode())
@@ -305,7 +306,7 @@ def _syncslots_establish(
     )
 
 
-def _syncslots_keys(
+def _syncslots_import_keys(
     session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     return slot_migration.import_chunk(session, args[3:])
@@ -339,7 +340,7 @@ def _parse_epoch(args: list[bytes]) -> int:
 def _syncslots_reserve_epoch(
     session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
 ) -> bytes:
-    slot_migration.reserve_source_epoch(session, _parse_epoch(args))
+    slot_migration.reserve_epoch_chosen_by_source(session, _parse_epoch(args))
     return OK
 
 
@@ -349,7 +350,7 @@ def _syncslots_propose_epoch(
     return integer(slot_migration.choose_and_reserve_epoch(session))
 
 
-def _syncslots_ack(
+def _syncslots_start_valkey_import(
     session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     slot_migration.start_valkey_import(session)
@@ -366,8 +367,8 @@ def _syncslots_finish(
 def _syncslots_status(
     session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
 ) -> bytes:
-    names, ranges = _parse_job_args(args)
-    outcome = slot_migration.final_outcome(names[b"NAME"], _expand_ranges(ranges))
+    names, ranges = _parse_syncslots_args(args)
+    outcome = slot_migration.final_import_outcome(names[b"NAME"], _expand_ranges(ranges))
     return bulk(outcome.encode())
 
 
@@ -388,7 +389,7 @@ def _syncslots_new_owner(session: Session, args: list[bytes], cluster: Cluster) 
         slots = SlotSet.of_text(args[5].decode("ascii"))
     except ValueError:
         raise SYNTAX_ERROR from None
-    request = RecordGivenSlots(slots.mask, args[3].decode("latin-1"), epoch)
+    request = RecordSlotsGivenUpByPrimary(slots.mask, args[3].decode("latin-1"), epoch)
     return execute_cluster_request(session, request, cluster)
 
 
@@ -406,8 +407,8 @@ def _syncslots_shard_record(session: Session, args: list[bytes], cluster: Cluste
 _SYNCSLOTS_HANDLERS: Final[dict[bytes, Callable[..., bytes]]] = {
     b"EXPORT": _syncslots_export,
     b"ESTABLISH": _syncslots_establish,
-    b"ACK": _syncslots_ack,
-    b"KEYS": _syncslots_keys,
+    b"ACK": _syncslots_start_valkey_import,
+    b"KEYS": _syncslots_import_keys,
     b"REPLICATE": _syncslots_wait_for_replicas,
     b"RESERVE": _syncslots_reserve_epoch,
     b"PREPARE": _syncslots_propose_epoch,
@@ -415,5 +416,5 @@ _SYNCSLOTS_HANDLERS: Final[dict[bytes, Callable[..., bytes]]] = {
     b"STATUS": _syncslots_status,
     _SYNCSLOTS_MARKS_KEYWORD: _syncslots_open_slot_marks,
     _SYNCSLOTS_OWNER_KEYWORD: _syncslots_new_owner,
-    _SHARD_KEYWORD: _syncslots_shard_record,
+    _SYNCSLOTS_SHARD_KEYWORD: _syncslots_shard_record,
 }

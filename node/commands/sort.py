@@ -42,7 +42,7 @@ _SORT_SYNTAX: Final = (
 _OPTION_ARG_COUNTS: Final = {b"LIMIT": 3, b"GET": 2, b"BY": 2}
 
 
-def _store_key_positions(args: Sequence[bytes]) -> Sequence[int]:
+def _destination_key_positions(args: Sequence[bytes]) -> Sequence[int]:
     """Return the position of the key after the last STORE option, if any."""
     found: list[int] = []
     position = 2
@@ -60,9 +60,9 @@ _SOURCE_KEY_SPEC: Final = single_key_spec(1, "RO", "ACCESS")
 _PATTERN_KEY_SPEC: Final = unknown_key_spec(
     "RO", "ACCESS", notes="For BY and GET: the keys are only known while sorting."
 )
-_STORE_KEY_SPEC: Final = with_custom_finder(
+_DESTINATION_KEY_SPEC: Final = with_custom_finder(
     unknown_key_spec("OW", "UPDATE", notes="For STORE, which may be anywhere in the command."),
-    _store_key_positions,
+    _destination_key_positions,
 )
 
 
@@ -73,8 +73,8 @@ def _run_sort(call: Call, may_store: bool) -> None:
     # BY with a pattern without an asterisk disables sorting.
     is_unsorted: bool = False
     offset, limit, by, destination, index = 0, -1, 0, 0, 2
-    while index < call.count:
-        remaining = call.count - index - 1
+    while index < call.arg_count:
+        remaining = call.arg_count - index - 1
         arg_count = 1
         if call.is_option(index, b"ASC") or call.is_option(index, b"DESC"):
             is_descending = call.is_option(index, b"DESC")
@@ -93,23 +93,23 @@ def _run_sort(call: Call, may_store: bool) -> None:
         else:
             raise SYNTAX_ERROR
         index += arg_count
-    call.treat_as_read()
+    call.count_lookups_as_reads()
     rows = sort_rows_at(call, 1)
-    start = min(max(offset, 0), rows.size)
-    stop = rows.size if limit < 0 or limit > rows.size - start else start + limit
+    start = min(max(offset, 0), rows.element_count)
+    stop = rows.element_count if limit < 0 or limit > rows.element_count - start else start + limit
     if is_unsorted and rows.is_set and (destination or call.is_in_script()):
         # Sets have no order, but the result must be the same on all nodes.
         is_unsorted, is_alphabetic, by = False, True, 0
     if not is_unsorted:
-        rows.load_range(0, rows.size)
+        rows.load_range(0, rows.element_count)
         _sort_rows(call, rows, by, is_alphabetic, is_descending, destination > 0)
     else:
         if is_descending and not rows.is_set:
-            rows.load_range(rows.size - stop, rows.size - start)
+            rows.load_range(rows.element_count - stop, rows.element_count - start)
             rows.reverse()
         else:
             rows.load_range(start, stop)
-        start, stop = 0, rows.count
+        start, stop = 0, rows.loaded_count
     if destination:
         _store_sorted(call, rows, start, stop, destination)
     else:
@@ -126,7 +126,7 @@ def _sort_rows(
 ) -> None:
     if by and is_alphabetic and not rows.is_list:
         rows.sort(is_descending)
-    for index in range(rows.count):
+    for index in range(rows.loaded_count):
         element = rows.element_at(index)
         text = element
         is_missing: bool = False
@@ -148,11 +148,11 @@ def _sort_rows(
 
 
 def _reply_sorted(call: Call, rows: SortRows, start: int, stop: int) -> None:
-    call.reply_array((stop - start) * max(call.remembered_count, 1))
+    call.reply_array((stop - start) * max(call.remembered_arg_count, 1))
     for index in range(start, stop):
-        if not call.remembered_count:
+        if not call.remembered_arg_count:
             call.reply_bulk(rows.element_at(index))
-        for number in range(call.remembered_count):
+        for number in range(call.remembered_arg_count):
             text = lookup_by_pattern(call, call.remembered_arg(number), rows.element_at(index))
             if call.is_key_missing:
                 call.reply_null()
@@ -163,9 +163,9 @@ def _reply_sorted(call: Call, rows: SortRows, start: int, stop: int) -> None:
 def _store_sorted(call: Call, rows: SortRows, start: int, stop: int, destination: int) -> None:
     result = new_list(call)
     for index in range(start, stop):
-        if not call.remembered_count:
+        if not call.remembered_arg_count:
             result.push(rows.element_at(index), False)
-        for number in range(call.remembered_count):
+        for number in range(call.remembered_arg_count):
             result.push(
                 lookup_by_pattern(call, call.remembered_arg(number), rows.element_at(index)), False
             )
@@ -193,7 +193,7 @@ def _sort_ro_in_core(call: Call) -> None:
 @command(
     f"SORT {_SORT_SYNTAX} [STORE destination:key]",
     "write denyoom touches_arbitrary_keys",
-    (_SOURCE_KEY_SPEC, _PATTERN_KEY_SPEC, _STORE_KEY_SPEC),
+    (_SOURCE_KEY_SPEC, _PATTERN_KEY_SPEC, _DESTINATION_KEY_SPEC),
     categories="set sortedset list dangerous",
     bare=True,
     fast_path=_sort_in_core,

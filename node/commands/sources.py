@@ -20,8 +20,8 @@ _SINCE_VERSION: Final = "0.1.0"
 _ERROR_MESSAGE_BYTES_MAX: Final = 500
 #: The TTL of a loaded value that exceeds the memory limit: just long enough for the waiting clients
 #: to read it.
-_OVER_MEMORY_LIMIT_TTL_MS: Final = 1_000
-_STUCK_CHANGES_LISTED_DEFAULT: Final = 100
+_VALUE_TTL_OVER_MAXMEMORY_MS: Final = 1_000
+_SOURCE_STUCK_COUNT_DEFAULT: Final = 100
 
 declare_container_command(
     "SOURCE", "Loads missing keys from a database", _SINCE_VERSION, _SINCE_VERSION, group="string"
@@ -55,7 +55,7 @@ def source_serve(session: Session, args: list[bytes], loads: SourceLoads) -> byt
             break
         index += 2
     sources = [declare_source_from_client(loads, text, wait_ms) for text in args[index:]]
-    work = loads.assign_keys(session, sources, count)
+    work = loads.assign_keys_to_worker(session, sources, count)
     if work:
         return array([array([bulk(key), bulk(token)]) for key, token in work])
     if not session.may_block:
@@ -77,13 +77,15 @@ def source_fill(session: Session, args: list[bytes], loads: SourceLoads, leases:
     now_ms = session.context.clock.now_ms
     expire_at_ms = parse_expiry_ms(args[4], b"PX", now_ms, b"source|fill")
     if len(args) == 5:
-        return ONE if loads.finish_without_value(key, token, b"", expire_at_ms - now_ms) else ZERO
+        return (
+            ONE if loads.finish_load_without_value(key, token, b"", expire_at_ms - now_ms) else ZERO
+        )
     if not leases.release((0, key), token):
         return ZERO
     keyspace = session.context.keyspace
     budget = keyspace.budget
     if budget.is_limited and budget.used_bytes + len(args[5]) > budget.limit_bytes:
-        expire_at_ms = min(expire_at_ms, now_ms + _OVER_MEMORY_LIMIT_TTL_MS)
+        expire_at_ms = min(expire_at_ms, now_ms + _VALUE_TTL_OVER_MAXMEMORY_MS)
     db = keyspace.database(0)
     db.set(key, args[5])
     db.expire_at(key, expire_at_ms)
@@ -99,7 +101,7 @@ def source_fail(session: Session, args: list[bytes], loads: SourceLoads) -> byte
     now_ms = session.context.clock.now_ms
     ttl_ms = parse_expiry_ms(args[4], b"PX", now_ms, b"source|fail") - now_ms
     reason = b"LOADFAILED " + _single_line_error(args[5])
-    return ONE if loads.finish_without_value(args[2], args[3], reason, ttl_ms) else ZERO
+    return ONE if loads.finish_load_without_value(args[2], args[3], reason, ttl_ms) else ZERO
 
 
 @command(
@@ -132,7 +134,7 @@ def source_unsaved(
         raise SYNTAX_ERROR
     age_ms, count = map(_parse_non_negative, args[index + 1 :])
     try:
-        pattern = unsaved.declare(args[index].decode("latin-1"), wait_ms).pattern
+        pattern = unsaved.declare_target(args[index].decode("latin-1"), wait_ms).pattern
     except ValueError as failure:
         raise CommandError(b"ERR " + str(failure).encode()) from None
     version, changes = unsaved.due_changes(session, pattern, age_ms, count)
@@ -169,7 +171,7 @@ def source_refused(session: Session, args: list[bytes], unsaved: WriteBehindQueu
 @since(_SINCE_VERSION, "O(N), N slots")
 def source_stuck(session: Session, args: list[bytes], unsaved: WriteBehindQueue) -> bytes:
     """Lists the key, value and error of changes that the database rejected."""
-    count = _parse_non_negative(args[2]) if len(args) > 2 else _STUCK_CHANGES_LISTED_DEFAULT
+    count = _parse_non_negative(args[2]) if len(args) > 2 else _SOURCE_STUCK_COUNT_DEFAULT
     return array([array([*map(bulk, each)]) for each in unsaved.rejected_changes(session, count)])
 
 
@@ -217,7 +219,7 @@ def source_list(session: Session, args: list[bytes], loads: SourceLoads) -> byte
             {
                 "pattern": source.pattern.text,
                 "workers": loads.count_workers(source),
-                "waiting": len(source.pending_keys),
+                "waiting": len(source.unassigned_keys),
                 "loads": source.load_count,
                 "absent": source.not_found_count,
                 "failed": source.failure_count,

@@ -7,7 +7,7 @@ carries its new owner, delivery time and delivery count.
 from typing import Final
 
 from ..core import Consumer, ConsumerGroup, StreamValue
-from ..dispatch.registry import DELETE_KEY, UPDATE_KEY, command_group, since
+from ..dispatch.registry import DELETE_KEY_SPECS, UPDATE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import COUNT_OPTION_NOT_POSITIVE, NOT_AN_INTEGER, CommandError, as_c_string
 from ..resp.encoder import array, integer
@@ -23,13 +23,13 @@ from ..values.streamids import (
 )
 from .arguments import parse_options
 from .stream_support import (
-    create_consumer_command,
+    build_createconsumer_command,
+    build_xclaim_command,
+    build_xgroup_setid_command,
     entry_reply,
     get_or_create_consumer,
     id_reply,
     require_group,
-    xclaim_command,
-    xgroup_setid_command,
 )
 
 command = command_group("stream")
@@ -74,7 +74,7 @@ class _ClaimBatch:
         effects = self._db.effects
         effects.dirty += 1
         if effects.has_consumers:
-            claim = xclaim_command(
+            claim = build_xclaim_command(
                 *(self._key, self._group, entry_id),
                 owner=owner.name,
                 delivery_time_ms=delivery_time_ms,
@@ -89,7 +89,10 @@ class _ClaimBatch:
         group = self._group
         group.select_pending(entry_id)
         self._record_claim(
-            entry_id, group.current_entry_owner, group.delivered_at_ms, group.delivery_count
+            entry_id,
+            group.current_entry_owner,
+            group.current_delivered_at_ms,
+            group.current_delivery_count,
         )
         self._stream.acknowledge(group, entry_id)
 
@@ -105,9 +108,11 @@ class _ClaimBatch:
         commands = self._commands_to_propagate
         if last_id_changed and not commands:
             db.effects.dirty += 1
-            commands.append(xgroup_setid_command(self._key, self._group))
+            commands.append(build_xgroup_setid_command(self._key, self._group))
         if self._is_consumer_unreplicated:
-            commands.append(create_consumer_command(self._key, self._group, self.consumer.name))
+            commands.append(
+                build_createconsumer_command(self._key, self._group, self.consumer.name)
+            )
         if commands:
             db.record_modification(self._key)
         db.update_collection_size(self._key)
@@ -121,7 +126,7 @@ class _ClaimOptions:
         self.delivery_time_ms = now_ms
         self.delivery_count = -1
         self.is_forced = False
-        self.only_ids = False
+        self.is_justid = False
         self.last_id = 0
         count = len(args)
         while position < count:
@@ -130,7 +135,7 @@ class _ClaimOptions:
             if keyword == b"FORCE":
                 self.is_forced = True
             elif keyword == b"JUSTID":
-                self.only_ids = True
+                self.is_justid = True
             elif keyword in (b"IDLE", b"TIME", b"RETRYCOUNT") and has_more:
                 position += 1
                 number = parse_integer(args[position])
@@ -159,7 +164,7 @@ class _ClaimOptions:
     "XCLAIM key group consumer min-idle-time:string id... [IDLE ms] "
     "[TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
     "write fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since(
     "5.0.0",
@@ -201,17 +206,17 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
             continue
         count = 1
         if is_pending:
-            count = group.delivery_count
-            if idle_min_ms > 0 and now_ms - group.delivered_at_ms < idle_min_ms:
+            count = group.current_delivery_count
+            if idle_min_ms > 0 and now_ms - group.current_delivered_at_ms < idle_min_ms:
                 continue
         elif not options.is_forced:
             continue
         if options.delivery_count >= 0:
             count = options.delivery_count
-        elif not options.only_ids:
+        elif not options.is_justid:
             count = min(count + 1, DELIVERY_COUNT_MAX)
         claims.claim_entry(entry_id, options.delivery_time_ms, count)
-        replies.append(id_reply(entry_id) if options.only_ids else entry_reply(entries[0]))
+        replies.append(id_reply(entry_id) if options.is_justid else entry_reply(entries[0]))
     claims.propagate_changes(last_id_changed=last_id_changed)
     return array(replies)
 
@@ -219,7 +224,7 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
 @command(
     "XAUTOCLAIM key group consumer min-idle-time:string start:string [COUNT count] [JUSTID]",
     "write fast",
-    DELETE_KEY,
+    DELETE_KEY_SPECS,
 )
 @since("6.2.0", "O(1) if COUNT is small", tips="nondeterministic_output")
 def xautoclaim(session: Session, args: list[bytes]) -> bytes:
@@ -247,13 +252,13 @@ def xautoclaim(session: Session, args: list[bytes]) -> bytes:
     for _ in range(count * _AUTOCLAIM_SCAN_FACTOR):
         if len(replies) + len(deleted) == count or not group.next_pending():
             break
-        entry_id, deliveries = group.current_pending_id, group.delivery_count
+        entry_id, deliveries = group.current_pending_id, group.current_delivery_count
         entries = stream.range(entry_id, entry_id)
         if not entries:
             claims.drop_deleted_entry(entry_id)
             deleted.append(id_reply(entry_id))
             continue
-        if idle_min_ms > 0 and now_ms - group.delivered_at_ms < idle_min_ms:
+        if idle_min_ms > 0 and now_ms - group.current_delivered_at_ms < idle_min_ms:
             continue
         if only_ids:
             replies.append(id_reply(entry_id))
@@ -308,7 +313,7 @@ def _parse_xnack_args(args: list[bytes]) -> tuple[list[StreamId], int | None, bo
     "XNACK key group mode:oneof(SILENT|FAIL|FATAL) ids:block(IDS numids:integer id...) "
     "[RETRYCOUNT count] [FORCE]",
     "write fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since("8.8.0", "O(1) for each entry")
 def xnack(session: Session, args: list[bytes]) -> bytes:
@@ -324,7 +329,7 @@ def xnack(session: Session, args: list[bytes]) -> bytes:
         count = 0
         if group.select_pending(entry_id):
             # With SILENT, the delivery doesn't count.
-            count = max(group.delivery_count - (mode == b"SILENT"), 0)
+            count = max(group.current_delivery_count - (mode == b"SILENT"), 0)
         elif not (is_forced and stream.has_entry(entry_id)):
             continue
         if delivery_count is not None:

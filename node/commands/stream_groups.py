@@ -6,7 +6,7 @@ from ...slots.keyspec import single_key_spec
 from ..core import ConsumerGroup, StreamValue
 from ..core.call.call import parse_int_or_raise
 from ..data.database import Database
-from ..dispatch.registry import UPDATE_KEY, command_group, since
+from ..dispatch.registry import UPDATE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import NO_SUCH_KEY, SYNTAX_ERROR, CommandError, subcommand_syntax_error
 from ..resp.encoder import OK, ONE, ZERO, integer
@@ -24,7 +24,7 @@ _XGROUP_KEY_MISSING_ERROR: Final = CommandError(
     b"use the MKSTREAM option to create an empty stream automatically."
 )
 
-_ID_BELOW_TOP_ITEM: Final = CommandError(
+_XSETID_BELOW_LAST_ENTRY_ERROR: Final = CommandError(
     b"ERR The ID specified in XSETID is smaller than the target stream top item"
 )
 _ID_BELOW_GIVEN_MAX_DELETED: Final = CommandError(
@@ -53,15 +53,17 @@ def _parse_entries_read(text: bytes) -> int:
     return number
 
 
-def _required_stream(db: Database, key: bytes) -> StreamValue:
+def _get_stream_or_raise(db: Database, key: bytes) -> StreamValue:
     stream = db.typed_for_write(key, StreamValue)
     if stream is None:
         raise _XGROUP_KEY_MISSING_ERROR
     return stream
 
 
-def _required_group(db: Database, key: bytes, name: bytes) -> tuple[StreamValue, ConsumerGroup]:
-    stream = _required_stream(db, key)
+def _get_stream_and_group_or_raise(
+    db: Database, key: bytes, name: bytes
+) -> tuple[StreamValue, ConsumerGroup]:
+    stream = _get_stream_or_raise(db, key)
     group = stream.groups.get(name)
     if group is None:
         raise no_such_group_error(key, name)
@@ -128,7 +130,7 @@ def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
         entries_read = _parse_entries_read(args[position + 1])
     db = session.db
     key = args[2]
-    stream, group = _required_group(db, key, args[3])
+    stream, group = _get_stream_and_group_or_raise(db, key, args[3])
     if len(args) > 7:
         raise subcommand_syntax_error("XGROUP", args[1])
     group.last_id = stream.last_id if args[4] == b"$" else parse_id_or_min_max(args[4])
@@ -143,7 +145,7 @@ def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     """Deletes a consumer group and its pending entries."""
     db = session.db
     key = args[2]
-    stream = _required_stream(db, key)
+    stream = _get_stream_or_raise(db, key)
     if not stream.delete_group(args[3]):
         return ZERO
     # Treat this as a change to the key, in order to wake up clients that are blocked on the group.
@@ -161,7 +163,7 @@ def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     """Creates a consumer in a group; returns 0 if it exists."""
     db = session.db
     key = args[2]
-    stream, group = _required_group(db, key, args[3])
+    stream, group = _get_stream_and_group_or_raise(db, key, args[3])
     if stream.create_consumer(group, args[4], db.clock.now_ms) is None:
         return ZERO
     record_group_change(db, key, b"xgroup-createconsumer")
@@ -174,7 +176,7 @@ def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
     """Deletes a consumer; returns the number of its pending entries."""
     db = session.db
     key = args[2]
-    stream, group = _required_group(db, key, args[3])
+    stream, group = _get_stream_and_group_or_raise(db, key, args[3])
     pending = stream.delete_consumer(group, args[4])
     if pending < 0:
         return ZERO
@@ -188,7 +190,7 @@ def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
 @command(
     "XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
     "write denyoom fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since("5.0.0")
 def xsetid(session: Session, args: list[bytes]) -> bytes:
@@ -218,7 +220,7 @@ def xsetid(session: Session, args: list[bytes]) -> bytes:
     top_id = stream.last_entry_id()
     if stream.size:
         if last_id < top_id:
-            raise _ID_BELOW_TOP_ITEM
+            raise _XSETID_BELOW_LAST_ENTRY_ERROR
         if entries_added is not None and stream.size > entries_added:
             raise _ENTRIES_ADDED_TOO_SMALL
     stream.last_id = last_id

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 from ...slots.keyspec import single_key_spec
 from ..core import Consumer, ConsumerGroup, StreamValue
 from ..core.call.call import parse_int_or_raise
-from ..dispatch.registry import READ_KEY, command, since
+from ..dispatch.registry import READ_KEY_SPECS, command, since
 from ..dispatch.session import Session
 from ..errors import NO_SUCH_KEY, SYNTAX_ERROR, subcommand_syntax_error
 from ..resp.encoder import EMPTY_ARRAY, RawReply, Resp2, array, bulk, integer
@@ -39,7 +39,7 @@ declare_container_command(
 )
 
 
-def _required_stream(session: Session, key: bytes) -> StreamValue:
+def _get_stream_or_raise(session: Session, key: bytes) -> StreamValue:
     stream = session.db.get_typed(key, StreamValue)
     if stream is None:
         raise NO_SUCH_KEY
@@ -53,7 +53,7 @@ def _required_stream(session: Session, key: bytes) -> StreamValue:
 @since("5.0.0")
 def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
     """Returns information about a stream; FULL includes entries and groups."""
-    stream = _required_stream(session, args[2])
+    stream = _get_stream_or_raise(session, args[2])
     count: int | None = None
     if len(args) > 3:
         count = _parse_xinfo_full_count(args)
@@ -89,7 +89,7 @@ def _idmp_info_fields(producers: IdempotentProducers) -> dict[str, object]:
     return {
         "idmp-duration": producers.retention_s,
         "idmp-maxsize": producers.ids_per_producer_max,
-        "pids-tracked": len(producers.entries_by_producer),
+        "pids-tracked": len(producers.entry_ids_by_producer),
         "iids-tracked": producers.idempotent_id_count,
         "iids-added": producers.added_count,
         "iids-duplicates": producers.duplicate_count,
@@ -135,7 +135,7 @@ def _first_entry_reply(entries: list[Entry]) -> RawReply | None:
 
 def _group_details(stream: StreamValue, group: ConsumerGroup, count: int) -> dict[str, object]:
     pending = [
-        [entry_id, _pending_owner_name(group), *delivery]
+        [entry_id, _pending_entry_owner_name(group), *delivery]
         for entry_id, *delivery in _pending_entries(group, None, count)
     ]
     return {
@@ -173,15 +173,15 @@ def _pending_entries(
     while group.next_pending():
         yield [
             RawReply(id_reply(group.current_pending_id)),
-            group.delivered_at_ms,
-            group.delivery_count,
+            group.current_delivered_at_ms,
+            group.current_delivery_count,
         ]
         count -= 1
         if not count:
             break
 
 
-def _pending_owner_name(group: ConsumerGroup) -> bytes:
+def _pending_entry_owner_name(group: ConsumerGroup) -> bytes:
     """Return the name of the current pending entry's owner, or b"" if it has none."""
     return b"" if group.current_entry_owner.is_xnack_placeholder else group.current_entry_owner.name
 
@@ -190,7 +190,7 @@ def _pending_owner_name(group: ConsumerGroup) -> bytes:
 @since("5.0.0")
 def xinfo_groups(session: Session, args: list[bytes]) -> bytes:
     """Lists the consumer groups of a stream."""
-    stream = _required_stream(session, args[2])
+    stream = _get_stream_or_raise(session, args[2])
     groups = [
         {
             "name": group.name,
@@ -209,7 +209,7 @@ def xinfo_groups(session: Session, args: list[bytes]) -> bytes:
 @since("5.0.0", tips="nondeterministic_output")
 def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     """Lists the consumers of a group."""
-    stream = _required_stream(session, args[2])
+    stream = _get_stream_or_raise(session, args[2])
     group = stream.groups.get(args[3])
     if group is None:
         raise no_such_group_error(args[2], args[3])
@@ -231,7 +231,7 @@ def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
 # --- XPENDING --------------------------------------------------------------------------------
 
 
-@command(f"XPENDING {_PENDING_SYNTAX}", "readonly", READ_KEY, group="stream")
+@command(f"XPENDING {_PENDING_SYNTAX}", "readonly", READ_KEY_SPECS, group="stream")
 @since(
     "5.0.0",
     "O(N) in the number of entries returned; without a range, of consumers",
@@ -266,15 +266,15 @@ def xpending(session: Session, args: list[bytes]) -> bytes:
     replies: list[bytes] = []
     group.seek_pending(start, end, consumer)
     while len(replies) < count and group.next_pending():
-        idle_ms = now_ms - group.delivered_at_ms
+        idle_ms = now_ms - group.current_delivered_at_ms
         if idle_min_ms and idle_ms < idle_min_ms:
             continue
         shown_ms = -1 if group.current_entry_owner.is_xnack_placeholder else max(idle_ms, 0)
-        numbers = integer(shown_ms) + integer(group.delivery_count)
+        numbers = integer(shown_ms) + integer(group.current_delivery_count)
         replies.append(
             b"*4\r\n"
             + id_reply(group.current_pending_id)
-            + bulk(_pending_owner_name(group))
+            + bulk(_pending_entry_owner_name(group))
             + numbers
         )
     return array(replies)

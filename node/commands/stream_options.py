@@ -11,7 +11,7 @@ _MAXSIZE_TOO_SMALL: Final = CommandError(b"ERR MAXSIZE must be a positive intege
 _MAXCOUNT_BELOW_COUNT: Final = CommandError(b"ERR MAXCOUNT must not be smaller than COUNT")
 _IDLE_NOT_AN_INTEGER: Final = CommandError(b"ERR min-idle-time is not an integer or out of range")
 _IDLE_NEGATIVE: Final = CommandError(b"ERR min-idle-time must be a positive integer")
-_GROUP_MISSING: Final = CommandError(b"ERR Missing GROUP option for XREADGROUP")
+_GROUP_OPTION_MISSING_ERROR: Final = CommandError(b"ERR Missing GROUP option for XREADGROUP")
 _GROUP_IN_XREAD: Final = CommandError(
     b"ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
 )
@@ -35,8 +35,8 @@ def parse_xread_options(call: Call, is_group: bool) -> StreamOptions:
     """Parse all options before the first key."""
     options = new_stream_options()
     index = 1
-    while index < call.count:
-        remaining = call.count - 1 - index
+    while index < call.arg_count:
+        remaining = call.arg_count - 1 - index
         if remaining > 0 and call.is_option(index, b"STREAMS"):
             options.id_or_first_key_index = index + 1
             break
@@ -63,12 +63,12 @@ def parse_xread_options(call: Call, is_group: bool) -> StreamOptions:
         index += 1
     if options.id_or_first_key_index == 0:
         raise SYNTAX_ERROR
-    options.key_count = (call.count - options.id_or_first_key_index) // 2
-    if options.key_count * 2 != call.count - options.id_or_first_key_index:
+    options.key_count = (call.arg_count - options.id_or_first_key_index) // 2
+    if options.key_count * 2 != call.arg_count - options.id_or_first_key_index:
         raise _XREADGROUP_UNBALANCED if is_group else _XREAD_UNBALANCED
     if is_group and options.group_arg_index == 0:
-        raise _GROUP_MISSING
-    if options.reply_entries_left < options.count:
+        raise _GROUP_OPTION_MISSING_ERROR
+    if options.reply_entries_left < options.entries_per_key_max:
         raise _MAXCOUNT_BELOW_COUNT
     return options
 
@@ -76,7 +76,7 @@ def parse_xread_options(call: Call, is_group: bool) -> StreamOptions:
 def _parse_numeric_option(call: Call, options: StreamOptions, index: int) -> bool:
     """Parse a numeric option common to both commands. Return False for any other option."""
     if call.is_option(index, b"COUNT"):
-        options.count = max(call.int_arg(index + 1), 0)
+        options.entries_per_key_max = max(call.int_arg(index + 1), 0)
     elif call.is_option(index, b"BLOCK"):
         if _parse_timeout(call, index + 1) < 0:
             raise TIMEOUT_NEGATIVE
@@ -86,8 +86,8 @@ def _parse_numeric_option(call: Call, options: StreamOptions, index: int) -> boo
         if options.reply_entries_left < 1:
             raise _MAXCOUNT_TOO_SMALL
     elif call.is_option(index, b"MAXSIZE"):
-        options.size_left = call.int_arg(index + 1)
-        if options.size_left < 1:
+        options.reply_bytes_left = call.int_arg(index + 1)
+        if options.reply_bytes_left < 1:
             raise _MAXSIZE_TOO_SMALL
     else:
         return False

@@ -1,7 +1,7 @@
 """XCFGSET and XIDMPRECORD, for idempotent stream producers (see `values/producers`)."""
 
 from ..core import StreamValue
-from ..dispatch.registry import UPDATE_KEY, command_group, since
+from ..dispatch.registry import UPDATE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import NO_SUCH_KEY, NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
 from ..resp.encoder import OK
@@ -18,7 +18,7 @@ from .stream_support import record_group_change
 command = command_group("stream")
 
 
-def _required_stream(session: Session, key: bytes) -> StreamValue:
+def _get_stream_or_raise(session: Session, key: bytes) -> StreamValue:
     stream = session.db.typed_for_write(key, StreamValue)
     if stream is None:
         raise NO_SUCH_KEY
@@ -41,12 +41,12 @@ def _parse_idmp_limit(
 @command(
     "XCFGSET key [IDMP-DURATION duration:integer] [IDMP-MAXSIZE maxsize:integer]",
     "write fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since("8.6.0")
 def xcfgset(session: Session, args: list[bytes]) -> bytes:
     """Sets how long and how many idempotent IDs a stream retains for XADD with IDMP."""
-    stream = _required_stream(session, args[1])
+    stream = _get_stream_or_raise(session, args[1])
     duration_s: int | None = None
     names_max: int | None = None
     for position in range(2, len(args), 2):
@@ -72,7 +72,9 @@ def xcfgset(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("XIDMPRECORD key pid:string iid:string stream-id:string", "write denyoom fast", UPDATE_KEY)
+@command(
+    "XIDMPRECORD key pid:string iid:string stream-id:string", "write denyoom fast", UPDATE_KEY_SPECS
+)
 @since("8.6.0")
 def xidmprecord(session: Session, args: list[bytes]) -> bytes:
     """Replicates the idempotent ID of an entry; not for clients."""
@@ -82,11 +84,11 @@ def xidmprecord(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(b"ERR producer ID must be non-empty")
     if not name:
         raise CommandError(b"ERR idempotent ID must be non-empty")
-    stream = _required_stream(session, key)
+    stream = _get_stream_or_raise(session, key)
     if not stream.has_entry(entry_id):
         raise CommandError(b"ERR No such message in stream")
     producers: IdempotentProducers = producers_of(stream)
-    known = producers.entries_by_producer.get(producer, {}).get(name)
+    known = producers.entry_ids_by_producer.get(producer, {}).get(name)
     if known is None:
         producers.add(producer, name, entry_id)
         stream.set_idempotent_producers(producers)

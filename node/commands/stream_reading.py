@@ -29,13 +29,13 @@ from ..core.types.stream_calls import (
     reply_id,
     stream_at,
 )
-from ..dispatch.registry import UPDATE_KEY, command_group, since
+from ..dispatch.registry import UPDATE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..features.blocking import BlockedClients, parse_milliseconds_timeout
 from ..values.streamids import StreamId, format_stream_id
 from .stream_options import parse_xread_options
-from .stream_support import create_consumer_command, get_or_create_consumer
+from .stream_support import build_createconsumer_command, get_or_create_consumer
 
 command = command_group("stream")
 
@@ -43,7 +43,7 @@ UNKNOWN_ENTRIES_READ: Final = -1
 _DELIVERY_COUNT_MAX: Final = (1 << 63) - 1
 #: The number of arguments that each option takes. Options not listed here take one.
 _OPTION_ARG_COUNTS: Final = {b"GROUP": 2, b"NOACK": 0}
-_NEW_ENTRIES_ID_IN_XREAD: Final = CommandError(
+_NEW_ENTRIES_ID_IN_XREAD_ERROR: Final = CommandError(
     b"ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
     b"<consumer> option."
 )
@@ -65,7 +65,7 @@ _PLUS_ID_IN_XREADGROUP: Final = CommandError(
 def _parse_start_after_id(call: Call, id_index: int, stream: StreamValue) -> StreamId:
     """Return the ID after which XREAD starts reading."""
     if call.is_option(id_index, b">"):
-        raise _NEW_ENTRIES_ID_IN_XREAD
+        raise _NEW_ENTRIES_ID_IN_XREAD_ERROR
     if call.is_option(id_index, b"$"):
         return stream.last_id
     if call.is_option(id_index, b"+"):
@@ -74,7 +74,7 @@ def _parse_start_after_id(call: Call, id_index: int, stream: StreamValue) -> Str
     return parse_stream_id(call.arg(id_index))
 
 
-def _validate_group_read(call: Call, options: StreamOptions) -> bool:
+def _validate_xreadgroup_args(call: Call, options: StreamOptions) -> bool:
     """Validate the keys, groups and IDs before making any changes.
 
     Return whether a blocking request can be answered without waiting.
@@ -124,14 +124,14 @@ def _has_entries_to_deliver(
 def _read_streams(call: Call, is_group: bool) -> None:
     """Reply with the available entries. Produce no reply if the client should block."""
     options = parse_xread_options(call, is_group)
-    if is_group and not _validate_group_read(call, options) and options.may_block:
+    if is_group and not _validate_xreadgroup_args(call, options) and options.may_block:
         return
     reply_start = call.reply_position()
     streams = 0
     for index in range(
         options.id_or_first_key_index, options.id_or_first_key_index + options.key_count
     ):
-        if options.is_full:
+        if options.is_reply_full:
             break
         stream = stream_at(call, index)
         stream_start = call.reply_position()
@@ -165,7 +165,7 @@ def _reply_entries_after_id(
     while _reply_fits_another_entry(options, count) and stream.next_entry():
         entry_start = call.reply_position()
         reply_entry(call, stream, 2)
-        if not _charge_entry_to_limits(call, options, entry_start):
+        if not _count_entry_against_limits(call, options, entry_start):
             break
         count += 1
     call.wrap_replies_in_array(reply_start, count)
@@ -174,22 +174,24 @@ def _reply_entries_after_id(
 
 def _reply_fits_another_entry(options: StreamOptions, count: int) -> bool:
     """Return whether the reply can take another entry from a stream after `count` entries."""
-    return not options.is_full and (options.count == 0 or count < options.count)
+    return not options.is_reply_full and (
+        options.entries_per_key_max == 0 or count < options.entries_per_key_max
+    )
 
 
-def _charge_entry_to_limits(call: Call, options: StreamOptions, entry_start: int) -> bool:
+def _count_entry_against_limits(call: Call, options: StreamOptions, entry_start: int) -> bool:
     """Charge an entry against MAXCOUNT and MAXSIZE, and return whether it fits.
 
     An entry that doesn't fit is removed from the reply. The first entry always fits.
     """
-    options.size_left -= call.reply_size_since(entry_start)
-    if options.size_left < 0 and options.has_read_entries:
+    options.reply_bytes_left -= call.reply_size_since(entry_start)
+    if options.reply_bytes_left < 0 and options.has_read_entries:
         call.discard_reply_since(entry_start)
-        options.is_full = True
+        options.is_reply_full = True
         return False
     options.has_read_entries = True
     options.reply_entries_left -= 1
-    options.is_full = options.reply_entries_left == 0
+    options.is_reply_full = options.reply_entries_left == 0
     return True
 
 
@@ -250,7 +252,7 @@ def _reply_pending_entries(
     group.seek_pending(after + 1, LARGEST_ID, consumer)
     while _reply_fits_another_entry(options, count) and group.next_pending():
         entry_id = group.current_pending_id
-        deliveries = group.delivery_count
+        deliveries = group.current_delivery_count
         entry_start = call.reply_position()
         exists = stream.has_entry(entry_id)
         if exists:
@@ -259,7 +261,7 @@ def _reply_pending_entries(
             call.reply_array(2)
             reply_id(call, entry_id)
             call.reply_null_array()
-        if not _charge_entry_to_limits(call, options, entry_start):
+        if not _count_entry_against_limits(call, options, entry_start):
             break
         if exists:
             stream.assign_pending(
@@ -287,12 +289,12 @@ def _claim_idle_entries(
     while _reply_fits_another_entry(options, count) and group.next_idle():
         if not stream.has_entry(group.current_pending_id):
             continue
-        deliveries = group.delivery_count
+        deliveries = group.current_delivery_count
         entry_start = call.reply_position()
         reply_entry(call, stream, 4)
-        call.reply_integer(call.now_ms - group.delivered_at_ms)
+        call.reply_integer(call.now_ms - group.current_delivered_at_ms)
         call.reply_integer(deliveries)
-        if not _charge_entry_to_limits(call, options, entry_start):
+        if not _count_entry_against_limits(call, options, entry_start):
             break
         _assign_to_consumer(
             call, options, stream, group, consumer, index, _increment_delivery_count(deliveries)
@@ -324,7 +326,7 @@ def _deliver_new_entries(
                 call.reply_integer(0)
             else:
                 reply_entry(call, stream, 2)
-            if not _charge_entry_to_limits(call, options, entry_start):
+            if not _count_entry_against_limits(call, options, entry_start):
                 break
             advance_group_last_id(stream, group, stream.current_entry_id)
             if not options.needs_no_ack:
@@ -371,7 +373,7 @@ def _assign_to_consumer(
     propagate_stream_id(call, group.last_id)
 
 
-@command("XACK key group id...", "write fast", UPDATE_KEY)
+@command("XACK key group id...", "write fast", UPDATE_KEY_SPECS)
 @since("5.0.0", "O(1) for each entry")
 @in_core
 def xack(call: Call) -> None:
@@ -380,9 +382,9 @@ def xack(call: Call) -> None:
     group = group_at(call, stream, 2)
     acknowledged = 0
     if group is not None:
-        for index in range(3, call.count):
+        for index in range(3, call.arg_count):
             parse_stream_id(call.arg(index))
-        for index in range(3, call.count):
+        for index in range(3, call.arg_count):
             if stream.acknowledge(group, parse_stream_id(call.arg(index))):
                 acknowledged += 1
     call.reply_integer(acknowledged)
@@ -508,7 +510,7 @@ def _block_until_readable(
         group_name, name = options[b"GROUP"]
         group = stream.groups[group_name]
         if get_or_create_consumer(db, key, stream, group, name)[1]:
-            created = create_consumer_command(key, group, name)
+            created = build_createconsumer_command(key, group, name)
             db.effects.propagate_instead(db.index, created)
 
     def try_again(key: bytes) -> bytes | None:

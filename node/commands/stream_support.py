@@ -7,7 +7,7 @@ still counted and propagated. See `record_group_change`.
 from ..core import Consumer, ConsumerGroup, StreamValue
 from ..data.database import Database
 from ..errors import WRONG_TYPE, CommandError, as_c_string
-from ..resp.encoder import bulk, pack_bulks
+from ..resp.encoder import bulk, pack_bulk_array
 from ..values.streamids import Entry, StreamId, format_stream_id
 
 # --- replies --------------------------------------------------------------------------------------
@@ -19,7 +19,7 @@ def id_reply(entry_id: StreamId) -> bytes:
 
 def entry_reply(entry: Entry) -> bytes:
     """Encode an entry as an array of its ID and its field-value array."""
-    return b"*2\r\n%b%b" % (id_reply(entry[0]), pack_bulks(entry[1]))
+    return b"*2\r\n%b%b" % (id_reply(entry[0]), pack_bulk_array(entry[1]))
 
 
 def entries_reply(entries: list[Entry]) -> bytes:
@@ -92,7 +92,7 @@ def record_group_change(db: Database, key: bytes, event: bytes = b"", count: int
         effects.record_event(db.index, key, "t", event)
 
 
-def xclaim_command(
+def build_xclaim_command(
     key: bytes,
     group: ConsumerGroup,
     entry_id: StreamId,
@@ -109,7 +109,7 @@ def xclaim_command(
     ]
 
 
-def xgroup_setid_command(key: bytes, group: ConsumerGroup) -> list[bytes]:
+def build_xgroup_setid_command(key: bytes, group: ConsumerGroup) -> list[bytes]:
     """Return the command that replicates a group's last ID."""
     return [
         *(b"XGROUP", b"SETID", key, group.name, format_stream_id(group.last_id)),
@@ -117,6 +117,6 @@ def xgroup_setid_command(key: bytes, group: ConsumerGroup) -> list[bytes]:
     ]
 
 
-def create_consumer_command(key: bytes, group: ConsumerGroup, name: bytes) -> list[bytes]:
+def build_createconsumer_command(key: bytes, group: ConsumerGroup, name: bytes) -> list[bytes]:
     """Return the command that replicates a consumer with no pending entries."""
     return [b"XGROUP", b"CREATECONSUMER", key, group.name, name]

@@ -28,10 +28,10 @@ from ..core.types.stream_calls import (
     stream_id,
 )
 from ..dispatch.registry import (
-    DELETE_KEY,
-    READ_KEY,
-    READ_KEY_WITHOUT_VALUE,
-    UPDATE_KEY,
+    DELETE_KEY_SPECS,
+    KEY_METADATA_READ_SPECS,
+    READ_KEY_SPECS,
+    UPDATE_KEY_SPECS,
     command_group,
     since,
 )
@@ -46,7 +46,7 @@ _MAXLEN: Final = 1
 _MINID: Final = 2
 _KEEPREF: Final = 1
 _DELREF: Final = 2
-_ACKED: Final = 3
+_POLICY_ACKED: Final = 3
 #: Limits on the number of nodes or entries that one approximate trim deletes.
 _APPROX_TRIM_NODES_MAX: Final = 100
 _APPROX_TRIM_ENTRIES_DEFAULT: Final = 10_000
@@ -66,7 +66,7 @@ _ENTRY_TOO_LARGE: Final = CommandError(b"ERR Elements are too large to be stored
 _MAXLEN_MINID_CONFLICT: Final = CommandError(
     b"ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
 )
-_LIMIT_WITHOUT_STRATEGY: Final = CommandError(
+_LIMIT_WITHOUT_TRIM_ERROR: Final = CommandError(
     b"ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
 )
 _LIMIT_WITH_EXACT_TRIM: Final = CommandError(
@@ -101,8 +101,8 @@ def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
     """Parse the options after the key. For XADD (`is_xadd`), stop at the entry ID."""
     options = new_stream_options()
     position = 2
-    while position < call.count and not (is_xadd and call.is_option(position, b"*")):
-        has_more = position + 1 < call.count
+    while position < call.arg_count and not (is_xadd and call.is_option(position, b"*")):
+        has_more = position + 1 < call.arg_count
         if has_more and (call.is_option(position, b"MAXLEN") or call.is_option(position, b"MINID")):
             position = _parse_trim_threshold(call, options, position)
         elif has_more and call.is_option(position, b"LIMIT"):
@@ -110,8 +110,8 @@ def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
             options.trim_limit = call.int_arg(position)
             if options.trim_limit < 0:
                 raise _LIMIT_NEGATIVE
-        elif options.reference_policy == 0 and _parse_reference_policy(call, position) > 0:
-            options.reference_policy = _parse_reference_policy(call, position)
+        elif options.pending_reference_policy == 0 and _parse_reference_policy(call, position) > 0:
+            options.pending_reference_policy = _parse_reference_policy(call, position)
         elif is_xadd and call.is_option(position, b"NOMKSTREAM"):
             options.may_create_stream = False
         elif is_xadd and _is_idmp_option(call, position):
@@ -129,7 +129,7 @@ def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
 
 def _validate_trim_options(options: StreamOptions, is_xadd: bool) -> None:
     if options.trim_limit > 0 and options.trim_strategy == 0:
-        raise _LIMIT_WITHOUT_STRATEGY
+        raise _LIMIT_WITHOUT_TRIM_ERROR
     if not is_xadd and options.trim_strategy == 0:
         raise _TRIM_STRATEGY_MISSING
     if options.trim_limit >= 0 and not options.is_approximate:
@@ -141,12 +141,12 @@ def _parse_reference_policy(call: Call, position: int) -> int:
         return _KEEPREF
     if call.is_option(position, b"DELREF"):
         return _DELREF
-    return _ACKED if call.is_option(position, b"ACKED") else 0
+    return _POLICY_ACKED if call.is_option(position, b"ACKED") else 0
 
 
 def _is_idmp_option(call: Call, position: int) -> bool:
     """Return whether `IDMP producer name` or `IDMPAUTO producer` starts at `position`."""
-    remaining = call.count - position
+    remaining = call.arg_count - position
     return (remaining > 2 and call.is_option(position, b"IDMP")) or (
         remaining > 1 and call.is_option(position, b"IDMPAUTO")
     )
@@ -173,7 +173,7 @@ def _parse_trim_threshold(call: Call, options: StreamOptions, position: int) -> 
         raise _MAXLEN_MINID_CONFLICT
     options.trim_strategy = _MAXLEN if call.is_option(position, b"MAXLEN") else _MINID
     position += 1
-    if position + 1 < call.count and (
+    if position + 1 < call.arg_count and (
         call.is_option(position, b"~") or call.is_option(position, b"=")
     ):
         options.is_approximate = call.is_option(position, b"~")
@@ -192,7 +192,7 @@ def _parse_trim_threshold(call: Call, options: StreamOptions, position: int) -> 
 
 def _trim(call: Call, stream: StreamValue, options: StreamOptions) -> int:
     """Trim the stream and return the number of deleted entries."""
-    if options.reference_policy == _ACKED:
+    if options.pending_reference_policy == _POLICY_ACKED:
         return _trim_acknowledged(call, stream, options)
     limit = max(options.trim_limit, 0)
     if options.trim_limit < 0 and options.is_approximate:
@@ -205,7 +205,7 @@ def _trim(call: Call, stream: StreamValue, options: StreamOptions) -> int:
         count = stream.trim_to_length(options.trim_maxlen, options.is_approximate, limit)
     else:
         count = stream.trim_below(options.trim_minid, options.is_approximate, limit)
-    if count > 0 and options.reference_policy == _DELREF:
+    if count > 0 and options.pending_reference_policy == _DELREF:
         stream.remove_pending_in_range(
             first_id, stream.first_id - 1 if stream.size > 0 else stream.last_id
         )
@@ -231,7 +231,7 @@ def _trim_acknowledged(call: Call, stream: StreamValue, options: StreamOptions) 
         ):
             break
         entry_id = stream.current_entry_id
-        if not stream.is_referenced(entry_id):
+        if not stream.is_entry_needed_by_group(entry_id):
             stream.delete(entry_id)
             _propagate_deletion(call, entry_id)
             count += 1
@@ -261,15 +261,15 @@ def _propagate_exact_trim_args(call: Call, stream: StreamValue, options: StreamO
         call.propagate_literal(b"MINID")
         call.propagate_literal(b"=")
         propagate_stream_id(call, stream.first_id if stream.size > 0 else LARGEST_ID)
-    if options.reference_policy == _DELREF:
+    if options.pending_reference_policy == _DELREF:
         call.propagate_literal(b"DELREF")
 
 
 def _exact_trim_arg_count(options: StreamOptions) -> int:
-    return 5 if options.reference_policy == _DELREF else 4
+    return 5 if options.pending_reference_policy == _DELREF else 4
 
 
-@command(f"XTRIM key {_TRIM_SYNTAX} {REFERENCE_POLICY_SYNTAX}", "write", DELETE_KEY, arity=-4)
+@command(f"XTRIM key {_TRIM_SYNTAX} {REFERENCE_POLICY_SYNTAX}", "write", DELETE_KEY_SPECS, arity=-4)
 @since(
     "5.0.0",
     "O(N) in the number of entries that are trimmed; cheap for whole nodes",
@@ -284,7 +284,7 @@ def xtrim(call: Call) -> None:
     call.reply_integer(trimmed)
     if trimmed == 0:
         return
-    if options.is_approximate and options.reference_policy != _ACKED:
+    if options.is_approximate and options.pending_reference_policy != _POLICY_ACKED:
         call.propagate_as(b"XTRIM", _exact_trim_arg_count(options))
         _propagate_exact_trim_args(call, stream, options)
     call.record_change(stream, b"xtrim", trimmed)
@@ -298,7 +298,7 @@ def xtrim(call: Call) -> None:
     f"[idmp:block(IDMPAUTO pid:string|IDMP (pid:string iid:string))] [{_TRIM_SYNTAX}] "
     "id-selector:oneof(*|id) data:block(field value)...",
     "write denyoom fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since(
     "5.0.0",
@@ -310,7 +310,7 @@ def xadd(call: Call) -> None:
     """Appends an entry to a stream; returns its ID."""
     options = _parse_xadd_xtrim_options(call, True)
     position = options.id_or_first_key_index
-    if call.count - position < 3 or (call.count - position) % 2 == 0:
+    if call.arg_count - position < 3 or (call.arg_count - position) % 2 == 0:
         raise _XADD_ARITY_ERROR
     is_automatic = call.is_option(position, b"*")
     if options.given_id == 0 and not is_automatic and not has_auto_sequence(call.arg(position)):
@@ -329,7 +329,7 @@ def xadd(call: Call) -> None:
             return
     entry_id = _choose_entry_id(call, stream, options.given_id, position)
     size = 0
-    for index in range(position + 1, call.count):
+    for index in range(position + 1, call.arg_count):
         size += slice_length(call.arg(index))
     if size > _ENTRY_BYTES_MAX:
         raise _ENTRY_TOO_LARGE
@@ -361,10 +361,10 @@ def _trim_and_propagate_xadd(
     call: Call, stream: StreamValue, options: StreamOptions, entry_id: StreamId
 ) -> None:
     """Trim after an addition, and propagate both."""
-    if options.reference_policy == _ACKED:
+    if options.pending_reference_policy == _POLICY_ACKED:
         _propagate_xadd(call, stream, options, entry_id)
     trimmed = _trim(call, stream, options) if options.trim_strategy > 0 else 0
-    if options.reference_policy != _ACKED:
+    if options.pending_reference_policy != _POLICY_ACKED:
         _propagate_xadd(call, stream, options, entry_id)
     if options.idmp_arg_index > 0 and stream.has_entry(entry_id):
         # Propagate this as a separate command, so that servers without XIDMPRECORD still get the
@@ -381,8 +381,8 @@ def _propagate_xadd(
     call: Call, stream: StreamValue, options: StreamOptions, entry_id: StreamId
 ) -> None:
     first = options.id_or_first_key_index + 1
-    count = call.count - first + 1
-    if options.reference_policy == _ACKED:
+    count = call.arg_count - first + 1
+    if options.pending_reference_policy == _POLICY_ACKED:
         call.propagate_as(b"XADD", count + 1)
         call.propagate_arg(call.arg(1))
     elif options.is_approximate:
@@ -398,14 +398,14 @@ def _propagate_xadd(
             if not producer <= index < after:
                 call.propagate_arg(call.arg(index))
     propagate_stream_id(call, entry_id)
-    for index in range(first, call.count):
+    for index in range(first, call.arg_count):
         call.propagate_arg(call.arg(index))
 
 
 # --- deleting --------------------------------------------------------------------------------
 
 
-@command("XDEL key id...", "write fast", DELETE_KEY)
+@command("XDEL key id...", "write fast", DELETE_KEY_SPECS)
 @since("5.0.0", "O(1) for each entry")
 @in_core
 def xdel(call: Call) -> None:
@@ -414,10 +414,10 @@ def xdel(call: Call) -> None:
     if call.is_key_missing:
         call.reply_integer(0)
         return
-    for index in range(2, call.count):
+    for index in range(2, call.arg_count):
         parse_stream_id(call.arg(index))
     deleted = 0
-    for index in range(2, call.count):
+    for index in range(2, call.arg_count):
         if stream.delete(parse_stream_id(call.arg(index))):
             deleted += 1
     call.reply_integer(deleted)
@@ -428,7 +428,7 @@ def xdel(call: Call) -> None:
 # --- reading ---------------------------------------------------------------------------------
 
 
-@command("XLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("XLEN key", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("5.0.0")
 @in_core
 def xlen(call: Call) -> None:
@@ -436,7 +436,7 @@ def xlen(call: Call) -> None:
     call.reply_integer(stream_at(call, 1).size)
 
 
-@command("XRANGE key start:string end:string [COUNT count]", "readonly", READ_KEY)
+@command("XRANGE key start:string end:string [COUNT count]", "readonly", READ_KEY_SPECS)
 @since("5.0.0", "O(N) in the number of entries returned")
 @in_core
 def xrange(call: Call) -> None:
@@ -444,7 +444,7 @@ def xrange(call: Call) -> None:
     _reply_range(call, parse_range_start(call.arg(2)), parse_range_end(call.arg(3)), False)
 
 
-@command("XREVRANGE key end:string start:string [COUNT count]", "readonly", READ_KEY)
+@command("XREVRANGE key end:string start:string [COUNT count]", "readonly", READ_KEY_SPECS)
 @since("5.0.0", "O(N) in the number of entries returned")
 @in_core
 def xrevrange(call: Call) -> None:
@@ -454,8 +454,8 @@ def xrevrange(call: Call) -> None:
 
 def _reply_range(call: Call, start: StreamId, end: StreamId, is_reversed: bool) -> None:
     limit = -1
-    for position in range(4, call.count, 2):
-        if position + 1 == call.count or not call.is_option(position, b"COUNT"):
+    for position in range(4, call.arg_count, 2):
+        if position + 1 == call.arg_count or not call.is_option(position, b"COUNT"):
             raise SYNTAX_ERROR
         limit = max(call.int_arg(position + 1), 0)
     stream = stream_at(call, 1)

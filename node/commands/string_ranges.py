@@ -12,18 +12,23 @@ from ..core import in_core
 from ..core.call.call import Call, check_string_length, parse_int_or_raise, slice_length, substring
 from ..dispatch.registry import (
     EDITS_STRING_TRAITS,
-    INSERT_KEY,
-    READ_KEY,
-    READ_KEY_WITHOUT_VALUE,
+    INSERT_KEY_SPECS,
+    KEY_METADATA_READ_SPECS,
+    READ_KEY_SPECS,
     READS_STRING_TRAITS,
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
     command_group,
     since,
 )
 from ..dispatch.session import Session
 from ..errors import OFFSET_OUT_OF_RANGE, CommandError
 from ..resp.encoder import ZERO, array_header, bulk, integer
-from ..values.lcs import CommonSubsequence, common_subsequence, lcs_length, table_fits_memory_limit
+from ..values.lcs import (
+    CommonSubsequence,
+    common_subsequence,
+    lcs_length,
+    lcs_table_fits_max_bulk_len,
+)
 from .arguments import parse_options
 
 command = command_group("string")
@@ -36,7 +41,7 @@ _LCS_TOO_LARGE: Final = CommandError(
 )
 
 
-@command("APPEND key value", "write denyoom fast", INSERT_KEY, traits=EDITS_STRING_TRAITS)
+@command("APPEND key value", "write denyoom fast", INSERT_KEY_SPECS, traits=EDITS_STRING_TRAITS)
 @since("2.0.0", "O(1), spread over many calls")
 @in_core
 def append(call: Call) -> None:
@@ -48,7 +53,7 @@ def append(call: Call) -> None:
     call.reply_integer(length)
 
 
-@command("STRLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE, traits=READS_STRING_TRAITS)
+@command("STRLEN key", "readonly fast", KEY_METADATA_READ_SPECS, traits=READS_STRING_TRAITS)
 @since("2.2.0")
 @in_core
 def strlen(call: Call) -> None:
@@ -56,7 +61,7 @@ def strlen(call: Call) -> None:
     call.reply_integer(call.string_size(1))
 
 
-@command("SETRANGE key offset value", "write denyoom", UPDATE_KEY, traits=EDITS_STRING_TRAITS)
+@command("SETRANGE key offset value", "write denyoom", UPDATE_KEY_SPECS, traits=EDITS_STRING_TRAITS)
 @since("2.2.0", "O(N), N bytes from the offset to the end of what is written")
 def setrange(session: Session, args: list[bytes]) -> bytes:
     """Overwrites a part of a string, which is extended with zeros if necessary."""
@@ -80,7 +85,7 @@ def setrange(session: Session, args: list[bytes]) -> bytes:
     return integer(len(buffer))
 
 
-@command("GETRANGE key start end", "readonly", READ_KEY, traits=READS_STRING_TRAITS)
+@command("GETRANGE key start end", "readonly", READ_KEY_SPECS, traits=READS_STRING_TRAITS)
 @since("2.4.0", "O(N), N bytes returned")
 @in_core
 def getrange(call: Call) -> None:
@@ -103,7 +108,7 @@ def _reply_substring(call: Call) -> None:
     call.reply_bulk(substring(text, start, end + 1) if start <= end else substring(text, 0, 0))
 
 
-@command("SUBSTR key start end", "readonly", READ_KEY, traits=READS_STRING_TRAITS)
+@command("SUBSTR key start end", "readonly", READ_KEY_SPECS, traits=READS_STRING_TRAITS)
 @since("1.0.0", "O(N), N bytes returned", deprecated=("2.0.0", "`GETRANGE`"))
 @in_core
 def substr(call: Call) -> None:
@@ -130,7 +135,9 @@ def lcs(session: Session, args: list[bytes]) -> bytes:
     if "LEN" in options and "IDX" in options:
         raise _LCS_LEN_AND_INDEX_CONFLICT
     one, other = bytes(left or b""), bytes(right or b"")
-    if not table_fits_memory_limit(len(one), len(other), session.context.config.proto_max_bulk_len):
+    if not lcs_table_fits_max_bulk_len(
+        len(one), len(other), session.context.config.proto_max_bulk_len
+    ):
         raise _LCS_TOO_LARGE
     if "LEN" in options:
         return integer(lcs_length(one, other))

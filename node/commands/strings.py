@@ -20,11 +20,11 @@ from ..core.call.call import (
 )
 from ..dispatch.acl.access import READ_WRITE, WRITE
 from ..dispatch.registry import (
-    DELETE_KEY,
+    DELETE_KEY_SPECS,
     EDITS_STRING_TRAITS,
-    READ_DELETE_KEY,
-    READ_KEY,
-    READ_UPDATE_KEY,
+    READ_DELETE_KEY_SPECS,
+    READ_KEY_SPECS,
+    READ_UPDATE_KEY_SPECS,
     READS_STRING_TRAITS,
     REPLACES_STRING_TRAITS,
     Trait,
@@ -124,7 +124,7 @@ def _get_if_key_cached(call: Call) -> None:
 @command(
     "GET key",
     "readonly fast",
-    READ_KEY,
+    READ_KEY_SPECS,
     hit_fast_path=_get_if_key_cached,
     traits=READS_STRING_TRAITS,
 )
@@ -135,20 +135,20 @@ def get(call: Call) -> None:
     _reply_string(call, call.key_string(1))
 
 
-def _key_access_of_set(args: Sequence[bytes]) -> int:
+def _set_command_key_access_flags(args: Sequence[bytes]) -> int:
     for arg in args[3:]:
         if arg.upper() in _OPTIONS_REVEALING_OLD_VALUE:
             return READ_WRITE
     return WRITE
 
 
-def _set_needs_existing_value(args: Sequence[bytes]) -> bool:
+def _does_set_need_old_value(args: Sequence[bytes]) -> bool:
     return any(arg.upper() in _OPTIONS_NEEDING_OLD_VALUE for arg in args[3:])
 
 
 @in_core
-def _set_unless_old_value_uncached(call: Call) -> None:
-    for index in range(3, call.count):
+def _set_unless_read_through_needed(call: Call) -> None:
+    for index in range(3, call.arg_count):
         if (
             _parse_set_condition(call, index) or call.is_option(index, b"GET")
         ) and not call.lookup_no_touch(1):
@@ -167,16 +167,16 @@ def _set_unless_old_value_uncached(call: Call) -> None:
             1, "RW", "ACCESS", "UPDATE", "VARIABLE_FLAGS", notes="Only `GET` and `IF...` read it"
         ),
     ),
-    access=_key_access_of_set,
-    hit_fast_path=_set_unless_old_value_uncached,
+    access=_set_command_key_access_flags,
+    hit_fast_path=_set_unless_read_through_needed,
     traits=EDITS_STRING_TRAITS,
-    needs_value=_set_needs_existing_value,
+    needs_value=_does_set_need_old_value,
 )
 @since("1.0.0")
 @in_core
 def set_(call: Call) -> None:
     """Sets the string value of a key, and overwrites any old value."""
-    if call.count == 3:
+    if call.arg_count == 3:
         call.set_string(1, call.arg(2), NEVER_EXPIRES, b"set")
         call.reply_ok()
     else:
@@ -188,7 +188,7 @@ def _parse_set_condition(call: Call, index: int) -> int:
         return _NX
     if call.is_option(index, b"XX"):
         return _XX
-    if index + 1 == call.count:
+    if index + 1 == call.arg_count:
         return 0
     if call.is_option(index, b"IFEQ"):
         return _IFEQ
@@ -203,10 +203,10 @@ def _set_with_options(call: Call) -> None:
     unit = amount_index = condition = expected_index = 0
     returns_old_value = False
     index = 3
-    while index < call.count:
+    while index < call.arg_count:
         found_unit = _parse_expiry_unit(call, index)
         found_condition = _parse_set_condition(call, index)
-        if found_unit and unit in (0, found_unit) and index + 1 < call.count:
+        if found_unit and unit in (0, found_unit) and index + 1 < call.arg_count:
             unit, amount_index = found_unit, index + 1
             index += 1
         elif found_condition and condition in (0, found_condition):
@@ -227,7 +227,7 @@ def _set_with_options(call: Call) -> None:
         if not expire_at_ms:
             raise _BAD_SET_EXPIRE_TIME
     if returns_old_value:
-        _reply_string(call, call.key_string_as_read(1))
+        _reply_string(call, call.key_string_counting_hit(1))
     if condition and not _is_condition_met(call, condition, expected_index):
         if not returns_old_value:
             call.reply_null()
@@ -241,7 +241,7 @@ def _set_with_options(call: Call) -> None:
         return
     call.set_string(1, call.arg(2), expire_at_ms, b"set")
     if (
-        (amount_index and not (unit == _PXAT and call.count == 5))
+        (amount_index and not (unit == _PXAT and call.arg_count == 5))
         or expected_index
         or returns_old_value
     ):
@@ -285,7 +285,7 @@ def setex(call: Call) -> None:
     expire_at_ms = to_expire_at_ms(call.int_arg(2), _EX, call.now_ms)
     if not expire_at_ms:
         raise _BAD_SETEX_EXPIRE_TIME
-    _set_with_expiry(call, expire_at_ms)
+    _run_setex(call, expire_at_ms)
 
 
 @command(
@@ -301,10 +301,10 @@ def psetex(call: Call) -> None:
     expire_at_ms = to_expire_at_ms(call.int_arg(2), _PX, call.now_ms)
     if not expire_at_ms:
         raise _BAD_PSETEX_EXPIRE_TIME
-    _set_with_expiry(call, expire_at_ms)
+    _run_setex(call, expire_at_ms)
 
 
-def _set_with_expiry(call: Call, expire_at_ms: int) -> None:
+def _run_setex(call: Call, expire_at_ms: int) -> None:
     call.set_string(1, call.arg(3), expire_at_ms, b"set")
     _propagate_set(call, 3, expire_at_ms)
     call.reply_ok()
@@ -326,12 +326,14 @@ def setnx(call: Call) -> None:
     call.reply_integer(is_new)
 
 
-@command("GETSET key value", "write denyoom fast", READ_UPDATE_KEY, traits=EDITS_STRING_TRAITS)
+@command(
+    "GETSET key value", "write denyoom fast", READ_UPDATE_KEY_SPECS, traits=EDITS_STRING_TRAITS
+)
 @since("1.0.0", deprecated=("6.2.0", "`SET` with the `GET` option"))
 @in_core
 def getset(call: Call) -> None:
     """Sets a string, and returns the old one."""
-    _reply_string(call, call.key_string_as_read(1))
+    _reply_string(call, call.key_string_counting_hit(1))
     call.set_string(1, call.arg(2), NEVER_EXPIRES, b"set")
     _propagate_set(call, 2, NEVER_EXPIRES)
 
@@ -339,7 +341,7 @@ def getset(call: Call) -> None:
 @command(
     "GETDEL key",
     "write fast",
-    READ_DELETE_KEY,
+    READ_DELETE_KEY_SPECS,
     traits=(
         Trait.LOADS_MISSING_FROM_SOURCE,
         Trait.WRITES_TO_SOURCE,
@@ -350,7 +352,7 @@ def getset(call: Call) -> None:
 @in_core
 def getdel(call: Call) -> None:
     """Returns a string and deletes the key."""
-    _reply_string(call, call.key_string_as_read(1))
+    _reply_string(call, call.key_string_counting_hit(1))
     if not call.is_key_missing:
         _delete_and_propagate(call)
 
@@ -361,7 +363,7 @@ def _delete_and_propagate(call: Call) -> None:
         call.propagate_arg(call.arg(1))
 
 
-@command("DELIFEQ key value", "write fast", DELETE_KEY, traits=EDITS_STRING_TRAITS)
+@command("DELIFEQ key value", "write fast", DELETE_KEY_SPECS, traits=EDITS_STRING_TRAITS)
 @since("9.0.0")
 @in_core
 def delifeq(call: Call) -> None:
@@ -390,9 +392,9 @@ def getex(call: Call) -> None:
     """Returns a string and updates the TTL of its key."""
     unit = amount_index = 0
     index = 2
-    while index < call.count:
+    while index < call.arg_count:
         found = _parse_expiry_unit(call, index)
-        if found and unit in (0, found) and index + 1 < call.count:
+        if found and unit in (0, found) and index + 1 < call.arg_count:
             unit, amount_index = found, index + 1
             index += 1
         elif call.is_option(index, b"PERSIST") and unit in (0, _PERSIST):
@@ -400,7 +402,7 @@ def getex(call: Call) -> None:
         else:
             raise SYNTAX_ERROR
         index += 1
-    text = call.key_string_as_read(1)
+    text = call.key_string_counting_hit(1)
     _reply_string(call, text)
     if call.is_key_missing or not unit:
         return
@@ -428,8 +430,8 @@ def getex(call: Call) -> None:
 @in_core
 def _mget_if_all_keys_cached(call: Call) -> None:
     start = call.reply_position()
-    call.reply_array(call.count - 1)
-    for index in range(1, call.count):
+    call.reply_array(call.arg_count - 1)
+    for index in range(1, call.arg_count):
         text = call.key_string_ignoring_type(index)
         if call.is_key_missing:
             call.discard_reply_since(start)
@@ -448,8 +450,8 @@ def _mget_if_all_keys_cached(call: Call) -> None:
 @in_core
 def mget(call: Call) -> None:
     """Returns the strings of several keys, with null for missing ones."""
-    call.reply_array(call.count - 1)
-    for index in range(1, call.count):
+    call.reply_array(call.arg_count - 1)
+    for index in range(1, call.arg_count):
         call.prefetch_keys(index, 1)
         _reply_string(call, call.key_string_ignoring_type(index))
 
@@ -458,13 +460,13 @@ def mget(call: Call) -> None:
     "MSET (key value)...",
     "write denyoom",
     (key_range_spec(1, "OW", "UPDATE", step=2),),
-    traits=(Trait.LINEAR_IN_ARGS, Trait.WRITES_TO_SOURCE),
+    traits=(Trait.TIME_LINEAR_IN_ARG_COUNT, Trait.WRITES_TO_SOURCE),
 )
 @since("1.0.1", "O(N), N keys", tips="request_policy:multi_shard response_policy:all_succeeded")
 @in_core
 def mset(call: Call) -> None:
     """Sets several strings atomically."""
-    if not call.count & 1:
+    if not call.arg_count & 1:
         raise _MSET_ARITY_ERROR
     _set_key_value_pairs(call)
     call.reply_ok()
@@ -480,10 +482,10 @@ def mset(call: Call) -> None:
 @in_core
 def msetnx(call: Call) -> None:
     """Sets several strings atomically, unless one of the keys exists."""
-    if not call.count & 1:
+    if not call.arg_count & 1:
         raise _MSETNX_ARITY_ERROR
     # All keys are checked before the first is set, so a key may be named twice.
-    for index in range(1, call.count, 2):
+    for index in range(1, call.arg_count, 2):
         if call.access_key(index):
             call.reply_integer(0)
             return
@@ -492,6 +494,6 @@ def msetnx(call: Call) -> None:
 
 
 def _set_key_value_pairs(call: Call) -> None:
-    for index in range(1, call.count, 2):
+    for index in range(1, call.arg_count, 2):
         call.prefetch_keys(index, 2)
         call.set_string(index, call.arg(index + 1), NEVER_EXPIRES, b"set")

@@ -14,8 +14,8 @@ from ..data.database import Database
 from ..dispatch.acl.access import READ_WRITE, WRITE
 from ..dispatch.registry import (
     EDITS_STRING_TRAITS,
-    READ_KEY,
-    READ_UPDATE_KEY,
+    READ_KEY_SPECS,
+    READ_UPDATE_KEY_SPECS,
     READS_STRING_TRAITS,
     command_group,
     since,
@@ -50,7 +50,7 @@ _LBOUND_ABOVE_UBOUND: Final = CommandError(b"ERR LBOUND can't be greater than UB
 # --- digests and deletion ------------------------------------------------------------------------
 
 
-@command("DIGEST key", "readonly fast", READ_KEY, traits=READS_STRING_TRAITS)
+@command("DIGEST key", "readonly fast", READ_KEY_SPECS, traits=READS_STRING_TRAITS)
 @since("8.4.0", "O(N), N bytes")
 def digest_(session: Session, args: list[bytes]) -> bytes:
     """Returns the XXH3 digest of a string, for the conditions IFDEQ and IFDNE."""
@@ -58,7 +58,7 @@ def digest_(session: Session, args: list[bytes]) -> bytes:
     return session.encoder.null if value is None else bulk(digest(value))
 
 
-def _delex_key_access(args: Sequence[bytes]) -> int:
+def _delex_key_access_flags(args: Sequence[bytes]) -> int:
     return READ_WRITE if len(args) > 2 else WRITE
 
 
@@ -67,7 +67,7 @@ def _delex_key_access(args: Sequence[bytes]) -> int:
     "IFDEQ comparison-digest|IFDNE comparison-digest)]",
     "write fast",
     (single_key_spec(1, "RW", "DELETE", "VARIABLE_FLAGS"),),
-    access=_delex_key_access,
+    access=_delex_key_access_flags,
     traits=EDITS_STRING_TRAITS,
     needs_value=lambda args: len(args) > 2,
 )
@@ -192,14 +192,14 @@ class _IncrexOptions:
     increment: bytes | None = None
     lower_bound: bytes | None = None
     upper_bound: bytes | None = None
-    saturates: bool = False
+    clamps_to_bounds: bool = False
     #: NX, XX or nothing.
     condition: bytes = b""
     #: EX, PX, EXAT, PXAT, PERSIST or nothing.
     ttl_unit: bytes = b""
     ttl: bytes = b""
     #: ENX: only set the TTL if the key doesn't have one.
-    only_if_no_ttl: bool = False
+    sets_ttl_only_if_absent: bool = False
 
 
 def _parse_increx_options(args: Sequence[bytes]) -> _IncrexOptions:
@@ -221,20 +221,20 @@ def _parse_increx_options(args: Sequence[bytes]) -> _IncrexOptions:
         elif arg == b"UBOUND":
             options.upper_bound = _next_arg(remaining)
         elif arg == b"SATURATE":
-            options.saturates = True
+            options.clamps_to_bounds = True
         elif arg in (b"NX", b"XX") and not options.condition:
             options.condition = arg
         elif arg in _TTL_UNITS and not options.ttl_unit:
             options.ttl_unit = arg
             options.ttl = _next_arg(remaining)
-        elif arg == b"PERSIST" and not (options.ttl_unit or options.only_if_no_ttl):
+        elif arg == b"PERSIST" and not (options.ttl_unit or options.sets_ttl_only_if_absent):
             options.ttl_unit = arg
         elif arg == b"ENX" and options.ttl_unit != b"PERSIST":
-            options.only_if_no_ttl = True
+            options.sets_ttl_only_if_absent = True
         else:
             raise SYNTAX_ERROR
     (_parse_float_bounds if options.is_float else _parse_integer_bounds)(options)
-    if options.only_if_no_ttl and not options.ttl_unit:
+    if options.sets_ttl_only_if_absent and not options.ttl_unit:
         raise CommandError(b"ERR ENX flag requires an expiration")
     return options
 
@@ -253,7 +253,7 @@ def _next_arg(remaining: Iterator[bytes]) -> bytes:
     "[expiration:oneof(EX seconds|PX milliseconds|EXAT unix-time-seconds|"
     "PXAT unix-time-milliseconds|PERSIST)] [ENX]",
     "write denyoom fast",
-    READ_UPDATE_KEY,
+    READ_UPDATE_KEY_SPECS,
     traits=EDITS_STRING_TRAITS,
 )
 @since("8.8.0")
@@ -268,12 +268,16 @@ def increx(session: Session, args: list[bytes]) -> bytes:
     key = args[1]
     value = db.string_for_write(key)
     number = None if value is None else bytes(value)
-    result = _add_floats(number, options) if options.is_float else _add_integers(number, options)
+    result = (
+        _increment_float_in_bounds(number, options)
+        if options.is_float
+        else _increment_integer_in_bounds(number, options)
+    )
     is_condition_met = not options.condition or (value is None) == (options.condition == b"NX")
     if result.new_value is None or not is_condition_met:
         return _increx_reply(session, options, result.old_value, b"0")
     is_volatile = db.expiry(key) is not None
-    if is_volatile and options.only_if_no_ttl:
+    if is_volatile and options.sets_ttl_only_if_absent:
         expire_at_ms = None
     if expire_at_ms is not None and expire_at_ms <= db.clock.now_ms and db.may_delete_expired():
         # The new value would already be expired, so just delete the old one.
@@ -321,7 +325,7 @@ def _parse_integer_increment(options: _IncrexOptions) -> int:
     return _parse_integer_option(options.increment, b"Increment", 1)
 
 
-def _add_integers(value: bytes | None, options: _IncrexOptions) -> _IncrementResult:
+def _increment_integer_in_bounds(value: bytes | None, options: _IncrexOptions) -> _IncrementResult:
     lower, upper = _parse_integer_bounds(options)
     increment = _parse_integer_increment(options)
     number = 0 if value is None else parse_integer(value)
@@ -329,7 +333,7 @@ def _add_integers(value: bytes | None, options: _IncrexOptions) -> _IncrementRes
         raise NOT_AN_INTEGER
     total = number + increment
     if not lower <= total <= upper:
-        if not options.saturates:
+        if not options.clamps_to_bounds:
             return _IncrementResult(b"%d" % number)
         total = min(max(total, lower), upper)
         if not INTEGER_MINIMUM <= total - number <= INTEGER_MAXIMUM:
@@ -363,7 +367,7 @@ def _parse_float_increment(options: _IncrexOptions) -> LongDouble:
     return increment
 
 
-def _add_floats(value: bytes | None, options: _IncrexOptions) -> _IncrementResult:
+def _increment_float_in_bounds(value: bytes | None, options: _IncrexOptions) -> _IncrementResult:
     lower, upper = _parse_float_bounds(options)
     increment = _parse_float_increment(options)
     number = LONG_DOUBLE_ZERO if value is None else parse_long_double(value)
@@ -377,7 +381,7 @@ def _add_floats(value: bytes | None, options: _IncrexOptions) -> _IncrementResul
         total = LongDouble(increment.mantissa, 0, is_infinite=True)
     before = format_long_double(number)
     if is_long_double_less(total, lower) or is_long_double_less(upper, total):
-        if not options.saturates:
+        if not options.clamps_to_bounds:
             return _IncrementResult(before)
         total = lower if is_long_double_less(total, lower) else upper
     difference = add_long_doubles(total, negate_long_double(number))

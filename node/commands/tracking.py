@@ -12,7 +12,7 @@ from ..features.tracking import ClientTracking, TrackingState
 from ..resp.encoder import OK, SetReply, integer
 from .arguments import parse_options
 
-_ALWAYS_ALLOWED_FLAGS = "noscript loading stale"
+_SUBCOMMAND_FLAGS = "noscript loading stale"
 
 
 @define
@@ -99,7 +99,7 @@ def _prefix_overlap_error(prefix: bytes, description: bytes, other: bytes) -> Co
 @command(
     "CLIENT TRACKING ON|OFF [REDIRECT client-id:integer] [PREFIX prefix:string...] [BCAST] "
     "[OPTIN] [OPTOUT] [NOLOOP]",
-    _ALWAYS_ALLOWED_FLAGS,
+    _SUBCOMMAND_FLAGS,
 )
 @since("6.0.0", "O(1), plus the work for its prefixes")
 def client_tracking(
@@ -129,7 +129,7 @@ def client_tracking(
     return OK
 
 
-@command("CLIENT CACHING YES|NO", _ALWAYS_ALLOWED_FLAGS)
+@command("CLIENT CACHING YES|NO", _SUBCOMMAND_FLAGS)
 @since("6.0.0")
 def client_caching(session: Session, args: list[bytes]) -> bytes:
     """Sets whether the keys of the next command are tracked (OPTIN and OPTOUT modes)."""
@@ -157,7 +157,7 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@command("CLIENT GETREDIR", _ALWAYS_ALLOWED_FLAGS)
+@command("CLIENT GETREDIR", _SUBCOMMAND_FLAGS)
 @since("6.0.0")
 def getredir(session: Session, args: list[bytes]) -> bytes:
     """Returns the ID of the client that gets the invalidation messages."""
@@ -165,7 +165,7 @@ def getredir(session: Session, args: list[bytes]) -> bytes:
     return integer(-1 if tracker is None else tracker.redirect_id)
 
 
-@command("CLIENT TRACKINGINFO", _ALWAYS_ALLOWED_FLAGS)
+@command("CLIENT TRACKINGINFO", _SUBCOMMAND_FLAGS)
 @since("6.2.0")
 def trackinginfo(session: Session, args: list[bytes]) -> bytes:
     """Returns the tracking options of this connection."""

@@ -7,7 +7,7 @@ the whole transaction is rejected. Errors during execution are ordinary replies.
 from ...slots.keyspec import key_range_spec
 from ..core import ExecCommand, Loop, in_core
 from ..core.call.call import Call
-from ..dispatch.parts import FunctionBuiltFromParts
+from ..dispatch.parts import HandlerFactoryUsingParts
 from ..dispatch.registry import Trait, command_group, since
 from ..dispatch.session import Session
 from ..dispatch.transaction import ClientWatchState, discard_transaction
@@ -33,7 +33,7 @@ def multi(call: Call) -> None:
     client = call.client
     if client.queue is not None:
         raise _NESTED_MULTI
-    client.queue, client.queue_broken = [], False
+    client.queue, client.is_multi_aborted = [], False
     client.gated, client.is_gated_only_by_multi = True, not client.gated
     call.reply_ok()
 
@@ -46,7 +46,7 @@ def multi(call: Call) -> None:
 @since("2.0.0", "O(N) in the number of queued commands")
 def discard(session: Session, args: list[bytes]) -> bytes:
     """Discards the queued commands of a transaction."""
-    if session.queue is None:
+    if session.multi_queue is None:
         raise CommandError(b"ERR DISCARD without MULTI")
     discard_transaction(session)
     return OK
@@ -64,7 +64,7 @@ def discard(session: Session, args: list[bytes]) -> bytes:
     ),
 )
 @since("1.2.0", "Depends on the queued commands")
-@FunctionBuiltFromParts
+@HandlerFactoryUsingParts
 def exec_(loop: Loop) -> ExecCommand:
     """Runs the queued commands atomically, unless a watched key has changed."""
     execution = ExecCommand()
@@ -73,9 +73,9 @@ def exec_(loop: Loop) -> ExecCommand:
 
 
 def _end_transaction_for_exec(session: Session) -> bool:
-    if session.queue is None:
+    if session.multi_queue is None:
         raise CommandError(b"ERR EXEC without MULTI")
-    is_broken, watched = session.queue_broken, session.feature_state(ClientWatchState)
+    is_broken, watched = session.is_multi_aborted, session.feature_state(ClientWatchState)
     was_touched = watched is not None and watched.is_dirty_or_expired
     discard_transaction(session)
     if is_broken:
@@ -92,7 +92,7 @@ def _end_transaction_for_exec(session: Session) -> bool:
 @since("2.2.0", "O(1) per key")
 def watch(session: Session, args: list[bytes], watched_keys: WatchedKeys) -> bytes:
     """Makes the next EXEC fail if one of the keys changes before it."""
-    if session.queue is not None:
+    if session.multi_queue is not None:
         raise CommandError(b"ERR WATCH inside MULTI is not allowed")
     watched_keys.watch(session, args[1:])
     return OK

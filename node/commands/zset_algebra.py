@@ -14,7 +14,7 @@ from ..core.types.zset_algebra import (
     AGGREGATE_MIN,
     AGGREGATE_SUM,
     ZSetOperation,
-    zset_operation_at,
+    operation_on_key_args,
 )
 from ..core.types.zsets import reply_members
 from ..dispatch.registry import command_group, since
@@ -39,9 +39,9 @@ def _parse_input_sets(call: Call, index: int, name: bytes) -> ZSetOperation:
     count = call.int_arg(index)
     if count < 1:
         raise CommandError(b"ERR at least 1 input key is needed for '%b' command" % name)
-    if count > call.count - index - 1:
+    if count > call.arg_count - index - 1:
         raise SYNTAX_ERROR
-    return zset_operation_at(call, index + 1, count)
+    return operation_on_key_args(call, index + 1, count)
 
 
 def _parse_aggregate(call: Call, index: int) -> int:
@@ -59,8 +59,8 @@ def _parse_aggregate(call: Call, index: int) -> int:
 def _parse_options(call: Call, sets: ZSetOperation, index: int, allows_withscores: bool) -> bool:
     """Parse WEIGHTS and AGGREGATE, and return whether WITHSCORES was given."""
     with_scores: bool = False
-    while index < call.count:
-        remaining = call.count - index - 1
+    while index < call.arg_count:
+        remaining = call.arg_count - index - 1
         if allows_withscores and call.is_option(index, b"WITHSCORES"):
             with_scores = True
             index += 1
@@ -128,10 +128,10 @@ def zinter(call: Call) -> None:
 def zdiff(call: Call) -> None:
     """Returns the difference between the first sorted set and all others."""
     sets = _parse_input_sets(call, 1, b"zdiff")
-    for index in range(2 + sets.input_count, call.count):
+    for index in range(2 + sets.input_count, call.arg_count):
         if not call.is_option(index, b"WITHSCORES"):
             raise SYNTAX_ERROR
-    _reply_result(call, sets.difference(False), call.count > 2 + sets.input_count)
+    _reply_result(call, sets.difference(False), call.arg_count > 2 + sets.input_count)
 
 
 @command(
@@ -170,7 +170,7 @@ def zinterstore(call: Call) -> None:
 def zdiffstore(call: Call) -> None:
     """Stores the difference between the first sorted set and all others."""
     sets = _parse_input_sets(call, 2, b"zdiffstore")
-    if call.count > 3 + sets.input_count:
+    if call.arg_count > 3 + sets.input_count:
         raise SYNTAX_ERROR
     _store_result(call, sets.difference(True), b"zdiffstore")
 
@@ -182,8 +182,8 @@ def zintercard(call: Call) -> None:
     """Returns the number of members in the intersection of sorted sets."""
     sets = _parse_input_sets(call, 1, b"zintercard")
     limit = 0
-    for index in range(2 + sets.input_count, call.count, 2):
-        if not call.is_option(index, b"LIMIT") or index + 1 == call.count:
+    for index in range(2 + sets.input_count, call.arg_count, 2):
+        if not call.is_option(index, b"LIMIT") or index + 1 == call.arg_count:
             raise SYNTAX_ERROR
         limit = call.non_negative_int_arg(index + 1)
         if limit < 0:

@@ -9,8 +9,8 @@ from typing import Final
 from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import ZSetValue, in_core
 from ..core.call.call import Call, slice_length, substring
-from ..core.types.zsets import new_zset, parse_score_bound, reply_members, starts_with, zset_at
-from ..dispatch.registry import READ_DELETE_KEY, command_group, since
+from ..core.types.zsets import new_zset, parse_score_bound, reply_members, starts_with_byte, zset_at
+from ..dispatch.registry import READ_DELETE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import COUNT_NOT_POSITIVE, MUST_BE_POSITIVE, NUMKEYS_NOT_POSITIVE, SYNTAX_ERROR
 from ..features.blocking import BlockedClients
@@ -41,14 +41,14 @@ def _parse_is_max(call: Call, index: int) -> bool:
 
 def _parse_count_option(call: Call, index: int) -> int:
     """Parse a trailing `[COUNT count]`, which defaults to 1."""
-    if call.count == index:
+    if call.arg_count == index:
         return 1
-    if call.count == index + 1 or not call.is_option(index, b"COUNT"):
+    if call.arg_count == index + 1 or not call.is_option(index, b"COUNT"):
         raise SYNTAX_ERROR
     count = call.non_negative_int_arg(index + 1)
     if count < 1:
         raise COUNT_NOT_POSITIVE
-    if call.count > index + 2:
+    if call.arg_count > index + 2:
         raise SYNTAX_ERROR
     return count
 
@@ -66,8 +66,8 @@ def _pop_members(call: Call, zset: ZSetValue, count: int, is_max: bool, in_pairs
 
 def _pop(call: Call, is_max: bool) -> None:
     count = 1
-    if call.count > 2:
-        if call.count > 3:
+    if call.arg_count > 2:
+        if call.arg_count > 3:
             raise SYNTAX_ERROR
         count = call.non_negative_int_arg(2)
         if count < 0:
@@ -75,12 +75,12 @@ def _pop(call: Call, is_max: bool) -> None:
     zset = zset_at(call, 1)
     count = min(count, zset.size)
     if count:
-        _pop_members(call, zset, count, is_max, call.is_resp3 and call.count > 2)
+        _pop_members(call, zset, count, is_max, call.is_resp3 and call.arg_count > 2)
     else:
         call.reply_array(0)
 
 
-@command("ZPOPMIN key [count]", "write fast", READ_DELETE_KEY)
+@command("ZPOPMIN key [count]", "write fast", READ_DELETE_KEY_SPECS)
 @since("5.0.0", "O(log(N)*M), M members taken")
 @in_core
 def zpopmin(call: Call) -> None:
@@ -88,7 +88,7 @@ def zpopmin(call: Call) -> None:
     _pop(call, False)
 
 
-@command("ZPOPMAX key [count]", "write fast", READ_DELETE_KEY)
+@command("ZPOPMAX key [count]", "write fast", READ_DELETE_KEY_SPECS)
 @since("5.0.0", "O(log(N)*M), M members taken")
 @in_core
 def zpopmax(call: Call) -> None:
@@ -132,7 +132,7 @@ def _run_zmpop(call: Call, position: int) -> bool:
     key_count = call.non_negative_int_arg(position)
     if key_count < 1:
         raise NUMKEYS_NOT_POSITIVE
-    if key_count >= call.count - position - 1:
+    if key_count >= call.arg_count - position - 1:
         raise SYNTAX_ERROR
     end = position + 1 + key_count
     is_max = _parse_is_max(call, end)
@@ -178,7 +178,7 @@ def _move_members(call: Call, source: ZSetValue, target: ZSetValue, moved: ZSetV
     for rank in range(count):
         member = moved.member_at(rank)
         source.find(member)
-        call.propagate_number(source.found_score)
+        call.propagate_double(source.found_score)
         call.propagate_arg(member)
         call.reply_array(2)
         call.reply_bulk(member)
@@ -218,25 +218,25 @@ def zmove(call: Call) -> None:
     """Moves the lowest or highest members, or a range of scores, to another sorted set."""
     is_moved: bool = False
     if call.is_option(3, b"BYSCORE"):
-        if call.count < 6:
+        if call.arg_count < 6:
             raise SYNTAX_ERROR
         low = call.arg(4)
         high = call.arg(5)
         low_score = parse_score_bound(
             substring(low, 1, slice_length(low))
-            if starts_with(low, _EXCLUSIVE_BOUND_PREFIX)
+            if starts_with_byte(low, _EXCLUSIVE_BOUND_PREFIX)
             else low
         )
         high_score = parse_score_bound(
             substring(high, 1, slice_length(high))
-            if starts_with(high, _EXCLUSIVE_BOUND_PREFIX)
+            if starts_with_byte(high, _EXCLUSIVE_BOUND_PREFIX)
             else high
         )
         count = _parse_count_option(call, 6)
         source = zset_at(call, 1)
-        start = source.rank_of_score(low_score, starts_with(low, _EXCLUSIVE_BOUND_PREFIX))
-        stop = source.rank_of_score(high_score, not starts_with(high, _EXCLUSIVE_BOUND_PREFIX))
-        if call.count == 6:
+        start = source.rank_of_score(low_score, starts_with_byte(low, _EXCLUSIVE_BOUND_PREFIX))
+        stop = source.rank_of_score(high_score, not starts_with_byte(high, _EXCLUSIVE_BOUND_PREFIX))
+        if call.arg_count == 6:
             count = source.size
         is_moved = _move_range(call, source, start, max(start, stop), count, False)
     else:
@@ -262,9 +262,9 @@ def zmovemember(call: Call) -> None:
     is_conditional = only_existing or call.is_option(3, b"NX")
     first = 6 if is_conditional else 5
     if (
-        call.count <= first
+        call.arg_count <= first
         or not call.is_option(first - 2, b"MEMBERS")
-        or call.non_negative_int_arg(first - 1) != call.count - first
+        or call.non_negative_int_arg(first - 1) != call.arg_count - first
     ):
         raise SYNTAX_ERROR
     source = zset_at(call, 1)
@@ -274,7 +274,7 @@ def zmovemember(call: Call) -> None:
     target = zset_at(call, 2)
     moved = new_zset(source)
     if target is not source:
-        for index in range(first, call.count):
+        for index in range(first, call.arg_count):
             member = call.arg(index)
             if is_conditional and target.find(member) != only_existing:
                 continue
@@ -293,8 +293,8 @@ def _is_fast_path_timeout(call: Call, index: int) -> bool:
 
 @in_core
 def _bzpopmin_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.count - 1):
-        _pop_from_first_nonempty(call, 1, call.count - 1, 0, False)
+    if _is_fast_path_timeout(call, call.arg_count - 1):
+        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, False)
 
 
 @command(
@@ -311,8 +311,8 @@ def bzpopmin(session: Session, args: list[bytes], blocked: BlockedClients) -> by
 
 @in_core
 def _bzpopmax_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.count - 1):
-        _pop_from_first_nonempty(call, 1, call.count - 1, 0, True)
+    if _is_fast_path_timeout(call, call.arg_count - 1):
+        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, True)
 
 
 @command(

@@ -15,10 +15,10 @@ from ..core.types.zsets import (
     new_zset,
     parse_score_bound,
     reply_members,
-    starts_with,
+    starts_with_byte,
     zset_at,
 )
-from ..dispatch.registry import DELETE_KEY, READ_KEY, command_group, since
+from ..dispatch.registry import DELETE_KEY_SPECS, READ_KEY_SPECS, command_group, since
 from ..errors import SYNTAX_ERROR, CommandError
 
 command = command_group("sorted-set")
@@ -43,8 +43,8 @@ _BY_LEX: Final = 3
 #: ASCII codes of the prefixes of bounds: "(", "[", "+" and "-".
 _EXCLUSIVE_PREFIX: Final = 40
 _INCLUSIVE_PREFIX: Final = 91
-_LEX_MAX_BOUND_BYTE: Final = 43
-_LEX_MIN_BOUND_BYTE: Final = 45
+_LEX_PLUS_INFINITY_BYTE: Final = 43
+_LEX_MINUS_INFINITY_BYTE: Final = 45
 
 # --- bounds --------------------------------------------------------------------------------------
 
@@ -58,20 +58,23 @@ def _parse_score_bound(call: Call, index: int) -> float:
     """Parse the number in a score bound."""
     text = call.arg(index)
     return parse_score_bound(
-        _strip_bound_prefix(text) if starts_with(text, _EXCLUSIVE_PREFIX) else text
+        _strip_bound_prefix(text) if starts_with_byte(text, _EXCLUSIVE_PREFIX) else text
     )
 
 
 def _validate_lex_bound(call: Call, index: int) -> None:
     """Validate a lexicographical bound: `-`, `+`, `(string` or `[string`."""
     text = call.arg(index)
-    is_infinite = starts_with(text, _LEX_MAX_BOUND_BYTE) or starts_with(text, _LEX_MIN_BOUND_BYTE)
+    is_infinite = starts_with_byte(text, _LEX_PLUS_INFINITY_BYTE) or starts_with_byte(
+        text, _LEX_MINUS_INFINITY_BYTE
+    )
     # Redis compares `+` and `-` as C strings, so anything after a NUL byte is ignored.
     if (
-        not starts_with(text, _EXCLUSIVE_PREFIX)
-        and not starts_with(text, _INCLUSIVE_PREFIX)
+        not starts_with_byte(text, _EXCLUSIVE_PREFIX)
+        and not starts_with_byte(text, _INCLUSIVE_PREFIX)
         and not (
-            is_infinite and (slice_length(text) == 1 or starts_with(_strip_bound_prefix(text), 0))
+            is_infinite
+            and (slice_length(text) == 1 or starts_with_byte(_strip_bound_prefix(text), 0))
         )
     ):
         raise _BAD_LEX_BOUND
@@ -82,25 +85,29 @@ def _is_within_lex_bound(
 ) -> bool:
     """Return whether a member satisfies one bound of a lexicographical range."""
     text = call.arg(index)
-    if starts_with(text, _LEX_MAX_BOUND_BYTE) or starts_with(text, _LEX_MIN_BOUND_BYTE):
-        return starts_with(text, _LEX_MAX_BOUND_BYTE) == is_upper
+    if starts_with_byte(text, _LEX_PLUS_INFINITY_BYTE) or starts_with_byte(
+        text, _LEX_MINUS_INFINITY_BYTE
+    ):
+        return starts_with_byte(text, _LEX_PLUS_INFINITY_BYTE) == is_upper
     member = zset.member_at(member_rank)
     if is_upper:
         return is_lex_below(
-            member, _strip_bound_prefix(text), not starts_with(text, _EXCLUSIVE_PREFIX)
+            member, _strip_bound_prefix(text), not starts_with_byte(text, _EXCLUSIVE_PREFIX)
         )
-    return not is_lex_below(member, _strip_bound_prefix(text), starts_with(text, _EXCLUSIVE_PREFIX))
+    return not is_lex_below(
+        member, _strip_bound_prefix(text), starts_with_byte(text, _EXCLUSIVE_PREFIX)
+    )
 
 
 def _lex_bound_rank(call: Call, index: int, zset: ZSetValue, is_upper: bool) -> int:
     """Return the rank of a lexicographical bound, assuming that all scores are equal."""
     text = call.arg(index)
-    if starts_with(text, _LEX_MIN_BOUND_BYTE):
+    if starts_with_byte(text, _LEX_MINUS_INFINITY_BYTE):
         return 0
-    if starts_with(text, _LEX_MAX_BOUND_BYTE):
+    if starts_with_byte(text, _LEX_PLUS_INFINITY_BYTE):
         return zset.size
     return zset.rank_of_lex(
-        _strip_bound_prefix(text), starts_with(text, _EXCLUSIVE_PREFIX) != is_upper
+        _strip_bound_prefix(text), starts_with_byte(text, _EXCLUSIVE_PREFIX) != is_upper
     )
 
 
@@ -162,8 +169,10 @@ def _select_range(call: Call, key: int, first: int, kind: int, is_reversed: bool
     zset = zset_at(call, key)
     size = zset.size
     if kind == _BY_SCORE:
-        start = zset.rank_of_score(low_score, starts_with(call.arg(low), _EXCLUSIVE_PREFIX))
-        stop = zset.rank_of_score(high_score, not starts_with(call.arg(high), _EXCLUSIVE_PREFIX))
+        start = zset.rank_of_score(low_score, starts_with_byte(call.arg(low), _EXCLUSIVE_PREFIX))
+        stop = zset.rank_of_score(
+            high_score, not starts_with_byte(call.arg(high), _EXCLUSIVE_PREFIX)
+        )
     elif kind == _BY_LEX:
         if zset.is_compact:
             _select_lex_range_linearly(call, low, high, zset, is_reversed)
@@ -183,7 +192,7 @@ def _select_range(call: Call, key: int, first: int, kind: int, is_reversed: bool
 
 def _apply_limit(zset: ZSetValue, offset: int, limit: int, is_reversed: bool) -> None:
     """Apply LIMIT to the selected range. A negative `limit` means no limit."""
-    count = zset.selected_stop - zset.selected_start
+    count = zset.selected_stop_rank - zset.selected_start_rank
     if not 0 <= offset < count:
         zset.select_rank_range(0, 0)
         return
@@ -191,9 +200,13 @@ def _apply_limit(zset: ZSetValue, offset: int, limit: int, is_reversed: bool) ->
     if limit >= 0:
         count = min(count, limit)
     if is_reversed:
-        zset.select_rank_range(zset.selected_stop - offset - count, zset.selected_stop - offset)
+        zset.select_rank_range(
+            zset.selected_stop_rank - offset - count, zset.selected_stop_rank - offset
+        )
     else:
-        zset.select_rank_range(zset.selected_start + offset, zset.selected_start + offset + count)
+        zset.select_rank_range(
+            zset.selected_start_rank + offset, zset.selected_start_rank + offset + count
+        )
 
 
 # --- returning -----------------------------------------------------------------------------------
@@ -207,10 +220,10 @@ def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
     offset = 0
     limit = -1
     index = first + 2
-    while index < call.count:
+    while index < call.arg_count:
         if not stores and call.is_option(index, b"WITHSCORES"):
             with_scores = True
-        elif index + 2 < call.count and call.is_option(index, b"LIMIT"):
+        elif index + 2 < call.arg_count and call.is_option(index, b"LIMIT"):
             offset = call.int_arg(index + 1)
             limit = call.int_arg(index + 2)
             index += 2
@@ -238,8 +251,8 @@ def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
         reply_members(
             call,
             zset,
-            zset.selected_start,
-            zset.selected_stop,
+            zset.selected_start_rank,
+            zset.selected_stop_rank,
             is_reversed,
             with_scores,
             with_scores and call.is_resp3,
@@ -247,13 +260,17 @@ def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
 
 
 def _store_range(call: Call, zset: ZSetValue, is_reversed: bool) -> None:
-    count = zset.selected_stop - zset.selected_start
+    count = zset.selected_stop_rank - zset.selected_start_rank
     result = new_zset(zset)
     result.prepare_encoding(count)
     for number in range(count):
         # Insert members one at a time like Redis, since that determines which zero scores keep
         # their sign.
-        rank = zset.selected_stop - 1 - number if is_reversed else zset.selected_start + number
+        rank = (
+            zset.selected_stop_rank - 1 - number
+            if is_reversed
+            else zset.selected_start_rank + number
+        )
         result.put(zset.member_at(rank), zset.score_at(rank))
     call.reply_integer(count)
     if count:
@@ -266,7 +283,7 @@ def _store_range(call: Call, zset: ZSetValue, is_reversed: bool) -> None:
     "ZRANGE key start:string stop:string [sortby:oneof(BYSCORE|BYLEX)] [REV] [LIMIT offset count] "
     "[WITHSCORES]",
     "readonly",
-    READ_KEY,
+    READ_KEY_SPECS,
 )
 @since("1.2.0", _RANGE_COMPLEXITY)
 @in_core
@@ -275,7 +292,7 @@ def zrange(call: Call) -> None:
     _run_zrange(call, 2, _RANGE_KIND_FROM_OPTIONS, False)
 
 
-@command("ZREVRANGE key start stop [WITHSCORES]", "readonly", READ_KEY)
+@command("ZREVRANGE key start stop [WITHSCORES]", "readonly", READ_KEY_SPECS)
 @since("1.2.0", _RANGE_COMPLEXITY, deprecated=("6.2.0", "`ZRANGE` with the `REV` argument"))
 @in_core
 def zrevrange(call: Call) -> None:
@@ -283,7 +300,7 @@ def zrevrange(call: Call) -> None:
     _run_zrange(call, 2, _BY_RANK, True)
 
 
-@command("ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]", "readonly", READ_KEY)
+@command("ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]", "readonly", READ_KEY_SPECS)
 @since("1.0.5", _RANGE_COMPLEXITY, deprecated=("6.2.0", "`ZRANGE` with the `BYSCORE` argument"))
 @in_core
 def zrangebyscore(call: Call) -> None:
@@ -291,7 +308,9 @@ def zrangebyscore(call: Call) -> None:
     _run_zrange(call, 2, _BY_SCORE, False)
 
 
-@command("ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]", "readonly", READ_KEY)
+@command(
+    "ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]", "readonly", READ_KEY_SPECS
+)
 @since(
     "2.2.0",
     _RANGE_COMPLEXITY,
@@ -303,7 +322,7 @@ def zrevrangebyscore(call: Call) -> None:
     _run_zrange(call, 2, _BY_SCORE, True)
 
 
-@command("ZRANGEBYLEX key min:string max:string [LIMIT offset count]", "readonly", READ_KEY)
+@command("ZRANGEBYLEX key min:string max:string [LIMIT offset count]", "readonly", READ_KEY_SPECS)
 @since("2.8.9", _RANGE_COMPLEXITY, deprecated=("6.2.0", "`ZRANGE` with the `BYLEX` argument"))
 @in_core
 def zrangebylex(call: Call) -> None:
@@ -311,7 +330,9 @@ def zrangebylex(call: Call) -> None:
     _run_zrange(call, 2, _BY_LEX, False)
 
 
-@command("ZREVRANGEBYLEX key max:string min:string [LIMIT offset count]", "readonly", READ_KEY)
+@command(
+    "ZREVRANGEBYLEX key max:string min:string [LIMIT offset count]", "readonly", READ_KEY_SPECS
+)
 @since(
     "2.8.9",
     _RANGE_COMPLEXITY,
@@ -339,31 +360,31 @@ def zrangestore(call: Call) -> None:
 # --- counting and removing -----------------------------------------------------------------------
 
 
-@command("ZCOUNT key min max", "readonly fast", READ_KEY)
+@command("ZCOUNT key min max", "readonly fast", READ_KEY_SPECS)
 @since("2.0.0", "O(log(N))")
 @in_core
 def zcount(call: Call) -> None:
     """Counts the members in a range of scores."""
     zset = _select_range(call, 1, 2, _BY_SCORE, False)
-    call.reply_integer(zset.selected_stop - zset.selected_start)
+    call.reply_integer(zset.selected_stop_rank - zset.selected_start_rank)
 
 
-@command("ZLEXCOUNT key min:string max:string", "readonly fast", READ_KEY)
+@command("ZLEXCOUNT key min:string max:string", "readonly fast", READ_KEY_SPECS)
 @since("2.8.9", "O(log(N))")
 @in_core
 def zlexcount(call: Call) -> None:
     """Counts the members in a lexicographical range."""
     zset = _select_range(call, 1, 2, _BY_LEX, False)
-    call.reply_integer(zset.selected_stop - zset.selected_start)
+    call.reply_integer(zset.selected_stop_rank - zset.selected_start_rank)
 
 
 def _remove_range(call: Call, kind: int) -> None:
     zset = _select_range(call, 1, 2, kind, False)
-    count = zset.selected_stop - zset.selected_start
+    count = zset.selected_stop_rank - zset.selected_start_rank
     call.reply_integer(count)
     if not count:
         return
-    zset.remove_rank_range(zset.selected_start, zset.selected_stop)
+    zset.remove_rank_range(zset.selected_start_rank, zset.selected_stop_rank)
     if kind == _BY_SCORE:
         call.record_change(zset, b"zremrangebyscore", count)
     else:
@@ -372,7 +393,7 @@ def _remove_range(call: Call, kind: int) -> None:
         )
 
 
-@command("ZREMRANGEBYRANK key start stop", "write", DELETE_KEY)
+@command("ZREMRANGEBYRANK key start stop", "write", DELETE_KEY_SPECS)
 @since("2.0.0", _RANGE_COMPLEXITY)
 @in_core
 def zremrangebyrank(call: Call) -> None:
@@ -380,7 +401,7 @@ def zremrangebyrank(call: Call) -> None:
     _remove_range(call, _BY_RANK)
 
 
-@command("ZREMRANGEBYSCORE key min max", "write", DELETE_KEY)
+@command("ZREMRANGEBYSCORE key min max", "write", DELETE_KEY_SPECS)
 @since("1.2.0", _RANGE_COMPLEXITY)
 @in_core
 def zremrangebyscore(call: Call) -> None:
@@ -388,7 +409,7 @@ def zremrangebyscore(call: Call) -> None:
     _remove_range(call, _BY_SCORE)
 
 
-@command("ZREMRANGEBYLEX key min:string max:string", "write", DELETE_KEY)
+@command("ZREMRANGEBYLEX key min:string max:string", "write", DELETE_KEY_SPECS)
 @since("2.8.9", _RANGE_COMPLEXITY)
 @in_core
 def zremrangebylex(call: Call) -> None:

@@ -7,11 +7,11 @@ from ..core.call.call import Call
 from ..core.store.scanning import parse_scan_cursor
 from ..core.types.zsets import new_zset, zset_at
 from ..dispatch.registry import (
-    DELETE_KEY,
-    READ_KEY,
-    READ_KEY_WITHOUT_VALUE,
-    READ_UPDATE_KEY,
-    UPDATE_KEY,
+    DELETE_KEY_SPECS,
+    KEY_METADATA_READ_SPECS,
+    READ_KEY_SPECS,
+    READ_UPDATE_KEY_SPECS,
+    UPDATE_KEY_SPECS,
     command_group,
     since,
 )
@@ -32,7 +32,7 @@ _SCORE_IS_NAN_ERROR: Final = CommandError(b"ERR resulting score is not a number 
 _ZRANK_ARITY_ERROR: Final = wrong_arity("zrank")
 _ZREVRANK_ARITY_ERROR: Final = wrong_arity("zrevrank")
 #: Upper limit on picks with repetition, to avoid blocking other clients for too long.
-_ZRANDMEMBER_REPEATED_MAX: Final = 1 << 22
+_ZRANDMEMBER_NEGATIVE_COUNT_MAX: Final = 1 << 22
 #: The largest count that can be doubled without overflowing a 64-bit integer.
 _ZRANDMEMBER_PAIRS_MAX: Final = (1 << 62) - 1
 
@@ -42,7 +42,7 @@ _ZRANDMEMBER_PAIRS_MAX: Final = (1 << 62) - 1
 @command(
     "ZADD key [condition:oneof(NX|XX)] [comparison:oneof(GT|LT)] [CH] [INCR] (score member)...",
     "write denyoom fast",
-    UPDATE_KEY,
+    UPDATE_KEY_SPECS,
 )
 @since("1.2.0", "O(log(N)) for each member")
 @in_core
@@ -51,7 +51,7 @@ def zadd(call: Call) -> None:
     _run_zadd(call, False)
 
 
-@command("ZINCRBY key increment:integer member", "write denyoom fast", READ_UPDATE_KEY)
+@command("ZINCRBY key increment:integer member", "write denyoom fast", READ_UPDATE_KEY_SPECS)
 @since("1.2.0", "O(log(N))")
 @in_core
 def zincrby(call: Call) -> None:
@@ -67,7 +67,7 @@ def _run_zadd(call: Call, increments: bool) -> None:
     only_less: bool = False
     counts_changes: bool = False
     first = 2
-    while first < call.count:
+    while first < call.arg_count:
         if call.is_option(first, b"NX"):
             only_new = True
         elif call.is_option(first, b"XX"):
@@ -83,7 +83,7 @@ def _run_zadd(call: Call, increments: bool) -> None:
         else:
             break
         first += 1
-    count = call.count - first
+    count = call.arg_count - first
     if count % 2 or not count:
         raise SYNTAX_ERROR
     if only_new and only_existing:
@@ -110,13 +110,13 @@ def _run_zadd(call: Call, increments: bool) -> None:
 def _zadd_without_options(call: Call) -> None:
     """Run ZADD without options."""
     score = call.float_arg(2)
-    for index in range(4, call.count, 2):
+    for index in range(4, call.arg_count, 2):
         call.float_arg(index)
     zset = zset_at(call, 1)
-    zset.prepare_encoding((call.count - 2) // 2)
+    zset.prepare_encoding((call.arg_count - 2) // 2)
     added = 0
     changed = 0
-    for index in range(2, call.count, 2):
+    for index in range(2, call.arg_count, 2):
         if index > 2:
             score = call.float_arg(index)
         outcome = zset.put(call.arg(index + 1), score)
@@ -139,16 +139,16 @@ def _zadd_with_options(
 ) -> None:
     """Run ZINCRBY, or ZADD with options."""
     score = 0.0
-    for index in range(first, call.count, 2):
+    for index in range(first, call.arg_count, 2):
         score = call.float_arg(index)
     zset = zset_at(call, 1)
     if not (call.is_key_missing and only_existing):
-        zset.prepare_encoding((call.count - first) // 2)
+        zset.prepare_encoding((call.arg_count - first) // 2)
     added = 0
     changed = 0
     is_refused: bool = False
-    for index in range(first, call.count, 2):
-        if call.count > first + 2:
+    for index in range(first, call.arg_count, 2):
+        if call.arg_count > first + 2:
             score = call.float_arg(index)
         exists = zset.find(call.arg(index + 1))
         is_refused = only_new if exists else only_existing
@@ -175,14 +175,14 @@ def _zadd_with_options(
         call.record_change(zset, b"zincr" if increments else b"zadd", changed)
 
 
-@command("ZREM key member...", "write fast", DELETE_KEY)
+@command("ZREM key member...", "write fast", DELETE_KEY_SPECS)
 @since("1.2.0", "O(log(N)) for each member")
 @in_core
 def zrem(call: Call) -> None:
     """Removes members from a sorted set; returns the number of members removed."""
     zset = zset_at(call, 1)
     removed = 0
-    for index in range(2, call.count):
+    for index in range(2, call.arg_count):
         removed += zset.discard(call.arg(index))
     call.reply_integer(removed)
     if removed:
@@ -192,7 +192,7 @@ def zrem(call: Call) -> None:
 # --- reading --------------------------------------------------------------------------------------
 
 
-@command("ZCARD key", "readonly fast", READ_KEY_WITHOUT_VALUE)
+@command("ZCARD key", "readonly fast", KEY_METADATA_READ_SPECS)
 @since("1.2.0")
 @in_core
 def zcard(call: Call) -> None:
@@ -207,7 +207,7 @@ def _reply_score(call: Call, zset: ZSetValue, index: int) -> None:
         call.reply_null()
 
 
-@command("ZSCORE key member", "readonly fast", READ_KEY)
+@command("ZSCORE key member", "readonly fast", READ_KEY_SPECS)
 @since("1.2.0")
 @in_core
 def zscore(call: Call) -> None:
@@ -215,21 +215,21 @@ def zscore(call: Call) -> None:
     _reply_score(call, zset_at(call, 1), 2)
 
 
-@command("ZMSCORE key member...", "readonly fast", READ_KEY)
+@command("ZMSCORE key member...", "readonly fast", READ_KEY_SPECS)
 @since("6.2.0", "O(N), N members")
 @in_core
 def zmscore(call: Call) -> None:
     """Returns the scores of several members, with null for missing ones."""
     zset = zset_at(call, 1)
-    call.reply_array(call.count - 2)
-    for index in range(2, call.count):
+    call.reply_array(call.arg_count - 2)
+    for index in range(2, call.arg_count):
         _reply_score(call, zset, index)
 
 
 def _reply_rank(call: Call, from_top: bool) -> None:
-    with_score = call.count > 3
+    with_score = call.arg_count > 3
     if with_score:
-        if call.count > 4:
+        if call.arg_count > 4:
             raise _ZREVRANK_ARITY_ERROR if from_top else _ZRANK_ARITY_ERROR
         if not call.is_option(3, b"WITHSCORE"):
             raise SYNTAX_ERROR
@@ -248,7 +248,7 @@ def _reply_rank(call: Call, from_top: bool) -> None:
         _reply_score(call, zset, 2)
 
 
-@command("ZRANK key member [WITHSCORE]", "readonly fast", READ_KEY)
+@command("ZRANK key member [WITHSCORE]", "readonly fast", READ_KEY_SPECS)
 @since("2.0.0", "O(log(N))")
 @in_core
 def zrank(call: Call) -> None:
@@ -256,7 +256,7 @@ def zrank(call: Call) -> None:
     _reply_rank(call, False)
 
 
-@command("ZREVRANK key member [WITHSCORE]", "readonly fast", READ_KEY)
+@command("ZREVRANK key member [WITHSCORE]", "readonly fast", READ_KEY_SPECS)
 @since("2.0.0", "O(log(N))")
 @in_core
 def zrevrank(call: Call) -> None:
@@ -264,12 +264,12 @@ def zrevrank(call: Call) -> None:
     _reply_rank(call, True)
 
 
-@command("ZRANDMEMBER key [options:block(count [WITHSCORES])]", "readonly", READ_KEY)
+@command("ZRANDMEMBER key [options:block(count [WITHSCORES])]", "readonly", READ_KEY_SPECS)
 @since("6.2.0", "O(N), N members returned", tips="nondeterministic_output")
 @in_core
 def zrandmember(call: Call) -> None:
     """Returns one or more random members."""
-    if call.count == 2:
+    if call.arg_count == 2:
         zset = zset_at(call, 1)
         if zset.size:
             call.reply_bulk(zset.member_at(call.random_below(zset.size)))
@@ -277,8 +277,8 @@ def zrandmember(call: Call) -> None:
             call.reply_null()
         return
     count = parse_signed_count(call, 2)
-    with_scores = call.count == 4
-    if call.count > 4 or (with_scores and not call.is_option(3, b"WITHSCORES")):
+    with_scores = call.arg_count == 4
+    if call.arg_count > 4 or (with_scores and not call.is_option(3, b"WITHSCORES")):
         raise SYNTAX_ERROR
     if with_scores and not -_ZRANDMEMBER_PAIRS_MAX <= count <= _ZRANDMEMBER_PAIRS_MAX:
         raise OUT_OF_RANGE
@@ -286,7 +286,7 @@ def zrandmember(call: Call) -> None:
     if not zset.size or not count:
         call.reply_array(0)
     elif count < 0:
-        if count < -_ZRANDMEMBER_REPEATED_MAX:
+        if count < -_ZRANDMEMBER_NEGATIVE_COUNT_MAX:
             raise OUT_OF_RANGE
         _reply_random_members_header(call, -count, with_scores)
         for _ in range(-count):
@@ -327,7 +327,7 @@ def _reply_distinct_random_members(
             count -= 1
 
 
-@command("ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]", "readonly", READ_KEY)
+@command("ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]", "readonly", READ_KEY_SPECS)
 @since("2.8.0", "O(1) per call, O(N) for a whole round", tips="nondeterministic_output")
 @in_core
 def zscan(call: Call) -> None:

@@ -5,7 +5,7 @@ apply the operator's settings. `get`, `set` and `rewrite` implement the CONFIG c
 """
 
 from .kinds import MemoryOrPercent
-from .special_kinds import HostAndPort, OutputLimit, OutputLimits, SavePoint
+from .special_kinds import HostAndPort, OutputBufferLimit, OutputBufferLimits, SavePoint
 from .store import Config, ConfigFileSystem
 from .syntax import (
     CommandLine,
@@ -28,8 +28,8 @@ __all__ = [
     "ConfigFileSystem",
     "HostAndPort",
     "MemoryOrPercent",
-    "OutputLimit",
-    "OutputLimits",
+    "OutputBufferLimit",
+    "OutputBufferLimits",
     "SavePoint",
     "UnreadableFileError",
     "join_config_sources",

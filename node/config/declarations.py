@@ -119,7 +119,7 @@ UNSUPPORTED_SECURITY_DIRECTIVES: Final = {"tls-expected-peer-name": ""}
 
 #: Values that only newer versions support, mapped to the closest supported value. Using one also
 #: logs a warning.
-FALLBACKS_FOR_NEWER_VALUES: Final = {
+FALLBACKS_FOR_UNSUPPORTED_VALUES: Final = {
     ("cluster-slot-stats-enabled", metric): "yes" for metric in ("cpu", "net", "mem")
 }
 

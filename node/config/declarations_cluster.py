@@ -7,7 +7,7 @@ from typing import Final
 
 from ...gossip import limits
 from ...slots.hashing import REPLICAS_MAX, SHARDS_MAX
-from .directive import Declarations, Directive, Trait
+from .directive import Directive, DirectiveSection, Trait
 from .kinds import (
     LONG_MAX,
     PORT_MAX,
@@ -33,7 +33,7 @@ _ADDRESS_PATTERN: Final = re.compile(
     f"[{re.escape(limits.IP_ALPHABET.decode())}]{{0,{_ADDRESS_LENGTH_MAX}}}"
 )
 #: The defaults that `cluster-join` changes.
-CLUSTER_JOIN_DEFAULTS: Final = {
+DEFAULTS_CHANGED_BY_CLUSTER_JOIN: Final = {
     "cluster-enabled": "yes",
     "cluster-allow-replica-migration": "no",
     "cluster-replicas-vote": "yes",
@@ -84,7 +84,7 @@ def _clamp_backlog_size(size_bytes: int) -> int:
     return max(_BACKLOG_MIN_BYTES, size_bytes)
 
 
-class ReplicationDirectives(Declarations):
+class ReplicationDirectives(DirectiveSection):
     """Primaries and their replicas."""
 
     section = "Replication"
@@ -192,7 +192,7 @@ class ReplicationDirectives(Declarations):
     )
 
 
-class ClusterDirectives(Declarations):
+class ClusterDirectives(DirectiveSection):
     """The cluster and its bus."""
 
     section = "Cluster"
@@ -417,7 +417,7 @@ class ClusterDirectives(Declarations):
     )
 
 
-class SecurityDirectives(Declarations):
+class SecurityDirectives(DirectiveSection):
     """Passwords, users and protected commands."""
 
     section = "Security"

@@ -10,7 +10,7 @@ from ..values.producers import (
     IDMP_DURATION_MAX_S,
     IDMP_MAXSIZE_MAX,
 )
-from .directive import Declarations, Directive, Trait
+from .directive import Directive, DirectiveSection, Trait
 from .kinds import (
     INT_MIN,
     LONG_MAX,
@@ -25,9 +25,9 @@ from .kinds import (
 )
 from .special_kinds import (
     KeyspaceEventsKind,
-    OutputLimit,
-    OutputLimits,
-    OutputLimitsKind,
+    OutputBufferLimit,
+    OutputBufferLimits,
+    OutputBufferLimitsKind,
     PercentilesKind,
 )
 
@@ -38,7 +38,7 @@ _GIB: Final = 1024**3
 _SHUTDOWN_OPTIONS: Final = ("default", "save", "nosave", "now", "force", "safe", "failover")
 
 
-class MemoryDirectives(Declarations):
+class MemoryDirectives(DirectiveSection):
     """Memory limits and eviction."""
 
     section = "Memory"
@@ -119,17 +119,17 @@ class MemoryDirectives(Declarations):
     )
 
 
-class ClientDirectives(Declarations):
+class ClientDirectives(DirectiveSection):
     """Client limits, notifications and monitoring."""
 
     section = "Clients"
 
     client_output_buffer_limit = Directive(
-        OutputLimitsKind(),
-        OutputLimits(
-            normal=OutputLimit(0, 0, 0),
-            replica=OutputLimit(256 * _MIB, 64 * _MIB, 60),
-            pubsub=OutputLimit(32 * _MIB, 8 * _MIB, 60),
+        OutputBufferLimitsKind(),
+        OutputBufferLimits(
+            normal=OutputBufferLimit(0, 0, 0),
+            replica=OutputBufferLimit(256 * _MIB, 64 * _MIB, 60),
+            pubsub=OutputBufferLimit(32 * _MIB, 8 * _MIB, 60),
         ),
         "Disconnect clients with more unsent output than this; 0 means no limit.",
     )
@@ -232,7 +232,7 @@ class ClientDirectives(Declarations):
     )
 
 
-class EncodingDirectives(Declarations):
+class EncodingDirectives(DirectiveSection):
     """Size limits for the compact encodings that OBJECT ENCODING reports."""
 
     section = "Encodings"

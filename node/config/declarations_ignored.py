@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .directive import Declarations, Directive, Trait
+from .directive import Directive, DirectiveSection, Trait
 from .kinds import (
     LONG_MAX,
     UINT_MAX,
@@ -26,7 +26,7 @@ _IMMUTABLE: Final = Trait.IMMUTABLE
 _HIDDEN: Final = Trait.HIDDEN
 
 #: The error for directives that restrict access, which would be unsafe to ignore.
-UNSUPPORTED_ACCESS_DIRECTIVE_ERROR: Final = (
+UNSUPPORTED_SECURITY_OPTION_ERROR: Final = (
     "This directive restricts access, and Clustrio does not support it. Remove it only if every "
     "client and node with a valid certificate should have access"
 )
@@ -37,10 +37,10 @@ def _validate_array_slice_size(size: int) -> str | None:
 
 
 def _validate_tls_auth_clients_user(field: str) -> str | None:
-    return None if field == "off" else UNSUPPORTED_ACCESS_DIRECTIVE_ERROR
+    return None if field == "off" else UNSUPPORTED_SECURITY_OPTION_ERROR
 
 
-class IgnoredDirectives(Declarations):
+class IgnoredDirectives(DirectiveSection):
     """Directives without any effect. They're undocumented, so they have no section."""
 
     socket_mark_id = integer(0, traits=_IMMUTABLE, maximum=UINT_MAX)

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from ..version import REDIS_VERSION
-from .directive import Declarations, Directive, Trait
+from .directive import Directive, DirectiveSection, Trait
 from .kinds import PORT_MAX, UINT_MAX, OctalKind, boolean, enum, integer, optional_string, string
 from .special_kinds import BindKind, DirectoryKind
 
@@ -45,7 +45,7 @@ def _clamp_hertz(hertz: int) -> int:
     return max(_HERTZ_MIN, min(_HERTZ_MAX, hertz))
 
 
-class NetworkDirectives(Declarations):
+class NetworkDirectives(DirectiveSection):
     """Where and how clients connect."""
 
     section = "Network"
@@ -85,7 +85,7 @@ class NetworkDirectives(Declarations):
     maxclients = integer(10000, "Maximum number of connected clients.", minimum=1, maximum=UINT_MAX)
 
 
-class TlsDirectives(Declarations):
+class TlsDirectives(DirectiveSection):
     """Encrypted connections."""
 
     section = "TLS"
@@ -124,7 +124,7 @@ class TlsDirectives(Declarations):
     tls_session_caching = boolean(True, "Let clients resume earlier TLS sessions.")
 
 
-class ProcessDirectives(Declarations):
+class ProcessDirectives(DirectiveSection):
     """The process, logging and the frequency of background tasks."""
 
     section = "Process and log"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .directive import Declarations, Directive, Trait
+from .directive import Directive, DirectiveSection, Trait
 from .kinds import INT_MIN, LONG_MAX, FlagsKind, boolean, enum, integer, memory, string
 from .special_kinds import SavePoint, SavePointsKind
 
@@ -39,7 +39,7 @@ def _validate_shutdown_options(options: frozenset[str]) -> str | None:
     return None
 
 
-class SnapshotDirectives(Declarations):
+class SnapshotDirectives(DirectiveSection):
     """The RDB file."""
 
     section = "Snapshots"
@@ -90,7 +90,7 @@ class SnapshotDirectives(Declarations):
     )
 
 
-class AppendOnlyDirectives(Declarations):
+class AppendOnlyDirectives(DirectiveSection):
     """The append-only file."""
 
     section = "Append-only file"

@@ -80,15 +80,15 @@ class ValueKind(Generic[T]):
         """Parse a value in a configuration file, where a directive can occupy several lines."""
         return self.parse(args, current)
 
-    def format_for_get(self, value: T) -> str:
+    def format_for_config_get(self, value: T) -> str:
         """Format a value for CONFIG GET, in a form that CONFIG SET accepts."""
         raise NotImplementedError
 
     def format_for_file(self, value: T) -> str:
         """Format a single-line value for CONFIG REWRITE."""
-        return self.format_for_get(value)
+        return self.format_for_config_get(value)
 
-    def rewrite_lines(self, value: T, default: T) -> list[RewriteLine]:
+    def lines_for_rewrite(self, value: T, default: T) -> list[RewriteLine]:
         """Return the configuration file lines for a value; empty if it must be omitted."""
         return [RewriteLine(self.format_for_file(value), is_appended_if_missing=value != default)]
 
@@ -115,8 +115,8 @@ class Directive(Generic[T]):
         self.doc = doc
         self.traits = traits
         self.alias = alias
-        self._validate = validate
-        self._normalize = normalize
+        self._validator = validate
+        self._normalizer = normalize
         self.attribute_name = ""
         self.section = ""
 
@@ -163,18 +163,18 @@ class Directive(Generic[T]):
         return self._validate_and_normalize(self.value_kind.parse_in_file(args, current, is_first))
 
     def _validate_and_normalize(self, value: T) -> T:
-        if self._validate is not None:
-            reason = self._validate(value)
+        if self._validator is not None:
+            reason = self._validator(value)
             if reason is not None:
                 raise InvalidConfigValueError(reason)
-        return value if self._normalize is None else self._normalize(value)
+        return value if self._normalizer is None else self._normalizer(value)
 
 
 # For collections of directives with different value types. Each declaration keeps its precise type.
 AnyDirective = Directive[Any]
 
 
-class Declarations:
+class DirectiveSection:
     """Base class for directive declarations. Each subclass declares one section."""
 
     section = ""
@@ -190,4 +190,4 @@ class Declarations:
     @classmethod
     def _bases_in_order(cls) -> list[type]:
         # The MRO lists a class before its bases, and the bases from left to right.
-        return [base for base in cls.__mro__ if issubclass(base, Declarations)]
+        return [base for base in cls.__mro__ if issubclass(base, DirectiveSection)]

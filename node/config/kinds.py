@@ -94,7 +94,7 @@ class BooleanKind(ValueKind[bool]):
             raise InvalidConfigValueError("argument must be 'yes' or 'no'")
         return arg == "yes"
 
-    def format_for_get(self, value: bool) -> str:
+    def format_for_config_get(self, value: bool) -> str:
         return "yes" if value else "no"
 
 
@@ -116,19 +116,19 @@ class IntegerKind(ValueKind[int]):
     def _check_range(self, number: int) -> int:
         if not self.minimum <= number <= self.maximum:
             raise InvalidConfigValueError(
-                f"argument must be between {self.format_for_get(self.minimum)} and "
-                f"{self.format_for_get(self.maximum)} inclusive",
+                f"argument must be between {self.format_for_config_get(self.minimum)} and "
+                f"{self.format_for_config_get(self.maximum)} inclusive",
             )
         return number
 
-    def format_for_get(self, value: int) -> str:
+    def format_for_config_get(self, value: int) -> str:
         return str(value)
 
     def _describe_range(self) -> str:
         """Describe the allowed range, omitting trivial bounds."""
-        lowest = "" if self.minimum <= INT_MIN else self.format_for_get(self.minimum)
+        lowest = "" if self.minimum <= INT_MIN else self.format_for_config_get(self.minimum)
         if self.maximum < INT_MAX:
-            return f"{lowest} to {self.format_for_get(self.maximum)}"
+            return f"{lowest} to {self.format_for_config_get(self.maximum)}"
         return f"{lowest} or more" if lowest not in ("", "0") else ""
 
 
@@ -151,7 +151,7 @@ class MemoryKind(IntegerKind):
         return f"size, {format_memory_size(self.minimum)} or more" if self.minimum > 1 else "size"
 
 
-class AutoSize(int):
+class AutoComputedSize(int):
     """A size that the node computed because the directive is set to `auto`."""
 
     __slots__ = ()
@@ -162,11 +162,13 @@ class MemoryOrAutoKind(MemoryKind):
 
     def parse(self, args: Sequence[str], current: int) -> int:
         """Parse a size or `auto`. For `auto`, a hook must fill in the actual value."""
-        return AutoSize(current) if args[0].lower() == "auto" else super().parse(args, current)
+        return (
+            AutoComputedSize(current) if args[0].lower() == "auto" else super().parse(args, current)
+        )
 
     def format_for_file(self, value: int) -> str:
         """Write `auto` rather than the computed size."""
-        return "auto" if isinstance(value, AutoSize) else super().format_for_file(value)
+        return "auto" if isinstance(value, AutoComputedSize) else super().format_for_file(value)
 
     def _describe_range(self) -> str:
         return "size, or auto"
@@ -182,7 +184,7 @@ class OctalKind(IntegerKind):
             raise InvalidConfigValueError("argument couldn't be parsed as an octal number")
         return self._check_range(number)
 
-    def format_for_get(self, value: int) -> str:
+    def format_for_config_get(self, value: int) -> str:
         """Format the value in octal, without a prefix."""
         return f"{value:o}"
 
@@ -220,13 +222,17 @@ class MemoryOrPercentKind(ValueKind[MemoryOrPercent]):
             raise InvalidConfigValueError("percentage argument must be less or equal to 100")
         return MemoryOrPercent(percent, is_percent=percent > 0)
 
-    def format_for_get(self, value: MemoryOrPercent) -> str:
+    def format_for_config_get(self, value: MemoryOrPercent) -> str:
         """Format the value as bytes or `n%`."""
         return f"{value.amount}%" if value.is_percent else str(value.amount)
 
     def format_for_file(self, value: MemoryOrPercent) -> str:
         """Format the value, using the largest suitable unit for sizes."""
-        return self.format_for_get(value) if value.is_percent else format_memory_size(value.amount)
+        return (
+            self.format_for_config_get(value)
+            if value.is_percent
+            else format_memory_size(value.amount)
+        )
 
 
 class EnumKind(ValueKind[str]):
@@ -246,7 +252,7 @@ class EnumKind(ValueKind[str]):
             )
         return self._synonyms.get(arg, arg)
 
-    def format_for_get(self, value: str) -> str:
+    def format_for_config_get(self, value: str) -> str:
         return value
 
 
@@ -268,7 +274,7 @@ class FlagsKind(ValueKind[frozenset[str]]):
             )
         return frozenset(given) - {self.choices[0]}
 
-    def format_for_get(self, value: frozenset[str]) -> str:
+    def format_for_config_get(self, value: frozenset[str]) -> str:
         """Format the flags in declaration order."""
         # Redis lists `now` before `force`, regardless of the order in which they were given.
         return " ".join(arg for arg in self.choices if arg in value) or self.choices[0]
@@ -280,7 +286,7 @@ class StringKind(ValueKind[str]):
     def parse(self, args: Sequence[str], current: str) -> str:
         return args[0]
 
-    def format_for_get(self, value: str) -> str:
+    def format_for_config_get(self, value: str) -> str:
         return value
 
     def format_for_file(self, value: str) -> str:
@@ -294,10 +300,10 @@ class OptionalStringKind(ValueKind[str | None]):
     def parse(self, args: Sequence[str], current: str | None) -> str | None:
         return args[0] or None
 
-    def format_for_get(self, value: str | None) -> str:
+    def format_for_config_get(self, value: str | None) -> str:
         return value or ""
 
-    def rewrite_lines(self, value: str | None, default: str | None) -> list[RewriteLine]:
+    def lines_for_rewrite(self, value: str | None, default: str | None) -> list[RewriteLine]:
         """Return one line with the quoted string, or no lines if it is unset."""
         return (
             []

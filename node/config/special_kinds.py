@@ -79,10 +79,10 @@ class SavePointsKind(ValueKind[tuple[SavePoint, ...]]):
             return points
         return current + points
 
-    def format_for_get(self, value: tuple[SavePoint, ...]) -> str:
+    def format_for_config_get(self, value: tuple[SavePoint, ...]) -> str:
         return " ".join(f"{point.seconds} {point.changes}" for point in value)
 
-    def rewrite_lines(
+    def lines_for_rewrite(
         self, value: tuple[SavePoint, ...], default: tuple[SavePoint, ...]
     ) -> list[RewriteLine]:
         """Return one line per save point.
@@ -98,7 +98,7 @@ class SavePointsKind(ValueKind[tuple[SavePoint, ...]]):
 
 
 @frozen
-class OutputLimit:
+class OutputBufferLimit:
     """Output buffer limits. The soft limit may be exceeded for up to `soft_seconds`."""
 
     hard_bytes: int
@@ -107,20 +107,20 @@ class OutputLimit:
 
 
 @frozen
-class OutputLimits:
+class OutputBufferLimits:
     """The limits of the three classes of clients."""
 
-    normal: OutputLimit
-    replica: OutputLimit
-    pubsub: OutputLimit
+    normal: OutputBufferLimit
+    replica: OutputBufferLimit
+    pubsub: OutputBufferLimit
 
-    def for_client_class(self, name: str) -> OutputLimit:
+    def for_client_class(self, name: str) -> OutputBufferLimit:
         """Return the limit of a client class. `slave` is an alias of `replica`."""
-        limit: OutputLimit = getattr(self, "replica" if name == "slave" else name)
+        limit: OutputBufferLimit = getattr(self, "replica" if name == "slave" else name)
         return limit
 
 
-class OutputLimitsKind(ValueKind[OutputLimits]):
+class OutputBufferLimitsKind(ValueKind[OutputBufferLimits]):
     """Four arguments per client class: name, hard limit, soft limit and soft seconds."""
 
     takes_multiple_args = True
@@ -128,7 +128,7 @@ class OutputLimitsKind(ValueKind[OutputLimits]):
         "class (normal, replica, pubsub), hard limit, soft limit, soft seconds; repeated"
     )
 
-    def parse(self, args: Sequence[str], current: OutputLimits) -> OutputLimits:
+    def parse(self, args: Sequence[str], current: OutputBufferLimits) -> OutputBufferLimits:
         """Parse the limits of the given classes, leaving the other classes unchanged."""
         if len(args) % 4:
             raise InvalidConfigValueError(
@@ -148,10 +148,10 @@ class OutputLimitsKind(ValueKind[OutputLimits]):
                     "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
                 )
             field = "replica" if name == "slave" else name
-            limits = evolve(limits, **{field: OutputLimit(hard, soft, seconds)})
+            limits = evolve(limits, **{field: OutputBufferLimit(hard, soft, seconds)})
         return limits
 
-    def format_for_get(self, value: OutputLimits) -> str:
+    def format_for_config_get(self, value: OutputBufferLimits) -> str:
         """Format all three classes, using the old name `slave` because clients expect it."""
         return " ".join(
             f"{name} {limit.hard_bytes} {limit.soft_bytes} {limit.soft_seconds}"
@@ -160,7 +160,9 @@ class OutputLimitsKind(ValueKind[OutputLimits]):
             )
         )
 
-    def rewrite_lines(self, value: OutputLimits, default: OutputLimits) -> list[RewriteLine]:
+    def lines_for_rewrite(
+        self, value: OutputBufferLimits, default: OutputBufferLimits
+    ) -> list[RewriteLine]:
         """Return one line per client class."""
         lines: list[RewriteLine] = []
         for name in ("normal", "replica", "pubsub"):
@@ -187,14 +189,16 @@ class BindKind(ValueKind[tuple[str, ...]]):
             raise InvalidConfigValueError("Too many bind addresses specified.")
         return () if list(args) == [""] else tuple(args)
 
-    def format_for_get(self, value: tuple[str, ...]) -> str:
+    def format_for_config_get(self, value: tuple[str, ...]) -> str:
         return " ".join(value)
 
-    def rewrite_lines(self, value: tuple[str, ...], default: tuple[str, ...]) -> list[RewriteLine]:
+    def lines_for_rewrite(
+        self, value: tuple[str, ...], default: tuple[str, ...]
+    ) -> list[RewriteLine]:
         """Return one line, or none for the default, whose meaning may vary between machines."""
         if value == default:
             return []
-        return [RewriteLine(self.format_for_get(value) or '""', is_appended_if_missing=True)]
+        return [RewriteLine(self.format_for_config_get(value) or '""', is_appended_if_missing=True)]
 
 
 @frozen
@@ -229,12 +233,12 @@ class SeedsKind(ValueKind[tuple[Seed, ...]]):
             seeds.append(Seed(arg, found["host"].strip("[]"), number))
         return tuple(seeds)
 
-    def format_for_get(self, value: tuple[Seed, ...]) -> str:
+    def format_for_config_get(self, value: tuple[Seed, ...]) -> str:
         return " ".join(seed.text for seed in value)
 
     def format_for_file(self, value: tuple[Seed, ...]) -> str:
         """Like `text`, but write an empty list as a pair of quotes."""
-        return self.format_for_get(value) or '""'
+        return self.format_for_config_get(value) or '""'
 
 
 class SecretsKind(ValueKind[tuple[str, ...]]):
@@ -274,7 +278,7 @@ class SecretsKind(ValueKind[tuple[str, ...]]):
             )
         return secrets if any(secrets) else ()
 
-    def format_for_get(self, value: tuple[str, ...]) -> str:
+    def format_for_config_get(self, value: tuple[str, ...]) -> str:
         """Return fingerprints, so that CONFIG GET doesn't reveal the secrets.
 
         A fingerprint is too short to be a secret, so a tool that copies settings from CONFIG GET to
@@ -303,7 +307,7 @@ class KeyspaceEventsKind(ValueKind[frozenset[str]]):
             letters = (letters - {"A"}) | set(_EVENT_CLASSES_IN_ALL_ALIAS)
         return frozenset(letters)
 
-    def format_for_get(self, value: frozenset[str]) -> str:
+    def format_for_config_get(self, value: frozenset[str]) -> str:
         """Format the letters in the same order as Redis, using `A` where possible."""
         if value >= set(_EVENT_CLASSES_IN_ALL_ALIAS):
             # As in Redis, CONFIG GET omits the rare classes when it reports `A`.
@@ -322,7 +326,7 @@ class KeyspaceEventsKind(ValueKind[frozenset[str]]):
         rare = "".join(
             each for each in _EVENT_CLASSES_NOT_IN_ALL_ALIAS if uses_alias_a and each in value
         )
-        return quote_arg(self.format_for_get(value) + rare)
+        return quote_arg(self.format_for_config_get(value) + rare)
 
 
 class OomScoresKind(ValueKind[tuple[int, int, int]]):
@@ -342,7 +346,7 @@ class OomScoresKind(ValueKind[tuple[int, int, int]]):
             )
         return scores[0], scores[1], scores[2]
 
-    def format_for_get(self, value: tuple[int, int, int]) -> str:
+    def format_for_config_get(self, value: tuple[int, int, int]) -> str:
         return " ".join(map(str, value))
 
 
@@ -372,15 +376,15 @@ class PercentilesKind(ValueKind[tuple[float, ...]]):
             percentiles.append(number)
         return tuple(percentiles)
 
-    def format_for_get(self, value: tuple[float, ...]) -> str:
+    def format_for_config_get(self, value: tuple[float, ...]) -> str:
         """Format the percentiles with up to six decimal places."""
         return " ".join(f"{number:.6f}".rstrip("0").rstrip(".") for number in value)
 
-    def rewrite_lines(
+    def lines_for_rewrite(
         self, value: tuple[float, ...], default: tuple[float, ...]
     ) -> list[RewriteLine]:
         """Always return one line, as Redis does."""
-        return [RewriteLine(self.format_for_get(value) or '""', is_appended_if_missing=True)]
+        return [RewriteLine(self.format_for_config_get(value) or '""', is_appended_if_missing=True)]
 
 
 @frozen
@@ -409,17 +413,17 @@ class ReplicaOfKind(ValueKind[HostAndPort | None]):
             raise InvalidConfigValueError("Invalid master port")
         return HostAndPort(host, port)
 
-    def format_for_get(self, value: HostAndPort | None) -> str:
+    def format_for_config_get(self, value: HostAndPort | None) -> str:
         return "" if value is None else f"{value.host} {value.port}"
 
-    def rewrite_lines(
+    def lines_for_rewrite(
         self, value: HostAndPort | None, default: HostAndPort | None
     ) -> list[RewriteLine]:
         """Return one line for a replica, and none for a primary."""
         return (
             []
             if value is None
-            else [RewriteLine(self.format_for_get(value), is_appended_if_missing=True)]
+            else [RewriteLine(self.format_for_config_get(value), is_appended_if_missing=True)]
         )
 
 
@@ -428,6 +432,6 @@ class DirectoryKind(StringKind):
 
     allowed_values_hint = "an existing directory"
 
-    def rewrite_lines(self, value: str, default: str) -> list[RewriteLine]:
+    def lines_for_rewrite(self, value: str, default: str) -> list[RewriteLine]:
         """Always return one line with the quoted path."""
         return [RewriteLine(quote_arg(value), is_appended_if_missing=True)]

@@ -19,7 +19,7 @@ from ..errors import LOADING, CommandError
 from ..values.glob import glob_match
 from .declarations import (
     DIRECTIVES,
-    FALLBACKS_FOR_NEWER_VALUES,
+    FALLBACKS_FOR_UNSUPPORTED_VALUES,
     FILE_ONLY_DIRECTIVES,
     OBSOLETE_DIRECTIVES,
     UNSUPPORTED_NEWER_DIRECTIVES,
@@ -27,12 +27,12 @@ from .declarations import (
     AllDirectives,
     find_directive_for_config_file,
 )
-from .declarations_cluster import CLUSTER_JOIN_DEFAULTS
-from .declarations_ignored import UNSUPPORTED_ACCESS_DIRECTIVE_ERROR
+from .declarations_cluster import DEFAULTS_CHANGED_BY_CLUSTER_JOIN
+from .declarations_ignored import UNSUPPORTED_SECURITY_OPTION_ERROR
 from .directive import AnyDirective, Directive, InvalidConfigValueError, RewriteLine, T, Trait
-from .kinds import AutoSize
+from .kinds import AutoComputedSize
 from .rewrite import ConfigRewriter
-from .special_kinds import OutputLimit
+from .special_kinds import OutputBufferLimit
 from .syntax import ConfigFileError, UnreadableFileError, encode_lossless, split_args
 
 INCLUDE_DEPTH_MAX: Final = 16
@@ -89,7 +89,7 @@ class Config(AllDirectives):
         #: Messages for the operator. The runtime logs and clears them.
         self.warnings: list[str] = []
         #: Lines such as `user` and `rename-command` that have no handler, in file order.
-        self.unhandled_lines: list[tuple[str, list[str]]] = []
+        self.lines_without_handler: list[tuple[str, list[str]]] = []
         for directive in AllDirectives.directives():
             self.__dict__[directive.attribute_name] = directive.default
         self.__dict__["dir"] = directory
@@ -127,7 +127,9 @@ class Config(AllDirectives):
     def format_value(self, name: str) -> str:
         """Return a directive's value in the format of CONFIG GET."""
         directive = DIRECTIVES[name.lower()]
-        text: str = directive.value_kind.format_for_get(self.__dict__[directive.attribute_name])
+        text: str = directive.value_kind.format_for_config_get(
+            self.__dict__[directive.attribute_name]
+        )
         return text
 
     def get(self, patterns: Iterable[str]) -> list[tuple[str, str]]:
@@ -152,7 +154,7 @@ class Config(AllDirectives):
         directive = DIRECTIVES.get(name.lower())
         return directive is not None and directive.has_trait(Trait.SENSITIVE)
 
-    def output_buffer_limit(self, kind: str) -> OutputLimit:
+    def output_buffer_limit(self, kind: str) -> OutputBufferLimit:
         """Return the output buffer limit for a client type. Primaries use the normal limit."""
         limits = self.client_output_buffer_limit
         return limits.normal if kind == "master" else limits.for_client_class(kind)
@@ -246,7 +248,7 @@ class Config(AllDirectives):
                 changed.append((name, directive))
         called: list[ConfigChangeHook] = []
         for name, directive in changed:
-            for hook in self._hooks_of(directive):
+            for hook in self._change_hooks_of(directive):
                 if hook in called:
                     continue
                 called.append(hook)
@@ -270,7 +272,7 @@ class Config(AllDirectives):
         ):
             raise InvalidConfigValueError(f"{name!r} is not a valid file name on this system")
 
-    def _hooks_of(self, directive: AnyDirective) -> list[ConfigChangeHook]:
+    def _change_hooks_of(self, directive: AnyDirective) -> list[ConfigChangeHook]:
         hooks = self._change_hooks.get(directive.name, [])
         return [self._change_directory, *hooks] if directive.name == "dir" else hooks
 
@@ -314,19 +316,23 @@ class Config(AllDirectives):
                 raise ConfigFileError(None, "", conflict)
         if self.cluster_join:
             unset = [
-                name for name in CLUSTER_JOIN_DEFAULTS if name not in self._directives_seen_in_file
+                name
+                for name in DEFAULTS_CHANGED_BY_CLUSTER_JOIN
+                if name not in self._directives_seen_in_file
             ]
             self._load_lines(
-                "\n".join(f"{name} {CLUSTER_JOIN_DEFAULTS[name]}" for name in unset), depth=0
+                "\n".join(f"{name} {DEFAULTS_CHANGED_BY_CLUSTER_JOIN[name]}" for name in unset),
+                depth=0,
             )
             if not self.cluster_enabled:
                 raise ConfigFileError(None, "", "cluster-join needs cluster-enabled yes")
         if (
-            isinstance(self.maxmemory, AutoSize)
+            isinstance(self.maxmemory, AutoComputedSize)
             and "maxmemory-clients" not in self._directives_seen_in_file
         ):
             self._load_lines(
-                f"maxmemory-clients {CLUSTER_JOIN_DEFAULTS['maxmemory-clients']}", depth=0
+                f"maxmemory-clients {DEFAULTS_CHANGED_BY_CLUSTER_JOIN['maxmemory-clients']}",
+                depth=0,
             )
         if self.cluster_enabled and self.replicaof is not None:
             raise ConfigFileError(None, "", "replicaof directive not allowed in cluster mode")
@@ -376,7 +382,7 @@ class Config(AllDirectives):
             self._warn_once(name)
         elif name in UNSUPPORTED_SECURITY_DIRECTIVES and args:
             if " ".join(args).lower() != UNSUPPORTED_SECURITY_DIRECTIVES[name]:
-                raise InvalidConfigValueError(UNSUPPORTED_ACCESS_DIRECTIVE_ERROR)
+                raise InvalidConfigValueError(UNSUPPORTED_SECURITY_OPTION_ERROR)
         elif "." in name:
             if not args:
                 raise InvalidConfigValueError(_BAD_DIRECTIVE)
@@ -394,7 +400,7 @@ class Config(AllDirectives):
                 args = split_args(args[0]) or []
         elif len(args) != 1:
             raise InvalidConfigValueError(_WRONG_ARG_COUNT)
-        elif fallback := FALLBACKS_FOR_NEWER_VALUES.get((directive.name, args[0].lower())):
+        elif fallback := FALLBACKS_FOR_UNSUPPORTED_VALUES.get((directive.name, args[0].lower())):
             self.warnings.append(
                 f"'{directive.name} {args[0]}' is not available here: using '{fallback}' instead."
             )
@@ -413,7 +419,7 @@ class Config(AllDirectives):
     def _load_file_only_directive(self, name: str, args: list[str]) -> None:
         handler = self._line_handlers.get(name)
         if handler is None:
-            self.unhandled_lines.append((name, args))
+            self.lines_without_handler.append((name, args))
             if name == "loadmodule":
                 self._warn_once(name)
             return
@@ -456,7 +462,7 @@ class Config(AllDirectives):
         rewriter.load_existing_text(old_text)
         for directive in AllDirectives.directives():
             value = self.__dict__[directive.attribute_name]
-            lines = directive.value_kind.rewrite_lines(value, directive.default)
+            lines = directive.value_kind.lines_for_rewrite(value, directive.default)
             if shows_defaults:
                 lines = [RewriteLine(line.arguments, is_appended_if_missing=True) for line in lines]
             if directive.name == "save" and self.is_sentinel:

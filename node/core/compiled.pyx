@@ -18,7 +18,8 @@ from libc.stdint cimport (
 from ..errors import NO_MEMORY_FOR_REPLY, WRONG_TYPE
 from ..values.numbers import format_script_number_arg
 from .state import (
-    DEPENDS_ON_ALL_WRITES as _ALL_WRITES, LATITUDE_MAXIMUM, LATITUDE_MINIMUM, HOT_KEY_SAMPLE_BYTES,
+    DEPENDS_ON_ALL_WRITES as _ALL_WRITES, LATITUDE_MAXIMUM, LATITUDE_MINIMUM,
+    HOT_KEY_SAMPLE_BYTES_MAX,
     READS_PER_HOT_KEY_SAMPLE)
 
 cdef extern from *:

@@ -15,10 +15,10 @@ from .store.pages import (
     PageStats,
     can_allocate_pages,
     can_get_memory,
-    count_input_bytes,
+    check_reserve_after_input,
     mark_pages_for_defrag,
     page_stats,
-    release_page,
+    release_empty_page,
 )
 from .store.removed import RemovedKeys
 from .store.snapshot import (
@@ -31,7 +31,7 @@ from .store.snapshot import (
 from .store.store import Store
 from .types.hashes import HashValue
 from .types.lists import ListValue, add_listpack, encode_quicklist_nodes
-from .types.members import encode_members, field_batch
+from .types.members import encode_members_as_rdb, next_hash_field_batch
 from .types.registers import merge_registers, register_histogram
 from .types.sets import SetValue, difference, intersection, union
 from .types.sketches import bloom_add, bloom_contains, hash32, hash64
@@ -71,18 +71,17 @@ __all__ = [
     "bytes_to_int",
     "can_allocate_pages",
     "can_get_memory",
+    "check_reserve_after_input",
     "checksum",
-    "count_input_bytes",
     "decode_listpack",
     "decode_rdb_strings",
     "difference",
     "dot_products_with_rows",
     "encode_elements",
-    "encode_members",
+    "encode_members_as_rdb",
     "encode_members_with_scores",
     "encode_quicklist_nodes",
     "encode_rdb_strings",
-    "field_batch",
     "hash32",
     "hash64",
     "in_core",
@@ -92,8 +91,9 @@ __all__ = [
     "lzf_decompress",
     "mark_pages_for_defrag",
     "merge_registers",
+    "next_hash_field_batch",
     "page_stats",
     "register_histogram",
-    "release_page",
+    "release_empty_page",
     "union",
 ]

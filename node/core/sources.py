@@ -22,7 +22,7 @@ C_HEADER_PATH: Final = DIRECTORY / "system.h"
 #: The output of `translation.py`.
 TRANSLATION_OUTPUT_PATH: Final = DIRECTORY / "commands.pxi"
 #: Modules whose classes are translated.
-SHARED_MODULE_PATHS: Final = tuple(
+TRANSLATED_CLASS_MODULE_PATHS: Final = tuple(
     DIRECTORY / name
     for name in ("loop/frames.py", "loop/messages.py", "store/adaptive.py", "store/reuse.py")
 )
@@ -62,7 +62,8 @@ def translate_to_cython() -> str:
         {path.stem: _read(path) for path in command_files()}
     )
     return text + "".join(
-        translation["translate_shared_module"](_read(path)) for path in SHARED_MODULE_PATHS
+        translation["translate_shared_module"](_read(path))
+        for path in TRANSLATED_CLASS_MODULE_PATHS
     )
 
 
@@ -80,7 +81,7 @@ def source_digest() -> str:
         _TRANSLATOR_PATH,
         C_HEADER_PATH,
         *written,
-        *SHARED_MODULE_PATHS,
+        *TRANSLATED_CLASS_MODULE_PATHS,
         *command_files(),
     )
     key = sha256(b"".join(path.read_bytes() for path in inputs)).hexdigest()

@@ -9,17 +9,17 @@ cdef enum:
 
 
 cdef class ClockBase:
-    cdef public int64_t now_ms, monotonic_ms, tick_deadline_ms, advanced_by_ms, test_time_shift_ms
+    cdef public int64_t now_ms, monotonic_ms, cluster_tick_deadline_ms, advanced_by_ms, test_time_shift_ms
     cdef public bint is_replaying, is_system_clock, reads_time_through_python
 
     def __init__(self, int64_t now_ms=0, int64_t monotonic_ms=0):
         self.now_ms, self.monotonic_ms = now_ms, monotonic_ms
-        self.tick_deadline_ms = <int64_t>1 << 62
+        self.cluster_tick_deadline_ms = <int64_t>1 << 62
 
 
 cdef class EffectsBase:
     cdef public int64_t dirty
-    cdef public bint has_consumers, has_stream_consumers, wants_events, wants_misses
+    cdef public bint has_consumers, has_propagation_consumers, wants_events, wants_miss_and_new_events
     cdef public bint wants_full_effects
     cdef public bint has_pending_effects, has_untracked_writes
     cdef public int nesting_depth, propagation_target
@@ -53,7 +53,7 @@ cdef class EncodingLimits:
         self.hll_sparse_max_bytes = 3000
         self.has_listpack_lists = self.has_listpack_sets = True
 
-    def register_producers(self, producers):
+    def register_stream_producers(self, producers):
         pass
 
 
@@ -146,6 +146,6 @@ cdef class SessionBase:
     cdef bint is_handed_to_python
     cdef public int descriptor, state
     cdef public int64_t last_request_ms, reply_bytes_per_turn_max, script_time_us
-    cdef public int64_t reply_depends_on_pass, held_reply_pass, held_reply_bytes
+    cdef public int64_t reply_depends_on_pass, last_held_reply_awaited_pass, held_reply_bytes
     cdef public int64_t received_bytes, sent_bytes, request_count
     cdef public object channels, on_durable_ack

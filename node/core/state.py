@@ -22,10 +22,10 @@ EVICT_BY_EXPIRY: Final = 2
 #: The initial and maximum values of a key's LFU counter.
 LFU_COUNTER_INITIAL: Final = 5
 LFU_MAX: Final = 255
-#: One in `READS_PER_HOT_KEY_SAMPLE` reads is sampled, up to `HOT_KEY_SAMPLE_BYTES`, to find the hot
-#: keys.
+#: One in `READS_PER_HOT_KEY_SAMPLE` reads is sampled, up to `HOT_KEY_SAMPLE_BYTES_MAX`, to find the
+#: hot keys.
 READS_PER_HOT_KEY_SAMPLE: Final = 16
-HOT_KEY_SAMPLE_BYTES: Final = 400
+HOT_KEY_SAMPLE_BYTES_MAX: Final = 400
 #: How long to keep polling for further requests before yielding to other tasks.
 REQUEST_POLL_LINGER_S: Final = 0.0005
 #: How long to serve clients before yielding to other tasks.
@@ -48,13 +48,13 @@ class ClockBase:
 
     __slots__ = (
         "advanced_by_ms",
+        "cluster_tick_deadline_ms",
         "is_replaying",
         "is_system_clock",
         "monotonic_ms",
         "now_ms",
         "reads_time_through_python",
         "test_time_shift_ms",
-        "tick_deadline_ms",
     )
 
     def __init__(self, now_ms: int = 0, monotonic_ms: int = 0) -> None:
@@ -64,7 +64,7 @@ class ClockBase:
         self.monotonic_ms = monotonic_ms
         #: Set by `Clock.set_cluster_tick_deadline`. After this time, the cluster must tick before
         #: any client is served.
-        self.tick_deadline_ms = 1 << 62
+        self.cluster_tick_deadline_ms = 1 << 62
         #: Whether commands from a primary or a file are running, in which case keys don't expire.
         self.is_replaying = False
         #: Whether the core may read the system clock directly.
@@ -84,14 +84,14 @@ class EffectsBase:
         "dirty",
         "has_consumers",
         "has_pending_effects",
-        "has_stream_consumers",
+        "has_propagation_consumers",
         "has_untracked_writes",
         "nesting_depth",
         "propagation_target",
         "touched_keys",
         "wants_events",
         "wants_full_effects",
-        "wants_misses",
+        "wants_miss_and_new_events",
         "watched_prefixes",
         "watches_extension_values",
     )
@@ -101,9 +101,9 @@ class EffectsBase:
         self.dirty = 0
         #: Whether there are any consumers; whether any needs events in addition to the propagated
         #: commands; and whether any needs events for missing and new keys.
-        self.has_consumers = self.wants_events = self.wants_misses = False
+        self.has_consumers = self.wants_events = self.wants_miss_and_new_events = False
         #: Whether any consumer, such as a replica, needs all propagated commands.
-        self.has_stream_consumers = False
+        self.has_propagation_consumers = False
         #: Whether any consumer needs the full effects of every command. Otherwise, the encoded
         #: commands and the changes in marked slots are sufficient.
         self.wants_full_effects = False
@@ -237,5 +237,5 @@ class EncodingLimits:
         #: for such hashes. This isn't a directive, but lives here because all values share it.
         self.has_field_ttls = False
 
-    def register_producers(self, producers: Any) -> None:
+    def register_stream_producers(self, producers: Any) -> None:
         """Handle a stream whose producers start to attach IDs to their entries."""

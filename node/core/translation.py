@@ -5,9 +5,9 @@ unchanged. For the compiled core, `setup.py` collects these functions in `comman
 the helper functions and constants they use. Names from `errors` are imported there too; names from
 `core` already exist in the compiled core.
 
-The modules in `sources.SHARED_MODULE_PATHS` are appended, with the attributes of their classes
-turned into C struct fields. `int` becomes a 64-bit integer, `float` a double, and `bool` a C
-boolean.
+The modules in `sources.TRANSLATED_CLASS_MODULE_PATHS` are appended, with the attributes of their
+classes turned into C struct fields. `int` becomes a 64-bit integer, `float` a double, and `bool` a
+C boolean.
 """
 
 import ast
@@ -42,7 +42,7 @@ _SAFETY_CHECK_DECORATORS = [
 ]
 
 #: The limits of integers.
-_KNOWN_CONSTANTS = {"INTEGER_MAXIMUM": 2**63 - 1, "INTEGER_MINIMUM": -(2**63)}
+_INTEGER_LIMIT_CONSTANTS = {"INTEGER_MAXIMUM": 2**63 - 1, "INTEGER_MINIMUM": -(2**63)}
 
 
 class TranslationError(Exception):
@@ -68,10 +68,12 @@ def _without_docstring(body: list[ast.stmt]) -> list[ast.stmt]:
     return body[1:] if is_text else body
 
 
-class _CommandModule(ast.NodeTransformer):
+class _CommandModuleTranslator(ast.NodeTransformer):
     """The translator for one command module, which collects its commands' dependencies."""
 
-    def __init__(self, name: str, text: str, families: "dict[str, _CommandModule]") -> None:
+    def __init__(
+        self, name: str, text: str, families: "dict[str, _CommandModuleTranslator]"
+    ) -> None:
         self.name = name
         self.modules_by_name = families
         self.functions: dict[str, ast.FunctionDef] = {}
@@ -143,7 +145,10 @@ class _CommandModule(ast.NodeTransformer):
         """Evaluate a numeric or string constant."""
         expression = self.constants[name]
         used = {each.id for each in ast.walk(expression) if isinstance(each, ast.Name)}
-        names = {each: _KNOWN_CONSTANTS.get(each) or self._evaluate_constant(each) for each in used}
+        names = {
+            each: _INTEGER_LIMIT_CONSTANTS.get(each) or self._evaluate_constant(each)
+            for each in used
+        }
         return eval(ast.unparse(expression), {"__builtins__": {}, **names})
 
     # --- AST transformations ----------------------------------------------------------------------
@@ -192,9 +197,9 @@ class _CommandModule(ast.NodeTransformer):
 
 def translate_command_modules(modules: Mapping[str, str]) -> str:
     """Return the Cython source for the core commands in `modules` (name to source)."""
-    by_name: dict[str, _CommandModule] = {}
+    by_name: dict[str, _CommandModuleTranslator] = {}
     for name, text in sorted(modules.items()):
-        by_name[name] = _CommandModule(name, text, by_name)
+        by_name[name] = _CommandModuleTranslator(name, text, by_name)
     families = [*by_name.values()]
     for family in families:
         family.translate_commands()
@@ -239,7 +244,7 @@ def _needs_dynamic_dispatch(method: ast.FunctionDef) -> bool:
     return method.name.startswith("__") or isinstance(method.body[-1], ast.Raise)
 
 
-def _function_lines(function: ast.FunctionDef, *, is_method: bool) -> list[str]:
+def _translate_shared_function(function: ast.FunctionDef, *, is_method: bool) -> list[str]:
     """Return the Cython source of a function that both Python and C can call."""
     name, arguments = function.name, function.args
     parameters = ", ".join(
@@ -297,16 +302,20 @@ def translate_shared_module(text: str) -> str:
         elif isinstance(node, ast.AnnAssign) and node.value is not None:
             lines.append(f"cdef int64_t {ast.unparse(node.target)} = {ast.unparse(node.value)}")
         elif isinstance(node, ast.FunctionDef):
-            lines += ["", "", *_function_lines(node, is_method=False)]
+            lines += ["", "", *_translate_shared_function(node, is_method=False)]
         elif isinstance(node, ast.ClassDef):
             lines += ["", "", f"cdef class {node.name}:"]
-            lines += [f"    {line}".rstrip() for each in node.body for line in _member_lines(each)]
+            lines += [
+                f"    {line}".rstrip()
+                for each in node.body
+                for line in _translate_class_member(each)
+            ]
     return "\n".join([*lines, ""])
 
 
-def _member_lines(member: ast.stmt) -> list[str]:
+def _translate_class_member(member: ast.stmt) -> list[str]:
     if isinstance(member, ast.AnnAssign):
         return [f"cdef public {_c_type(member.annotation)} {ast.unparse(member.target)}"]
     if isinstance(member, ast.FunctionDef):
-        return ["", *_function_lines(member, is_method=True)]
+        return ["", *_translate_shared_function(member, is_method=True)]
     return []

@@ -41,7 +41,7 @@ class Chore:
     name: str
     step: ChoreStep
     #: Returns the amount of remaining work in any unit, such as keys. Must be cheap to call.
-    backlog: Callable[[], int]
+    measure_backlog: Callable[[], int]
     #: The backlog at which the chore receives the maximum share of time. May change at any time.
     backlog_for_max_share: int
     #: The share of time that the chore is guaranteed under any load.
@@ -74,7 +74,7 @@ class Chores:
     def __init__(self, timer: Callable[[], int]) -> None:
         self.timer = timer
         #: When the clients last got their turn while a chore was awake.
-        self._last_turn_ended_ns = 0
+        self._last_chore_turn_ended_ns = 0
         self._by_name: dict[str, Chore] = {}
         #: The chores that are waiting to run.
         self.awake_chores: list[Chore] = []
@@ -115,14 +115,14 @@ class Chores:
         now_ns = self.timer()
         chore.due_ns = max(chore.due_ns, now_ns)
         if not self.awake_chores:
-            self._last_turn_ended_ns = now_ns
+            self._last_chore_turn_ended_ns = now_ns
         self.awake_chores.append(chore)
         self.on_wake()
 
     def on_tick(self) -> None:
         """Wake the chores that have a backlog."""
         for chore in self:
-            if not chore.is_awake and chore.backlog():
+            if not chore.is_awake and chore.measure_backlog():
                 chore.wake()
 
     def reset_counts(self) -> None:
@@ -139,14 +139,14 @@ class Chores:
     def run_next(self) -> None:
         """Run one step, even if it isn't due. Call this when no client is waiting."""
         if self.awake_chores:
-            self._last_turn_ended_ns = self._run(
+            self._last_chore_turn_ended_ns = self._run(
                 min(self.awake_chores, key=_BY_DUE_TIME), _TURN_BASE_NS
             )
 
     def run_due(self) -> None:
         """Run only the steps that are due. Call this when clients are waiting."""
         started_ns = now_ns = self.timer()
-        turn_ns = min(max(_TURN_BASE_NS, started_ns - self._last_turn_ended_ns), _TURN_MAX_NS)
+        turn_ns = min(max(_TURN_BASE_NS, started_ns - self._last_chore_turn_ended_ns), _TURN_MAX_NS)
         done: list[Chore] = []
         while now_ns - started_ns < turn_ns:
             chore = min(
@@ -159,7 +159,7 @@ class Chores:
             now_ns = self._run(chore, turn_ns)
             if chore.is_once_per_turn:
                 done.append(chore)
-        self._last_turn_ended_ns = now_ns
+        self._last_chore_turn_ended_ns = now_ns
 
     def run_until(self, is_time_up: Callable[[], bool]) -> None:
         """Run steps until all chores sleep or time is up, on nodes without a scheduler."""
@@ -171,7 +171,7 @@ class Chores:
         timer = self.timer
         started_ns = timer()
         deadline_ns = started_ns + CHORE_STEP_MAX_NS
-        urgency = min(1.0, chore.backlog() / max(1, chore.backlog_for_max_share))
+        urgency = min(1.0, chore.measure_backlog() / max(1, chore.backlog_for_max_share))
         share = chore.min_time_share + urgency * max(
             0, _MAX_TIME_SHARE / len(self.awake_chores) - chore.min_time_share
         )

@@ -6,14 +6,14 @@ from ..core import ClockBase
 class Clock(ClockBase):
     """The time as the node sees it: constant during a command, a script or a transaction."""
 
-    __slots__ = ("are_clients_paused", "is_loading")
+    __slots__ = ("are_clients_paused", "is_loading_data")
 
     def __init__(self, now_ms: int = 0, monotonic_ms: int = 0) -> None:
         super().__init__(now_ms, monotonic_ms)
         #: Set while clients are paused. Expired keys are hidden but not deleted.
         self.are_clients_paused = False
         #: Set while data is being loaded. Nothing is deleted until loading finishes.
-        self.is_loading = False
+        self.is_loading_data = False
 
     @property
     def unfrozen_now_ms(self) -> int:
@@ -37,7 +37,7 @@ class Clock(ClockBase):
 
     def set_loading(self, is_loading: bool) -> None:
         """Set whether the data is being loaded."""
-        self.is_loading = is_loading
+        self.is_loading_data = is_loading
 
     def set_clients_paused(self, is_paused: bool) -> None:
         """Set whether clients are paused."""
@@ -48,4 +48,4 @@ class Clock(ClockBase):
 
         If the deadline is missed, another node may have replaced this one.
         """
-        self.tick_deadline_ms = deadline_ms
+        self.cluster_tick_deadline_ms = deadline_ms

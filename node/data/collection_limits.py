@@ -27,7 +27,7 @@ class CollectionLimits(EncodingLimits):
         for name, value in limits.items():
             setattr(self, name, value)
 
-    def register_producers(self, producers: IdempotentProducers) -> None:
+    def register_stream_producers(self, producers: IdempotentProducers) -> None:
         """Track the producers of a stream for as long as it exists."""
         self.stream_producers.add(producers)
 

@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from ..callbacks import do_nothing
 from ..core import NO_EVICTION, Codec
-from ..core.store.dictionaries import VALUE_MAX_BYTES, Dictionary, load_zstd
+from ..core.store.dictionaries import COMPRESSIBLE_MAX_BYTES, Dictionary, load_zstd
 from .chores import CHORE_STEP_MAX_NS, Chores
 from .database import Database
 from .defrag import Defrag
@@ -42,17 +42,17 @@ _DICTIONARIES_MAX: Final = 4
 _NEAR_LIMIT_DIVISOR: Final = 16
 #: A round starts when 1/N of `maxmemory` has been stored raw. In a full cache, raw values displace
 #: keys, so reads alone may thaw less than that. Even less is worth a round as a last resort.
-_ROUND_TRIGGER_RAW_DIVISOR: Final = 16
-_NEAR_LIMIT_TRIGGER_DIVISOR: Final = 64
-_PRE_EVICTION_TRIGGER_DIVISOR: Final = 1024
+_ROUND_START_RAW_BYTES_DIVISOR: Final = 16
+_NEAR_LIMIT_ROUND_START_DIVISOR: Final = 64
+_PRE_EVICTION_ROUND_DIVISOR: Final = 1024
 #: A cache stops being full when 1/N of `maxmemory` is free.
-_NOT_FULL_FREE_MEMORY_DIVISOR: Final = 8
+_CACHE_NOT_FULL_HEADROOM_DIVISOR: Final = 8
 #: Eviction may start when 1/N of `maxmemory` is free, because it keeps a reserve.
 _EVICTION_RESERVE_DIVISOR: Final = 128
 #: In a full cache, values may thaw until the limit is exceeded by 1/N of `maxmemory`.
 _DECOMPRESS_OVERSHOOT_DIVISOR: Final = 1024
 #: Unpacked values can't be sampled or compressed, so they may only take 1/N of `maxmemory`.
-_UNPACKED_BYTES_DIVISOR: Final = 16
+_UNPACKED_BYTES_MAX_DIVISOR: Final = 16
 #: A full cache only waits for a round if that or the previous one has freed 1/N of `maxmemory`.
 _ROUND_SAVINGS_MIN_DIVISOR: Final = 256
 #: Sampling stops at 1/N of `maxmemory` within these bounds, at this many values, or after looking
@@ -63,9 +63,9 @@ _SAMPLE_MAX_BYTES: Final = 2 << 20
 _SAMPLES_MAX: Final = 8000
 _SAMPLE_ATTEMPTS_MAX: Final = 50_000
 #: One sample in this many is used to measure the dictionary instead of to train it.
-_TEST_SAMPLE_STRIDE: Final = 8
+_HOLDOUT_SAMPLE_STRIDE: Final = 8
 #: A value with more copies than this among the samples is common, and may be used for both.
-_COMMON_VALUE_DUPLICATES: Final = 2
+_COMMON_VALUE_COUNT_THRESHOLD: Final = 2
 #: A dictionary is only used if it saves this fraction of the memory, and more than it costs.
 _MEMORY_SAVING_FRACTION_MIN: Final = 1 / 32
 #: A new dictionary must shrink the values to this fraction of their size with the current one.
@@ -77,8 +77,8 @@ _RETRAIN_RATIO_THRESHOLD: Final = 7 / 8
 #: when memory is close to the limit after growing by 1/N of `maxmemory`,
 _RETRAIN_GROWTH_DIVISOR: Final = 8
 #: and after a pause, measured in multiples of `maxmemory` written. It doubles within these bounds.
-_RETRAIN_INTERVAL_MIN: Final = 1 / 2
-_RETRAIN_INTERVAL_MAX: Final = 16
+_RETRAIN_MAXMEMORY_MULTIPLE_MIN: Final = 1 / 2
+_RETRAIN_MAXMEMORY_MULTIPLE_MAX: Final = 16
 _UNLIMITED_BYTES: Final = 1 << 62
 #: The amount of work between two reads of the clock, about 0.1 ms.
 _BYTES_PER_CLOCK_CHECK: Final = 8192
@@ -105,7 +105,7 @@ class Compression:
         self._own_keyspace = self._keyspace = keyspace
         self._defrag, self._timer, self._warn = defrag, timer, warn
         self.codec: Final = Codec(timer)
-        self._run_job: ThreadJobRunner = _run_synchronously
+        self._run_in_thread: ThreadJobRunner = _run_synchronously
         #: Called when `is_behind`, `used_bytes` or the size of the data may have changed.
         self.on_progress: Callable[[], None] = do_nothing
         self.training_count = self.training_ns = self.round_count = 0
@@ -113,14 +113,14 @@ class Compression:
         #: `maxmemory`, or 0 while compression is disabled.
         self._maxmemory_if_enabled = 0
         #: The part of `maxmemory` that isn't available for data.
-        self._overhead_bytes = 0
+        self._non_data_memory_bytes = 0
         #: The content of the current dictionary.
         self._dictionary_content: bytes | None = None
-        self._training_steps: Iterator[None] | None = None
+        self._training_generator: Iterator[None] | None = None
         #: The most recent job. It outlives a canceled training, and delays the next one.
         self._training_job: TrainingJob | None = None
         self._sample_bytes = 0
-        self._compression_round_steps: Iterator[None] | None = None
+        self._round_generator: Iterator[None] | None = None
         #: Whether all values have yet to be visited with the current dictionary.
         self._has_new_dictionary = False
         #: Whether the current or next round is expected to free enough to be worth waiting for.
@@ -128,15 +128,15 @@ class Compression:
         #: Whether writes would be rejected without the work in progress.
         self._would_reject_writes = False
         #: Whether keys were evicted since there was last plenty of room, and their latest count.
-        self._has_evicted, self._evicted_count = False, 0
+        self._has_evicted_recently, self._evicted_count = False, 0
         #: The part of the codec's `candidate_input_bytes` that is known not to be raw.
-        self._processed_input_bytes = 0
+        self._settled_input_bytes = 0
         #: The codec's `candidate_input_bytes` after the last training.
         self._input_bytes_at_last_training = 0
         #: The number of times that `maxmemory` must be written before the next training.
-        self._retrain_interval = 0.0
+        self._retrain_maxmemory_multiple = 0.0
         #: The lowest memory usage and the highest compression ratio since the last training.
-        self._min_data_bytes, self._best_ratio = 0, 1.0
+        self._lowest_data_bytes, self._best_ratio = 0, 1.0
         self._has_ratio_worsened = False
         #: The latest compression ratio that was measured while no work was pending.
         self._last_idle_compression_ratio: float | None = None
@@ -144,7 +144,7 @@ class Compression:
 
     def set_job_runner(self, run_job: ThreadJobRunner) -> None:
         """Train with `run_job` from now on, so that training doesn't block the clients."""
-        self._run_job = run_job
+        self._run_in_thread = run_job
 
     def configure(self, is_enabled: bool, maxmemory_bytes: int) -> None:
         """Apply the directives. May raise MissingLibraryError.
@@ -158,21 +158,21 @@ class Compression:
             self._keyspace.use_codec(self.codec)
         limit_bytes = maxmemory_bytes if is_enabled else 0
         if maxmemory_bytes != self._maxmemory_bytes:
-            self._min_data_bytes = 0
+            self._lowest_data_bytes = 0
         elif not self._maxmemory_if_enabled:
             # A cache that is already full keeps evicting, instead of waiting for the training.
-            self._min_data_bytes = self._data_bytes
+            self._lowest_data_bytes = self._data_bytes
         if limit_bytes != self._maxmemory_if_enabled and self._dictionary_content is None:
-            self._retrain_interval = 0
+            self._retrain_maxmemory_multiple = 0
         self._maxmemory_bytes, self._maxmemory_if_enabled = maxmemory_bytes, limit_bytes
         if not limit_bytes:
             self._cancel_training_and_round()
         self.on_tick()
         self.on_progress()
 
-    def set_overhead(self, size_bytes: int) -> None:
+    def set_non_data_memory(self, size_bytes: int) -> None:
         """Set the part of `maxmemory` that isn't available for data."""
-        self._overhead_bytes = size_bytes
+        self._non_data_memory_bytes = size_bytes
         self._update_thresholds()
 
     def set_loading_keyspace(self, keyspace: Keyspace | None) -> None:
@@ -183,7 +183,7 @@ class Compression:
         self._keyspace = keyspace or self._own_keyspace
         if keyspace is None:
             # The keys have moved to other databases, so a round has to start over.
-            self._compression_round_steps, self._has_new_dictionary = (
+            self._round_generator, self._has_new_dictionary = (
                 None,
                 self._dictionary_content is not None,
             )
@@ -196,13 +196,15 @@ class Compression:
         """Stop using the dictionary and the samples, which contain parts of the values."""
         self._cancel_training_and_round()
         self._adopt_dictionary(None)
-        self._retrain_interval = self._min_data_bytes = self.codec.uncompressed_written_bytes = 0
+        self._retrain_maxmemory_multiple = self._lowest_data_bytes = (
+            self.codec.uncompressed_written_bytes
+        ) = 0
         self._last_idle_compression_ratio = None
         self._update_thresholds()
         self.on_progress()
 
     def _cancel_training_and_round(self) -> None:
-        self._training_steps = self._compression_round_steps = None
+        self._training_generator = self._round_generator = None
         self._would_reject_writes = False
         if not self.is_training:
             self._training_job, self._sample_bytes = None, 0
@@ -223,24 +225,24 @@ class Compression:
         """Reset the statistics, for CONFIG RESETSTAT."""
         codec = self.codec
         self.training_count = self.training_ns = self.round_count = 0
-        codec.compressions = codec.expansions = codec.thaws = 0
-        codec.compressing_ns = codec.expanding_ns = 0
+        codec.compressions = codec.decompressions = codec.hot_decompressions = 0
+        codec.compressing_ns = codec.decompressing_ns = 0
 
     def on_tick(self) -> None:
         """Watch for changes in the data, and free a dictionary that is no longer needed."""
         if self._own_keyspace.codec is None:
             return
         _, value_count, saved_bytes = self.codec.usage_stats()
-        if self._training_steps is None and not self.is_training:
+        if self._training_generator is None and not self.is_training:
             self._training_job, self._sample_bytes = None, 0
         if self._dictionary_content is not None and not value_count:
             is_empty = not any(each.key_count() for each in self._databases())
             if is_empty or not self._maxmemory_if_enabled:
                 self.discard_dictionary()
-        self._min_data_bytes = min(self._min_data_bytes, self._data_bytes)
+        self._lowest_data_bytes = min(self._lowest_data_bytes, self._data_bytes)
         # Writes that were compressed immediately don't explain values that become raw later.
         settled_bytes = self.codec.candidate_input_bytes - self.codec.uncompressed_written_bytes
-        self._processed_input_bytes = max(self._processed_input_bytes, settled_bytes)
+        self._settled_input_bytes = max(self._settled_input_bytes, settled_bytes)
         # While there are two keyspaces, the codec's statistics cover both.
         is_settled = not (self._is_round_pending or self._is_packing_due)
         if self._is_memory_tight and self._keyspace is self._own_keyspace and is_settled:
@@ -311,10 +313,10 @@ class Compression:
             return False
         has_raw = (
             self.codec.uncompressed_written_bytes
-            > self._maxmemory_if_enabled // _PRE_EVICTION_TRIGGER_DIVISOR
+            > self._maxmemory_if_enabled // _PRE_EVICTION_ROUND_DIVISOR
         )
         if self._maxmemory_if_enabled and self._dictionary_content is not None and has_raw:
-            self._compression_round_steps = self._compression_round_steps or self._run_round()
+            self._round_generator = self._round_generator or self._run_round()
         self._would_reject_writes = True
         self._update_thresholds()
         self._would_reject_writes = self._is_worth_waiting_for
@@ -336,12 +338,15 @@ class Compression:
     @property
     def _is_memory_tight(self) -> bool:
         return (
-            bool(self._maxmemory_if_enabled) and self._data_bytes >= self.codec.compress_above_bytes
+            bool(self._maxmemory_if_enabled)
+            and self._data_bytes >= self.codec.compress_above_used_bytes
         )
 
     def _data_bytes_with_headroom(self, divisor: int) -> int:
         """Return the size of the data at which 1/`divisor` of `maxmemory` is free."""
-        return self._maxmemory_bytes - self._overhead_bytes - self._maxmemory_bytes // divisor
+        return (
+            self._maxmemory_bytes - self._non_data_memory_bytes - self._maxmemory_bytes // divisor
+        )
 
     @property
     def _is_near_limit(self) -> bool:
@@ -354,14 +359,16 @@ class Compression:
         return bool(self._own_keyspace.budget.eviction_order != NO_EVICTION)
 
     @property
-    def _is_full_cache(self) -> bool:
+    def _is_evicting_cache(self) -> bool:
         # A replica can't tell, because its primary evicts the keys.
-        return self._has_eviction_policy and (self._has_evicted or self._own_keyspace.is_replica)
+        return self._has_eviction_policy and (
+            self._has_evicted_recently or self._own_keyspace.is_replica
+        )
 
     @property
     def _would_start_evicting(self) -> bool:
         is_at_limit = self._data_bytes > self._data_bytes_with_headroom(_EVICTION_RESERVE_DIVISOR)
-        return is_at_limit and self._has_eviction_policy and not self._is_full_cache
+        return is_at_limit and self._has_eviction_policy and not self._is_evicting_cache
 
     @property
     def _would_evict_or_reject(self) -> bool:
@@ -370,7 +377,7 @@ class Compression:
     @property
     def _has_grown_enough_to_retrain(self) -> bool:
         return (
-            self._data_bytes - self._min_data_bytes
+            self._data_bytes - self._lowest_data_bytes
             >= self._maxmemory_if_enabled // _RETRAIN_GROWTH_DIVISOR
         )
 
@@ -388,27 +395,31 @@ class Compression:
     def _update_thresholds(self) -> None:
         """Set the thresholds that the core and the packer check."""
         codec, limit_bytes = self.codec, self._maxmemory_if_enabled
-        self._record_evictions()
-        unpacked_count = self._maxmemory_bytes // _UNPACKED_BYTES_DIVISOR // VALUE_MAX_BYTES
+        self._update_has_evicted()
+        unpacked_count = (
+            self._maxmemory_bytes // _UNPACKED_BYTES_MAX_DIVISOR // COMPRESSIBLE_MAX_BYTES
+        )
         if self._is_active:
-            self._own_keyspace.packer.set_unpacked_max(
+            self._own_keyspace.collection_packer.set_unpacked_max(
                 0 if self._would_evict_or_reject else unpacked_count
             )
         else:
-            self._own_keyspace.packer.set_unpacked_max(None)
-        codec.compress_above_bytes = limit_bytes // 2 if limit_bytes else _UNLIMITED_BYTES
+            self._own_keyspace.collection_packer.set_unpacked_max(None)
+        codec.compress_above_used_bytes = limit_bytes // 2 if limit_bytes else _UNLIMITED_BYTES
         if not self._maxmemory_bytes:
-            codec.decompress_below_bytes = _UNLIMITED_BYTES
-        elif not (self._is_full_cache and limit_bytes):
+            codec.decompress_below_used_bytes = _UNLIMITED_BYTES
+        elif not (self._is_evicting_cache and limit_bytes):
             # Leave the remaining memory to writes.
-            codec.decompress_below_bytes = self._data_bytes_with_headroom(_NEAR_LIMIT_DIVISOR)
+            codec.decompress_below_used_bytes = self._data_bytes_with_headroom(_NEAR_LIMIT_DIVISOR)
         else:
             # Hot keys must also thaw in a cache that stays at its limit.
             slack_bytes = limit_bytes // _DECOMPRESS_OVERSHOOT_DIVISOR
-            codec.decompress_below_bytes = limit_bytes - self._overhead_bytes + slack_bytes
+            codec.decompress_below_used_bytes = (
+                limit_bytes - self._non_data_memory_bytes + slack_bytes
+            )
         if not self._is_active:
             codec.uncompressed_written_max_bytes = _UNLIMITED_BYTES
-        elif self._is_worth_waiting_for or not (self._is_near_limit and self._is_full_cache):
+        elif self._is_worth_waiting_for or not (self._is_near_limit and self._is_evicting_cache):
             # The data may reach the limit before the next tick, so the loop has to ask first.
             codec.uncompressed_written_max_bytes = -1
         elif limit_bytes and self._dictionary_content is not None and self._is_round_useful:
@@ -416,12 +427,12 @@ class Compression:
         else:
             codec.uncompressed_written_max_bytes = _UNLIMITED_BYTES
 
-    def _record_evictions(self) -> None:
+    def _update_has_evicted(self) -> None:
         count = self._own_keyspace.budget.evicted_count
-        if self._data_bytes < self._data_bytes_with_headroom(_NOT_FULL_FREE_MEMORY_DIVISOR):
-            self._has_evicted = False
+        if self._data_bytes < self._data_bytes_with_headroom(_CACHE_NOT_FULL_HEADROOM_DIVISOR):
+            self._has_evicted_recently = False
         elif count > self._evicted_count:
-            self._has_evicted = True
+            self._has_evicted_recently = True
         self._evicted_count = count
 
     # --- the chore --------------------------------------------------------------------------------
@@ -430,19 +441,19 @@ class Compression:
         return [*self._keyspace.existing_databases(), *self._keyspace.import_staging_databases]
 
     @property
-    def _can_train(self) -> bool:
+    def _can_advance_training(self) -> bool:
         return self._is_training_pending and not self.is_training
 
     @property
     def _is_packing_due(self) -> bool:
         """Whether the packer is due, and memory is too tight to leave that to its own chore."""
         is_tight = self._is_active and (self._is_memory_tight or self._is_near_limit)
-        return is_tight and self._keyspace.packer.is_due
+        return is_tight and self._keyspace.collection_packer.is_step_due
 
     def _backlog(self) -> int:
         return int(
             self._is_packing_due
-            or self._can_train
+            or self._can_advance_training
             or (self._is_memory_tight and self._is_round_pending)
         )
 
@@ -450,15 +461,15 @@ class Compression:
         while self._backlog():
             if self._is_packing_due:
                 # Unpacked values count as memory but can't be sampled, which would spoil a trial.
-                self._keyspace.packer.step(is_time_up)
-            elif self._can_train:
-                self._training_steps = self._training_steps or self._train()
-                if next(self._training_steps, True):
-                    self._training_steps = None
+                self._keyspace.collection_packer.step(is_time_up)
+            elif self._can_advance_training:
+                self._training_generator = self._training_generator or self._train()
+                if next(self._training_generator, True):
+                    self._training_generator = None
             else:
-                self._compression_round_steps = self._compression_round_steps or self._run_round()
-                if next(self._compression_round_steps, True):
-                    self._compression_round_steps = None
+                self._round_generator = self._round_generator or self._run_round()
+                if next(self._round_generator, True):
+                    self._round_generator = None
             if is_time_up():
                 break
         # Compressed values move to other pages, and the space they leave must be returned in time.
@@ -474,13 +485,13 @@ class Compression:
     @property
     def _round_trigger_raw_bytes(self) -> int:
         if self._would_start_evicting:
-            return self._maxmemory_if_enabled // _PRE_EVICTION_TRIGGER_DIVISOR
-        max_bytes = self._maxmemory_if_enabled // _ROUND_TRIGGER_RAW_DIVISOR
+            return self._maxmemory_if_enabled // _PRE_EVICTION_ROUND_DIVISOR
+        max_bytes = self._maxmemory_if_enabled // _ROUND_START_RAW_BYTES_DIVISOR
         if not self._is_near_limit:
             return max_bytes
-        written_bytes = self.codec.candidate_input_bytes - self._processed_input_bytes
+        written_bytes = self.codec.candidate_input_bytes - self._settled_input_bytes
         return min(
-            max_bytes, self._maxmemory_if_enabled // _NEAR_LIMIT_TRIGGER_DIVISOR + written_bytes
+            max_bytes, self._maxmemory_if_enabled // _NEAR_LIMIT_ROUND_START_DIVISOR + written_bytes
         )
 
     @property
@@ -492,10 +503,10 @@ class Compression:
             self._has_new_dictionary
             or self.codec.uncompressed_written_bytes > self._round_trigger_raw_bytes
         )
-        return is_due or self._compression_round_steps is not None
+        return is_due or self._round_generator is not None
 
     def _run_round(self) -> Iterator[None]:
-        self.codec.uncompressed_written_bytes, self._processed_input_bytes = (
+        self.codec.uncompressed_written_bytes, self._settled_input_bytes = (
             0,
             self.codec.candidate_input_bytes,
         )
@@ -521,14 +532,14 @@ class Compression:
     @property
     def _is_training_pending(self) -> bool:
         """Whether a training is running or due."""
-        if self._training_steps is not None:
+        if self._training_generator is not None:
             return True
         # Each dictionary is applied before the next is trained, so that old ones don't pile up.
         if self._has_new_dictionary or not self._is_memory_tight:
             return False
         written_bytes = self.codec.candidate_input_bytes - self._input_bytes_at_last_training
         return (
-            written_bytes >= self._retrain_interval * self._maxmemory_if_enabled
+            written_bytes >= self._retrain_maxmemory_multiple * self._maxmemory_if_enabled
             or self._has_ratio_worsened
             or (self._has_grown_enough_to_retrain and self._is_near_limit)
         )
@@ -536,14 +547,14 @@ class Compression:
     def _train(self) -> Iterator[None]:
         samples, memory_bytes = yield from self._collect_samples()
         sampled_at_bytes = self._data_bytes
-        tests = samples[::_TEST_SAMPLE_STRIDE]
-        del samples[::_TEST_SAMPLE_STRIDE]
+        tests = samples[::_HOLDOUT_SAMPLE_STRIDE]
+        del samples[::_HOLDOUT_SAMPLE_STRIDE]
         # A key can be drawn twice, and a dictionary that contains a test value only seems better.
         counts, tested = Counter(samples), set(tests)
         samples = [
             each
             for each in samples
-            if each not in tested or counts[each] > _COMMON_VALUE_DUPLICATES
+            if each not in tested or counts[each] > _COMMON_VALUE_COUNT_THRESHOLD
         ]
         del counts
         job = self._training_job = TrainingJob(samples, self._timer)
@@ -564,7 +575,7 @@ class Compression:
             job.dictionary_content,
         )
         # The data that has arrived since the sampling may be of another kind, so it's growth.
-        self._min_data_bytes = min(self._min_data_bytes, sampled_at_bytes)
+        self._lowest_data_bytes = min(self._lowest_data_bytes, sampled_at_bytes)
 
     def _collect_samples(self) -> Generator[None, None, tuple[list[bytes], float]]:
         """Return random values, and the memory that the tested share of them stands for."""
@@ -589,11 +600,11 @@ class Compression:
             attempts += _SAMPLE_BATCH_SIZE
             yield
         key_count = max(1, sum(each.key_count() for each in self._databases()))
-        return samples, max(1.0, self._data_bytes / key_count * attempts / _TEST_SAMPLE_STRIDE)
+        return samples, max(1.0, self._data_bytes / key_count * attempts / _HOLDOUT_SAMPLE_STRIDE)
 
     def _start_training_job(self, job: TrainingJob) -> None:
         try:
-            self._run_job(job.run, self._on_job_done)
+            self._run_in_thread(job.run, self._on_job_done)
         except (RuntimeError, OSError) as failure:
             self._warn(
                 f"Cannot start a thread for value compression: {failure}. Clients have to wait "
@@ -619,23 +630,23 @@ class Compression:
             else _NEW_DICTIONARY_SIZE_RATIO_MAX
         )
         is_better = is_first or (
-            trial.new_dictionary_result_bytes
-            <= max_size_ratio * trial.current_dictionary_result_bytes
+            trial.bytes_with_new_dictionary <= max_size_ratio * trial.bytes_with_current_dictionary
             and self.codec.usage_stats()[0] < _DICTIONARIES_MAX
         )
         is_worthwhile = trial.memory_saving_fraction >= max(
             _MEMORY_SAVING_FRACTION_MIN, 2 * DICTIONARY_MEMORY_BYTES / self._maxmemory_if_enabled
         )
         if is_better and is_worthwhile and self._adopt_dictionary(content):
-            self._retrain_interval, self._is_round_useful = (
+            self._retrain_maxmemory_multiple, self._is_round_useful = (
                 0,
                 is_first or self._has_grown_enough_to_retrain,
             )
-        self._retrain_interval = min(
-            max(_RETRAIN_INTERVAL_MIN, 2 * self._retrain_interval), _RETRAIN_INTERVAL_MAX
+        self._retrain_maxmemory_multiple = min(
+            max(_RETRAIN_MAXMEMORY_MULTIPLE_MIN, 2 * self._retrain_maxmemory_multiple),
+            _RETRAIN_MAXMEMORY_MULTIPLE_MAX,
         )
         self._input_bytes_at_last_training = self.codec.candidate_input_bytes
-        self._min_data_bytes, self._best_ratio, self._has_ratio_worsened = (
+        self._lowest_data_bytes, self._best_ratio, self._has_ratio_worsened = (
             self._data_bytes,
             1.0,
             False,
@@ -644,7 +655,7 @@ class Compression:
     def _adopt_dictionary(self, content: bytes | None) -> bool:
         if not self.codec.set_dictionary(content):
             return False
-        self._dictionary_content, self._compression_round_steps = content, None
+        self._dictionary_content, self._round_generator = content, None
         self._has_new_dictionary = content is not None
         self._best_ratio, self._has_ratio_worsened = 1.0, False
         return True

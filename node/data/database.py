@@ -39,6 +39,7 @@ class Database(Store):
     """One numbered database."""
 
     __slots__ = (
+        "collection_packer",
         "expired_field_count",
         "extension_metadata",
         "extension_scratch_data",
@@ -46,8 +47,7 @@ class Database(Store):
         "lazy_free",
         "on_field_ttl_index_growth",
         "on_keys_expired",
-        "packer",
-        "replica_volatile_keys",
+        "replica_local_ttl_keys",
         "volatile_hashes",
     )
 
@@ -68,13 +68,13 @@ class Database(Store):
         super().__init__(clock, effects, budget or MemoryBudget(), seed)
         self.index = index
         #: Tracks the unpacked collections.
-        self.packer = CollectionPacker()
+        self.collection_packer = CollectionPacker()
         #: Frees large objects in steps; None outside a node.
         self.lazy_free: LazyFree | None = None
-        self.limits = DEFAULT_COLLECTION_LIMITS
+        self.encoding_limits = DEFAULT_COLLECTION_LIMITS
         #: Keys whose TTL was set by a client of a writable replica. The primary won't delete them,
         #: so the replica must. None on a primary.
-        self.replica_volatile_keys: dict[bytes, None] | None = None
+        self.replica_local_ttl_keys: dict[bytes, None] | None = None
         self.expired_field_count = 0
         #: Extension metadata, which is replicated and persisted.
         self.extension_metadata: dict[bytes, ExtensionMetadata] = {}
@@ -95,11 +95,11 @@ class Database(Store):
             self.remove_expired(key)
 
     def _on_value_unpacked(self, key: bytes) -> None:
-        self.packer.record_unpacked(self, key)
+        self.collection_packer.record_unpacked(self, key)
 
     def _on_decompressed_over_budget(self, key: bytes) -> None:
-        self.packer.record_unpacked(self, key, is_overflow=True)
-        if self.packer.is_due and self.codec is not None:
+        self.collection_packer.record_unpacked(self, key, is_overflow=True)
+        if self.collection_packer.is_step_due and self.codec is not None:
             self.codec.uncompressed_written_max_bytes = (
                 -1
             )  # Don't let the loop evict keys to make room for it.
@@ -120,7 +120,7 @@ class Database(Store):
 
     def _on_collection_stored(self, key: bytes, value: Value) -> None:
         if type(value) is not bytearray:
-            self.packer.record_unpacked(self, key)
+            self.collection_packer.record_unpacked(self, key)
         self.track_field_expiry(key, value)
 
     def track_field_expiry(self, key: bytes, value: Value) -> None:
@@ -142,7 +142,10 @@ class Database(Store):
         """Return whether this node decides when expired keys and hash fields are deleted."""
         clock = self.clock
         return not (
-            self.is_replica or clock.is_replaying or clock.are_clients_paused or clock.is_loading
+            self.is_replica
+            or clock.is_replaying
+            or clock.are_clients_paused
+            or clock.is_loading_data
         )
 
     def expire_fields(self, key: bytes) -> bool:
@@ -165,7 +168,7 @@ class Database(Store):
         if effects.has_consumers:
             for start in range(0, len(expired_fields), _FIELDS_PER_HDEL):
                 chunk = expired_fields[start : start + _FIELDS_PER_HDEL]
-                effects.propagate_before(self.index, (b"HDEL", key, *chunk))
+                effects.propagate_before_current(self.index, (b"HDEL", key, *chunk))
             effects.record_change(self.index, key, "h", b"hexpired")
             if effects.wants_hash_fields:
                 effects.attach_hash_fields(expired_fields)
@@ -230,9 +233,9 @@ class Database(Store):
 
     def _must_stay_compressed(self, key: bytes) -> bool:
         """Return whether a value is compressed or about to be, and there is no room to thaw it."""
-        if self.codec is None or self.budget.used_bytes < self.codec.decompress_below_bytes:
+        if self.codec is None or self.budget.used_bytes < self.codec.decompress_below_used_bytes:
             return False
-        return bool(self.saved_bytes(key)) or self.packer.awaits_recompression(self, key)
+        return bool(self.saved_bytes(key)) or self.collection_packer.awaits_recompression(self, key)
 
     def estimate_key_bytes(
         self, key: bytes, value: Value, samples: int = DEFAULT_SAMPLE_COUNT
@@ -255,7 +258,7 @@ class Database(Store):
 
     def overwrite_keeping_ttl(self, key: bytes, value: Value) -> None:
         """Set a value, preserving the TTL of an existing key (SET with KEEPTTL)."""
-        if self.get_for_write(key) is not None and self.effects.wants_misses:
+        if self.get_for_write(key) is not None and self.effects.wants_miss_and_new_events:
             self._on_overwriting(key, value)
         self.set_keeping_ttl(key, value)
 
@@ -269,8 +272,8 @@ class Database(Store):
     def expire_at(self, key: bytes, at_ms: int) -> None:
         """Set the expiration time of an existing key on behalf of a command."""
         self.set_expiry(key, at_ms)
-        if self.replica_volatile_keys is not None and not self.clock.is_replaying:
-            self.replica_volatile_keys[key] = None
+        if self.replica_local_ttl_keys is not None and not self.clock.is_replaying:
+            self.replica_local_ttl_keys[key] = None
 
     def remove_expired(self, key: bytes) -> None:
         """Delete an expired key, and propagate a `DEL` before the running command."""
@@ -304,24 +307,24 @@ class Database(Store):
 
     def clear(self) -> RemovedKeys:
         """Delete all keys and return them, so that the caller can free them."""
-        if self.replica_volatile_keys:
-            self.replica_volatile_keys.clear()
+        if self.replica_local_ttl_keys:
+            self.replica_local_ttl_keys.clear()
         if self.lazy_free is not None and (
             self.extension_metadata or self.volatile_hashes.used_bytes
         ):
             self.lazy_free.enqueue_object([self.extension_metadata, self.volatile_hashes])
         self.volatile_hashes = VolatileHashIndex()
         self.extension_metadata = {}
-        return self.take_slots()
+        return self.remove_keys_of_slots()
 
-    def take_slots(self, slots: list[int] | None = None) -> RemovedKeys:
+    def remove_keys_of_slots(self, slots: list[int] | None = None) -> RemovedKeys:
         """Remove all keys in the given slots (by default, in all slots).
 
         Return the removed keys, except any that a snapshot has taken over.
         """
         if self.saver is not None:
             self.saver.on_emptying_slots(slots)
-        return super().take_slots(slots)
+        return super().remove_keys_of_slots(slots)
 
     def adopt_slot(self, slot: int, other: Store) -> None:
         """Move a slot's keys here from another database. The slot must be empty here."""

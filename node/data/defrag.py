@@ -8,7 +8,7 @@ node also takes part in rounds that other nodes started.
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from ..core import PageStats, mark_pages_for_defrag, page_stats, release_page
+from ..core import PageStats, mark_pages_for_defrag, page_stats, release_empty_page
 from .chores import CHORE_STEP_MAX_NS, Chores
 from .database import Database
 from .keyspace import Keyspace
@@ -40,15 +40,15 @@ class Defrag:
         self._keyspace = keyspace
         self._loading_keyspace: Keyspace | None = None
         self._clock, self._timer = keyspace.clock, timer
-        self._round_steps: Iterator[None] | None = None
+        self._round_generator: Iterator[None] | None = None
         #: `PageStats.marked_page_count` at the start of the last pass over the keys, and the time
         #: that pass ended.
         self._marked_pages_at_last_pass = page_stats().marked_page_count
         self._last_pass_ended_ms = self._clock.monotonic_ms
         #: The last time that there were only a few empty pages.
-        self._few_empty_pages_at_ms = self._clock.monotonic_ms
+        self._last_had_few_empty_pages_ms = self._clock.monotonic_ms
         #: `PageStats.unused_bytes` after the last `catch_up`.
-        self._unused_bytes = 0
+        self._unused_bytes_after_catch_up = 0
         self._is_only_node_in_process = False
         #: The number of chunks that this node has moved.
         self.moved_chunk_count = 0
@@ -57,7 +57,7 @@ class Defrag:
     @property
     def is_running(self) -> bool:
         """Whether a round is in progress."""
-        return self._round_steps is not None
+        return self._round_generator is not None
 
     def count_all_pages_as_own(self) -> None:
         """Count all pages toward this node's limit, as it's the only node in the process."""
@@ -93,15 +93,15 @@ class Defrag:
         if not self._keyspace.budget.is_fragmented:
             return
         # Large values fragment memory quickly, so scale the work to keep up with them.
-        grown_bytes = page_stats().unused_bytes - self._unused_bytes
+        grown_bytes = page_stats().unused_bytes - self._unused_bytes_after_catch_up
         steps = max(1, min(grown_bytes // _UNUSED_BYTES_PER_CATCH_UP_STEP, _CATCH_UP_STEPS_MAX))
         self._reclaim_until(self._timer() + steps * CHORE_STEP_MAX_NS)
-        self._unused_bytes = page_stats().unused_bytes
+        self._unused_bytes_after_catch_up = page_stats().unused_bytes
 
     def _reclaim_until(self, deadline_ns: int) -> None:
         budget, timer = self._keyspace.budget, self._timer
         while page_stats().empty_page_bytes > _EMPTY_PAGES_KEPT_BYTES:
-            release_page()
+            release_empty_page()
             if not budget.is_fragmented or timer() >= deadline_ns:
                 return
         if self._step(lambda: timer() >= deadline_ns):
@@ -116,7 +116,7 @@ class Defrag:
     def _backlog(self) -> int:
         """Return the number of bytes that can be freed now."""
         use = page_stats()
-        is_due = self._round_steps is not None or self._is_round_due(use)
+        is_due = self._round_generator is not None or self._is_round_due(use)
         return self._releasable_empty_bytes(use) + (
             use.reclaimable_bytes + use.marked_for_defrag_bytes if is_due else 0
         )
@@ -131,24 +131,25 @@ class Defrag:
 
     def _releasable_empty_bytes(self, use: PageStats) -> int:
         if use.empty_page_bytes <= _EMPTY_PAGES_KEPT_BYTES:
-            self._few_empty_pages_at_ms = self._clock.monotonic_ms
+            self._last_had_few_empty_pages_ms = self._clock.monotonic_ms
         is_old = (
-            self._clock.monotonic_ms >= self._few_empty_pages_at_ms + _EMPTY_PAGE_RELEASE_DELAY_MS
+            self._clock.monotonic_ms
+            >= self._last_had_few_empty_pages_ms + _EMPTY_PAGE_RELEASE_DELAY_MS
         )
         return use.empty_page_bytes - _EMPTY_PAGES_KEPT_BYTES if is_old else 0
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
-        while self._releasable_empty_bytes(page_stats()) and release_page():
+        while self._releasable_empty_bytes(page_stats()) and release_empty_page():
             if is_time_up():
                 return True
-        if self._round_steps is None:
+        if self._round_generator is None:
             if not self._is_round_due(page_stats()):
                 return False
-            self._round_steps = self._run_round()
-        for _ in self._round_steps:
+            self._round_generator = self._run_round()
+        for _ in self._round_generator:
             if is_time_up():
                 return True
-        self._round_steps = None
+        self._round_generator = None
         return self._is_round_due(page_stats())
 
     def _run_round(self) -> Iterator[None]:

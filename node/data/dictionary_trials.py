@@ -35,15 +35,15 @@ class DictionaryTrial:
     """The total size of some test values: raw, with the current dictionary, and with a new one."""
 
     raw_bytes: int
-    current_dictionary_result_bytes: int
-    new_dictionary_result_bytes: int
+    bytes_with_current_dictionary: int
+    bytes_with_new_dictionary: int
     #: The node's memory for as many keys as it took to find these values.
     sampled_keys_memory_bytes: float
 
     @property
     def memory_saving_fraction(self) -> float:
         """The fraction of the memory that the new dictionary saves, compared with none."""
-        return (self.raw_bytes - self.new_dictionary_result_bytes) / self.sampled_keys_memory_bytes
+        return (self.raw_bytes - self.bytes_with_new_dictionary) / self.sampled_keys_memory_bytes
 
 
 def compressed_size(dictionary: Dictionary | None, value: bytes) -> int:

@@ -20,7 +20,7 @@ _DIGEST_BYTES: Final = 20
 EMPTY_DIGEST: Final = bytes(_DIGEST_BYTES)
 
 #: Takes the current digest and a value; returns the digest including the value.
-ValueDigest = Callable[[bytes, Any], bytes]
+ValueDigestFunction = Callable[[bytes, Any], bytes]
 
 
 def xor_digest(digest: bytes, data: bytes) -> bytes:
@@ -91,7 +91,7 @@ def _digest_stream(digest: bytes, value: StreamValue) -> bytes:
 
 
 #: Class -> (Redis' type number, the function that adds a value).
-_DIGESTERS_BY_TYPE: Final[dict[type, tuple[int, ValueDigest]]] = {
+_DIGESTERS_BY_TYPE: Final[dict[type, tuple[int, ValueDigestFunction]]] = {
     bytes: (0, _digest_string),
     bytearray: (0, _digest_string),
     ListValue: (1, _digest_list),

@@ -21,7 +21,7 @@ from attrs import define
 
 from ...slots.hashing import slots_of
 from ..core import EffectsBase
-from ..resp.encoder import has_large_string, pack_bulks
+from ..resp.encoder import has_large_string, pack_bulk_array
 
 #: Event classes that are only recorded if a consumer requests them: key miss, new key, overwritten
 #: value and changed type.
@@ -128,10 +128,10 @@ class Effects(EffectsBase):
 
     __slots__ = (
         "_commands",
+        "_encoded_command_callbacks",
         "_events",
         "_flushed_databases",
         "_replacement_commands",
-        "_stream_consumers",
         "_watch_counts_by_slot",
         "consumers",
         "on_delete_of_missing_key",
@@ -158,7 +158,7 @@ class Effects(EffectsBase):
         #: The number of marks on each marked slot.
         self._watch_counts_by_slot: dict[int, int] = {}
         #: The `on_encoded_commands` callbacks of the consumers that provide one.
-        self._stream_consumers: tuple[Callable[[int, bytes], None], ...] = ()
+        self._encoded_command_callbacks: tuple[Callable[[int, bytes], None], ...] = ()
 
     @property
     def has_undelivered_commands(self) -> bool:
@@ -207,9 +207,13 @@ class Effects(EffectsBase):
             else:
                 stream_consumers += (interest.on_encoded_commands,)
         self.has_consumers = bool(self.consumers)
-        self.wants_events, self.wants_misses, self.wants_hash_fields = events, misses, fields
-        self.wants_full_effects, self._stream_consumers = wants_all, stream_consumers
-        self.has_stream_consumers = wants_all or bool(stream_consumers)
+        self.wants_events, self.wants_miss_and_new_events, self.wants_hash_fields = (
+            events,
+            misses,
+            fields,
+        )
+        self.wants_full_effects, self._encoded_command_callbacks = wants_all, stream_consumers
+        self.has_propagation_consumers = wants_all or bool(stream_consumers)
 
     def record_change(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record a changed key (called by `Database.record_change` while there are consumers)."""
@@ -224,7 +228,9 @@ class Effects(EffectsBase):
 
     def record_event(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record an event that didn't change a value."""
-        if self.wants_misses or (self.wants_events and kind not in OPT_IN_EVENT_CLASSES):
+        if self.wants_miss_and_new_events or (
+            self.wants_events and kind not in OPT_IN_EVENT_CLASSES
+        ):
             self.has_pending_effects = True
             self._events.append((kind, event, key, database, ()))
 
@@ -253,7 +259,7 @@ class Effects(EffectsBase):
                 PropagatedCommand(database, args, audience) for args in commands
             )
 
-    def propagate_before(self, database: int, args: Sequence[bytes]) -> None:
+    def propagate_before_current(self, database: int, args: Sequence[bytes]) -> None:
         """Propagate a command before those of the running command (lazy expiry, eviction)."""
         if self.has_consumers:
             self.has_pending_effects = True
@@ -261,7 +267,7 @@ class Effects(EffectsBase):
 
     def record_removal(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record that a key has expired or was evicted, and propagate a DEL."""
-        self.propagate_before(database, (b"DEL", key))
+        self.propagate_before_current(database, (b"DEL", key))
         self.record_change(database, key, kind, event)
 
     def report_removals(self, database: int, keys: list[bytes], kind: str, event: bytes) -> None:
@@ -322,7 +328,7 @@ class Effects(EffectsBase):
             or self.nesting_depth
             or has_large_string(args)
         ):
-            self.propagate_encoded(database, pack_bulks(tuple(args)))
+            self.propagate_encoded(database, pack_bulk_array(tuple(args)))
             return
         self.finish_command(database, args, dirty_before)
         self.deliver()
@@ -330,7 +336,7 @@ class Effects(EffectsBase):
     def propagate_encoded(self, database: int, encoded: bytes) -> None:
         """Propagate independent commands unchanged. Don't call this if `wants_all` is set."""
         self.has_untracked_writes = True
-        for consume in self._stream_consumers:
+        for consume in self._encoded_command_callbacks:
             consume(database, encoded)
 
     # --- delivery ---------------------------------------------------------------------------------

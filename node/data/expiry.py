@@ -29,17 +29,17 @@ class _ExpiryCursor:
     """The scan position in one database, and statistics on recent batches."""
 
     __slots__ = (
+        "batches_left_in_sample",
         "decayed_checked_count",
         "decayed_expired_count",
+        "keys_left_in_sample",
         "position",
-        "remaining_batches",
-        "remaining_keys",
     )
 
     def __init__(self) -> None:
         self.position = 0
         #: The number of keys and batches remaining in this tick's sample.
-        self.remaining_keys = self.remaining_batches = 0
+        self.keys_left_in_sample = self.batches_left_in_sample = 0
         #: Exponentially decaying counts, so that older batches have less weight.
         self.decayed_checked_count = self.decayed_expired_count = 0.0
 
@@ -52,8 +52,8 @@ class _ExpiryCursor:
         )
 
     def record_batch(self, checked: int, expired: int, batch: int) -> None:
-        self.remaining_keys -= checked
-        self.remaining_batches -= 1
+        self.keys_left_in_sample -= checked
+        self.batches_left_in_sample -= 1
         decay = 1 - batch / _SAMPLE_SIZE
         self.decayed_checked_count, self.decayed_expired_count = (
             self.decayed_checked_count * decay + checked,
@@ -82,11 +82,11 @@ class ExpiryCycle:
         self._tolerated_expired_fraction = (11 - effort) / 100
         volatile_count = 0
         for database in self._keyspace.existing_databases() if self._may_run() else ():
-            count = len(database.replica_volatile_keys or ())
+            count = len(database.replica_local_ttl_keys or ())
             count = count if database.is_replica else database.volatile_key_count
             if count:
                 cursor = self._cursors.setdefault(database, _ExpiryCursor())
-                cursor.remaining_keys, cursor.remaining_batches = (
+                cursor.keys_left_in_sample, cursor.batches_left_in_sample = (
                     min(count, _SAMPLE_SIZE),
                     _SAMPLE_BATCHES_MAX,
                 )
@@ -109,7 +109,7 @@ class ExpiryCycle:
             cursor = due.pop(database)
             self._run_batch(database, cursor)
             if database.volatile_key_count and (
-                (cursor.remaining_keys > 0 and cursor.remaining_batches > 0)
+                (cursor.keys_left_in_sample > 0 and cursor.batches_left_in_sample > 0)
                 or (
                     cursor.decayed_expired_count >= 1
                     and cursor.expired_fraction >= self._tolerated_expired_fraction
@@ -144,7 +144,7 @@ def _find_expired_replica_keys(database: Database, limit: int) -> tuple[int, lis
 
     Return the number of keys checked and a list of the expired keys.
     """
-    replica_keys = database.replica_volatile_keys or {}
+    replica_keys = database.replica_local_ttl_keys or {}
     checked, expired = list(islice(replica_keys, limit)), []
     for key in checked:
         del replica_keys[key]

@@ -21,7 +21,7 @@ from .keyspace import Keyspace
 _BATCH_SIZE: Final = 128
 #: The fraction of a busy node's time that this chore gets. It's fixed because the number of expired
 #: fields is unknown.
-_TIME_SHARE: Final = 0.25
+_CHORE_TIME_SHARE: Final = 0.25
 #: The number of hashes to check for existence on each tick.
 _HASHES_CHECKED_PER_TICK: Final = 1000
 #: The backlog of the sweep is measured in units of this many entries.
@@ -44,7 +44,7 @@ def _stale_index_entry_backlog(db: Database) -> int:
     count = len(db.volatile_hashes)
     # After a mass deletion, there are clearly more entries than keys.
     surplus = count - db.key_count() - count // 8
-    return max(int(db.volatile_hashes.entries_to_sweep), surplus) // _SWEEP_BACKLOG_UNIT_ENTRIES
+    return max(int(db.volatile_hashes.sweep_backlog), surplus) // _SWEEP_BACKLOG_UNIT_ENTRIES
 
 
 def _has_fields_to_expire(db: Database) -> bool:
@@ -57,7 +57,9 @@ class FieldExpiryCycle:
 
     def __init__(self, keyspace: Keyspace, chores: Chores, may_run: Callable[[], bool]) -> None:
         self._keyspace, self._may_run = keyspace, may_run
-        chores.add("field_expiry", self._step, self._backlog, high_backlog=16, share=_TIME_SHARE)
+        chores.add(
+            "field_expiry", self._step, self._backlog, high_backlog=16, share=_CHORE_TIME_SHARE
+        )
         #: The position of the database that was swept on the last tick.
         self._last_swept_db_index = 0
 

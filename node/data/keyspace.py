@@ -24,7 +24,7 @@ _FIELD_INDEX_REMEASURE_BYTES: Final = 16 * 1024
 
 def _set_role(database: Database, is_replica: bool) -> None:
     database.is_replica = is_replica
-    database.replica_volatile_keys = {} if is_replica else None
+    database.replica_local_ttl_keys = {} if is_replica else None
 
 
 class Keyspace:
@@ -42,8 +42,8 @@ class Keyspace:
         self.rng = rng
         self.effects = Effects()
         #: The limits that all collections refer to.
-        self.limits = limits
-        self.packer = CollectionPacker()
+        self.encoding_limits = limits
+        self.collection_packer = CollectionPacker()
         #: Set by the node before it uses any database.
         self.lazy_free: LazyFree | None = None
         self.is_cluster_mode = clustered
@@ -68,7 +68,7 @@ class Keyspace:
         #: 64 bits for the random generator and 128 bits for the secret key order. All databases
         #: share the seed so that key tables can be moved between them.
         self._seed = rng.getrandbits(192)
-        self._measures_memory = False
+        self._tracks_collection_sizes = False
         self._access_metric = TRACK_IDLE_TIME_ONLY
         self._lfu_factor, self._lfu_decay_minutes = 10, 1
         #: The state of the adaptive eviction policy, if it's enabled.
@@ -87,14 +87,17 @@ class Keyspace:
     def new_database(self, index: int, effects: Effects) -> Database:
         """Create a database with the shared settings, without making it visible."""
         database = Database(index, self.clock, effects, self.budget, self._seed)
-        database.packer, database.limits = self.packer, self.limits
+        database.collection_packer, database.encoding_limits = (
+            self.collection_packer,
+            self.encoding_limits,
+        )
         database.on_keys_expired, database.lazy_free = self._count_expired, self.lazy_free
         database.on_field_ttl_index_growth, database.codec = (
             self._count_field_index_growth,
             self.codec,
         )
         database.database_hash_salt = index * 0x9E3779B97F4A7C15 % (1 << 44)
-        database.set_collection_accounting(self._measures_memory)
+        database.set_collection_accounting(self._tracks_collection_sizes)
         self._configure_access_tracking(database)
         return database
 
@@ -198,9 +201,9 @@ class Keyspace:
         for database in self._databases.values():
             database.is_no_touch = is_paused
 
-    def set_memory_measuring(self, is_enabled: bool) -> None:
+    def set_collection_accounting(self, is_enabled: bool) -> None:
         """Start or stop measuring the memory of collections. Starting visits every key."""
-        self._measures_memory = is_enabled
+        self._tracks_collection_sizes = is_enabled
         for database in (*self._databases.values(), *self.import_staging_databases):
             database.set_collection_accounting(is_enabled)
 
@@ -210,7 +213,9 @@ class Keyspace:
         for database in self._databases.values():
             for name, each in database.extension_metadata.items():
                 size_bytes += (
-                    len(name) + each.command_bytes + getattr(each.built_object, "used_bytes", 0)
+                    len(name)
+                    + each.command_memory_bytes
+                    + getattr(each.built_object, "used_bytes", 0)
                 )
             for entry in database.extension_scratch_data.values():
                 if hasattr(entry, "expire"):
@@ -237,15 +242,15 @@ class Keyspace:
         for source in other.existing_databases():
             database = self.database(source.index)
             database.swap_keys_with(source)
-            database.set_collection_accounting(self._measures_memory)
+            database.set_collection_accounting(self._tracks_collection_sizes)
             self._configure_access_tracking(database)
         self.measure_field_ttl_index()
 
-    def swap(self, first: int, second: int) -> None:
+    def swap_databases(self, first: int, second: int) -> None:
         """Swap the contents of two databases. Sessions keep their database numbers."""
         one, other = self.database(first), self.database(second)
         one.swap_keys_with(other)
-        one.replica_volatile_keys, other.replica_volatile_keys = (
-            other.replica_volatile_keys,
-            one.replica_volatile_keys,
+        one.replica_local_ttl_keys, other.replica_local_ttl_keys = (
+            other.replica_local_ttl_keys,
+            one.replica_local_ttl_keys,
         )

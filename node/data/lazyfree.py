@@ -29,14 +29,14 @@ _LEAF_TYPES: Final = frozenset({bytes, bytearray, int, float, bool, str, tuple, 
 _OWN_MODULE_PREFIX: Final = "clustrio.node."
 
 
-def _refcount_of_last(items: list[object]) -> int:
+def _refcount_of_last_item(items: list[object]) -> int:
     """Return the reference count of a list's last item, including temporary references."""
     return getrefcount(items[-1])
 
 
 #: The count for an object that only the list refers to. It is measured, because versions of Python
 #: differ in which temporary references they count.
-_UNSHARED_REFCOUNT: Final = _refcount_of_last([object()])
+_UNSHARED_REFCOUNT: Final = _refcount_of_last_item([object()])
 
 
 class LazyFree:
@@ -51,7 +51,7 @@ class LazyFree:
         )
 
     @property
-    def is_busy(self) -> bool:
+    def has_pending_objects(self) -> bool:
         """Whether any objects are waiting to be freed."""
         return bool(self._garbage)
 
@@ -89,7 +89,7 @@ class LazyFree:
         garbage = self._garbage
         steps = 0
         while garbage:
-            if _refcount_of_last(garbage) <= _UNSHARED_REFCOUNT:
+            if _refcount_of_last_item(garbage) <= _UNSHARED_REFCOUNT:
                 steps += self._free_partially(garbage.pop())
             else:
                 garbage.pop()

@@ -64,7 +64,7 @@ class LoadCompressor:
     @contextmanager
     def using_keyspace(self, keyspace: Keyspace) -> Iterator[None]:
         """Compress a keyspace that is being loaded next to the node's own, instead of that one."""
-        keyspace.set_memory_measuring(self._keyspace.codec is not None)
+        keyspace.set_collection_accounting(self._keyspace.codec is not None)
         self._compression.set_loading_keyspace(keyspace)
         self._defrag.set_loading_keyspace(keyspace)
         try:

@@ -23,9 +23,9 @@ class ExtensionMetadata:
     #: The object that the extension has built from the command; None until then.
     built_object: Any = None
     #: The memory used by the command.
-    command_bytes: int = field(init=False)
+    command_memory_bytes: int = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.command_bytes = _ENTRY_OVERHEAD_BYTES + sum(
+        self.command_memory_bytes = _ENTRY_OVERHEAD_BYTES + sum(
             _ARG_OVERHEAD_BYTES + len(arg) for arg in self.recreate_command
         )

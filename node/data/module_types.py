@@ -144,7 +144,7 @@ class Value:
         _TYPES_BY_NAME[name] = cls
         shown, encoding = map(str.encode, shown_as or (name, "raw"))
         register_value_type(
-            cls, ValueType(shown, lambda value: encoding, _copy, _single_element_count)
+            cls, ValueType(shown, lambda value: encoding, _copy, _count_as_one_element)
         )
 
     @classmethod
@@ -256,5 +256,5 @@ def _copy(value: Value) -> Value:
     return value.copy()
 
 
-def _single_element_count(value: object) -> int:
+def _count_as_one_element(value: object) -> int:
     return 1

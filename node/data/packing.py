@@ -19,7 +19,7 @@ from typing import Final
 
 from ..callbacks import do_nothing
 from ..core import Store
-from ..core.store.dictionaries import VALUE_MAX_BYTES, VALUE_MIN_BYTES
+from ..core.store.dictionaries import COMPRESSIBLE_MAX_BYTES, COMPRESSIBLE_MIN_BYTES
 from .chores import Chores
 
 #: The number of collections that stay unpacked.
@@ -57,7 +57,7 @@ class CollectionPacker:
         """Register the collection under `key`, which is in use, unless it is already waiting."""
         if is_overflow or (database, key) not in self._unpacked_keys:
             self._unpacked_keys[database, key] = is_overflow
-        if self.is_due:
+        if self.is_step_due:
             self._wake_chore()
 
     def awaits_recompression(self, database: Store, key: bytes) -> bool:
@@ -65,7 +65,7 @@ class CollectionPacker:
         return self._unpacked_keys.get((database, key), False)
 
     @property
-    def is_due(self) -> bool:
+    def is_step_due(self) -> bool:
         """Whether enough collections are waiting to make a step worthwhile."""
         return (
             len(self._unpacked_keys)
@@ -92,7 +92,7 @@ class CollectionPacker:
 
 def _pack(database: Store, key: bytes) -> None:
     value = None if database.codec is None else database.get_even_if_expired(key)
-    if type(value) is bytearray and VALUE_MIN_BYTES <= len(value) <= VALUE_MAX_BYTES:
+    if type(value) is bytearray and COMPRESSIBLE_MIN_BYTES <= len(value) <= COMPRESSIBLE_MAX_BYTES:
         # A `bytearray` object can't be compressed. At this size, `bytes` has the same encoding.
         database.set_without_event(key, bytes(value))
     else:

@@ -9,7 +9,7 @@ EXEC, so that readers apply them atomically. As in Redis, the SELECT goes inside
 from collections.abc import Sequence
 from typing import Final
 
-from ..resp.encoder import bulk_array_chunks, join_small_chunks, pack_bulks
+from ..resp.encoder import bulk_array_chunks, join_small_chunks, pack_bulk_array
 from .effects import EffectBatch, PropagationTarget
 
 _MULTI: Final = b"*1\r\n$5\r\nMULTI\r\n"
@@ -18,7 +18,7 @@ _EXEC: Final = b"*1\r\n$4\r\nEXEC\r\n"
 
 def encode_command(args: Sequence[bytes]) -> bytes:
     """Encode a command as an array of bulk strings."""
-    return pack_bulks(tuple(args))
+    return pack_bulk_array(tuple(args))
 
 
 class CommandStream:

@@ -81,7 +81,7 @@ def _identity(value: bytes) -> bytes:
     return value
 
 
-def _single_element_count(value: object) -> int:
+def _count_as_one_element(value: object) -> int:
     return 1
 
 
@@ -119,20 +119,20 @@ def _copy_stream(value: StreamValue) -> StreamValue:
                     group_copy,
                     group.current_pending_id,
                     consumer_copy,
-                    group.delivered_at_ms,
-                    group.delivery_count,
+                    group.current_delivered_at_ms,
+                    group.current_delivery_count,
                 )
         for entry_id in group.xnacked_ids():
             group.select_pending(entry_id)
             other.assign_pending(
-                group_copy, entry_id, group_copy.xnack_placeholder, 0, group.delivery_count
+                group_copy, entry_id, group_copy.xnack_placeholder, 0, group.current_delivery_count
             )
     return other
 
 
-register_value_type(bytes, ValueType(b"string", _string_encoding, _identity, _single_element_count))
+register_value_type(bytes, ValueType(b"string", _string_encoding, _identity, _count_as_one_element))
 register_value_type(
-    bytearray, ValueType(b"string", _bytearray_encoding, bytearray, _single_element_count)
+    bytearray, ValueType(b"string", _bytearray_encoding, bytearray, _count_as_one_element)
 )
 _register_collection(ListValue, b"list")
 _register_collection(HashValue, b"hash")

@@ -83,11 +83,11 @@ class VolatileHashIndex:
 
     __slots__ = (
         "_entries_bytes",
-        "_obsolete_count",
+        "_full_sweep_additions_left",
         "_swept_heap",
         "_unswept_heap",
         "_valid_entries",
-        "entries_to_sweep",
+        "sweep_backlog",
     )
 
     def __init__(self) -> None:
@@ -99,9 +99,9 @@ class VolatileHashIndex:
         self._swept_heap: list[_ExpiryEntry] = []
         self._entries_bytes = 0
         #: The number of entries that must be swept to keep up with the additions.
-        self.entries_to_sweep = 0.0
+        self.sweep_backlog = 0.0
         #: Each obsolete entry that the sweep finds makes one later addition pay the full rate.
-        self._obsolete_count = 0
+        self._full_sweep_additions_left = 0
 
     def __len__(self) -> int:
         return self._valid_entries.count
@@ -134,11 +134,11 @@ class VolatileHashIndex:
         heappush(self._swept_heap, entry)
         size_bytes = _ENTRY_BYTES + bytes_object_size(len(key))
         self._entries_bytes += size_bytes
-        if self._obsolete_count:
-            self._obsolete_count -= 1
-            self.entries_to_sweep += _SWEEP_VISITS_PER_ADDITION
+        if self._full_sweep_additions_left:
+            self._full_sweep_additions_left -= 1
+            self.sweep_backlog += _SWEEP_VISITS_PER_ADDITION
         else:
-            self.entries_to_sweep += _IDLE_SWEEP_VISITS_PER_ADDITION
+            self.sweep_backlog += _IDLE_SWEEP_VISITS_PER_ADDITION
         return size_bytes + DICT_ENTRY_BYTES
 
     def remove(self, key: bytes) -> None:
@@ -163,14 +163,14 @@ class VolatileHashIndex:
         if not self._unswept_heap:
             self._unswept_heap, self._swept_heap = self._swept_heap, self._unswept_heap
         count = min(count, len(self._unswept_heap))
-        self.entries_to_sweep = max(0, self.entries_to_sweep - count) if count else 0
+        self.sweep_backlog = max(0, self.sweep_backlog - count) if count else 0
         for _ in range(count):
             entry = self._unswept_heap.pop()
             if self._valid_entries.get(entry[1]) is entry and is_volatile(entry[1]):
                 heappush(self._swept_heap, entry)
             else:
                 self._account_removed_entry(entry)
-                self._obsolete_count += 1
+                self._full_sweep_additions_left += 1
 
     def _account_removed_entry(self, entry: _ExpiryEntry) -> bool:
         """Account for an entry that has left the heaps, and return whether it was valid."""

@@ -20,7 +20,7 @@ PostponeCheck = Callable[[Session, Command, list[bytes]], bool]
 ForwardFunction = Callable[[Session, Command, list[bytes]], bool]
 #: Called with each executed request.
 MonitorCallback = Callable[[Session, list[bytes]], None]
-CostRecorder = Callable[[Command, list[bytes], int, bytes], None]
+HotkeysCostCallback = Callable[[Command, list[bytes], int, bytes], None]
 
 #: The checks that a caller of `Gate.can_bypass` may omit. `core/loop/requests.pxi` has the same
 #: ones.
@@ -81,28 +81,28 @@ class GateHooks:
         self.effects: Final = effects
         #: The check of each `CheckStep`, if it is set. The first three also have attributes.
         self.checks: list[Check | None] = [None] * len(CheckStep)
-        self.authorize, self.route, self.evict = self.checks[: CheckStep.DISK]
-        self.forward_request: ForwardFunction | None = None
+        self.acl_check, self.routing_check, self.memory_check = self.checks[: CheckStep.DISK]
+        self.forward_callback: ForwardFunction | None = None
         self.fast_forwarder: ForwardFunction | None = None
-        #: Replaces `evict` when `maxmemory` isn't set and the system is out of memory.
-        self.on_out_of_memory: Check | None = None
+        #: Replaces `memory_check` when `maxmemory` isn't set and the system is out of memory.
+        self.system_out_of_memory_check: Check | None = None
         self.replication_rules: ReplicationRules = _NoReplication()
         #: Returns whether a request must wait, and parks its session if so.
         self.postpone_check: PostponeCheck | None = None
         #: Like `postpone_check`, for writes to large values that a snapshot still needs. The
         #: request loop passes these writes to the gate.
-        self.postpone_for_snapshot: PostponeCheck | None = None
+        self.snapshot_postpone_check: PostponeCheck | None = None
         #: Like `postpone_check`, for writes to a full cache. It runs before any check evicts keys.
-        self.postpone_for_eviction: PostponeCheck | None = None
+        self.eviction_postpone_check: PostponeCheck | None = None
         #: Callbacks for each executed request: one for MONITOR, and one for COMMANDLOG, which also
         #: receives the reply.
         self.monitor_callback: MonitorCallback | None = None
-        self.record_commandlog_sizes: (
+        self.commandlog_size_callback: (
             Callable[[Session, Command, list[bytes], bytes], None] | None
         ) = None
         #: The HOTKEYS callback. Receives each client request, its duration in nanoseconds and its
         #: reply.
-        self.record_hotkeys_cost: CostRecorder | None = None
+        self.hotkeys_cost_callback: HotkeysCostCallback | None = None
         #: The cost of requests per slot, or None if it isn't being measured.
         self.slot_stats: SlotStats | None = None
         #: Called after each command outside of transactions and scripts (retries blocked clients).
@@ -125,7 +125,7 @@ class GateHooks:
             if (check := self.checks[step]) is not None:
                 check(session, command, args)
 
-    def wake_blocked(self) -> None:
+    def wake_blocked_clients(self) -> None:
         """Retry blocked clients after a command that had effects."""
         if self.after_top_level_command is not None and not self.effects.nesting_depth:
             self.after_top_level_command()
@@ -136,7 +136,7 @@ class GateHooks:
         """Call `listener` after each command, outside of transactions and scripts."""
         self.after_top_level_command = listener
 
-    def set_tracking_listeners(
+    def set_client_tracking_listeners(
         self, listener: Check | None, on_touch: Callable[[bytes], None] | None
     ) -> None:
         """Call `listener` after each command, and `on_key_changed` for each key when it changes."""
@@ -149,7 +149,7 @@ class GateHooks:
         return before
 
 
-def disconnect_replica(
+def disconnect_replica_on_error(
     session: Session, command: Command, failure: CommandError | None = None
 ) -> bytes:
     """Disconnect a replica rather than send it a reply, which would corrupt its stream."""

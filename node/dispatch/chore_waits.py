@@ -12,7 +12,7 @@ from .session import ClientKind, Session, Wait
 
 
 class ChoreWait(Wait):
-    """Holds a request at the front of its client's backlog until `end` is called."""
+    """Holds a request at the front of its client's backlog until `resume_client` is called."""
 
     #: Without a limit, input from a client that keeps sending would pile up and cause evictions.
     buffered_input_max_bytes = 64 * 1024
@@ -40,12 +40,12 @@ class ChoreWait(Wait):
             and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
         )
 
-    def begin(self, args: list[bytes]) -> None:
+    def park_client(self, args: list[bytes]) -> None:
         """Park the client."""
-        self.session.backlog.insert(0, args)
+        self.session.request_backlog.insert(0, args)
         self._clients.park(self.session, self)
 
-    def end(self) -> None:
+    def resume_client(self) -> None:
         """Resume the client and recheck its request, unless the wait has already ended."""
-        if self.session.wait is self:
+        if self.session.current_wait is self:
             self._clients.unpark(self.session, b"")

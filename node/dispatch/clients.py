@@ -34,7 +34,7 @@ class Clients:
         self.default_user = default_user
         self.sessions: dict[int, Session] = {}
         #: Sessions that the runtime must process because they have output or changed state.
-        self.ready_sessions: list[Session] = []
+        self.sessions_to_process: list[Session] = []
         #: The memory of the tracking table, which all clients share.
         self.tracking_table_bytes = 0
         self._next_id = 1
@@ -51,7 +51,7 @@ class Clients:
             self._context.config.proto_max_bulk_len,
             is_unauthenticated=not user.allows_unauthenticated,
         )
-        return Session(self._context, classify, self.ready_sessions, stream, user, number)
+        return Session(self._context, classify, self.sessions_to_process, stream, user, number)
 
     def connect(
         self, classify: Callable[[Session], None], address: str, local_address: str
@@ -69,24 +69,24 @@ class Clients:
         """Remove a client, and release its wait and its subscriptions."""
         if self.sessions.pop(session.id, None) is None:
             return
-        if session.wait is not None:
-            session.wait.on_release()
-            session.wait = None
+        if session.current_wait is not None:
+            session.current_wait.on_release()
+            session.current_wait = None
         if session.features:
             session.stop_all_features()
 
-    def pop_ready_sessions(self) -> list[Session]:
+    def pop_sessions_to_process(self) -> list[Session]:
         """Return and clear the sessions that the runtime must process, each only once."""
         # On a second visit, a finished client would be closed before its replies have been sent.
-        taken = [*dict.fromkeys(self.ready_sessions)]
-        self.ready_sessions.clear()
+        taken = [*dict.fromkeys(self.sessions_to_process)]
+        self.sessions_to_process.clear()
         return taken
 
     # --- waiting -----------------------------------------------------------------------------
 
     def park(self, session: Session, wait: Wait) -> bytes:
         """Stop reading requests until `unpark`. A blocking command returns this method's result."""
-        session.wait = wait
+        session.current_wait = wait
         if wait.deadline_ms is not None:
             clock = self._context.clock
             # The system's time is rounded down, so the wait could end up to a millisecond early.
@@ -103,12 +103,12 @@ class Clients:
 
         `ahead` is the number of queued messages to send before the reply. None means all.
         """
-        wait, records = session.wait, self._context.request_stats
+        wait, records = session.current_wait, self._context.request_stats
         assert wait is not None
         if isinstance(reply, CommandError):
             records.count_error(reply)
             reply = reply.encoded()
-        session.wait = None
+        session.current_wait = None
         wait.on_release()
         if wait.waiting_request is not None:
             # A blocking command is only counted when it completes.
@@ -116,8 +116,8 @@ class Clients:
             if command.accesses_data:
                 session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
             command.statistics.failed += reply.startswith(b"-")
-            command.statistics.record_calls(wait.command_time_ns, 1)
-            records.record_if_slow(session, command, args, wait.command_time_ns)
+            command.statistics.record_calls(wait.command_run_time_ns, 1)
+            records.record_if_slow(session, command, args, wait.command_run_time_ns)
         if reply and NoReply not in session.features:
             session.outbox.insert(len(session.outbox) if ahead is None else ahead, reply)
         session.notify_runtime()
@@ -127,7 +127,7 @@ class Clients:
         while self._wait_deadlines:
             deadline_ms, session_id, wait = self._wait_deadlines[0]
             session = self.sessions.get(session_id)
-            if session is not None and session.wait is wait:
+            if session is not None and session.current_wait is wait:
                 return deadline_ms
             heappop(self._wait_deadlines)
         return None
@@ -149,7 +149,7 @@ class Clients:
             if (
                 session.last_request_ms < since_ms
                 and session.kind is ClientKind.NORMAL
-                and session.wait is None
+                and session.current_wait is None
                 and not any(each.is_listen_only for each in session.features.values())
             ):
                 self._context.log.verbose("Closing idle client")

@@ -62,7 +62,7 @@ class NodeContext:
         #: Background work that runs between requests.
         self.chores = Chores(timer)
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
-        self.keyspace.packer.register_chore(self.chores)
+        self.keyspace.collection_packer.register_chore(self.chores)
         #: Defragments the pages in which keys are stored.
         self.defrag = Defrag(self.keyspace, self.chores, timer)
         self.compression = Compression(self.keyspace, self.chores, self.defrag, timer, log.warning)

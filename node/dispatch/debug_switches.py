@@ -10,7 +10,7 @@ class DebugSwitches:
     #: Pause all periodic tasks, except timeouts of blocked clients.
     cron_is_paused: bool = False
     #: Delete expired keys periodically.
-    active_expiry: bool = True
+    is_active_expiry_enabled: bool = True
     #: Ignore the checksums of serialized data.
     skip_checksums: bool = False
     #: Delay for each write to the AOF, in microseconds.

@@ -36,12 +36,12 @@ from .checks import (
     Check,
     CheckStep,
     ClusterAwareClient,
-    CostRecorder,
     ForwardFunction,
     GateHooks,
+    HotkeysCostCallback,
     MonitorCallback,
     PostponeCheck,
-    disconnect_replica,
+    disconnect_replica_on_error,
 )
 from .clients import Clients, NoReply
 from .context import NodeContext
@@ -87,15 +87,15 @@ class Gate(GateHooks):
         #: One byte per slot, which is 1 if this node serves the slot. None outside cluster mode.
         self.served_slots: bytearray | None = None
         #: Called after a change of `commands_by_name`, `served_slots` or `slot_stats`.
-        self.on_tables_changed: Callable[[], None] = do_nothing
+        self.on_loop_tables_changed: Callable[[], None] = do_nothing
         #: Whether to postpone requests before checking them, during a change of role or slot owner.
         self.postpones_before_checks = False
         #: The reasons why all clients must currently go through the gate.
-        self._gating_reasons: set[CheckStep | str] = set()
+        self._reasons_to_gate_all_clients: set[CheckStep | str] = set()
         #: The checks after `CheckStep.MEMORY` that are set, split at the checks of a client's
         #: features.
         self._write_checks: list[Check] = []
-        self._state_checks: list[Check] = []
+        self._node_state_checks: list[Check] = []
 
     def bind_commands(self, parts: NodeParts) -> None:
         """Bind the commands to the parts of the node, once all parts exist."""
@@ -107,7 +107,7 @@ class Gate(GateHooks):
         self.commands_by_either_case = self.commands_by_name | {
             name.lower(): each for name, each in self.commands_by_name.items()
         }
-        self.on_tables_changed()
+        self.on_loop_tables_changed()
 
     # --- which clients go through the gate --------------------------------------------------------
 
@@ -115,18 +115,20 @@ class Gate(GateHooks):
         """Determine whether all of a client's requests must go through the gate."""
         features = session.features
         is_special = (
-            bool(self._gating_reasons)
+            bool(self._reasons_to_gate_all_clients)
             or not session.authenticated
             or (bool(features) and any(each.needs_gate(session) for each in features.values()))
-            or session.state >= DRAINING
+            or session.connection_state >= DRAINING
             or session.request_interceptor is not None
             # The fast path for transactions would leave ASKING in effect after EXEC.
             or session.asking
         )
         user = session.acl_user
-        session.rights = None if user.is_unrestricted else user.always_allowed_commands
-        session.is_gated_only_by_multi = session.queue is not None and not is_special
-        session.gated = session.queue is not None or is_special
+        session.always_allowed_commands = (
+            None if user.is_unrestricted else user.always_allowed_commands
+        )
+        session.is_gated_only_by_multi = session.multi_queue is not None and not is_special
+        session.must_use_gate = session.multi_queue is not None or is_special
 
     def can_bypass(
         self, session: Session, command: Command, args: list[bytes], omitted_checks: int = 0
@@ -135,8 +137,8 @@ class Gate(GateHooks):
 
         Every shortcut must use this rule or its compiled twin, `can_skip_gate`.
         """
-        allowed_commands, served_slots = session.rights, self.served_slots
-        if session.gated and not omitted_checks & CLIENT_CHECK:
+        allowed_commands, served_slots = session.always_allowed_commands, self.served_slots
+        if session.must_use_gate and not omitted_checks & CLIENT_CHECK:
             return False
         if (
             allowed_commands is not None
@@ -164,10 +166,10 @@ class Gate(GateHooks):
         for session in self._clients.sessions.values():
             self.update_needs_gate(session)
 
-    def set_required_for_all(self, reason: CheckStep | str, enabled: bool) -> None:
+    def require_gate_for_all_clients(self, reason: CheckStep | str, enabled: bool) -> None:
         """Add or remove a reason why all clients must go through the gate."""
-        if enabled != (reason in self._gating_reasons):
-            self._gating_reasons ^= {reason}
+        if enabled != (reason in self._reasons_to_gate_all_clients):
+            self._reasons_to_gate_all_clients ^= {reason}
             self._update_needs_gate_for_all()
 
     def set_check(self, step: CheckStep, check: Check | None) -> None:
@@ -175,23 +177,23 @@ class Gate(GateHooks):
         if check == self.checks[step]:
             return
         self.checks[step] = check
-        self.authorize, self.route, self.evict = self.checks[: CheckStep.DISK]
+        self.acl_check, self.routing_check, self.memory_check = self.checks[: CheckStep.DISK]
         self._write_checks = [*filter(None, self.checks[CheckStep.DISK : CheckStep.STALE])]
-        self._state_checks = [*filter(None, self.checks[CheckStep.STALE :])]
+        self._node_state_checks = [*filter(None, self.checks[CheckStep.STALE :])]
         if step is CheckStep.RIGHTS:
             self._update_needs_gate_for_all()
         elif step not in _CHECKS_IN_REQUEST_LOOP:
-            self.set_required_for_all(step, check is not None)
+            self.require_gate_for_all_clients(step, check is not None)
 
     def set_routing_check(self, route: Check | None, served_slots: bytearray | None) -> None:
         """Set the routing check; it is skipped for keys in a slot that `served_slots` marks."""
         self.served_slots = served_slots
         self.set_check(CheckStep.ROUTE, route)
-        self.on_tables_changed()
+        self.on_loop_tables_changed()
 
     def set_forwarder(self, forward: ForwardFunction) -> None:
         """Forward requests for other nodes instead of redirecting clients."""
-        self.forward_request = forward
+        self.forward_callback = forward
 
     def set_fast_forwarder(self, forwarder: ForwardFunction) -> None:
         """Set the function that forwards simple requests to other nodes before routing."""
@@ -200,28 +202,28 @@ class Gate(GateHooks):
     def set_postpone_check(self, postpone: PostponeCheck | None) -> None:
         """Set the function that postpones requests, or remove it with None."""
         self.postpone_check = postpone
-        self.set_required_for_all("postponement", postpone is not None)
+        self.require_gate_for_all_clients("postponement", postpone is not None)
 
     def set_monitor(self, monitor: MonitorCallback | None) -> None:
         """Set the function that receives all executed requests, or remove it with None."""
         self.monitor_callback = monitor
-        self.set_required_for_all("monitor", monitor is not None)
+        self.require_gate_for_all_clients("monitor", monitor is not None)
 
-    def measure_command_sizes(self, enabled: bool) -> None:
+    def set_commandlog_sizes_enabled(self, enabled: bool) -> None:
         """Start or stop measuring the sizes of requests and replies, for COMMANDLOG."""
-        self.record_commandlog_sizes = self._request_stats.record_if_large if enabled else None
-        self.set_required_for_all("sizes", enabled)
+        self.commandlog_size_callback = self._request_stats.record_if_large if enabled else None
+        self.require_gate_for_all_clients("sizes", enabled)
 
-    def set_cost_recorder(self, record_cost: CostRecorder | None) -> None:
+    def set_hotkeys_cost_callback(self, record_cost: HotkeysCostCallback | None) -> None:
         """Set the HOTKEYS callback that receives each request's cost, or remove it with None."""
-        self.record_hotkeys_cost = record_cost
-        self.set_required_for_all("keys", record_cost is not None)
+        self.hotkeys_cost_callback = record_cost
+        self.require_gate_for_all_clients("keys", record_cost is not None)
 
-    def measure_slots(self, enabled: bool) -> None:
+    def set_slot_stats_enabled(self, enabled: bool) -> None:
         """Start or stop measuring the cost of requests per slot, for CLUSTER SLOT-STATS."""
         if enabled != (self.slot_stats is not None):
             self.slot_stats = SlotStats() if enabled else None
-            self.on_tables_changed()
+            self.on_loop_tables_changed()
 
     # --- command lookup ---------------------------------------------------------------------------
 
@@ -257,7 +259,7 @@ class Gate(GateHooks):
         """Look up a command by name, case-insensitively."""
         return self.commands_by_name.get(name) or self.commands_by_name.get(name.upper())
 
-    def find_or_reject(self, session: Session, args: list[bytes]) -> Command | None:
+    def find_command_or_reject(self, session: Session, args: list[bytes]) -> Command | None:
         """Return the command that a request calls, or raise an error if it's unknown.
 
         If the request looks like a cross-protocol scripting attack, disconnect the client and
@@ -289,7 +291,7 @@ class Gate(GateHooks):
         except CommandError as failure:
             if session.kind is not ClientKind.REPLICA:
                 raise
-            return disconnect_replica(session, command, failure)
+            return disconnect_replica_on_error(session, command, failure)
         finally:
             if was_asking and not session.asking:
                 session.reevaluate_gating()
@@ -305,7 +307,7 @@ class Gate(GateHooks):
             and self.postpone_check(session, checked, args)
         ):
             return b""
-        if self.postpone_for_eviction is not None and self.postpone_for_eviction(
+        if self.eviction_postpone_check is not None and self.eviction_postpone_check(
             session, checked, args
         ):
             return b""
@@ -315,15 +317,15 @@ class Gate(GateHooks):
         except CommandError as error:
             command.statistics.rejected += 1
             raise handle_rejected_request(session, error, command) from None
-        if session.queue is not None and Trait.NOT_QUEUED_IN_MULTI not in command.traits:
+        if session.multi_queue is not None and Trait.NOT_QUEUED_IN_MULTI not in command.traits:
             if Flag.NO_MULTI in command.flags:
                 command.statistics.rejected += 1
                 raise handle_rejected_request(session, NOT_ALLOWED_IN_MULTI)
-            session.queue.append((command, args))
+            session.multi_queue.append((command, args))
             return self.reply_with_pending_pushes(session, QUEUED)
         if (self.postpone_check is not None and self.postpone_check(session, checked, args)) or (
-            self.postpone_for_snapshot is not None
-            and self.postpone_for_snapshot(session, checked, args)
+            self.snapshot_postpone_check is not None
+            and self.snapshot_postpone_check(session, checked, args)
         ):
             # Restore ASKING, because the request will be checked again.
             session.asking = was_asking
@@ -332,7 +334,7 @@ class Gate(GateHooks):
         messages_before_reply = len(session.outbox)
         reply = self.run_checked_command(session, command, args)
         if reply and session.kind is ClientKind.REPLICA:
-            reply = disconnect_replica(session, command)
+            reply = disconnect_replica_on_error(session, command)
         return self.reply_with_pending_pushes(session, reply, messages_before_reply)
 
     def _resolve_and_check_arity(
@@ -362,33 +364,33 @@ class Gate(GateHooks):
             # Once the default user's password is removed, existing clients don't need to
             # authenticate.
             raise NO_AUTH
-        if self.authorize is not None:
-            self.authorize(session, command, args)
+        if self.acl_check is not None:
+            self.acl_check(session, command, args)
         if (
             self.fast_forwarder is not None
             and _may_forward(session, command)
             and self.fast_forwarder(session, command, args)
         ):
             return True
-        if self.route is not None:
+        if self.routing_check is not None:
             try:
-                self.route(session, command, args)
+                self.routing_check(session, command, args)
             except RedirectError:
-                if self.forward_request is None or not _may_forward(session, command):
+                if self.forward_callback is None or not _may_forward(session, command):
                     raise
                 # The other node performs the remaining checks.
-                return self.forward_request(session, command, args)
-        if self.evict is not None:
-            self.evict(session, command, args)
-        elif self.on_out_of_memory is not None and not can_allocate_pages():
-            self.on_out_of_memory(session, command, args)
+                return self.forward_callback(session, command, args)
+        if self.memory_check is not None:
+            self.memory_check(session, command, args)
+        elif self.system_out_of_memory_check is not None and not can_allocate_pages():
+            self.system_out_of_memory_check(session, command, args)
         for check in self._write_checks:
             check(session, command, args)
         only_listens = session.kind is ClientKind.REPLICA
         for feature in session.features.values():
             feature.check_command_allowed(session, command)
             only_listens = only_listens or feature.is_listen_only
-        for check in self._state_checks:
+        for check in self._node_state_checks:
             check(session, command, args)
         # Test the flags last, because `&` on a Flag takes as long as everything else here.
         if only_listens and flags & _DATA_ACCESS_FLAGS:
@@ -416,24 +418,24 @@ class Gate(GateHooks):
         started = timer()
         try:
             reply = command.function(session, args)
-            if self.record_commandlog_sizes is not None:
-                self.record_commandlog_sizes(session, command, args, reply)
+            if self.commandlog_size_callback is not None:
+                self.commandlog_size_callback(session, command, args, reply)
             return reply
         except CommandError:
             statistics.failed += 1
             raise
         finally:
             elapsed = timer() - started
-            wait = session.wait
+            wait = session.current_wait
             if wait is None:
                 statistics.record_calls(elapsed, 1)
                 self._request_stats.record_if_slow(session, command, args, elapsed)
             else:
-                wait.waiting_request, wait.command_time_ns = (command, args), elapsed
+                wait.waiting_request, wait.command_run_time_ns = (command, args), elapsed
             if self.slot_stats is not None and not session.is_in_script:
                 self.slot_stats.record_request(command, args, elapsed, len(reply))
-            if self.record_hotkeys_cost is not None and not session.is_in_script:
-                self.record_hotkeys_cost(command, args, elapsed, reply)
+            if self.hotkeys_cost_callback is not None and not session.is_in_script:
+                self.hotkeys_cost_callback(command, args, elapsed, reply)
             if is_no_touch:
                 self._context.keyspace.pause_access_tracking(False)
             if self.monitor_callback is not None and not command.flags & _HIDDEN_FROM_MONITOR_FLAGS:

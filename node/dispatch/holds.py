@@ -51,7 +51,7 @@ class RequestHolds:
         self._holds_data_requests = self._holds_slots_before_checks = False
         self._is_expiry_suspended = False
         #: The waiting sessions and their requests.
-        self._waiting: dict[Session, tuple[Command, list[bytes]]] = {}
+        self._waiting_requests: dict[Session, tuple[Command, list[bytes]]] = {}
 
     @property
     def is_active(self) -> bool:
@@ -68,8 +68,8 @@ class RequestHolds:
         self._gate.postpones_before_checks = (
             self._holds_data_requests or self._holds_slots_before_checks
         )
-        self._gate.set_postpone_check(self._postpone if self.is_active else None)
-        for session, request in [*self._waiting.items()]:
+        self._gate.set_postpone_check(self._postpone_if_needed if self.is_active else None)
+        for session, request in [*self._waiting_requests.items()]:
             if not self._must_wait(session, *request):
                 self._clients.unpark(session, b"")
 
@@ -167,20 +167,20 @@ class RequestHolds:
 
     # --- the gate's callback ----------------------------------------------------------------------
 
-    def _postpone(self, session: Session, command: Command, args: list[bytes]) -> bool:
+    def _postpone_if_needed(self, session: Session, command: Command, args: list[bytes]) -> bool:
         """Return whether a request must wait, and park its session if so."""
         if session.kind in (ClientKind.REPLICA, ClientKind.MASTER):
             return False
         if not self._must_wait(session, command, args):
             return False
-        session.backlog.insert(0, args)
-        self._waiting[session] = (command, args)
+        session.request_backlog.insert(0, args)
+        self._waiting_requests[session] = (command, args)
         wait = Wait("paused", None, bytes, lambda: self._remove_waiter(session))
         self._clients.park(session, wait)
         return True
 
     def _remove_waiter(self, session: Session) -> None:
-        self._waiting.pop(session, None)
+        self._waiting_requests.pop(session, None)
 
     def _must_wait(self, session: Session, command: Command, args: list[bytes]) -> bool:
         if self._holds_data_requests and any(

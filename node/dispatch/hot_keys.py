@@ -8,11 +8,11 @@ significant share of the requests, and has no measurable cost.
 from collections.abc import Callable
 from typing import Final
 
-from ...slots.keyspec import BeginIndex
+from ...slots.keyspec import BeginAtIndex
 from .registry import Command
 
 _MAX_TRACKED_KEYS: Final = 1000
-_KEYS_BEGIN_AT_FIRST_ARG: Final = BeginIndex(1)
+_KEYS_BEGIN_AT_FIRST_ARG: Final = BeginAtIndex(1)
 
 
 class HotKeys:
@@ -20,7 +20,7 @@ class HotKeys:
 
     def __init__(self) -> None:
         self._counts: dict[bytes, float] = {}
-        self._total = 0.0
+        self._sampled_request_count = 0.0
 
     def sample(self, raw_input: bytes, find: Callable[[bytes], Command | None]) -> None:
         """Count the first key in a client's raw input. `find` looks up a command by name."""
@@ -38,17 +38,20 @@ class HotKeys:
             return
         key = lines[4]
         self._counts[key] = self._counts.get(key, 0) + 1
-        self._total += 1
+        self._sampled_request_count += 1
         if len(self._counts) >= _MAX_TRACKED_KEYS:
             self._decay_counts()
 
     def _decay_counts(self) -> None:
         """Halve all counts, so that keys that are no longer requested are dropped."""
-        self._total /= 2
+        self._sampled_request_count /= 2
         self._counts = {key: count / 2 for key, count in self._counts.items() if count > 1}
 
     def top(self, count: int) -> list[tuple[bytes, float]]:
         """Return the most requested keys, each with its share of the sampled requests."""
         # A single sample isn't evidence that a key is hot.
         repeated = [(seen, key) for key, seen in self._counts.items() if seen > 1]
-        return [(key, seen / self._total) for seen, key in sorted(repeated, reverse=True)[:count]]
+        return [
+            (key, seen / self._sampled_request_count)
+            for seen, key in sorted(repeated, reverse=True)[:count]
+        ]

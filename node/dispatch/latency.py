@@ -34,7 +34,7 @@ class LatencyMonitor:
         self.threshold_ms = 0
         self._now_s = now_s
         self._spikes_by_event: dict[str, deque[tuple[int, int]]] = {}
-        self._highest_ms: dict[str, int] = {}
+        self._highest_ms_by_event: dict[str, int] = {}
 
     def set_threshold(self, threshold_ms: int) -> None:
         """Set the threshold; 0 disables the monitor."""
@@ -50,12 +50,14 @@ class LatencyMonitor:
             series[-1] = (now_s, max(series[-1][1], milliseconds))
         else:
             series.append((now_s, milliseconds))
-        self._highest_ms[event] = max(self._highest_ms.get(event, 0), milliseconds)
+        self._highest_ms_by_event[event] = max(
+            self._highest_ms_by_event.get(event, 0), milliseconds
+        )
 
     def latest(self) -> list[tuple[str, int, int, int]]:
         """Return (name, time of latest spike, its duration, all-time maximum) for each event."""
         return [
-            (event, *series[-1], self._highest_ms[event])
+            (event, *series[-1], self._highest_ms_by_event[event])
             for event, series in self._spikes_by_event.items()
         ]
 
@@ -78,7 +80,7 @@ class LatencyMonitor:
             sum(abs(duration_ms - mean) for duration_ms in durations) // len(durations),
             min(durations),
             max(durations),
-            self._highest_ms[event],
+            self._highest_ms_by_event[event],
             elapsed_s / len(durations) if len(durations) > 1 else 0.0,
         )
 
@@ -94,7 +96,7 @@ class LatencyMonitor:
         chosen = [event for event in named if event in self._spikes_by_event]
         for event in chosen:
             del self._spikes_by_event[event]
-            del self._highest_ms[event]
+            del self._highest_ms_by_event[event]
         return len(chosen)
 
 

@@ -31,7 +31,7 @@ def _parameter_types(function: Callable[..., object], skip_count: int) -> dict[s
     return {name: function.__annotations__[name] for name in names}
 
 
-class FunctionBuiltFromParts:
+class HandlerFactoryUsingParts:
     """A placeholder for a function that `make` creates from a node's parts when it's bound."""
 
     def __init__(self, make: Callable[..., Callable[..., Any]]) -> None:
@@ -79,7 +79,7 @@ class NodeParts:
         """Bind parts to the parameters of `function`, skipping the first `skip_count`
         parameters.
         """
-        if isinstance(function, FunctionBuiltFromParts):
+        if isinstance(function, HandlerFactoryUsingParts):
             return self.call_with_parts(function.factory)
         part_types = _parameter_types(function, skip_count)
         if not part_types:

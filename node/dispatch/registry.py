@@ -1,6 +1,6 @@
 """The command table. Each command is declared once, by decorating its function.
 
-    @command("GETSET key value", "write denyoom fast", READ_UPDATE_KEY, group="string")
+    @command("GETSET key value", "write denyoom fast", READ_UPDATE_KEY_SPECS, group="string")
     @since("1.0.0", deprecated=("6.2.0", "`SET` with the `GET` option"))
     def getset(session: Session, args: list[bytes]) -> bytes:
         ...
@@ -40,13 +40,13 @@ CommandFunction = Callable[..., bytes]
 VariantSelector = Callable[..., "Command"]
 
 #: Common key specs for commands with a single key.
-READ_KEY_WITHOUT_VALUE: Final = (single_key_spec(1, "RO"),)
-READ_KEY: Final = (single_key_spec(1, "RO", "ACCESS"),)
-INSERT_KEY: Final = (single_key_spec(1, "RW", "INSERT"),)
-UPDATE_KEY: Final = (single_key_spec(1, "RW", "UPDATE"),)
-READ_UPDATE_KEY: Final = (single_key_spec(1, "RW", "ACCESS", "UPDATE"),)
-DELETE_KEY: Final = (single_key_spec(1, "RW", "DELETE"),)
-READ_DELETE_KEY: Final = (single_key_spec(1, "RW", "ACCESS", "DELETE"),)
+KEY_METADATA_READ_SPECS: Final = (single_key_spec(1, "RO"),)
+READ_KEY_SPECS: Final = (single_key_spec(1, "RO", "ACCESS"),)
+INSERT_KEY_SPECS: Final = (single_key_spec(1, "RW", "INSERT"),)
+UPDATE_KEY_SPECS: Final = (single_key_spec(1, "RW", "UPDATE"),)
+READ_UPDATE_KEY_SPECS: Final = (single_key_spec(1, "RW", "ACCESS", "UPDATE"),)
+DELETE_KEY_SPECS: Final = (single_key_spec(1, "RW", "DELETE"),)
+READ_DELETE_KEY_SPECS: Final = (single_key_spec(1, "RW", "ACCESS", "DELETE"),)
 
 #: Commands whose run time depends on the number of arguments count as fast up to this many.
 SHORT_REQUEST_MAX_ARGS: Final = 128
@@ -108,9 +108,9 @@ class Trait(IntEnum):
     #: Doesn't consume CLIENT CACHING, which then applies to the next command.
     KEEPS_CLIENT_CACHING = auto()
     #: Allowed in scripts when a test has enabled the `scripts_may_all` debug switch.
-    ALLOWED_IN_DEBUG_SCRIPTS = auto()
+    SCRIPTABLE_WITH_DEBUG_SWITCH = auto()
     #: Its run time depends only on the number of arguments, so short requests are fast.
-    LINEAR_IN_ARGS = auto()
+    TIME_LINEAR_IN_ARG_COUNT = auto()
     #: Missing keys are first loaded from their source, even for a write. Otherwise, INCR would
     #: start from 0.
     LOADS_MISSING_FROM_SOURCE = auto()
@@ -184,11 +184,11 @@ class CommandSpec:
     categories: tuple[str, ...]
     function: CommandFunction
     core_implementation: CoreCommand | None
-    cache_hit_fast_path: (
+    source_cache_hit_fast_path: (
         CoreCommand | None
     )  # Core fast path with sources; replies if all keys exist.
     #: The version that deprecated the command and its replacement, or None.
-    deprecated: tuple[str, str] | None
+    deprecation_info: tuple[str, str] | None
     variant_selector: VariantSelector | None
     traits: frozenset[Trait]
     #: How a request uses its keys (`acl.access`), if that depends on its options.
@@ -198,7 +198,7 @@ class CommandSpec:
     db_arg_positions: Callable[[Sequence[bytes]], Iterable[int]] | None
     #: Whether `Trait.LOADS_MISSING_FROM_SOURCE` applies to a request, if that depends on its
     #: options.
-    needs_existing_value: Callable[[Sequence[bytes]], bool] | None
+    should_load_from_source: Callable[[Sequence[bytes]], bool] | None
     subcommands: dict[str, "CommandSpec"] = field(factory=dict, eq=False, hash=False)
 
     # These properties are the same on every node, so they're only derived once.
@@ -221,7 +221,7 @@ class CommandSpec:
             return 0  # A blocking command is only counted when it completes.
         if Flag.FAST in self.flags or self.complexity.startswith("O(1)"):
             return self.max_args
-        return SHORT_REQUEST_MAX_ARGS if Trait.LINEAR_IN_ARGS in self.traits else 0
+        return SHORT_REQUEST_MAX_ARGS if Trait.TIME_LINEAR_IN_ARG_COUNT in self.traits else 0
 
     @property
     def ungated_max_args(self) -> int:
@@ -306,7 +306,7 @@ def _derive_acl_categories(group: str, flags: Flag, extra: str, *, bare: bool) -
 _OPTIONAL_GROUP_PATTERN: Final = re.compile(r"\[[^][]*]")
 
 
-def arity_of(syntax: str) -> int:
+def arity_from_syntax(syntax: str) -> int:
     """Derive the arity from a syntax string whose alternatives are all single words."""
     required, is_variadic = syntax, "..." in syntax
     while "[" in required:
@@ -321,7 +321,7 @@ class _Documentation:
     since: str
     complexity: str
     tips: tuple[str, ...]
-    deprecated: tuple[str, str] | None
+    deprecation_info: tuple[str, str] | None
 
 
 _PENDING_DOCUMENTATION: dict[CommandFunction, _Documentation] = {}
@@ -404,7 +404,7 @@ def command(
             parent=None if parent is None else parent.name,
             group=own_group,
             since=documentation.since,
-            arity=arity_of(syntax) if arity is None else arity,
+            arity=arity_from_syntax(syntax) if arity is None else arity,
             flags=own_flags,
             key_specs=tuple(keys),
             args_syntax=args,
@@ -414,13 +414,13 @@ def command(
             categories=_derive_acl_categories(own_group, own_flags, categories, bare=bare),
             function=function,
             core_implementation=in_core,
-            cache_hit_fast_path=hit_fast_path,
-            deprecated=documentation.deprecated,
+            source_cache_hit_fast_path=hit_fast_path,
+            deprecation_info=documentation.deprecation_info,
             variant_selector=variant,
             traits=frozenset(traits) | (frozenset() if parent is None else parent.traits),
             key_access_of_request=access,
             db_arg_positions=databases,
-            needs_existing_value=needs_value,
+            should_load_from_source=needs_value,
         )
         return function
 

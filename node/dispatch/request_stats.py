@@ -62,7 +62,7 @@ class CredentialReloadStats:
     count: int = 0
     failure_count: int = 0
     #: Why the current files are rejected, or an empty string if they are in effect.
-    error: str = ""
+    current_error: str = ""
 
 
 class CommandLog:
@@ -73,7 +73,7 @@ class CommandLog:
         #: Commands that reach this value are logged. A negative value disables the log.
         self.threshold = -1
         #: Longer requests and arguments are truncated, so that the log stays small.
-        self.arguments_max, self.argument_max_bytes = 32, 128
+        self.logged_args_max, self.argument_max_bytes = 32, 128
         self._entries: deque[LogEntry] = deque(maxlen=128)
         self._next_id = 0
 
@@ -104,7 +104,7 @@ class CommandLog:
         return True
 
     def _truncate_args(self, args: Sequence[bytes]) -> tuple[bytes, ...]:
-        max_args = self.arguments_max
+        max_args = self.logged_args_max
         shown = [_truncate_argument(each, self.argument_max_bytes) for each in args[:max_args]]
         if len(args) > max_args:
             shown[-1] = b"... (%d more arguments)" % (len(args) - max_args + 1)

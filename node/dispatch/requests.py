@@ -1,14 +1,14 @@
 """The request path: parse, look up, check, run, reply and propagate.
 
 The compiled core runs most requests in `Loop.run`, and calls methods of `RequestRunner` for
-anything that needs Python. `_run_all` implements the same loop in Python. It handles the input that
-the core leaves over (the later parts of long requests, and requests that follow a blocked one).
-With the pure-Python core, it handles all requests.
+anything that needs Python. `_run_requests_until_blocked` implements the same loop in Python. It
+handles the input that the core leaves over (the later parts of long requests, and requests that
+follow a blocked one). With the pure-Python core, it handles all requests.
 """
 
 from typing import Final
 
-from ..core import DEPENDS_ON_ALL_WRITES, Loop, can_get_memory, count_input_bytes
+from ..core import DEPENDS_ON_ALL_WRITES, Loop, can_get_memory, check_reserve_after_input
 from ..data.database import Database
 from ..errors import INTERNAL_ERROR, SYSTEM_OUT_OF_MEMORY, CommandError, ProtocolError
 from ..resp.encoder import error
@@ -28,7 +28,7 @@ _LARGE_REQUEST_BYTES: Final = 1 << 20
 #: How many times a request is copied: as arguments, as a value, and for the AOF and replicas.
 _MEMORY_COPIES_PER_REQUEST: Final = 6
 #: These checks were made before EXEC, and must not interrupt a running transaction.
-_CHECKED_BEFORE_EXEC: Final = ARITY_CHECK | SLOT_CHECK | SNAPSHOT_CHECK | MEMORY_CHECK
+_CHECKS_SKIPPED_DURING_EXEC: Final = ARITY_CHECK | SLOT_CHECK | SNAPSHOT_CHECK | MEMORY_CHECK
 
 
 class RequestRunner:
@@ -45,7 +45,7 @@ class RequestRunner:
         self._gate = gate
         self._accounts = accounts
         self.loop = Loop(context.clock, self._effects, context.keyspace.budget, self)
-        gate.on_tables_changed = self._update_loop_tables
+        gate.on_loop_tables_changed = self._update_loop_tables
 
     def _update_loop_tables(self) -> None:
         self.loop.set_command_table(self._gate.commands_by_name)
@@ -60,9 +60,9 @@ class RequestRunner:
         """Process input from a client, and return the bytes to send, if any."""
         session.last_request_ms = self._clock.unfrozen_now_ms
         self._request_stats.input_bytes += len(data)
-        count_input_bytes(len(data))
-        stream = session.stream
-        if stream.held_input or session.backlog or session.wait is not None:
+        check_reserve_after_input(len(data))
+        stream = session.request_stream
+        if stream.held_input or session.request_backlog or session.current_wait is not None:
             stream.hold(data)
             return self.run_backlog(session)
         if stream.exact_parser is not None or session.outbox:
@@ -71,7 +71,7 @@ class RequestRunner:
             if requests and sum(map(len, requests[0])) > limit_bytes:
                 # The limit also applies to a request that this input has just completed.
                 self._close_for_query_buffer_limit(session)
-            session.backlog += requests
+            session.request_backlog += requests
             return self.run_backlog(session)
         reply = self.loop.run(session, data, session.reply_limit_bytes)
         rest = self.loop.unconsumed_bytes
@@ -93,9 +93,9 @@ class RequestRunner:
         """Save the input that the core didn't process after producing `reply`."""
         if data and len(reply) > session.reply_bytes_per_turn_max:
             # The core only stopped because the turn ended, so it can process this input later.
-            session.stream.hold_at_front(data)
+            session.request_stream.hold_at_front(data)
         elif data:
-            session.backlog += session.stream.parse_requests(data)
+            session.request_backlog += session.request_stream.parse_requests(data)
 
     @staticmethod
     def _take_outbox(session: Session) -> list[bytes]:
@@ -109,19 +109,24 @@ class RequestRunner:
         Once the replies exceed `reply_bytes_per_turn_max`, further requests wait until the replies
         have been sent.
         """
-        stream = session.stream
+        stream = session.request_stream
         free_bytes = session.reply_bytes_per_turn_max - sum(map(len, replies))
         while (
             free_bytes >= 0
-            and (session.backlog or stream.has_unparsed_input or stream.held_input)
-            and session.wait is None
-            and session.state < DRAINING
+            and (session.request_backlog or stream.has_unparsed_input or stream.held_input)
+            and session.current_wait is None
+            and session.connection_state < DRAINING
         ):
-            if session.backlog or stream.has_unparsed_input:
-                requests, session.backlog = session.backlog or stream.parse_requests(b""), []
-                free_bytes = self._run_all(session, requests, replies, free_bytes)
+            if session.request_backlog or stream.has_unparsed_input:
+                requests, session.request_backlog = (
+                    session.request_backlog or stream.parse_requests(b""),
+                    [],
+                )
+                free_bytes = self._run_requests_until_blocked(
+                    session, requests, replies, free_bytes
+                )
             elif stream.exact_parser is not None:
-                session.backlog += stream.parse_requests(stream.take_held())
+                session.request_backlog += stream.parse_requests(stream.take_held())
             else:
                 data = stream.take_held()
                 reply = self.loop.run(session, data, session.reply_limit_bytes)
@@ -132,7 +137,7 @@ class RequestRunner:
                 free_bytes -= len(reply)
         session.has_partial_request = stream.exact_parser is not None
         failure = stream.protocol_error
-        if failure is not None and not session.backlog and session.wait is None:
+        if failure is not None and not session.request_backlog and session.current_wait is None:
             self._close_on_protocol_error(session, failure)
         if stream.pending_bytes > self._config.client_query_buffer_limit:
             self._close_for_query_buffer_limit(session)
@@ -154,25 +159,25 @@ class RequestRunner:
 
         Running out of memory later, while propagating the write, would terminate the node.
         """
-        if can_get_memory(_MEMORY_COPIES_PER_REQUEST * session.stream.pending_bytes):
+        if can_get_memory(_MEMORY_COPIES_PER_REQUEST * session.request_stream.pending_bytes):
             return
         self._log.warning(f"Out of memory while reading a request from client {session.address}")
         self._request_stats.count_error(SYSTEM_OUT_OF_MEMORY)
-        session.stream.discard_input()
-        if not session.backlog and session.wait is None:
+        session.request_stream.discard_input()
+        if not session.request_backlog and session.current_wait is None:
             session.outbox.append(SYSTEM_OUT_OF_MEMORY.encoded())
         session.close(after_reply=True)
 
     def _close_on_protocol_error(self, session: Session, failure: ProtocolError) -> None:
         """Report a protocol error to the client and close the connection."""
-        session.stream.discard_input()
+        session.request_stream.discard_input()
         self._log.verbose(f"{failure.text.decode('latin-1')} from client {session.address}")
         session.outbox.append(error(b"ERR " + failure.text))
         session.close(after_reply=True)
 
     # --- the loop --------------------------------------------------------------------------------
 
-    def _run_all(
+    def _run_requests_until_blocked(
         self, session: Session, requests: list[list[bytes]], replies: list[bytes], free_bytes: int
     ) -> int:
         """Run requests until one has to wait or the replies exceed `free_bytes` bytes.
@@ -220,8 +225,12 @@ class RequestRunner:
                 free_bytes -= len(reply)
                 if session.outbox:
                     replies += self._take_outbox(session)
-            if free_bytes < 0 or session.wait is not None or session.state >= DRAINING:
-                session.backlog += requests[index + 1 :]
+            if (
+                free_bytes < 0
+                or session.current_wait is not None
+                or session.connection_state >= DRAINING
+            ):
+                session.request_backlog += requests[index + 1 :]
                 break
         if batch_count and previous is not None:
             previous.statistics.record_calls(timer() - started, batch_count)
@@ -256,7 +265,7 @@ class RequestRunner:
 
     def run_request(self, session: Session, args: list[bytes]) -> bytes:
         """Run a request that needs further checks. This method never raises."""
-        if not args or session.state >= DRAINING:
+        if not args or session.connection_state >= DRAINING:
             return b""
         self._advance_clock()
         try:
@@ -268,7 +277,7 @@ class RequestRunner:
             if session.on_durable_ack is not None and len(args) == 3 and args[0].upper() == b"ACK":
                 session.on_durable_ack(parse_integer(args[1]) or 0, parse_integer(args[2]) or 0)
                 return b""
-            command = self._gate.find_or_reject(session, args)
+            command = self._gate.find_command_or_reject(session, args)
             return b"" if command is None else self._gate.check_and_run(session, command, args)
         except CommandError as failure:
             self._request_stats.count_error(failure)
@@ -307,14 +316,16 @@ class RequestRunner:
         """Deliver a command's effects, and retry blocked clients."""
         self._effects.finish_command_and_deliver(session.db.index, args, dirty_before)
         session.last_write_offset = self._effects.replication_offset
-        self._gate.wake_blocked()
+        self._gate.wake_blocked_clients()
 
-    def run_queued(self, session: Session, command: Command, args: list[bytes]) -> bytes:
+    def run_transaction_request(
+        self, session: Session, command: Command, args: list[bytes]
+    ) -> bytes:
         """Run a queued request during EXEC."""
         if command.is_write:
             self._compression.compress_if_over_limit()
         if (
-            self._gate.can_bypass(session, command, args, _CHECKED_BEFORE_EXEC)
+            self._gate.can_bypass(session, command, args, _CHECKS_SKIPPED_DURING_EXEC)
             and self._gate.slot_stats is None
             and len(args) <= command.untimed_max_args
         ):
@@ -323,8 +334,8 @@ class RequestRunner:
             command.statistics.record_calls(self._timer() - started, 1)
             return reply
         try:
-            if self._gate.authorize is not None:
-                self._accounts.authorize_queued(session, command, args)
+            if self._gate.acl_check is not None:
+                self._accounts.authorize_queued_request(session, command, args)
             return self._gate.run_checked_command(session, command, args)
         except CommandError as failure:
             self._request_stats.count_error(failure)

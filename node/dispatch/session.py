@@ -64,7 +64,7 @@ class Wait:
     """
 
     __slots__ = (
-        "command_time_ns",
+        "command_run_time_ns",
         "deadline_ms",
         "on_release",
         "on_timeout",
@@ -92,7 +92,7 @@ class Wait:
         #: The waiting command and its run time, which are counted when the wait ends. None if the
         #: command hasn't run yet.
         self.waiting_request: tuple[Command, list[bytes]] | None = None
-        self.command_time_ns = 0
+        self.command_run_time_ns = 0
 
     def __lt__(self, other: "Wait") -> bool:
         # The timeout heap requires this method. The order of ties doesn't matter.
@@ -117,7 +117,7 @@ class ClientFeature:
         return ""
 
     @property
-    def stored_name_count(self) -> int:
+    def registration_count(self) -> int:
         """The number of stored names, such as channels, for estimating the client's memory."""
         return 0
 
@@ -143,11 +143,12 @@ class Session(SessionBase):
     """The state of one client."""
 
     __slots__ = (
-        "_ready_sessions",
+        "_sessions_to_process",
         "_update_gating",
         "acl_user",
         "address",
         "authenticated",
+        "buffered_output_bytes",
         "context",
         "created_ms",
         "features",
@@ -159,7 +160,6 @@ class Session(SessionBase):
         "library_version",
         "local_address",
         "name",
-        "output_bytes",
         "request_interceptor",
         "spooled_replication_bytes",
         "transport",
@@ -180,7 +180,7 @@ class Session(SessionBase):
         #: it.
         self._update_gating = classify
         #: All sessions that the runtime must process.
-        self._ready_sessions = ready_sessions
+        self._sessions_to_process = ready_sessions
         self.id = session_id
         self.db = context.keyspace.database(0)
         #: The encoders for replies and for push messages. They can differ because a script selects
@@ -188,36 +188,37 @@ class Session(SessionBase):
         self.encoder: Resp2 = RESP2
         self.push_encoder: Resp2 = RESP2
         #: Whether all requests must go through the gate, and whether MULTI is the only reason.
-        self.gated, self.is_gated_only_by_multi = True, False
+        self.must_use_gate, self.is_gated_only_by_multi = True, False
         #: `reply_bytes_per_turn_max` limits the replies per turn. The runtime lowers it for its
         #: clients.
-        self.stream, self.reply_bytes_per_turn_max = stream, _UNLIMITED_BYTES
+        self.request_stream, self.reply_bytes_per_turn_max = stream, _UNLIMITED_BYTES
         self.has_partial_request = stream.exact_parser is not None
         #: Requests that arrived while the session was waiting.
-        self.backlog: list[list[bytes]] = []
+        self.request_backlog: list[list[bytes]] = []
         #: Output other than direct replies; the runtime sends it.
         self.outbox: list[bytes] = []
         #: Output that the OS hasn't accepted yet, followed by the connection's totals.
-        self.output_bytes = self.received_bytes = self.sent_bytes = self.request_count = 0
+        self.buffered_output_bytes = self.received_bytes = self.sent_bytes = self.request_count = 0
         #: For a replica that is receiving a snapshot: the size of the stream held back for it.
         self.held_replication_bytes: int | None = None
-        #: For an online replica: the size of the stream that is waiting behind `output_bytes`.
+        #: For an online replica: the size of the stream that is waiting behind
+        #: `buffered_output_bytes`.
         self.spooled_replication_bytes = 0
         self.authenticated = user.allows_unauthenticated
         #: The user whose permissions apply.
         self.acl_user = user
         #: The commands that the user may call with any arguments, or None for all commands.
-        self.rights: frozenset[str] | None = None
+        self.always_allowed_commands: frozenset[str] | None = None
         #: The socket's file descriptor, set by the runtime, and whether the core may currently use
         #: it.
-        self.descriptor, self.is_direct = -1, False
+        self.descriptor, self.core_may_use_socket = -1, False
         self.name = self.library_name = self.library_version = b""
         self.address = self.local_address = ""
         self.kind = ClientKind.NORMAL
         self.created_ms = self.last_request_ms = context.clock.unfrozen_now_ms
         self.last_command: Command | None = None
         #: The value of a `ConnectionState`.
-        self.state = OPEN
+        self.connection_state = OPEN
         #: A handler that replaces the gate for sessions that aren't real clients. If it returns
         #: None, the gate runs the request.
         self.request_interceptor: Callable[[list[bytes]], bytes | None] | None = None
@@ -226,19 +227,19 @@ class Session(SessionBase):
         self.asking = self.was_asking = False
         #: Transaction state: the queued requests (None outside MULTI), whether any request was
         #: rejected, whether keys are being watched, and whether any of them are on another node.
-        self.queue: list[tuple[Command, list[bytes]]] | None = None
-        self.queue_broken = self.is_watching = self.watches_elsewhere = False
+        self.multi_queue: list[tuple[Command, list[bytes]]] | None = None
+        self.is_multi_aborted = self.is_watching = self.watches_remote_keys = False
         #: False in transactions and scripts, where blocking commands act as if they had timed out.
         self.may_block = True
         #: Whether a script is calling the command, and the time that the script sees (0: not read
         #: yet, -1: not frozen).
-        self.is_in_script, self.script_time_us = False, 0
+        self.is_in_script, self.script_clock_us = False, 0
         #: Whether the client has any subscriptions, and the subscriptions of all clients.
-        self.is_subscribed, self.channels = False, context.subscriptions
-        self.wait: Wait | None = None
+        self.is_subscribed, self.all_subscriptions = False, context.subscriptions
+        self.current_wait: Wait | None = None
         (
             self.reply_depends_on_pass,
-            self.held_reply_pass,
+            self.last_held_reply_awaited_pass,
             self.held_reply_bytes,
             self.on_durable_ack,
         ) = 0, 0, 0, None
@@ -257,32 +258,32 @@ class Session(SessionBase):
         """Whether the client has never authenticated, and can't run commands until it does."""
         return (
             not self.authenticated
-            and self.stream.is_unauthenticated
+            and self.request_stream.is_unauthenticated
             and not self.acl_user.allows_unauthenticated
         )
 
     @property
     def closes_after_reply(self) -> bool:
         """Whether the connection will be closed once its replies have been sent."""
-        return self.state == DRAINING
+        return self.connection_state == DRAINING
 
     @property
     def is_closing_now(self) -> bool:
         """Whether the connection is closed, or will be without sending any more replies."""
-        return self.state == CLOSED
+        return self.connection_state == CLOSED
 
     @property
     def has_runnable_requests(self) -> bool:
         """Whether there are pending requests that are only waiting for the next turn."""
-        is_ready = self.wait is None and self.state < DRAINING
-        return is_ready and bool(self.backlog or self.stream.held_input)
+        is_ready = self.current_wait is None and self.connection_state < DRAINING
+        return is_ready and bool(self.request_backlog or self.request_stream.held_input)
 
     @property
     def unsent_bytes(self) -> int:
         """The size of all unsent output."""
         if self.held_replication_bytes is not None:
             return self.held_replication_bytes
-        return self.output_bytes + self.spooled_replication_bytes
+        return self.buffered_output_bytes + self.spooled_replication_bytes
 
     @property
     def reply_limit_bytes(self) -> int:
@@ -294,7 +295,9 @@ class Session(SessionBase):
         """The remaining space under the client's hard output limit, or 0 for no limit."""
         hard_bytes = self.context.config.output_buffer_limit(self.kind.value).hard_bytes
         return (
-            max(hard_bytes + OUTPUT_LIMIT_EXEMPT_BYTES - self.output_bytes, 1) if hard_bytes else 0
+            max(hard_bytes + OUTPUT_LIMIT_EXEMPT_BYTES - self.buffered_output_bytes, 1)
+            if hard_bytes
+            else 0
         )
 
     def reject_oversized_reply(self) -> bytes:
@@ -320,7 +323,7 @@ class Session(SessionBase):
     def start_feature(self, feature: ClientFeature) -> None:
         """Start using a feature, replacing any existing state for it."""
         self.features[type(feature)] = feature
-        if self.gated or feature.needs_gate(self):
+        if self.must_use_gate or feature.needs_gate(self):
             self.reevaluate_gating()
 
     def stop_feature(self, kind: type[ClientFeature]) -> None:
@@ -328,7 +331,7 @@ class Session(SessionBase):
         feature = self.features.pop(kind, None)
         if feature is not None:
             feature.on_stop(self)
-            if self.gated:
+            if self.must_use_gate:
                 self.reevaluate_gating()
 
     def stop_all_features(self) -> None:
@@ -345,12 +348,12 @@ class Session(SessionBase):
         """Send output that is not a direct reply."""
         if not self.outbox:
             # If the outbox isn't empty, the runtime has already been notified.
-            self._ready_sessions.append(self)
+            self._sessions_to_process.append(self)
         self.outbox.append(data)
 
     def notify_runtime(self) -> None:
         """Notify the runtime of new output or of a connection to be closed."""
-        self._ready_sessions.append(self)
+        self._sessions_to_process.append(self)
 
     def reevaluate_gating(self) -> None:
         """Make the gate reclassify this client after its state has changed."""
@@ -358,7 +361,10 @@ class Session(SessionBase):
 
     def close(self, *, after_reply: bool) -> None:
         """Close the connection, now or after the reply; all further requests are ignored."""
-        self.gated, self.is_gated_only_by_multi = True, False
-        self.state = max(self.state, DRAINING if after_reply and self.state != BROKEN else CLOSED)
-        if self.state == CLOSED:
-            self._ready_sessions.append(self)
+        self.must_use_gate, self.is_gated_only_by_multi = True, False
+        self.connection_state = max(
+            self.connection_state,
+            DRAINING if after_reply and self.connection_state != BROKEN else CLOSED,
+        )
+        if self.connection_state == CLOSED:
+            self._sessions_to_process.append(self)

@@ -28,7 +28,7 @@ class ClientWatchState(ClientFeature):
         self.remote_keys: list[bytes] = []
 
     @property
-    def stored_name_count(self) -> int:
+    def registration_count(self) -> int:
         """The number of watched keys."""
         return len(self.existed_by_watched_key)
 
@@ -53,17 +53,17 @@ class ClientWatchState(ClientFeature):
 
     def on_stop(self, session: Session) -> None:
         """Unwatch all keys."""
-        session.is_watching = session.watches_elsewhere = False
+        session.is_watching = session.watches_remote_keys = False
         self._unregister(self)
 
 
 def discard_transaction(session: Session) -> None:
     """Drop the queued requests and unwatch all keys."""
-    session.queue = None
-    session.queue_broken = False
+    session.multi_queue = None
+    session.is_multi_aborted = False
     if session.is_gated_only_by_multi:
         # MULTI was the only reason for the gate, so the client needn't be classified again.
-        session.gated = session.is_gated_only_by_multi = False
+        session.must_use_gate = session.is_gated_only_by_multi = False
     else:
         session.reevaluate_gating()
     session.stop_feature(ClientWatchState)
@@ -77,8 +77,8 @@ def handle_rejected_request(
     A rejected request makes the open transaction fail at EXEC. A rejected EXEC discards it.
     """
     if command is None or Trait.RUNS_TRANSACTION not in command.traits:
-        if session.queue is not None:
-            session.queue_broken = True
+        if session.multi_queue is not None:
+            session.is_multi_aborted = True
         return error
     discard_transaction(session)
     # Redirects are returned unchanged.
@@ -92,17 +92,17 @@ def effective_requests(
     session: Session, command: Command, args: list[bytes]
 ) -> list[tuple[Command, list[bytes]]]:
     """Return the requests that will run: this request, or the queued requests for EXEC."""
-    if Trait.RUNS_TRANSACTION in command.traits and session.queue is not None:
-        return session.queue
+    if Trait.RUNS_TRANSACTION in command.traits and session.multi_queue is not None:
+        return session.multi_queue
     return [(command, args)]
 
 
 def effective_flags(session: Session, command: Command) -> Flag:
     """Return the flags to check. For EXEC, combine the flags of the queued requests."""
     flags = command.flags
-    if session.queue is None or Trait.RUNS_TRANSACTION not in command.traits:
+    if session.multi_queue is None or Trait.RUNS_TRANSACTION not in command.traits:
         return flags
-    for queued, args in session.queue:
+    for queued, args in session.multi_queue:
         own = queued.variant_for_request(args).flags
         flags = (flags | (own & ~_FLAGS_REQUIRED_OF_ALL_COMMANDS)) & (
             own | ~_FLAGS_REQUIRED_OF_ALL_COMMANDS

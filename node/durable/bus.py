@@ -10,12 +10,12 @@ from ...gossip.commands import SendShardMessage
 from ...gossip.durable.encoding import parse_id
 from ...gossip.durable.messages import (
     Ack,
-    Attach,
-    Attached,
-    Claim,
+    AttachReply,
+    AttachRequest,
     HandoverReply,
     Heartbeat,
     Message,
+    SlotClaim,
     VoteRequest,
     WitnessUpdate,
 )
@@ -59,7 +59,7 @@ class ShardMessageReceiver(Protocol):
     def is_member(self) -> bool:
         """Whether this node is a member according to its latest shard record."""
 
-    def on_invited(self, shard_id: str) -> None:
+    def on_invited_to_shard(self, shard_id: str) -> None:
         """Join the shard led by this node's primary, unless already a member of another shard."""
 
     def handle_message(self, sender: NodeId, message: Message) -> None:
@@ -81,7 +81,7 @@ class ShardBus:
         self._shard = shard
         self._cluster = cluster
         #: The nodes that have offered to be this shard's witness.
-        self.witness_offers: set[NodeId] = set()
+        self.nodes_offering_to_witness: set[NodeId] = set()
 
     def send(self, receiver: NodeId, message: BusMessage, shard_id: str = "") -> None:
         """Send a message about `shard_id` (by default, our own shard). Delivery isn't
@@ -93,7 +93,7 @@ class ShardBus:
         text = f"{shard_id} {encode_message(message)}"
         self._cluster.run_command(SendShardMessage(receiver, text.encode()))
 
-    def send_to_shard(self, shard_id: str, message: BusMessage) -> None:
+    def send_to_other_shard_primary(self, shard_id: str, message: BusMessage) -> None:
         """Send a message to the primary of another shard.
 
         The bus doesn't map durable shard IDs to nodes, so the message goes to all primaries.
@@ -115,7 +115,7 @@ class ShardBus:
         shard = self._shard
         is_invited = isinstance(message, Heartbeat) and shard.expects_to_join(sender)
         if is_invited and shard_id != shard.shard_id:
-            shard.on_invited(shard_id)
+            shard.on_invited_to_shard(shard_id)
         # A former witness that is now a replica of the shard must still vote as the witness,
         # because its own log is shorter.
         is_for_witness = isinstance(message, WitnessUpdate) or (
@@ -128,7 +128,7 @@ class ShardBus:
             shard.promised_term if is_ours else self._storage.witness_state(shard_id).promised_term
         )
         newest_term = max(getattr(message, "term", 0), getattr(message, "promised_term", 0))
-        if isinstance(message, Attach | Attached):
+        if isinstance(message, AttachRequest | AttachReply):
             log.verbose(f"Ignoring a message from node {sender} that needs a replication link")
         elif newest_term > promised_term + MAX_EPOCH_INCREASE:
             # Once the maximum term was reached, no further election would be possible.
@@ -137,8 +137,8 @@ class ShardBus:
             if self._context.config.cluster_durable_witness and not shard.is_stopping:
                 self.send(sender, WitnessOffered(), shard_id)
         elif isinstance(message, WitnessOffered):
-            self.witness_offers.add(sender)
-        elif is_ours or isinstance(message, HandoverReply | Claim):
+            self.nodes_offering_to_witness.add(sender)
+        elif is_ours or isinstance(message, HandoverReply | SlotClaim):
             shard.handle_message(sender, message)
         elif isinstance(message, VoteRequest | WitnessUpdate):
             self._answer_as_witness(sender, shard_id, message)

@@ -52,7 +52,7 @@ class ShardDriverPort(DurabilityGuard, Protocol):
     shard_id: str
     is_replication_link_up: bool
     is_creating_shard: bool
-    unreported_shard_records: list[ConfigEntry]
+    records_not_passed_to_member: list[ConfigEntry]
     runtime: ShardRuntime
     slots: ShardSlots
     bus: ShardBus
@@ -88,27 +88,27 @@ class MemberDriver:
         self._storage = storage
         self._runtime = shard.runtime
         self._slots = shard.slots
-        self._unreported_shard_records = shard.unreported_shard_records
+        self._records_not_passed_to_member = shard.records_not_passed_to_member
         self._now_ms = context.clock.read_monotonic_ms
         #: The shard records from a full sync that hasn't been written to the AOF yet.
         self.unwritten_full_sync_records: ConfigHistory | None = None
-        #: This primary's reply to the `Attach` that is being processed.
-        self._attach_reply: messages.Attached | None = None
+        #: This primary's reply to the `AttachRequest` that is being processed.
+        self._outgoing_attach_reply: messages.AttachReply | None = None
         #: Whether this primary's latest shard record is still uncommitted.
         self._has_uncommitted_record = False
         self._observers = context.observers
         #: The term and the offset of the last commit that the observers have seen.
-        self._last_reported_commit = 0, 0
+        self._last_commit_sent_to_observers = 0, 0
 
     # --- the log ---------------------------------------------------------------------------------
 
-    def report_new_log_data(self) -> None:
+    def notify_member_of_new_log_data(self) -> None:
         """Report new log data to the member. Call this before the data is sent or acknowledged."""
         member, end = self.member, self._replication.offset
         if self.unwritten_full_sync_records is not None or end <= member.state.log_end:
             return
-        config_entries = tuple(self._unreported_shard_records)
-        self._unreported_shard_records.clear()
+        config_entries = tuple(self._records_not_passed_to_member)
+        self._records_not_passed_to_member.clear()
         self.apply_outputs(member.on_log_appended(end, config_entries, self._now_ms()))
 
     def on_aof_written(self, offset: int) -> None:
@@ -116,26 +116,26 @@ class MemberDriver:
         member = self.member
         if self.unwritten_full_sync_records is not None:
             config_entries = tuple(
-                entry for entry in self._unreported_shard_records if entry.end_offset <= offset
+                entry for entry in self._records_not_passed_to_member if entry.end_offset <= offset
             )
             history, self.unwritten_full_sync_records = (
                 (*self.unwritten_full_sync_records, *config_entries),
                 None,
             )
-            del self._unreported_shard_records[: len(config_entries)]
-            self._persist_position_and_apply(
+            del self._records_not_passed_to_member[: len(config_entries)]
+            self._save_position_and_run_outputs(
                 member.on_log_replaced(offset, history, self._now_ms())
             )
             if not self._shard.is_replication_link_up:
                 member.on_replication_link_lost()
             return
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         if offset > member.state.written_offset:
-            self._persist_position_and_apply(
+            self._save_position_and_run_outputs(
                 member.on_log_written(min(offset, member.state.log_end), self._now_ms())
             )
 
-    def _persist_position_and_apply(self, outputs: Outputs) -> None:
+    def _save_position_and_run_outputs(self, outputs: Outputs) -> None:
         """Persist the log position, then apply the outputs that depend on it."""
         member = self.member
         self._runtime.position_store.write(member.state.hard_state.min_log_position)
@@ -154,7 +154,7 @@ class MemberDriver:
         self._shard.add_shard_record(entry)
         self._replication.append_to_stream(data)
         self._has_uncommitted_record = True
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         self._slots.on_shard_record(old, config)
         self._slots.set_served_slots(served_slots(self.member.state))
         self._persistence.files.flush_aof()
@@ -162,8 +162,8 @@ class MemberDriver:
     def begin_full_sync(self, history: ConfigHistory, end: int) -> None:
         """Prepare to replace the AOF with the result of a full sync, which is already in memory."""
         self.unwritten_full_sync_records = history
-        self._unreported_shard_records.clear()
-        self.member.begin_reload()
+        self._records_not_passed_to_member.clear()
+        self.member.on_data_reload_started()
         term = history[-1].config.version.term if history else 0
         if LogPosition(term, end) < self.member.state.log_position:
             # The snapshot may be missing writes that this member has acknowledged.
@@ -184,23 +184,25 @@ class MemberDriver:
             self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
         if primary_state is not None:
             if self._observers and primary_state.commit_offset:
-                self._report_commit(member.state.term, primary_state.commit_offset)
+                self._notify_observers_of_commit(member.state.term, primary_state.commit_offset)
             self._runtime.held_replies.release_held_replies(primary_state.commit_offset)
             if self._has_uncommitted_record and member.is_config_committed:
                 self._has_uncommitted_record = False
                 self._runtime.run_woken_tasks()
                 self._shard.request_tick()
 
-    def _report_commit(self, term: int, offset: int) -> None:
-        if (term, offset) != self._last_reported_commit:
-            self._last_reported_commit = term, offset
+    def _notify_observers_of_commit(self, term: int, offset: int) -> None:
+        if (term, offset) != self._last_commit_sent_to_observers:
+            self._last_commit_sent_to_observers = term, offset
             self._observers.notify(Committed(offset))
 
     def _execute_outputs(self, outputs: Outputs) -> None:
         self._runtime.run_woken_tasks()
         if outputs.state_to_save is not None:
             self.save_hard_state(outputs.state_to_save)
-        assert outputs.truncate_at is None, "a log that diverges from its primary's is copied"
+        assert outputs.truncate_log_at_offset is None, (
+            "a log that diverges from its primary's is copied"
+        )
         for event in outputs.events:
             self._on_event(event, outputs.record_to_append)
         for send in outputs.messages_to_send:
@@ -240,7 +242,7 @@ class MemberDriver:
                 self._cluster.run_command(BecomeShardPrimary(config.slots))
             case SteppedDown(term):
                 log.warning(f"Durable shard: this node is no longer the primary of term {term}.")
-                self._runtime.held_replies.close_waiting_clients()
+                self._runtime.held_replies.close_clients_with_held_replies()
                 self._slots.migrations.on_stepped_down()
                 self._replication.disconnect_replicas()
                 self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
@@ -279,35 +281,37 @@ class MemberDriver:
                     self._observers.notify(sent)
                 if self._replication.primary_link is not None:
                     self._replication.primary_link.send_request(encode_ack(message))
-            case messages.Attach():
+            case messages.AttachRequest():
                 address = self._cluster.replication_address_of(receiver)
                 if address is not None:
                     self._replication.replicate_from(address.host, address.port)
                     if self._replication.primary_link is not None:
                         self._replication.primary_link.reconnect_to_current_primary()
-            case messages.Attached():
-                self._attach_reply = message
+            case messages.AttachReply():
+                self._outgoing_attach_reply = message
             case messages.HandoverOffer():
-                self._shard.bus.send_to_shard(receiver, message)
+                self._shard.bus.send_to_other_shard_primary(receiver, message)
             case _:
                 self._shard.bus.send(receiver, message)
 
     # --- requests to the member ------------------------------------------------------------------
 
-    def attach_replica(self, sender: NodeId, request: messages.Attach) -> messages.Attached | None:
+    def attach_replica(
+        self, sender: NodeId, request: messages.AttachRequest
+    ) -> messages.AttachReply | None:
         """Return where a replica should resume the log, or None if this node isn't its primary."""
-        self._attach_reply = None
+        self._outgoing_attach_reply = None
         self.handle_message(sender, request)
-        return self._attach_reply
+        return self._outgoing_attach_reply
 
     def handle_message(self, sender: NodeId, message: messages.Message) -> None:
         """Pass a message to the member."""
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         self.apply_outputs(self.member.step(sender, message, self._now_ms()))
 
     def change_membership(self, change: ShardChange) -> str | None:
         """Apply a membership change. Return the reason if it is rejected, otherwise None."""
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         rejection_reason, outputs = self.member.apply_config_change(change, self._now_ms())
         self.apply_outputs(outputs)
         return rejection_reason
@@ -318,7 +322,7 @@ class MemberDriver:
 
     def hand_over_slots(self, slots: int, shard_id: str, copy_id: str) -> str | None:
         """Hand over slots to a shard that has copied their keys. Return the reason if rejected."""
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         rejection_reason, outputs = self.member.hand_over_slots(
             slots, shard_id, copy_id, self._now_ms()
         )
@@ -327,11 +331,11 @@ class MemberDriver:
 
     def force_takeover(self, slots: int) -> None:
         """Append a record that makes this node the only member. May lose acknowledged writes."""
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         self._shard.is_creating_shard = self.member.state.config is None
         self.apply_outputs(self.member.become_sole_member(slots, self._now_ms()))
 
-    def start_new_history(self) -> None:
+    def start_new_data_history(self) -> None:
         """Give the data a new origin, after a takeover that may have lost acknowledged writes.
 
         Members that can't resume the log then set their keys aside, instead of trusting this node.

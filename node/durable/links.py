@@ -16,7 +16,7 @@ memory while loading the snapshot, unless there isn't enough memory for both.
 from functools import partial
 
 from ...gossip.durable.encoding import parse_id
-from ...gossip.durable.messages import Ack, Attach, Attached
+from ...gossip.durable.messages import Ack, AttachReply, AttachRequest
 from ...gossip.durable.records import term_end_positions
 from ...gossip.durable.state import MemberState
 from ...gossip.durable.wire import BusMessage, encode_message, parse_message
@@ -46,7 +46,7 @@ class ShardLinks:
         #: On a primary: each replica's current link. Messages on older links are ignored.
         self._session_by_replica: dict[NodeId, Session] = {}
         #: On a replica: the primary's reply to `REPLCONF attach`.
-        self._attach_reply: Attached | None = None
+        self._attach_reply_from_primary: AttachReply | None = None
         self._data_is_invalid = False
 
     # --- the primary -----------------------------------------------------------------------------
@@ -60,7 +60,7 @@ class ShardLinks:
             message = parse_message(rest)
         except ValueError as failure:
             raise CommandError(f"ERR Invalid REPLCONF attach: {failure}".encode()) from None
-        if not (shard.is_primary and isinstance(message, Attach)):
+        if not (shard.is_primary and isinstance(message, AttachRequest)):
             raise _NOT_PRIMARY_ERROR
         old_link = self._session_by_replica.get(node_id)
         if old_link is not None and old_link is not session:
@@ -75,7 +75,7 @@ class ShardLinks:
         identity = self._replication.ids.replid.decode()
         return f"+{shard.shard_id} {identity} {answer}\r\n".encode()
 
-    def may_sync(self, peer: ConnectedReplica) -> bool:
+    def may_peer_sync(self, peer: ConnectedReplica) -> bool:
         """Return whether a peer may sync: it must be attached, or only request a snapshot."""
         if not self._shard.is_durable_mode_on or peer.is_rdb_only:
             return True
@@ -109,29 +109,29 @@ class ShardLinks:
         """Return the node ID of the shard's primary, or None if it has none."""
         return self._member_state.primary_id
 
-    def attach_options(self) -> tuple[bytes, ...]:
+    def replconf_attach_options(self) -> tuple[bytes, ...]:
         """Return the REPLCONF options to send before PSYNC, which only the primary accepts.
 
         Raise LinkError if the shard has no primary.
         """
-        self._shard.report_new_log_data()
+        self._shard.notify_member_of_new_log_data()
         state = self._member_state
         ends = (
             () if self._needs_full_sync else term_end_positions(state.config_history, state.log_end)
         )
-        text = f"{state.node_id} {encode_message(Attach(state.term, ends))}"
+        text = f"{state.node_id} {encode_message(AttachRequest(state.term, ends))}"
         return b"primary-id", f"{state.primary_id}".encode(), b"attach", text.encode()
 
     def handle_attach_reply(self, answer: bytes) -> tuple[bytes, int] | None:
         """Return the replication ID and offset to resume from, or None to request a full sync."""
         shard_id, identity, text = _parse_attach_reply(answer)
         message = _maybe_parse_message(text)
-        if not isinstance(message, Attached):
+        if not isinstance(message, AttachReply):
             raise LinkError("Unexpected reply to REPLCONF attach")
         self._shard.driver.join_shard(shard_id)
-        self._attach_reply = message
+        self._attach_reply_from_primary = message
         state = self._member_state
-        self._shard.driver.member.mark_link_accepted()
+        self._shard.driver.member.on_link_accepted_by_primary()
         if (
             self._needs_full_sync
             or not message.resume_offset
@@ -144,23 +144,23 @@ class ShardLinks:
         """Handle a partial resync. Raise LinkError if the primary has changed."""
         self._shard.is_replication_link_up = True
         self._pass_attach_reply_to_member()
-        if not self._member_state.is_attached:
+        if not self._member_state.is_attached_to_primary:
             raise LinkError("The primary has changed in the meantime")
 
     def on_full_sync_started(self) -> None:
         """Handle the start of a full sync."""
         member = self._shard.driver.member
         member.on_replication_link_lost()
-        # Ignore the outputs: the `Attach` message that they request has already been sent.
-        member.request_full_sync(self._shard.now_ms())
+        # Ignore the outputs: the `AttachRequest` message that they request has already been sent.
+        member.request_full_sync(self._shard.read_monotonic_ms())
         self._shard.is_replication_link_up = True
         self._pass_attach_reply_to_member()
 
     def _pass_attach_reply_to_member(self) -> None:
         state = self._member_state
         assert state.primary_id is not None
-        assert self._attach_reply is not None
-        self._shard.handle_message(state.primary_id, self._attach_reply)
+        assert self._attach_reply_from_primary is not None
+        self._shard.handle_message(state.primary_id, self._attach_reply_from_primary)
 
     def on_full_sync_loaded(self, offset: int) -> None:
         """Handle a snapshot that has been loaded and is about to replace the AOF.
@@ -181,22 +181,22 @@ class ShardLinks:
         if self._shard.member is not None:
             self._shard.member.on_replication_link_lost()
 
-    def on_data_flushed(self) -> None:
+    def on_data_dropped_for_full_sync(self) -> None:
         """Record that the data in memory was dropped to make room for a full sync."""
         self._data_is_invalid = True
-        self._shard.driver.member.begin_reload()
+        self._shard.driver.member.on_data_reload_started()
 
     def on_data_diverged(self) -> None:
         """Stop voting until a full sync completes, because the data no longer matches the log."""
         self._data_is_invalid = True
         self._shard.mark_log_incomplete()
 
-    def current_ack(self) -> bytes:
+    def build_ack_command(self) -> bytes:
         """Return an ACK for the log written so far, or b"" if this replica can't
         acknowledge yet.
         """
         member = self._shard.member
-        if member is None or not member.state.is_attached:
+        if member is None or not member.state.is_attached_to_primary:
             return b""
         state = member.state
         return encode_ack(Ack(state.term, state.written_offset, state.has_complete_data))
@@ -210,7 +210,7 @@ class ShardLinks:
             member.state,
             member.state.primary_state,
             shard.latest_shard_record,
-            shard.now_ms(),
+            shard.read_monotonic_ms(),
         )
         fields: list[tuple[str, int | str]] = [
             ("durable", 1),

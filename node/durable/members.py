@@ -27,8 +27,8 @@ from ...gossip.commands import (
     TakeSlots,
 )
 from ...gossip.durable.membership_changes import (
-    MEMBER_REACHABLE_ERROR,
-    WITNESS_PRESENT_ERROR,
+    DISMISS_WITNESS_FIRST_ERROR,
+    MEMBER_STILL_REACHABLE_ERROR,
     AddMember,
     AddShardSlots,
     ReleaseDisputedSlots,
@@ -70,7 +70,7 @@ class ShardMembers:
         self._persistence = persistence
         self._shard = shard
         self._cluster = cluster
-        self._ticks = 0
+        self._tick_count = 0
         self._no_witness_until_tick = self._next_witness_request_tick = 0
         #: Slots that an operator has assigned to this primary but that aren't in a shard record
         #: yet.
@@ -80,7 +80,7 @@ class ShardMembers:
         self._planner_removal_requests: dict[NodeId, int] = {}
         self._planner_witness_requests: dict[NodeId, int] = {}
         #: The reason why the latest planner request was rejected.
-        self.last_rejection_reason = ""
+        self.last_planner_rejection_reason = ""
         context.config.on_change("cluster-durable", self._on_durable_config_change)
 
     def _on_durable_config_change(self) -> str | None:
@@ -88,7 +88,7 @@ class ShardMembers:
         shard = self._shard
         if (
             self._config.cluster_durable != shard.is_durable_mode_on
-            and shard.slots.migrations.is_active
+            and shard.slots.migrations.is_any_migration_active
         ):
             return (
                 "slots are being migrated; wait for the migration to finish, or use CLUSTER "
@@ -100,11 +100,11 @@ class ShardMembers:
         if self._config.cluster_durable:
             if self._persistence.aof_state is not AofState.ON:
                 return "it needs appendonly yes"
-            shard.begin()
+            shard.enable_durable_mode()
             return None
         if shard.is_member:
             return "disable it on the primary of this shard first"
-        shard.leave()
+        shard.leave_and_disable_durable_mode()
         return None
 
     def _disable_durable_mode(self, config: ShardConfig) -> None:
@@ -120,11 +120,11 @@ class ShardMembers:
                 "Durable shard: durable mode is now disabled. From now on, failovers can lose "
                 "writes."
             )
-            shard.leave()
+            shard.leave_and_disable_durable_mode()
 
     def on_tick(self) -> None:
         """Make the next pending membership change, if any."""
-        self._ticks += 1
+        self._tick_count += 1
         shard, config = self._shard, self._shard.latest_shard_record
         member = shard.member
         self._cluster.core.set_shard_members(() if config is None else config.members)
@@ -152,7 +152,7 @@ class ShardMembers:
             self._cluster.run_command(BecomeShardPrimary(served, needs_new_shard_id=True))
             return
         is_unknown = served & ~my_slots or state.myself.is_replica
-        if is_unknown and shard.has_lease() and member.is_config_committed:
+        if is_unknown and shard.has_leader_lease() and member.is_config_committed:
             # The bus doesn't assign these slots to this elected primary yet: they are new, or
             # another node claims them.
             for owner in [
@@ -176,13 +176,17 @@ class ShardMembers:
             return
         if any(map(self._update_replica_membership, state.replicas_of(state.myself))):
             return
-        if len(config.members) == 2 and self._ticks >= self._no_witness_until_tick:
+        if len(config.members) == 2 and self._tick_count >= self._no_witness_until_tick:
             self._appoint_or_replace_witness(config, is_urgent=member.has_stopping_member)
 
     def _report_primary_to_gossip(self, state: MemberState) -> None:
         """Update the gossip core with the primary that this node replicates from."""
         known = self._cluster.core.state.myself.replica_of
-        if state.is_attached and state.primary_id is not None and state.primary_id != known:
+        if (
+            state.is_attached_to_primary
+            and state.primary_id is not None
+            and state.primary_id != known
+        ):
             self._cluster.run_command(FollowShardPrimary(state.primary_id))
 
     def create_shard_if_ready(self, *, is_requested: bool = False) -> None:
@@ -215,7 +219,7 @@ class ShardMembers:
             return False
         rejection_reason = self._change_membership(AddMember(node_id), f"{node_id} is a member")
         # The witness itself may have become a replica.
-        if rejection_reason == WITNESS_PRESENT_ERROR or node_id in config.voters:
+        if rejection_reason == DISMISS_WITNESS_FIRST_ERROR or node_id in config.voters:
             rejection_reason = self._change_membership(SetWitness(None), "the witness was removed")
         return rejection_reason is None
 
@@ -225,9 +229,9 @@ class ShardMembers:
     def _advance_member_removal(self, node_id: NodeId) -> bool:
         """Take the next step toward removing a member. Return whether a change was made."""
         rejection_reason = self._remove_member(node_id)
-        if rejection_reason == MEMBER_REACHABLE_ERROR:
+        if rejection_reason == MEMBER_STILL_REACHABLE_ERROR:
             rejection_reason = self._change_membership(SetWitness(None), "the witness was removed")
-        self.last_rejection_reason = rejection_reason or ""
+        self.last_planner_rejection_reason = rejection_reason or ""
         return rejection_reason is None
 
     def _appoint_or_replace_witness(self, config: ShardConfig, *, is_urgent: bool) -> None:
@@ -237,7 +241,10 @@ class ShardMembers:
         to respond.
         """
         state, witness = self._cluster.core.state, config.witness
-        offers, requested = self._shard.bus.witness_offers, self._planner_witness_requests
+        offers, requested = (
+            self._shard.bus.nodes_offering_to_witness,
+            self._planner_witness_requests,
+        )
         if witness is not None:
             node = state.nodes.get(witness.node_id)
             if node is None or node.is_failed or (is_urgent and node.inbound_link is None):
@@ -245,7 +252,7 @@ class ShardMembers:
             elif witness.node_id in requested:
                 requested.clear()
             elif not offers.isdisjoint(requested):
-                self.last_rejection_reason = (
+                self.last_planner_rejection_reason = (
                     self._change_membership(SetWitness(None), "the witness was removed") or ""
                 )
             return
@@ -266,8 +273,8 @@ class ShardMembers:
         if best := next((node.node_id for node in nodes if node.node_id in offers), None):
             if self._change_membership(SetWitness(best), f"{best} is now the witness") is None:
                 offers.clear()
-        elif is_urgent or self._ticks >= self._next_witness_request_tick:
-            self._next_witness_request_tick = self._ticks + _WITNESS_REQUEST_INTERVAL_TICKS
+        elif is_urgent or self._tick_count >= self._next_witness_request_tick:
+            self._next_witness_request_tick = self._tick_count + _WITNESS_REQUEST_INTERVAL_TICKS
             for node in nodes[:_MAX_WITNESS_REQUESTS]:
                 self._shard.bus.send(node.node_id, WitnessWanted())
 
@@ -281,26 +288,30 @@ class ShardMembers:
 
     def release_member(self, node_id: NodeId) -> None:
         """Remove a member and temporarily avoid adding it back, so that it can leave the shard."""
-        self._planner_removal_requests[node_id], self.last_rejection_reason = (
-            self._shard.now_ms(),
+        self._planner_removal_requests[node_id], self.last_planner_rejection_reason = (
+            self._shard.read_monotonic_ms(),
             "",
         )
         self._shard.request_tick()
 
     def request_witness(self, node_id: NodeId) -> None:
         """Make a node the witness as soon as it accepts."""
-        self._planner_witness_requests, self.last_rejection_reason = (
-            {node_id: self._shard.now_ms()},
+        self._planner_witness_requests, self.last_planner_rejection_reason = (
+            {node_id: self._shard.read_monotonic_ms()},
             "",
         )
-        self._shard.bus.witness_offers.clear()
+        self._shard.bus.nodes_offering_to_witness.clear()
         self._shard.bus.send(node_id, WitnessWanted())
 
     def _unexpired_requests(
         self, requests: dict[NodeId, int], timeouts: float
     ) -> dict[NodeId, int]:
         age_ms = timeouts * max(self._config.cluster_node_timeout, _PLANNER_REQUEST_MIN_TIMEOUT_MS)
-        return {each: at for each, at in requests.items() if self._shard.now_ms() - at < age_ms}
+        return {
+            each: at
+            for each, at in requests.items()
+            if self._shard.read_monotonic_ms() - at < age_ms
+        }
 
     def _expire_planner_requests(self) -> None:
         if self._planner_witness_requests:
@@ -380,10 +391,10 @@ class ShardMembers:
                     "Acknowledged writes that only other nodes have are lost."
                 )
                 shard.driver.force_takeover(config.slots)
-                shard.driver.start_new_history()
+                shard.driver.start_new_data_history()
                 return Done()
             case Failover(force=True) if shard.member is not None:
-                shard.member.start_election(shard.now_ms())
+                shard.member.start_election(shard.read_monotonic_ms())
         return None
 
     def _maybe_handle_slot_request(self, slots: int, *, is_added: bool) -> CommandResult | None:
@@ -431,14 +442,17 @@ class ShardMembers:
         config = self._shard.latest_shard_record
         if config is None or not self._shard.is_member:
             return False
-        return bool(config.slots_with_retained_keys) or self._shard.slots.migrations.is_active
+        return (
+            bool(config.slots_with_retained_keys)
+            or self._shard.slots.migrations.is_any_migration_active
+        )
 
     def _try_forget_member(self, node_id: NodeId) -> str | None:
         if not self._shard.is_primary:
             return "forget it on the primary of its durable shard first"
         rejection_reason = self._remove_member(node_id)
-        if rejection_reason == MEMBER_REACHABLE_ERROR:
-            self._no_witness_until_tick = self._ticks + _WITNESS_DELAY_AFTER_FORGET_TICKS
+        if rejection_reason == MEMBER_STILL_REACHABLE_ERROR:
+            self._no_witness_until_tick = self._tick_count + _WITNESS_DELAY_AFTER_FORGET_TICKS
             rejection_reason = self._change_membership(SetWitness(None), "the witness was removed")
             return rejection_reason or "the witness had to be removed first; try again"
         return rejection_reason

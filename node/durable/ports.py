@@ -11,7 +11,7 @@ from ...gossip.durable.records import LogPosition
 from ...gossip.messages import NodeId
 from ..callbacks import do_nothing
 from ..core.loop.held_replies import DurabilityGuard
-from ..persistence.aof_positions import ShardStream
+from ..persistence.aof_positions import DurableShardLog
 from ..replication.replica import PrimaryAddress
 
 
@@ -47,7 +47,7 @@ class HeldReplies(Protocol):
     def release_held_replies(self, committed: int) -> None:
         """Send all replies that are waiting for an offset up to `committed`."""
 
-    def close_waiting_clients(self) -> None:
+    def close_clients_with_held_replies(self) -> None:
         """Close the connections of all clients with held replies."""
 
     @property
@@ -58,14 +58,14 @@ class HeldReplies(Protocol):
 class ShardAof(Protocol):
     """The AOF operations that a durable shard uses."""
 
-    def set_shard_stream(self, stream: ShardStream | None) -> None:
+    def set_shard_stream(self, stream: DurableShardLog | None) -> None:
         """Start recording log positions for a shard that holds replies itself; None stops it."""
 
     def write_annotation(self, text: bytes) -> None:
         """Write a durable shard annotation to the AOF."""
 
 
-class PositionStore(Protocol):
+class LogPositionStore(Protocol):
     """Stores the log position that the AOF must contain, outside the AOF itself."""
 
     def read(self) -> tuple[LogPosition, bool]:
@@ -84,7 +84,7 @@ class ShardRuntime:
 
     held_replies: HeldReplies
     aof: ShardAof
-    position_store: PositionStore
+    position_store: LogPositionStore
     #: Lets the tasks that the shard has woken run.
     run_woken_tasks: Callable[[], None]
 
@@ -100,10 +100,10 @@ class _NullRuntime:
     def release_held_replies(self, committed: int) -> None:
         """Do nothing."""
 
-    def close_waiting_clients(self) -> None:
+    def close_clients_with_held_replies(self) -> None:
         """Do nothing."""
 
-    def set_shard_stream(self, stream: ShardStream | None) -> None:
+    def set_shard_stream(self, stream: DurableShardLog | None) -> None:
         """Do nothing."""
 
     def write_annotation(self, text: bytes) -> None:

@@ -68,7 +68,7 @@ class Shard:
         self.slots = slots
         self._cluster = cluster
         #: A monotonic clock that keeps running while the host is suspended.
-        self.now_ms = context.clock.read_monotonic_ms
+        self.read_monotonic_ms = context.clock.read_monotonic_ms
         self.is_durable_mode_on = context.config.cluster_durable
         # Raises ValueError if nodes.conf is corrupt.
         self._storage = ShardStorage(cluster.core.state.extra_vars, process.boot_id)
@@ -79,7 +79,7 @@ class Shard:
         self._replication_links: DurableReplicationHooks | None = None
         self.runtime = NULL_SHARD_RUNTIME
         #: Shard records added to the stream since the last call to `Member.on_log_appended()`.
-        self.unreported_shard_records: list[ConfigEntry] = []
+        self.records_not_passed_to_member: list[ConfigEntry] = []
         #: On a replica: whether the replication link is up, for either streaming or a full sync.
         self.is_replication_link_up = False
         #: Whether this node may create a shard, because it has never been in one or has left it.
@@ -89,7 +89,7 @@ class Shard:
         #: When data last arrived from the primary, as of the last tick.
         self._last_data_from_primary_ms = 0
         #: When this node was last the primary, or when it started.
-        self._last_was_primary_ms = self.now_ms()
+        self._last_was_primary_ms = self.read_monotonic_ms()
         #: Whether this node is creating a shard whose first record isn't in the AOF yet.
         self.is_creating_shard = False
         #: Requests an immediate `tick()`; see `set_tick_scheduler()`.
@@ -116,9 +116,9 @@ class Shard:
         """Attach the runtime. Call this before `start()`."""
         self.runtime = runtime
         if self.is_durable_mode_on:
-            self._hold_replies_and_log_positions()
+            self._enable_reply_and_aof_hooks()
 
-    def set_link_handler(self, links: DurableReplicationHooks) -> None:
+    def set_replication_link_hooks(self, links: DurableReplicationHooks) -> None:
         """Set the handler for the replication links."""
         self._replication_links = links
         self._replication.durable_hooks = links if self.is_durable_mode_on else None
@@ -127,25 +127,25 @@ class Shard:
         """Set the callback that schedules an immediate `tick()`."""
         self.request_tick = request_tick
 
-    def _hold_replies_and_log_positions(self) -> None:
+    def _enable_reply_and_aof_hooks(self) -> None:
         """Start holding replies and writing log positions to the AOF."""
         self.runtime.aof.set_shard_stream(self)
         self.runtime.held_replies.set_reply_hold_guard(self)
 
     # --- lifecycle --------------------------------------------------------------------------------
 
-    def begin(self) -> None:
+    def enable_durable_mode(self) -> None:
         """Enable durable mode on a running node. Its data may become a new shard's initial data."""
         self.is_durable_mode_on, self._replication.durable_hooks = True, self._replication_links
         self.slots.set_served_slots(0)
         self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
-        self._hold_replies_and_log_positions()
+        self._enable_reply_and_aof_hooks()
         self.start()
 
-    def leave(self) -> None:
+    def leave_and_disable_durable_mode(self) -> None:
         """Disable durable mode and leave the shard."""
         self.is_durable_mode_on, self._driver, self.shard_id = False, None, ""
-        self.unreported_shard_records.clear()
+        self.records_not_passed_to_member.clear()
         self.slots.set_served_slots(None)
         self._storage.clear_membership()
         self._cluster.save_extra_vars()
@@ -157,8 +157,8 @@ class Shard:
     def leave_and_stay_durable(self) -> None:
         """Leave the shard, but stay in durable mode, ready to join or create another shard."""
         self._context.log.notice("Durable shard: this node has left the shard.")
-        self.leave()
-        self.begin()
+        self.leave_and_disable_durable_mode()
+        self.enable_durable_mode()
 
     def may_continue_startup(self, *, is_loaded: bool) -> bool:
         """Return whether startup may continue after the attempt to load data. If not, log why."""
@@ -172,7 +172,7 @@ class Shard:
             if not self.runtime.position_store.read()[1]:
                 # Without a stored position, we couldn't detect that repairing the AOF had truncated
                 # acknowledged writes.
-                self._persist_incomplete_flag()
+                self._persist_log_incomplete_flag()
             log.warning(
                 "Durable shard: cannot load the AOF (see above). If it is corrupt, move "
                 f"{directory} elsewhere and restart this node to sync from its primary. If you "
@@ -182,7 +182,7 @@ class Shard:
             positions
             and positions.has_shard_records
             and storage.hard_state is None
-            and not storage.last_promised_term
+            and not storage.promised_term_at_last_leave
         ):
             log.warning(
                 "The AOF belongs to a member of a durable shard, but the cluster config file "
@@ -198,9 +198,9 @@ class Shard:
         """Prepare to start without the corrupt AOF. The node won't vote until it has caught up."""
         if self.is_durable_mode_on:
             self._persistence.aof_position_reader = None
-            self._persist_incomplete_flag()
+            self._persist_log_incomplete_flag()
 
-    def _persist_incomplete_flag(self) -> None:
+    def _persist_log_incomplete_flag(self) -> None:
         if (hard_state := self._storage.hard_state) is not None:
             self._storage.hard_state = evolve(hard_state, is_log_incomplete=True)
             self._storage.store_hard_state(self._storage.hard_state, self.shard_id, is_synced=False)
@@ -217,13 +217,13 @@ class Shard:
         self._persistence.files.flush_aof()
         hard_state = self._storage.hard_state
         # A node that has left its shard remembers its last term, but has promised nothing since.
-        last_term = 0 if self.shard_id else self._storage.last_promised_term
+        last_term = 0 if self.shard_id else self._storage.promised_term_at_last_leave
         self.may_create_shard = (
             hard_state is None
             or hard_state.promised_term <= last_term
             or _was_creating_shard(hard_state)
         )
-        self._last_was_primary_ms = self.now_ms()
+        self._last_was_primary_ms = self.read_monotonic_ms()
         if hard_state is not None and self.shard_id:
             hard_state = evolve(
                 hard_state,
@@ -237,9 +237,9 @@ class Shard:
             self._node_timeout_ms,
             self._context.rng,
             self.slots,
-            self.now_ms(),
+            self.read_monotonic_ms(),
             hard_state=hard_state
-            or HardState(self._storage.last_promised_term, is_log_incomplete=True),
+            or HardState(self._storage.promised_term_at_last_leave, is_log_incomplete=True),
             history=history,
             end=end,
             may_have_lost_tail=self._storage.has_machine_crashed,
@@ -253,7 +253,7 @@ class Shard:
             self._cluster,
             self._storage,
         )
-        self.driver.apply_outputs(member.start(self.now_ms()))
+        self.driver.apply_outputs(member.start(self.read_monotonic_ms()))
         self._warn_of_eviction()
 
     def _warn_of_eviction(self) -> None:
@@ -302,7 +302,9 @@ class Shard:
 
     def _on_node_timeout_change(self) -> None:
         if self.member is not None:
-            self.driver.apply_outputs(self.member.set_timeout(self._node_timeout_ms, self.now_ms()))
+            self.driver.apply_outputs(
+                self.member.set_timeout(self._node_timeout_ms, self.read_monotonic_ms())
+            )
 
     def _on_appendfsync_change(self) -> None:
         if self.member is not None and self._context.config.appendfsync != "always":
@@ -314,14 +316,14 @@ class Shard:
         member = self.member
         if member is None:
             return
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         if self.is_primary:
-            self._last_was_primary_ms = self.now_ms()
+            self._last_was_primary_ms = self.read_monotonic_ms()
         if self._last_data_from_primary_ms != self._replication.last_primary_io_ms:
             self._last_data_from_primary_ms = self._replication.last_primary_io_ms
-            member.on_replication_traffic(self.now_ms())
+            member.on_replication_traffic(self.read_monotonic_ms())
         member.set_disk_writable(is_writable=not self._persistence.rejects_writes)
-        self.driver.apply_outputs(member.tick(self.now_ms()))
+        self.driver.apply_outputs(member.tick(self.read_monotonic_ms()))
         self._cluster.update_health_if_changed()
 
     # --- queries ----------------------------------------------------------------------------------
@@ -376,7 +378,7 @@ class Shard:
         """Whether this node is in a shard that has had time to elect a primary, but hasn't."""
         if self.member is None or self.is_primary or not self.shard_id:
             return False
-        silence_ms = self.now_ms() - max(
+        silence_ms = self.read_monotonic_ms() - max(
             self._last_was_primary_ms, self.member.state.last_heartbeat_at
         )
         return silence_ms > _NODE_TIMEOUTS_PER_ELECTION * self._node_timeout_ms
@@ -384,10 +386,10 @@ class Shard:
     @property
     def is_awaiting_successor(self) -> bool:
         """Whether this node has just resigned and its successor hasn't appeared on the bus yet."""
-        return self.now_ms() < self._successor_deadline_ms and self.is_deposed_primary
+        return self.read_monotonic_ms() < self._successor_deadline_ms and self.is_deposed_primary
 
     @property
-    def accepts_requests(self) -> bool:
+    def serves_or_postpones_requests(self) -> bool:
         """Whether requests for this node's slots are executed or postponed rather than rejected."""
         return self.may_serve() or self.is_awaiting_successor
 
@@ -398,7 +400,7 @@ class Shard:
             return True
         return (
             not self.member.state.has_replication_link
-            and self.now_ms() >= self._successor_deadline_ms
+            and self.read_monotonic_ms() >= self._successor_deadline_ms
         )
 
     def not_ready_reason(self) -> str | None:
@@ -418,9 +420,9 @@ class Shard:
                 if is_serving
                 else ("the primary of the durable shard is not committing writes")
             )
-        if not (state.has_complete_data and state.is_attached) or state.written_offset < (
-            state.complete_at_offset or 0
-        ):
+        if not (
+            state.has_complete_data and state.is_attached_to_primary
+        ) or state.written_offset < (state.log_complete_at_offset or 0):
             return "the member has not caught up with its durable shard"
         return None
 
@@ -449,9 +451,9 @@ class Shard:
         """The number of replies that are waiting for a commit."""
         return self.runtime.held_replies.held_reply_count
 
-    def has_lease(self) -> bool:
+    def has_leader_lease(self) -> bool:
         """Return whether this node holds the lease, so no other node can have been elected."""
-        return self.member is not None and self.member.has_lease(self.now_ms())
+        return self.member is not None and self.member.has_lease(self.read_monotonic_ms())
 
     @property
     def promised_term(self) -> int:
@@ -467,13 +469,13 @@ class Shard:
         """Return whether this node is expected to join the shard led by `sender`."""
         return self.is_durable_mode_on and sender == self._cluster.core.state.myself.replica_of
 
-    def on_invited(self, shard_id: str) -> None:
+    def on_invited_to_shard(self, shard_id: str) -> None:
         """Join the shard led by this node's primary, unless already a member of another shard."""
         if self.member is None or self.is_member:
             return
         if self.shard_id:
             self.leave_and_stay_durable()
-        self.driver.member.reset_term(self._storage.promised_term_in(shard_id))
+        self.driver.member.reset_term(self._storage.promised_term_in_former_shard(shard_id))
         self.driver.join_shard(shard_id)
 
     def member_hosts(self) -> list[str]:
@@ -484,14 +486,14 @@ class Shard:
 
     def may_serve(self) -> bool:
         """Return whether requests for this node's slots may be executed."""
-        return self.member is not None and self.member.accepts_requests(self.now_ms())
+        return self.member is not None and self.member.accepts_requests(self.read_monotonic_ms())
 
     # --- the log ---------------------------------------------------------------------------------
 
-    def report_new_log_data(self) -> None:
+    def notify_member_of_new_log_data(self) -> None:
         """Report new log data to the member. Call this before the data is sent or acknowledged."""
         if self._driver is not None:
-            self._driver.report_new_log_data()
+            self._driver.notify_member_of_new_log_data()
 
     def on_aof_written(self, offset: int) -> None:
         """Record that the log has been written to the AOF up to `offset`."""
@@ -506,13 +508,13 @@ class Shard:
 
     def add_shard_record(self, entry: ConfigEntry) -> None:
         """Remember a shard record that was added to the stream, and write it to the AOF."""
-        self.unreported_shard_records.append(entry)
+        self.records_not_passed_to_member.append(entry)
         self.runtime.aof.write_annotation(serialize_shard_record(entry))
 
     def mark_log_incomplete(self) -> None:
         """Stop voting and counting toward the quorum until this node has caught up."""
         if self.member is not None:
-            self.driver.apply_outputs(self.member.mark_log_incomplete(self.now_ms()))
+            self.driver.apply_outputs(self.member.mark_log_incomplete(self.read_monotonic_ms()))
 
     def serialized_records(self) -> list[bytes]:
         """Return the shard records to write at the start of a new AOF file or snapshot.
@@ -528,7 +530,8 @@ class Shard:
             written = truncate_history(state.config_history, state.written_offset)
             history = state.config_history[max(0, len(written) - 1) :]
         return [
-            serialize_shard_record(entry) for entry in (*history, *self.unreported_shard_records)
+            serialize_shard_record(entry)
+            for entry in (*history, *self.records_not_passed_to_member)
         ]
 
     # --- replies ---------------------------------------------------------------------------------
@@ -543,8 +546,8 @@ class Shard:
             # Nothing to wait for: replica clients accept stale data, and a deposed primary rejects
             # reads.
             return 0, 0
-        self.report_new_log_data()
-        if self._context.config.cluster_read_leases and member.has_lease(self.now_ms()):
+        self.notify_member_of_new_log_data()
+        if self._context.config.cluster_read_leases and member.has_lease(self.read_monotonic_ms()):
             # Until an entry of this term is committed, even older data may be rolled back.
             return self._replication.offset, 0 if member.commit_offset else self._replication.offset
         # Without a lease, another node may have been elected. Committing a new entry proves
@@ -563,30 +566,30 @@ class Shard:
     def hand_over_leadership(self) -> bool:
         """Resign as soon as another member has caught up. Return False if there is no successor."""
         member = self.member
-        if member is None or not member.can_transfer_leadership(self.now_ms()):
+        if member is None or not member.can_transfer_leadership(self.read_monotonic_ms()):
             return self.is_awaiting_successor
         self._persistence.files.flush_aof()
-        self.report_new_log_data()
-        self._apply_resign_result(*member.transfer_leadership(self.now_ms()))
+        self.notify_member_of_new_log_data()
+        self._apply_resign_result(*member.transfer_leadership(self.read_monotonic_ms()))
         return True
 
     def resign(self, successor: NodeId) -> None:
         """Resign in favor of `successor` if it has caught up."""
-        self.report_new_log_data()
+        self.notify_member_of_new_log_data()
         self._apply_resign_result(
-            *self.driver.member.transfer_leadership_to(successor, self.now_ms())
+            *self.driver.member.transfer_leadership_to(successor, self.read_monotonic_ms())
         )
 
     def _apply_resign_result(self, has_resigned: bool, outputs: Outputs) -> None:
         if has_resigned:
-            self._successor_deadline_ms = self.now_ms() + _SUCCESSOR_TIMEOUT_MS
+            self._successor_deadline_ms = self.read_monotonic_ms() + _SUCCESSOR_TIMEOUT_MS
         self.driver.apply_outputs(outputs)
 
     def set_stopping(self, *, is_stopping: bool) -> None:
         """Notify the primary that this node is about to stop, or that the stop was canceled."""
         if self.member is not None:
             self.driver.apply_outputs(
-                self.member.set_stopping(self.now_ms(), is_stopping=is_stopping)
+                self.member.set_stopping(self.read_monotonic_ms(), is_stopping=is_stopping)
             )
 
 
@@ -594,6 +597,6 @@ def _was_creating_shard(hard_state: HardState) -> bool:
     """Return whether the node stopped while creating a shard, before anything was committed.
 
     Only the creator of a shard can be complete without a shard record, and it saves its position
-    again before committing the first record (see `MemberDriver._persist_position_and_apply()`).
+    again before committing the first record (see `MemberDriver._save_position_and_run_outputs()`).
     """
     return not (hard_state.is_log_incomplete or hard_state.min_log_position.term)

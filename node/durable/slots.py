@@ -22,7 +22,7 @@ class SlotMigrations(Protocol):
     """The interface to this node's slot migrations."""
 
     @property
-    def is_active(self) -> bool:
+    def is_any_migration_active(self) -> bool:
         """Whether any migration is in progress."""
 
     def has_all_migrated_keys(self, migration_id: str) -> bool:

@@ -20,7 +20,7 @@ _SHARD_ID_KEY: Final = "durable-shard"
 _BOOT_ID_KEY: Final = "durable-boot"
 _MEMBER_KEY_PREFIX: Final = "durable-member/"
 _PROMISED_TERM_KEY: Final = "durable-promised"
-_PROMISED_TERM_KEY_PREFIX: Final = "durable-promised/"
+_SHARD_PROMISED_TERM_KEY_PREFIX: Final = "durable-promised/"
 _HAS_FORMER_SHARD_LOG_KEY: Final = "durable-foreign-log"
 _WITNESS_KEY_PREFIX: Final = "durable-witness/"
 _EMPTY_VALUE_PLACEHOLDER: Final = "-"
@@ -85,20 +85,20 @@ class ShardStorage:
     def clear_membership(self) -> None:
         """Clear the membership state, but keep the terms in which this node may have voted."""
         promised = self._nodes_conf_vars.get(
-            f"{_MEMBER_KEY_PREFIX}promised", str(self.last_promised_term)
+            f"{_MEMBER_KEY_PREFIX}promised", str(self.promised_term_at_last_leave)
         )
         shard_id = self._nodes_conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE_PLACEHOLDER)
         self.hard_state = None
         ours = [name for name in self._nodes_conf_vars if name.startswith("durable-")]
         for name in ours:
             if not name.startswith(
-                (_WITNESS_KEY_PREFIX, _PROMISED_TERM_KEY_PREFIX, _HAS_FORMER_SHARD_LOG_KEY)
+                (_WITNESS_KEY_PREFIX, _SHARD_PROMISED_TERM_KEY_PREFIX, _HAS_FORMER_SHARD_LOG_KEY)
             ):
                 del self._nodes_conf_vars[name]
         if promised != "0":
             self._nodes_conf_vars[_PROMISED_TERM_KEY] = promised
         if shard_id != _EMPTY_VALUE_PLACEHOLDER:
-            self._nodes_conf_vars[_PROMISED_TERM_KEY_PREFIX + shard_id] = promised
+            self._nodes_conf_vars[_SHARD_PROMISED_TERM_KEY_PREFIX + shard_id] = promised
             self._nodes_conf_vars[_HAS_FORMER_SHARD_LOG_KEY] = "yes"
 
     @property
@@ -106,12 +106,14 @@ class ShardStorage:
         """Whether the AOF may still contain the log of a shard that this node has left."""
         return _HAS_FORMER_SHARD_LOG_KEY in self._nodes_conf_vars
 
-    def promised_term_in(self, shard_id: str) -> int:
+    def promised_term_in_former_shard(self, shard_id: str) -> int:
         """Return the highest term promised before leaving a shard, or 0 if never a member of it."""
-        return parse_number(self._nodes_conf_vars.get(_PROMISED_TERM_KEY_PREFIX + shard_id, "0"))
+        return parse_number(
+            self._nodes_conf_vars.get(_SHARD_PROMISED_TERM_KEY_PREFIX + shard_id, "0")
+        )
 
     @property
-    def last_promised_term(self) -> int:
+    def promised_term_at_last_leave(self) -> int:
         """The highest term promised before this node last left a shard, or 0 if it never has."""
         return parse_number(self._nodes_conf_vars.get(_PROMISED_TERM_KEY, "0"))
 

@@ -80,7 +80,7 @@ class _ArgumentConsumer:
             for index, part in enumerate(argument.arguments)
         ]
         is_plain = not (self.is_pure_token or argument.arguments)
-        self.convert = find_converter(argument, annotation) if is_plain else None
+        self.converter = find_converter(argument, annotation) if is_plain else None
         self.decodes_token = annotation is str
         #: The minimum number of request arguments that it consumes.
         self.min_arg_count: int = (
@@ -90,7 +90,7 @@ class _ArgumentConsumer:
         )
         self.min_arg_count += self.token is not None
         #: The index of the argument that holds this argument's repeat count.
-        self.count_arg_index: int | None = None
+        self.repeat_count_arg_index: int | None = None
 
     def can_start_with(self, arg: bytes) -> bool:
         """Return whether this argument can start with `arg`."""
@@ -143,7 +143,7 @@ class _ArgumentConsumer:
         if position >= end:
             raise SYNTAX_ERROR
         arg = args[position]
-        return arg if self.convert is None else self.convert(arg), position + 1
+        return arg if self.converter is None else self.converter(arg), position + 1
 
     def _consume_choice(self, args: Sequence[bytes], position: int, end: int) -> tuple[Any, int]:
         """Parse one of several alternatives, as its uppercase token, its value, or both."""
@@ -174,7 +174,7 @@ class CommandArgumentParser:
         self._defaults = [*defaults]
         for index, consumer in enumerate(self._consumers[1:], 1):
             if consumer.is_repeated and arguments[index - 1].name == "numkeys":
-                consumer.count_arg_index = index - 1
+                consumer.repeat_count_arg_index = index - 1
 
     def parse_args(self, args: Sequence[bytes]) -> list[Any]:
         """Return the function's arguments. `words[0]` is the command name."""
@@ -190,8 +190,12 @@ class CommandArgumentParser:
                 for each in self._consumers[index + 1 :]
                 if not each.argument.is_optional
             )
-            count = -1 if consumer.count_arg_index is None else values[consumer.count_arg_index]
-            if consumer.count_arg_index is not None and int(count) < 1:
+            count = (
+                -1
+                if consumer.repeat_count_arg_index is None
+                else values[consumer.repeat_count_arg_index]
+            )
+            if consumer.repeat_count_arg_index is not None and int(count) < 1:
                 raise SYNTAX_ERROR
             values[index], position = consumer.consume(args, position, end - reserved, int(count))
             index += 1

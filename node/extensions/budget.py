@@ -68,10 +68,10 @@ class Budget:
         self._config, self.timer, self._log = config, timer, log
         #: The client's output limit in bytes, or 0 if there is none.
         self._reply_limit_bytes = reply_limit_bytes
-        #: The directive that determines `_limit_bytes`, for the error message.
+        #: The directive that determines `_memory_limit_bytes`, for the error message.
         self._memory_limit_directive = b"maxmemory"
         self.used_bytes = 0
-        self._deadline_ns = self._steps_left = self._limit_bytes = inf
+        self._deadline_ns = self._steps_left = self._memory_limit_bytes = inf
         self._is_limited = is_limited
         self.renew()
 
@@ -99,8 +99,8 @@ class Budget:
     def limit_to_reply(self) -> None:
         """Apply the client's output limit. Use this once all further memory is for the reply."""
         limit_bytes = self.used_bytes + max(self._reply_limit_bytes, _MIN_MEMORY_LIMIT_BYTES)
-        if self._reply_limit_bytes and self._is_limited and limit_bytes < self._limit_bytes:
-            self._limit_bytes, self._memory_limit_directive = (
+        if self._reply_limit_bytes and self._is_limited and limit_bytes < self._memory_limit_bytes:
+            self._memory_limit_bytes, self._memory_limit_directive = (
                 limit_bytes,
                 b"client-output-buffer-limit",
             )
@@ -112,12 +112,12 @@ class Budget:
         """
         if self._config is not None and self._is_limited:
             self._steps_left, limit_bytes = self.allowance
-            self._limit_bytes = max(limit_bytes - held_bytes, _MIN_MEMORY_LIMIT_BYTES)
+            self._memory_limit_bytes = max(limit_bytes - held_bytes, _MIN_MEMORY_LIMIT_BYTES)
 
     def spend(self, steps: float = 0, size_bytes: int = 0) -> None:
         """Charge for work, and for memory that stays in use until the command ends."""
-        if self.used_bytes + size_bytes > self._limit_bytes:
-            raise memory_limit_error(self._limit_bytes, self._memory_limit_directive)
+        if self.used_bytes + size_bytes > self._memory_limit_bytes:
+            raise memory_limit_error(self._memory_limit_bytes, self._memory_limit_directive)
         self.used_bytes += size_bytes
         self._steps_left -= steps
         if self._steps_left < 0:
@@ -125,8 +125,8 @@ class Budget:
 
     def check(self, size_bytes: int) -> None:
         """Raise an error if a temporary allocation of this size would exceed the budget."""
-        if self.used_bytes + size_bytes > self._limit_bytes:
-            raise memory_limit_error(self._limit_bytes, self._memory_limit_directive)
+        if self.used_bytes + size_bytes > self._memory_limit_bytes:
+            raise memory_limit_error(self._memory_limit_bytes, self._memory_limit_directive)
 
     def spend_on_pattern(self, text_length: int, program_size: int) -> None:
         """Charge for the worst case of a regular expression match, which is uninterruptible."""

@@ -23,7 +23,7 @@ from .running import THREAD_STATE
 from .watching import register_watched_prefixes, to_extension_value
 
 #: A cache may use `maxmemory` divided by this number.
-_CACHE_MAXMEMORY_DIVISOR: Final = 8
+_SCRATCH_CACHE_MAXMEMORY_DIVISOR: Final = 8
 
 
 def metadata_info_section(context: NodeContext) -> list[tuple[str, str]]:
@@ -120,7 +120,7 @@ def scratch_limit_bytes() -> int:
     session = THREAD_STATE.running_command.session
     if session is None:
         return 0
-    return session.context.config.maxmemory // _CACHE_MAXMEMORY_DIVISOR or sys.maxsize
+    return session.context.config.maxmemory // _SCRATCH_CACHE_MAXMEMORY_DIVISOR or sys.maxsize
 
 
 def can_read_key(key: bytes) -> bool:
@@ -135,7 +135,7 @@ def can_access_prefix(prefix: bytes, *, writes: bool = False) -> bool:
     If `writes` is true, write access is required as well.
     """
     session = _session()
-    return session.acl_user.may_use_prefix(prefix, session.db.index, writes=writes)
+    return session.acl_user.may_access_key_prefix(prefix, session.db.index, writes=writes)
 
 
 def require_access_to_all_keys(*, writes: bool = False) -> None:

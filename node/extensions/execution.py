@@ -17,7 +17,7 @@ import hiredis
 from ..core import ArgumentReader, ScriptLikeCommand, SingleValueCommandBase, encode_reply
 from ..data.database import Database
 from ..data.module_types import Value
-from ..dispatch.parts import FunctionBuiltFromParts
+from ..dispatch.parts import HandlerFactoryUsingParts
 from ..dispatch.registry import CommandFunction
 from ..dispatch.session import Session
 from ..errors import NO_SUCH_KEY, CommandError, CountedScriptCallError
@@ -101,9 +101,9 @@ class Key(Generic[V]):
 
     __slots__ = (
         "_database",
-        "_is_assigned",
         "_is_emptied",
         "_is_new",
+        "_is_value_assigned",
         "_is_value_fetched",
         "_is_write",
         "_value",
@@ -115,7 +115,7 @@ class Key(Generic[V]):
         self.name = name
         self._value_type, self._database, self._is_write = kind, database, is_write
         self._value: V | None = None
-        self._is_value_fetched = self._is_assigned = self._is_new = self._is_emptied = False
+        self._is_value_fetched = self._is_value_assigned = self._is_new = self._is_emptied = False
 
     @property
     def value(self) -> V | None:
@@ -136,7 +136,7 @@ class Key(Generic[V]):
     def value(self, value: V | None) -> None:
         if not self._is_write:
             raise TypeError("only a command with the flag `write` can change a key")
-        self._value, self._is_value_fetched, self._is_assigned = value, True, True
+        self._value, self._is_value_fetched, self._is_value_assigned = value, True, True
 
     @property
     def exists(self) -> bool:
@@ -181,7 +181,7 @@ class Key(Generic[V]):
         database, name, value = self._database, self.name, self._value
         if self._is_new and is_unchanged:
             return
-        if not self._is_assigned:
+        if not self._is_value_assigned:
             if value is not None and not is_unchanged:
                 database.record_change(name, "d", event)
         elif value is not None:
@@ -206,11 +206,11 @@ class Key(Generic[V]):
             if self._value is not None:
                 commands = commands_to_replace_key(name, self._value, database.expiry(name))
             database.effects.propagate_instead(database.index, *commands)
-        self._is_value_fetched = self._is_assigned = self._is_new = self._is_emptied = False
+        self._is_value_fetched = self._is_value_assigned = self._is_new = self._is_emptied = False
 
     def propagate_after_failure(self, event: bytes) -> None:
         """Resend the value to replicas and the AOF after a failure. Internal to this package."""
-        if self._value is not None and not self._is_assigned:
+        if self._value is not None and not self._is_value_assigned:
             propagate_value_after_failure(self._database, self.name, self._value, event)
 
 
@@ -347,18 +347,18 @@ class Call(ScriptLikeCommand):
     ) -> None:
         self.thread_local, self.loop, self.script_state = (
             THREAD_STATE,
-            lua_states.loop,
+            lua_states.request_loop,
             lua_states.running_script,
         )
         self.function, self.arg_reader, self.first_key = function, reader, first_key
         self.command_rules = (
             _READ_WRITE_CALL_PERMISSIONS if is_write else _READ_ONLY_CALL_PERMISSIONS
         )
-        self.encoder, self.decoder = RESP3, hiredis.Reader()
-        self._run = lua_states.script_calls.run
+        self.encoder, self.reply_parser = RESP3, hiredis.Reader()
+        self._run_script_call = lua_states.python_function_calls.run
 
     def run_nested_in_python(self, args: list[bytes]) -> bytes:
-        return self._run(args)
+        return self._run_script_call(args)
 
     def raise_timeout(self) -> None:
         raise TimeLimitError
@@ -368,7 +368,7 @@ class Call(ScriptLikeCommand):
 
 
 @contextmanager
-def _enable_call_in_section(call: Call, session: Session, args: list[bytes]) -> Iterator[None]:
+def _allow_nested_calls(call: Call, session: Session, args: list[bytes]) -> Iterator[None]:
     """Enable `call` for a section of a function, which is atomic to other clients."""
     before = call.begin_nested_calls(session, args)
     try:
@@ -385,7 +385,7 @@ def wrap_function_using_call(
     def make(lua_states: LuaStateFactory) -> CommandFunction:
         return Call(lua_states, function, reader, first_key, is_write=is_write).run_function
 
-    return FunctionBuiltFromParts(make)
+    return HandlerFactoryUsingParts(make)
 
 
 # --- functions that wait -------------------------------------------------------------------------
@@ -397,7 +397,12 @@ class _KeyAccessSection:
     def __init__(
         self, function: Callable[..., Any], session: Session, keys: Sequence[Key[Any]], event: bytes
     ) -> None:
-        self._function, self._session, self._keys, self._event = function, session, keys, event
+        self._function, self._session, self._keys, self._keyspace_event = (
+            function,
+            session,
+            keys,
+            event,
+        )
         self._started_ns = 0
 
     def __enter__(self) -> None:
@@ -411,7 +416,9 @@ class _KeyAccessSection:
         if isinstance(failure, Exception) and not _may_leave_partial_changes(failure):
             return
         for key in self._keys:
-            key.commit_before_suspend(self._event, is_unchanged=running.has_declared_no_change)
+            key.commit_before_suspend(
+                self._keyspace_event, is_unchanged=running.has_declared_no_change
+            )
 
 
 def wrap_generator_function(
@@ -444,9 +451,11 @@ def wrap_generator_function(
 
         if has_call:
             call = Call(lua_states, function, reader, first_key, is_write=is_write)
-            call_scope = partial(_enable_call_in_section, call, session, args)
-            return workers.run(session, function(call, *arguments), call_scope, reply)
+            call_scope = partial(_allow_nested_calls, call, session, args)
+            return workers.start_generator_command(
+                session, function(call, *arguments), call_scope, reply
+            )
         key_scope = partial(_KeyAccessSection, function, session, keys, event)
-        return workers.run(session, function(*arguments), key_scope, reply)
+        return workers.start_generator_command(session, function(*arguments), key_scope, reply)
 
     return run

@@ -11,7 +11,7 @@ from ...slots.randomness import RandomGenerator
 from ..core import ArgumentReader
 from ..data.module_types import Value
 from ..dispatch.argument_syntax import Argument, ArgumentSyntaxError, ArgumentType, parse_arguments
-from ..dispatch.registry import CommandFunction, arity_of
+from ..dispatch.registry import CommandFunction, arity_from_syntax
 from ..dispatch.session import Session
 from ..errors import OUT_OF_MEMORY
 from ..formats.rdb.lengths import MAX_STRING_BYTES
@@ -38,9 +38,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
 V = TypeVar("V", bound=Value)
-_IGNORE_OTHER_TYPES_MARKER: Final = object()
+_WRONG_TYPE_AS_NONE_MARKER: Final = object()
 #: Like `T | None`, but `Maybe[T]` is also None if the key holds a value of another type.
-Maybe = Annotated[V | None, _IGNORE_OTHER_TYPES_MARKER]
+Maybe = Annotated[V | None, _WRONG_TYPE_AS_NONE_MARKER]
 #: The standard reply for a command that succeeds without returning data.
 OK: Final = Status(b"OK")
 _CALL_PARAMETER_NAME: Final = "call"
@@ -145,7 +145,7 @@ def command(
         except (ArgumentSyntaxError, TypeError, ValueError) as failure:
             raise ExtensionError(f"{name}: {failure}") from None
         summary = function.__doc__.strip().splitlines()[0].rstrip(".")
-        words = arity_of(syntax) if arity is None else arity
+        words = arity_from_syntax(syntax) if arity is None else arity
         declaration = CommandDeclaration(syntax, flags, words, key_positions, complexity, summary)
         declare_command(declaration, run)
         return function
@@ -221,7 +221,7 @@ def _is_maybe_annotation(annotation: Any) -> bool:
     """Return whether the annotation is a `Maybe[...]`."""
     return (
         get_origin(annotation) is Annotated
-        and _IGNORE_OTHER_TYPES_MARKER in annotation.__metadata__
+        and _WRONG_TYPE_AS_NONE_MARKER in annotation.__metadata__
     )
 
 

@@ -21,7 +21,7 @@ class Watchdog(Protocol):
     def start(self) -> None:
         """Start monitoring. Called by the first function that runs after an idle period."""
 
-    def slow_function_line(self, number: int) -> int | None:
+    def slow_function_line_number(self, number: int) -> int | None:
         """Return a line at which the slow function was sampled, or None."""
 
 
@@ -61,7 +61,7 @@ class RunningCommand(ExtensionFrame):
             return self.index_update_budget
         if self.function is None or self.session is None:
             return _unlimited_budget()
-        if self._budget_command_number != self.command_number:
+        if self._budget_command_number != self.command_serial:
             context = self.session.context
             # A replica must apply its primary's writes regardless of its own limits.
             is_limited, reply_limit_bytes = (
@@ -81,7 +81,7 @@ class RunningCommand(ExtensionFrame):
 
     def set_budget(self, budget: Budget) -> None:
         """Make this the budget of the running function."""
-        self._budget, self._budget_command_number = budget, self.command_number
+        self._budget, self._budget_command_number = budget, self.command_serial
 
     def encode_reply_within_limits(self, session: Session, result: Any, is_write: bool) -> bytes:
         context = session.context
@@ -97,15 +97,15 @@ class RunningCommand(ExtensionFrame):
                 return session.reject_oversized_reply()
             raise memory_limit_error(limit) from None
 
-    def on_unmonitored(self) -> None:
+    def on_unmonitored_start(self) -> None:
         if self.watchdog is not None:
             self.watchdog.start()
 
-    def on_slow(self, function: Callable[..., Any], elapsed_ns: int) -> None:
+    def on_slow_function(self, function: Callable[..., Any], elapsed_ns: int) -> None:
         session, elapsed_ms = self.session, elapsed_ns // 1_000_000
         assert session is not None
         now_ms = session.context.clock.now_ms
-        is_stopped = self.timed_out_command_number == self.command_number
+        is_stopped = self.timed_out_command_serial == self.command_serial
         if (
             not is_stopped
             and now_ms - self._last_slow_warning_ms.get(function, -_SLOW_WARNING_INTERVAL_MS)
@@ -114,7 +114,9 @@ class RunningCommand(ExtensionFrame):
             return
         self._last_slow_warning_ms[function] = now_ms
         line = (
-            None if self.watchdog is None else self.watchdog.slow_function_line(self.command_number)
+            None
+            if self.watchdog is None
+            else self.watchdog.slow_function_line_number(self.command_serial)
         )
         code = function.__code__
         outcome = " It was stopped after `extension-time-limit`." if is_stopped else ""

@@ -81,7 +81,7 @@ F = TypeVar("F", bound=Callable[[Change], None])
 _WATCH_CALLBACKS: Final[list[_WatchCallback]] = []
 _GET_DATABASE_INDEX: Final = itemgetter(0)
 #: The batch size when all keys are reported.
-_REPORT_BATCH_SIZE: Final = 256
+_KEYS_PER_REPORT_BATCH: Final = 256
 _BUILTIN_MODULES_PREFIX: Final = "clustrio.node.modules."
 #: Maps command names to callables that import their module, unless it's already imported.
 MODULE_IMPORTERS: Final[dict[bytes, Callable[[], object]]] = {}
@@ -139,10 +139,10 @@ class KeyChangeWatchers:
     def __init__(self, context: NodeContext, loading: LoadingState) -> None:
         self._context, self._keyspace = context, context.keyspace
         self._index_update_budget = Budget(context.config, context.timer_ns, context.log)
-        loading.end_listeners.append(self._on_loaded)
+        loading.end_listeners.append(self._on_data_loaded)
         #: The callbacks that have received all existing keys of this node.
-        self._callbacks: list[_WatchCallback] = []
-        #: The subset of `_callbacks` that watch individual keys.
+        self._attached_callbacks: list[_WatchCallback] = []
+        #: The subset of `_attached_callbacks` that watch individual keys.
         self._key_callbacks: list[_WatchCallback] = []
         # Callbacks of built-in modules are attached when this node first uses the module. Another
         # node in the same process may have imported it.
@@ -154,31 +154,31 @@ class KeyChangeWatchers:
 
     def attach_new_callbacks(self) -> None:
         """Attach the callbacks that have been declared since the last call."""
-        new = [each for each in _WATCH_CALLBACKS if each not in self._callbacks]
+        new = [each for each in _WATCH_CALLBACKS if each not in self._attached_callbacks]
         if new:
-            self._callbacks += new
+            self._attached_callbacks += new
             self._key_callbacks += [each for each in new if each.watches_individual_keys]
             self._keyspace.effects.add_consumer(self)
             self._report_all_keys(new, self._keyspace.existing_databases())
 
-    def _on_loaded(self) -> None:
+    def _on_data_loaded(self) -> None:
         existing = self._keyspace.existing_databases()
         entries = [each for database in existing for each in database.extension_metadata.values()]
         for each in entries:
             MODULE_IMPORTERS.get(each.recreate_command[0], tuple)()
-        if self._callbacks:
-            self._report_all_keys(self._callbacks, existing)
+        if self._attached_callbacks:
+            self._report_all_keys(self._attached_callbacks, existing)
         if entries:
             self.attach_new_callbacks()
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Report the changes of a command."""
         keyspace = self._keyspace
-        if keyspace.clock.is_loading:
+        if keyspace.clock.is_loading_data:
             return  # All keys are reported once loading finishes.
         for index in batch.flushed_databases:
             databases = keyspace.existing_databases() if index < 0 else [keyspace.database(index)]
-            self._report_all_keys(self._callbacks, databases)
+            self._report_all_keys(self._attached_callbacks, databases)
         self._report_keys(batch.touched_keys)
         if keyspace.budget.is_limited:
             keyspace.measure_extension_metadata()
@@ -188,7 +188,7 @@ class KeyChangeWatchers:
 
         They are reported again when it ends.
         """
-        if self._callbacks and not self._keyspace.clock.is_replaying:
+        if self._attached_callbacks and not self._keyspace.clock.is_replaying:
             self._report_keys(tuple(self._keyspace.effects.touched_keys))
 
     def _report_keys(self, db_keys: Sequence[tuple[int, bytes]]) -> None:
@@ -217,7 +217,7 @@ class KeyChangeWatchers:
         for database in databases:
             self._invoke_callbacks(listeners, database, None, None)
             items = iter(database.unexpired_items())
-            while values := dict(islice(items, _REPORT_BATCH_SIZE)):
+            while values := dict(islice(items, _KEYS_PER_REPORT_BATCH)):
                 if len(key_callbacks) < len(listeners):
                     self._update_indexes(database, values)
                 for key, value in values.items() if key_callbacks else ():

@@ -79,7 +79,7 @@ DoneCallback = Callable[[Any, BaseException | None], None]
 class Executor(Protocol):
     """Runs jobs outside the event loop. Implemented by the runtime."""
 
-    def begin(
+    def start_job(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         """Start the job and call `done` when it finishes. Raise CommandError if overloaded."""
@@ -93,13 +93,13 @@ class SuspendedCommands:
         self._executor: Executor | None = None
         #: The memory held by each suspended command, and the total. They share a single limit.
         self._held_bytes_by_command: dict[_Coroutine, int] = {}
-        self._held_bytes = 0
+        self._total_held_bytes = 0
 
     def set_executor(self, executor: Executor) -> None:
         """Run future jobs on `executor`, outside the event loop."""
         self._executor = executor
 
-    def run(
+    def start_generator_command(
         self,
         session: Session,
         generator: Generator[Any, Any, Any],
@@ -114,10 +114,12 @@ class SuspendedCommands:
         # Steps limit how long other clients wait, so they are only renewed if the command can
         # actually yield to other clients.
         renews = session.may_block
-        job = coroutine.resume(None, None, self._held_bytes if renews else None)
+        job = coroutine.resume(None, None, self._total_held_bytes if renews else None)
         while isinstance(job, ThreadJob) and (self._executor is None or not session.may_block):
             # In a transaction or script, run the job inline, blocking all clients.
-            job = coroutine.resume(*_run_job_inline(job), self._held_bytes if renews else None)
+            job = coroutine.resume(
+                *_run_job_inline(job), self._total_held_bytes if renews else None
+            )
         if isinstance(job, bytes):
             return job
         if self._executor is None or not session.may_block:
@@ -139,7 +141,7 @@ class SuspendedCommands:
         job: ThreadJob | AllShardsRequest,
     ) -> None:
         assert self._executor is not None
-        self._executor.begin(
+        self._executor.start_job(
             session,
             job,
             lambda result, failure: self._on_job_done(session, wait, coroutine, result, failure),
@@ -147,10 +149,10 @@ class SuspendedCommands:
         self._held_bytes_by_command[coroutine] = held_bytes = (
             0 if coroutine.budget is None else coroutine.budget.used_bytes
         )
-        self._held_bytes += held_bytes
+        self._total_held_bytes += held_bytes
 
     def _release_held_bytes(self, coroutine: "_Coroutine") -> None:
-        self._held_bytes -= self._held_bytes_by_command.pop(coroutine, 0)
+        self._total_held_bytes -= self._held_bytes_by_command.pop(coroutine, 0)
 
     def _on_job_done(
         self,
@@ -161,7 +163,7 @@ class SuspendedCommands:
         failure: BaseException | None,
     ) -> None:
         self._release_held_bytes(coroutine)
-        if session.wait is not wait:
+        if session.current_wait is not wait:
             return  # The client has disconnected or been unblocked.
         effects, gate = self._context.keyspace.effects, self._gate
         previous_session, dirty_before = gate.swap_running_session(session), effects.dirty
@@ -172,7 +174,7 @@ class SuspendedCommands:
                 self._check_may_resume(
                     session, *wait.waiting_request, has_written=coroutine.has_written
                 )
-            answer = coroutine.resume(result, failure, self._held_bytes)
+            answer = coroutine.resume(result, failure, self._total_held_bytes)
             if not isinstance(answer, bytes):
                 self._start_job(session, wait, coroutine, answer)
         except CommandError as error:
@@ -181,14 +183,14 @@ class SuspendedCommands:
             self._context.log.exception(f"A command of client {session.address} failed", bug)
             answer = CommandError(b"ERR internal error: the command failed, see the server's log")
         finally:
-            wait.command_time_ns += self._context.timer_ns() - started_ns
+            wait.command_run_time_ns += self._context.timer_ns() - started_ns
             effects.finish_command(session.db.index, (), dirty_before)
             effects.deliver()
             session.last_write_offset = effects.replication_offset
             gate.swap_running_session(previous_session)
         if isinstance(answer, bytes | CommandError):
             self._clients.unpark(session, answer)
-        gate.wake_blocked()
+        gate.wake_blocked_clients()
 
     def _check_may_resume(
         self, session: Session, command: Command, args: list[bytes], *, has_written: bool
@@ -221,7 +223,7 @@ class _Coroutine:
         reply: Callable[[Any], bytes],
         effects: Effects,
     ) -> None:
-        self._generator, self._turn, self._reply = generator, make_scope, reply
+        self._generator, self._make_step_scope, self._encode_reply = generator, make_scope, reply
         self._effects = effects
         self.has_written = False
         self.budget: Budget | None = None
@@ -236,7 +238,7 @@ class _Coroutine:
         """
         job: object
         dirty_before = self._effects.dirty
-        with self._turn():
+        with self._make_step_scope():
             running = THREAD_STATE.running_command
             budget = self.budget = self.budget or running.budget()
             running.set_budget(budget)
@@ -249,7 +251,7 @@ class _Coroutine:
                 else:
                     job = self._generator.send(result)
             except StopIteration as end:
-                return self._reply(end.value)
+                return self._encode_reply(end.value)
         self.has_written |= self._effects.dirty != dirty_before
         if not isinstance(job, ThreadJob | AllShardsRequest):
             self._generator.close()

@@ -102,7 +102,7 @@ class Waiter:
         "db_keys",
         "is_write",
         "retries_every_tick",
-        "retry_command",
+        "retry_callback",
         "session",
         "wakes_on_delete",
     )
@@ -118,7 +118,7 @@ class Waiter:
     ) -> None:
         self.session = session
         self.db_keys = db_keys
-        self.retry_command = attempt
+        self.retry_callback = attempt
         #: Whether the command modifies data, and therefore must not run on a replica or a paused
         #: node.
         self.is_write = is_write
@@ -140,15 +140,15 @@ class BlockedClients:
         self._context = context
         self._clients = clients
         self._gate = gate
-        self._holds = holds
+        self._request_holds = holds
         #: Dicts serve as ordered sets, so waiters are served in order of arrival.
         self._waiters: dict[DbKey, dict[Waiter, None]] = {}
         self._ready_keys: OrderedDict[DbKey, None] = OrderedDict()
-        self._is_serving = False
+        self._is_serving_ready_keys = False
         #: The number of waiters that must be notified if their key is deleted.
-        self._wake_on_delete_count = 0
+        self._wake_on_delete_waiter_count = 0
         #: The number of waiters that retry on every tick.
-        self._retry_every_tick_count = 0
+        self._every_tick_waiter_count = 0
 
     def __len__(self) -> int:
         return len({waiter for waiters in self._waiters.values() for waiter in waiters})
@@ -191,8 +191,8 @@ class BlockedClients:
         if not self._waiters:
             self._context.keyspace.effects.add_consumer(self)
             self._gate.set_after_command_listener(self.serve_ready)
-        self._wake_on_delete_count += wakes_on_delete
-        self._retry_every_tick_count += retries_every_tick
+        self._wake_on_delete_waiter_count += wakes_on_delete
+        self._every_tick_waiter_count += retries_every_tick
         for db_key in db_keys:
             self._waiters.setdefault(db_key, {})[waiter] = None
             self._context.keyspace.effects.adjust_slot_watch_count(key_slot(db_key[1]), 1)
@@ -203,8 +203,8 @@ class BlockedClients:
         )
 
     def _remove(self, waiter: Waiter) -> None:
-        self._wake_on_delete_count -= waiter.wakes_on_delete
-        self._retry_every_tick_count -= waiter.retries_every_tick
+        self._wake_on_delete_waiter_count -= waiter.wakes_on_delete
+        self._every_tick_waiter_count -= waiter.retries_every_tick
         for db_key in waiter.db_keys:
             waiters = self._waiters.get(db_key)
             if waiters is None:
@@ -233,7 +233,7 @@ class BlockedClients:
 
     def on_tick(self) -> None:
         """Retry the waiters whose command depends on the time, and those of ready keys."""
-        if self._retry_every_tick_count:
+        if self._every_tick_waiter_count:
             for db_key, waiters in self._waiters.items():
                 if any(waiter.retries_every_tick for waiter in waiters):
                     self._ready_keys[db_key] = None
@@ -241,9 +241,9 @@ class BlockedClients:
 
     def serve_ready(self) -> None:
         """Retry the waiters of ready keys; called after each command, and on every tick."""
-        if not self._ready_keys or self._is_serving or self._holds.is_active:
+        if not self._ready_keys or self._is_serving_ready_keys or self._request_holds.is_active:
             return  # The keys may be migrating to another node; retry on the next tick.
-        self._is_serving = True
+        self._is_serving_ready_keys = True
         # Update the clock, because keys may have expired during a slow command.
         self._context.clock.refresh_time()
         try:
@@ -251,19 +251,23 @@ class BlockedClients:
                 db_key, _ = self._ready_keys.popitem(last=False)
                 self._serve_key_waiters(db_key)
         finally:
-            self._is_serving = False
+            self._is_serving_ready_keys = False
 
     def _serve_key_waiters(self, db_key: DbKey) -> None:
         index, key = db_key
         database = self._context.keyspace.database(index)
         for waiter in list(self._waiters.get(db_key, ())):
             session = waiter.session
-            if session.wait is None or session.wait.reason != "blocked" or session.is_closing_now:
+            if (
+                session.current_wait is None
+                or session.current_wait.reason != "blocked"
+                or session.is_closing_now
+            ):
                 # The waiter is no longer waiting, or its client is being closed and would lose the
                 # data.
                 continue
             if not database.is_unexpired(key):
-                if not self._wake_on_delete_count:
+                if not self._wake_on_delete_waiter_count:
                     return
                 if not waiter.wakes_on_delete:
                     continue
@@ -278,7 +282,7 @@ class BlockedClients:
         The order matters, because effects are no longer recorded once the last client is unblocked.
         """
         session = waiter.session
-        wait, gate = session.wait, self._gate
+        wait, gate = session.current_wait, self._gate
         assert wait is not None
         # Attribute the changes to the blocked client, not to the client that woke it.
         previous_session = gate.swap_running_session(session)
@@ -287,11 +291,11 @@ class BlockedClients:
         started = self._context.timer_ns()
         try:
             self._repeat_gate_checks(session, wait)
-            return waiter.retry_command(key)
+            return waiter.retry_callback(key)
         except CommandError as failure:
             return failure
         finally:
-            wait.command_time_ns += self._context.timer_ns() - started
+            wait.command_run_time_ns += self._context.timer_ns() - started
             effects.finish_command(index, (), dirty_before)
             effects.deliver()
             session.last_write_offset = effects.replication_offset

@@ -16,10 +16,10 @@ from ..values.memory import DICT_ENTRY_BYTES, bytes_object_size
 #: The memory of an idle client.
 IDLE_CLIENT_BYTES: Final = 2048
 #: The memory of a stored name: a dict entry on both sides, and the name itself.
-_STORED_NAME_BYTES: Final = 2 * DICT_ENTRY_BYTES + bytes_object_size(16)
+_BYTES_PER_REGISTRATION: Final = 2 * DICT_ENTRY_BYTES + bytes_object_size(16)
 #: Measurements are spaced one millisecond apart for this many clients, which limits their cost to
 #: 0.5% of the time.
-_CLIENTS_MEASURED_PER_MS: Final = 10
+_CLIENTS_PER_MS_OF_CHECK_DELAY: Final = 10
 _EVICTABLE_KINDS: Final = (ClientKind.NORMAL, ClientKind.PUBSUB)
 
 
@@ -32,20 +32,20 @@ class NoEvict(ClientFeature):
 
 def queued_transaction_bytes(session: Session) -> int:
     """Return the size of a client's queued transaction."""
-    return sum(sum(map(len, args)) for _, args in session.queue or ())
+    return sum(sum(map(len, args)) for _, args in session.multi_queue or ())
 
 
 def client_bytes(session: Session) -> int:
     """Return a client's memory usage."""
-    size = IDLE_CLIENT_BYTES + session.stream.pending_bytes + session.output_bytes
+    size = IDLE_CLIENT_BYTES + session.request_stream.pending_bytes + session.buffered_output_bytes
     # Most clients have none of these. Keep this fast, because INFO measures every client.
     if session.outbox:
         size += sum(map(len, session.outbox))
-    if session.queue:
+    if session.multi_queue:
         size += queued_transaction_bytes(session)
     if session.features:
-        size += _STORED_NAME_BYTES * sum(
-            each.stored_name_count for each in session.features.values()
+        size += _BYTES_PER_REGISTRATION * sum(
+            each.registration_count for each in session.features.values()
         )
     return size
 
@@ -62,7 +62,7 @@ def total_client_bytes(clients: Clients) -> int:
 
 def next_check_ms(context: NodeContext, clients: Clients) -> int:
     """Return the monotonic time at which all clients should be measured again."""
-    return context.clock.monotonic_ms + len(clients.sessions) // _CLIENTS_MEASURED_PER_MS
+    return context.clock.monotonic_ms + len(clients.sessions) // _CLIENTS_PER_MS_OF_CHECK_DELAY
 
 
 def _is_evictable(session: Session) -> bool:

@@ -56,8 +56,8 @@ class Eviction:
         self._gate = gate
         self._memory_limit = limit
         self.policy = EvictionPolicy.NOEVICTION
-        self._next_check_ms = self._next_warning_ms = 0
-        gate.on_out_of_memory = self._before_command
+        self._next_overhead_check_ms = self._next_warning_ms = 0
+        gate.system_out_of_memory_check = self._evict_or_reject_command
         self._chore = context.chores.add(
             "eviction",
             self._run_chore_step,
@@ -74,24 +74,27 @@ class Eviction:
         """Apply a new value of `maxmemory`; 0 means no limit."""
         self.set_rejecting_writes(False)
         self._memory_limit.set_maxmemory(limit_bytes)
-        self._context.keyspace.set_memory_measuring(bool(limit_bytes))
-        self._gate.set_check(CheckStep.MEMORY, self._before_command if limit_bytes else None)
-        self._gate.postpone_for_eviction = self._maybe_postpone_writer if limit_bytes else None
+        self._context.keyspace.set_collection_accounting(bool(limit_bytes))
+        self._gate.set_check(
+            CheckStep.MEMORY, self._evict_or_reject_command if limit_bytes else None
+        )
+        self._gate.eviction_postpone_check = self._maybe_postpone_writer if limit_bytes else None
         self._context.keyspace.measure_extension_metadata()
-        self._measure_overhead()
+        self._measure_non_data_memory()
 
     def set_rejecting_writes(self, is_overrun: bool) -> None:
         """Start or stop rejecting writes regardless of the size of the data."""
         if is_overrun != self._memory_limit.is_far_above_maxmemory:
-            self._memory_limit.set_overrun(is_overrun)
-            # On its own, the core only calls `_before_command` while the data exceeds its limit.
-            self._gate.set_required_for_all("memory", is_overrun)
+            self._memory_limit.set_far_above_maxmemory(is_overrun)
+            # On its own, the core only calls `_evict_or_reject_command` while the data exceeds its
+            # limit.
+            self._gate.require_gate_for_all_clients("memory", is_overrun)
 
-    def _measure_overhead(self) -> None:
+    def _measure_non_data_memory(self) -> None:
         limit, defrag = self._memory_limit, self._context.defrag
         overhead = MemoryOverhead(
             clients_bytes=total_client_bytes(self._clients),
-            tracking_bytes=self._clients.tracking_table_bytes,
+            client_tracking_bytes=self._clients.tracking_table_bytes,
             ghost_entry_bytes=self._tune_adaptive_policy(),
             fragmentation_bytes=defrag.apply_maxmemory(
                 limit.maxmemory_bytes, counts_pages=limit.applies_to_resident_memory
@@ -99,11 +102,13 @@ class Eviction:
             compression_bytes=self._compression.used_bytes,
         )
         self._set_overhead(overhead)
-        self._next_check_ms = next_check_ms(self._context, self._clients)
+        self._next_overhead_check_ms = next_check_ms(self._context, self._clients)
 
     def _set_overhead(self, overhead: MemoryOverhead) -> None:
         self._memory_limit.set_overhead(overhead)
-        self._compression.set_overhead(overhead.total_bytes + self._memory_limit.unaccounted_bytes)
+        self._compression.set_non_data_memory(
+            overhead.total_bytes + self._memory_limit.unaccounted_bytes
+        )
 
     def _on_compression_progress(self) -> None:
         limit, size_bytes = self._memory_limit, self._compression.used_bytes
@@ -133,7 +138,7 @@ class Eviction:
             adaptive.resize_ghost_table(
                 int(min(_GHOST_BYTES_PER_KEY * count, _GHOSTS_MAX_FRACTION * limit_bytes))
             )
-        return adaptive.ghost_bytes
+        return adaptive.ghost_table_bytes
 
     def set_policy(self, policy: EvictionPolicy) -> None:
         """Apply a new `maxmemory-policy`, and start tracking the access metric that it needs."""
@@ -153,7 +158,7 @@ class Eviction:
         self._context.keyspace.set_access_metric(
             policy.access_metric, config.lfu_log_factor, config.lfu_decay_time, policy.is_adaptive
         )
-        self._measure_overhead()
+        self._measure_non_data_memory()
 
     def _maybe_postpone_writer(self, session: Session, command: Command, args: list[bytes]) -> bool:
         return (
@@ -161,13 +166,15 @@ class Eviction:
             # Chores don't run during a busy script, and the client must get the BUSY error.
             and self._gate.checks[CheckStep.BUSY] is None
             and _may_grow_dataset(session, command)
-            and self._writer_queue.postpone(session, args)
+            and self._writer_queue.postpone_unless_its_turn(session, args)
         )
 
-    def _before_command(self, session: Session, command: Command, args: list[bytes]) -> None:
+    def _evict_or_reject_command(
+        self, session: Session, command: Command, args: list[bytes]
+    ) -> None:
         if (
             self._writer_queue.is_eviction_slow
-            and self._gate.postpone_for_eviction
+            and self._gate.eviction_postpone_check
             and _is_fast_read(session, command)
         ):
             return
@@ -181,7 +188,7 @@ class Eviction:
             return
         if self._memory_limit.unaccounted_bytes and not self._memory_limit.is_far_above_maxmemory:
             # Unaccounted memory causes evictions, but only an overrun causes rejected writes.
-            self._memory_limit.set_unaccounted(0)
+            self._memory_limit.set_unaccounted_bytes(0)
             if self.evict_to_limit():
                 return
         if _allocates_memory(session, command):
@@ -218,7 +225,7 @@ class Eviction:
     def _is_suspended(self) -> bool:
         context = self._context
         is_ignored = context.keyspace.is_replica and context.config.replica_ignore_maxmemory
-        return is_ignored or context.clock.are_clients_paused or context.clock.is_loading
+        return is_ignored or context.clock.are_clients_paused or context.clock.is_loading_data
 
     @property
     def _needs_eviction(self) -> bool:
@@ -226,9 +233,9 @@ class Eviction:
             return False
         if self._context.keyspace.field_ttl_index_bytes:
             self._context.keyspace.measure_field_ttl_index()
-        if self._context.clock.monotonic_ms > self._next_check_ms:
+        if self._context.clock.monotonic_ms > self._next_overhead_check_ms:
             # The clients that used the memory may have disconnected.
-            self._measure_overhead()
+            self._measure_non_data_memory()
         return self._memory_limit.is_exceeded and not self._is_suspended
 
     def evict_to_limit(self) -> bool:
@@ -258,8 +265,8 @@ class Eviction:
                 self._memory_limit.overhead,
                 self._clients.tracking_table_bytes,
             )
-            if tracking_bytes < overhead.tracking_bytes:
-                self._set_overhead(evolve(overhead, tracking_bytes=tracking_bytes))
+            if tracking_bytes < overhead.client_tracking_bytes:
+                self._set_overhead(evolve(overhead, client_tracking_bytes=tracking_bytes))
             return not (self._memory_limit.is_exceeded or self._is_process_out_of_memory())
         if self._memory_limit.is_exceeded:
             self._memory_limit.allow_overdraft()
@@ -352,15 +359,15 @@ class Eviction:
         if not self._memory_limit.maxmemory_bytes:
             self._tune_adaptive_policy()
             return
-        if self._context.clock.monotonic_ms >= self._next_check_ms:
-            self._measure_overhead()
+        if self._context.clock.monotonic_ms >= self._next_overhead_check_ms:
+            self._measure_non_data_memory()
         # An index grows without writes while it is indexing existing keys.
         self._context.keyspace.measure_extension_metadata()
 
 
 def _allocates_memory(session: Session, command: Command) -> bool:
     is_control = Trait.NOT_QUEUED_IN_MULTI in command.traits and command.key_finder is None
-    if session.queue is None or is_control:
+    if session.multi_queue is None or is_control:
         return Flag.DENYOOM in effective_flags(session, command)
     # Every queued request uses memory, regardless of the command.
     return True
@@ -372,7 +379,7 @@ def _may_grow_dataset(session: Session, command: Command) -> bool:
 
 
 def _is_fast_read(session: Session, command: Command) -> bool:
-    return session.queue is None and Flag.FAST in command.flags and not command.is_write
+    return session.multi_queue is None and Flag.FAST in command.flags and not command.is_write
 
 
 def _time_limit_ns_for_tenacity(tenacity: int) -> int:

@@ -55,7 +55,7 @@ class HotKeysMeasurement:
     started_ms: int
     cpu_at_start: CpuTimes
     #: The wall-clock and CPU times when the measurement stopped, or None while it is active.
-    end_times: tuple[int, CpuTimes] | None = None
+    wall_and_cpu_times_at_end: tuple[int, CpuTimes] | None = None
     #: Totals for all requests, for requests to the selected slots, and for the sampled ones.
     total_cost: RequestCost = field(factory=RequestCost)
     selected_slots_cost: RequestCost = field(factory=RequestCost)
@@ -73,7 +73,7 @@ class HotKeyTracking:
 
     @property
     def is_active(self) -> bool:
-        return self.measurement is not None and self.measurement.end_times is None
+        return self.measurement is not None and self.measurement.wall_and_cpu_times_at_end is None
 
     def wall_and_cpu_times(self) -> tuple[int, CpuTimes]:
         """Return the Unix time in milliseconds, and the CPU times."""
@@ -82,18 +82,22 @@ class HotKeyTracking:
     def start(self, options: HotKeysOptions) -> None:
         """Start a new measurement."""
         self.measurement = HotKeysMeasurement(options, *self.wall_and_cpu_times())
-        self._gate.set_cost_recorder(self._record_request)
+        self._gate.set_hotkeys_cost_callback(self._record_request)
 
     def stop(self) -> None:
         """Stop the active measurement."""
         assert self.measurement is not None
-        self.measurement.end_times = self.wall_and_cpu_times()
-        self._gate.set_cost_recorder(None)
+        self.measurement.wall_and_cpu_times_at_end = self.wall_and_cpu_times()
+        self._gate.set_hotkeys_cost_callback(None)
 
     def on_tick(self) -> None:
         """Stop the measurement if its DURATION has elapsed."""
         active = self.measurement
-        if active is None or active.end_times is not None or active.options.duration_s is None:
+        if (
+            active is None
+            or active.wall_and_cpu_times_at_end is not None
+            or active.options.duration_s is None
+        ):
             return
         if self._context.clock.now_ms >= active.started_ms + active.options.duration_s * 1000:
             self.stop()

@@ -30,7 +30,7 @@ from ..dispatch.session import ClientFeature, Session
 from ..errors import CommandError
 
 #: The event kinds for expiration and eviction.
-_REMOVAL_EVENT_KINDS: Final = frozenset({"x", "e"})
+_EXPIRED_AND_EVICTED_CLASSES: Final = frozenset({"x", "e"})
 #: High enough for any realistic number of concurrent loads.
 _LEASES_MAX: Final = 100_000
 _TOKEN_BYTES_MAX: Final = 64
@@ -225,7 +225,7 @@ class Leases(ClientFeature):
             self._drop((index, key))
             self._effects.record_change(index, key, "g", b"")
         self._effects.deliver()
-        self._gate.wake_blocked()
+        self._gate.wake_blocked_clients()
 
 
 def _keys_only_expired_or_evicted(batch: EffectBatch) -> Collection[DbKey]:
@@ -237,5 +237,5 @@ def _keys_only_expired_or_evicted(batch: EffectBatch) -> Collection[DbKey]:
     return {
         db_key
         for db_key, found in kinds.items()
-        if found & _REMOVAL_EVENT_KINDS and found <= _REMOVAL_EVENT_KINDS | {"m"}
+        if found & _EXPIRED_AND_EVICTED_CLASSES and found <= _EXPIRED_AND_EVICTED_CLASSES | {"m"}
     }

@@ -32,7 +32,7 @@ _MAX_STALE_SUBSCRIBERS: Final = 64
 _MIN_MESSAGE_INTERVAL_MS: Final = 1000
 
 
-class Endpoints(NamedTuple):
+class NodeAddresses(NamedTuple):
     """The `host:port` of a node, for clients without and with TLS."""
 
     plaintext_address: str
@@ -70,10 +70,10 @@ class MaintenanceNotifier:
         #: None if no message was sent yet.
         self._last_sequence_number: int | None = None
         #: Changes that have not been announced yet.
-        self._migrating_slots: set[int] = set()
+        self._unannounced_migrating_slots: set[int] = set()
         #: (from, to) -> slots.
-        self._migrated_slots: dict[tuple[Endpoints, Endpoints], set[int]] = {}
-        self._next_migrating_notice_ms = self._next_migrated_ms = 0
+        self._unannounced_migrated_slots: dict[tuple[NodeAddresses, NodeAddresses], set[int]] = {}
+        self._next_migrating_notice_ms = self._next_migrated_notice_ms = 0
 
     def subscribe(self, session: Session, endpoint_type: bytes) -> None:
         """Subscribe a session."""
@@ -98,26 +98,28 @@ class MaintenanceNotifier:
     def announce_migrating(self, slots: Iterable[int]) -> None:
         """Announce that slots are about to be migrated away."""
         if self._subscribers:
-            self._migrating_slots.update(slots)
+            self._unannounced_migrating_slots.update(slots)
             self.send_pending()
 
-    def announce_migrated(self, source: Endpoints, target: Endpoints, slots: Iterable[int]) -> None:
+    def announce_migrated(
+        self, source: NodeAddresses, target: NodeAddresses, slots: Iterable[int]
+    ) -> None:
         """Announce that slots have been migrated."""
         if self._subscribers:
-            self._migrated_slots.setdefault((source, target), set()).update(slots)
-            self._migrating_slots.difference_update(slots)
+            self._unannounced_migrated_slots.setdefault((source, target), set()).update(slots)
+            self._unannounced_migrating_slots.difference_update(slots)
             self.send_pending()
 
     def send_pending(self) -> None:
         """Send pending announcements, unless the last message of their kind was too recent."""
         now_ms = self._context.clock.monotonic_ms
-        if self._migrating_slots and now_ms >= self._next_migrating_notice_ms:
+        if self._unannounced_migrating_slots and now_ms >= self._next_migrating_notice_ms:
             self._next_migrating_notice_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
-            slots, self._migrating_slots = self._migrating_slots, set()
+            slots, self._unannounced_migrating_slots = self._unannounced_migrating_slots, set()
             self._push_to_subscribers(b"SMIGRATING", lambda _: bulk(format_slots(slots)))
-        if self._migrated_slots and now_ms >= self._next_migrated_ms:
-            self._next_migrated_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
-            moves, self._migrated_slots = self._migrated_slots, {}
+        if self._unannounced_migrated_slots and now_ms >= self._next_migrated_notice_ms:
+            self._next_migrated_notice_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
+            moves, self._unannounced_migrated_slots = self._unannounced_migrated_slots, {}
             self._push_to_subscribers(b"SMIGRATED", partial(_encode_slot_migrations, moves))
 
     def _push_to_subscribers(self, message_type: bytes, content: Callable[[bool], bytes]) -> None:
@@ -138,7 +140,7 @@ class MaintenanceNotifier:
 
 
 def _encode_slot_migrations(
-    moves: Mapping[tuple[Endpoints, Endpoints], set[int]], uses_tls: bool
+    moves: Mapping[tuple[NodeAddresses, NodeAddresses], set[int]], uses_tls: bool
 ) -> bytes:
     rows = [
         bulk_array((source[uses_tls].encode(), target[uses_tls].encode(), format_slots(slots)))

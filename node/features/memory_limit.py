@@ -44,7 +44,7 @@ class MemoryOverhead:
     #: The buffers of clients, excluding replicas.
     clients_bytes: int = 0
     #: The table of keys that clients have cached.
-    tracking_bytes: int = 0
+    client_tracking_bytes: int = 0
     #: The ghost entries of the adaptive policy.
     ghost_entry_bytes: int = 0
     #: Space in the allocator's pages that keys can't use. Always 0 unless the limit is large.
@@ -57,7 +57,7 @@ class MemoryOverhead:
         """The sum of all categories."""
         return (
             self.clients_bytes
-            + self.tracking_bytes
+            + self.client_tracking_bytes
             + self.ghost_entry_bytes
             + self.fragmentation_bytes
             + self.compression_bytes
@@ -87,7 +87,7 @@ class MemoryLimit:
         #: Whether the process has stayed far above `maxmemory`. Only true if the limit is large.
         self.is_far_above_maxmemory = False
         #: `evicted_count` when the limit was set. If it's unchanged, the cache has never been full.
-        self._evicted_count_when_set = 0
+        self._evicted_count_at_limit_change = 0
 
     @property
     def applies_to_resident_memory(self) -> bool:
@@ -102,7 +102,7 @@ class MemoryLimit:
     @property
     def eviction_target_bytes(self) -> int:
         """The usage at which the chore stops. A full cache keeps the margin free for commands."""
-        has_been_full = self._budget.evicted_count != self._evicted_count_when_set
+        has_been_full = self._budget.evicted_count != self._evicted_count_at_limit_change
         return self.data_limit_bytes - (
             self._eviction_headroom_bytes
             if has_been_full and self.applies_to_resident_memory
@@ -135,7 +135,7 @@ class MemoryLimit:
         self.maxmemory_bytes = size_bytes
         self.unaccounted_bytes = self.overdraft_bytes = 0
         self.is_far_above_maxmemory = False
-        self._evicted_count_when_set = self._budget.evicted_count
+        self._evicted_count_at_limit_change = self._budget.evicted_count
         self._update_core_budget()
 
     def set_overhead(self, overhead: MemoryOverhead) -> None:
@@ -143,12 +143,12 @@ class MemoryLimit:
         self.overhead = overhead
         self._update_core_budget()
 
-    def set_unaccounted(self, size_bytes: int) -> None:
+    def set_unaccounted_bytes(self, size_bytes: int) -> None:
         """Set the amount of unaccounted memory."""
         self.unaccounted_bytes = size_bytes
         self._update_core_budget()
 
-    def set_overrun(self, is_overrun: bool) -> None:
+    def set_far_above_maxmemory(self, is_overrun: bool) -> None:
         """Enter or leave the state `OVERRUN`. It doesn't change the limit for data."""
         self.is_far_above_maxmemory = is_overrun
 

@@ -27,7 +27,7 @@ class MissRatioCurve:
     """Estimated miss ratios for several memory sizes."""
 
     #: The miss ratio at each of `MEMORY_SIZE_MULTIPLES`.
-    ratios: Sequence[float]
+    miss_ratios_by_size: Sequence[float]
     #: The miss ratio of LRU at the current size.
     lru_miss_ratio: float
     #: The size that `MEMORY_SIZE_MULTIPLES` refers to: `maxmemory` if set, otherwise the size of
@@ -42,15 +42,15 @@ class MissRatioEstimator:
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        self._sample: ReuseSample | None = None
+        self._reuse_sample: ReuseSample | None = None
         self._last_hits_and_misses = (0, 0)
         self.reset_counts()
 
     def configure(self) -> None:
         """Apply `miss-ratio-curve`, and discard results from a previous limit or policy."""
         is_on = self._context.config.miss_ratio_curve
-        self._sample = (self._sample or ReuseSample()) if is_on else None
-        self._context.keyspace.set_reuse_sample(self._sample)
+        self._reuse_sample = (self._reuse_sample or ReuseSample()) if is_on else None
+        self._context.keyspace.set_reuse_sample(self._reuse_sample)
         self.reset_counts()
 
     def reset_counts(self) -> None:
@@ -61,9 +61,9 @@ class MissRatioEstimator:
             self._hits_and_misses(),
             self._context.clock.monotonic_ms,
         )
-        if self._sample is not None:
-            self._sample.take_misses()
-            self._sample.reads = 0
+        if self._reuse_sample is not None:
+            self._reuse_sample.take_misses()
+            self._reuse_sample.reads = 0
 
     def _hits_and_misses(self) -> tuple[int, int]:
         databases = self._context.keyspace.existing_databases()
@@ -71,7 +71,7 @@ class MissRatioEstimator:
 
     def on_tick(self) -> None:
         """Count the reads since the last tick, and adapt the sample to the size of the data."""
-        keyspace, sample = self._context.keyspace, self._sample
+        keyspace, sample = self._context.keyspace, self._reuse_sample
         if sample is None:
             return
         if not sample.sampling_hash_threshold:
@@ -102,7 +102,11 @@ class MissRatioEstimator:
     def curve(self) -> MissRatioCurve | None:
         """Return the current curve, or None if too few reads have been sampled."""
         self.on_tick()
-        if self._sample is None or self._sample.reads < _SAMPLED_READS_MIN or self._reads < 1:
+        if (
+            self._reuse_sample is None
+            or self._reuse_sample.reads < _SAMPLED_READS_MIN
+            or self._reads < 1
+        ):
             return None
         lru = [min(1.0, misses / self._reads) for misses in self._lru_misses]
         real, lru_now = self._misses / self._reads, lru[MEMORY_SIZE_MULTIPLES.index(1)]

@@ -35,7 +35,7 @@ class OutputLimits:
 
     def disconnect_if_exceeded(self, session: Session, more_bytes: int = 0) -> bool:
         """Disconnect the client if its output exceeds a limit, and return whether it did."""
-        reason = self._disconnect_reason(session, session.output_bytes + more_bytes)
+        reason = self._disconnect_reason(session, session.buffered_output_bytes + more_bytes)
         if reason is None:
             return False
         session.close_for_output_limit(reason)

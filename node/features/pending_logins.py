@@ -25,25 +25,25 @@ from .client_eviction import IDLE_CLIENT_BYTES, client_bytes
 LOGIN_BUFFER_BUDGET_BYTES: Final = 8 << 20
 LOGIN_TIMEOUT_MS: Final = 30_000
 #: At `maxclients`, a new client can replace one that hasn't logged in for this long.
-UNAUTHENTICATED_GRACE_MS: Final = 1000
+REPLACEABLE_AFTER_MS: Final = 1000
 #: The memory that OpenSSL allocates for a handshake, even if the peer only announces a message.
 TLS_HANDSHAKE_BYTES: Final = 200 << 10
 #: The memory that OpenSSL allocates for an idle connection.
 IDLE_TLS_CONNECTION_BYTES: Final = 48 << 10
 #: Freeing more than necessary avoids sorting all clients again for the next byte.
-_BUFFER_BYTES_AFTER_EVICTION: Final = LOGIN_BUFFER_BUDGET_BYTES * 3 // 4
+_CLIENT_EVICTION_TARGET_BYTES: Final = LOGIN_BUFFER_BUDGET_BYTES * 3 // 4
 #: Without a limit, unread replies would fill megabytes of kernel memory for each connection.
 UNAUTHENTICATED_REPLIES_MAX_BYTES: Final = 64 << 10
 _WARNING_INTERVAL_MS: Final = 60_000
 _PENDING_TLS_LIMIT_MIN: Final = 512
-_MAXMEMORY_PER_PENDING_TLS: Final = 512 << 10
+_MAXMEMORY_BYTES_PER_TLS_PEER: Final = 512 << 10
 
 
 def pending_tls_limit(config: Config) -> int:
     """Return the limit on concurrent TLS handshakes, and on unauthenticated TLS clients."""
     if not config.maxmemory:
         return config.maxclients
-    return max(_PENDING_TLS_LIMIT_MIN, config.maxmemory // _MAXMEMORY_PER_PENDING_TLS)
+    return max(_PENDING_TLS_LIMIT_MIN, config.maxmemory // _MAXMEMORY_BYTES_PER_TLS_PEER)
 
 
 @define
@@ -86,7 +86,7 @@ class PortPendingLogins:
         self._tls_sessions[session] = None
         limit = pending_tls_limit(self._context.config)
         if len(self._tls_sessions) > limit:
-            self._remove_finished()
+            self._remove_no_longer_pending()
         while len(self._tls_sessions) > limit:
             self._disconnect(next(iter(self._tls_sessions)))
 
@@ -95,7 +95,7 @@ class PortPendingLogins:
         pending = self._pending.get(session)
         if pending is None:
             return
-        if session.output_bytes:
+        if session.buffered_output_bytes:
             self._disconnect(session, "it doesn't read its replies")
             return
         if session.sent_bytes + reply_bytes > UNAUTHENTICATED_REPLIES_MAX_BYTES:
@@ -111,19 +111,19 @@ class PortPendingLogins:
         if self._buffer_bytes > LOGIN_BUFFER_BUDGET_BYTES:
             self._disconnect_largest_clients()
 
-    def maybe_replaceable_client(self) -> Session | None:
+    def client_to_evict_at_maxclients(self) -> Session | None:
         """Return the oldest client if it has had enough time to authenticate, or None."""
         now_ms = self._context.clock.monotonic_ms
         while self._pending:
             session, pending = next(iter(self._pending.items()))
             if not self._is_no_longer_pending(session):
-                return session if now_ms - pending.since_ms >= UNAUTHENTICATED_GRACE_MS else None
+                return session if now_ms - pending.since_ms >= REPLACEABLE_AFTER_MS else None
             self._remove(session)
         return None
 
     def on_tick(self) -> None:
         """Disconnect the clients whose deadline has passed."""
-        self._remove_finished()
+        self._remove_no_longer_pending()
         if self._is_http:
             return  # Health checks never authenticate, and the port has its own timeouts.
         oldest_ms = self._context.clock.monotonic_ms - LOGIN_TIMEOUT_MS
@@ -133,14 +133,14 @@ class PortPendingLogins:
             self._disconnect(session, "it did not authenticate")
 
     def _disconnect_largest_clients(self) -> None:
-        self._remove_finished()
-        if self._buffer_bytes <= _BUFFER_BYTES_AFTER_EVICTION:
+        self._remove_no_longer_pending()
+        if self._buffer_bytes <= _CLIENT_EVICTION_TARGET_BYTES:
             return
         # Among clients of equal size, the oldest are disconnected first. A client that connects and
         # sends AUTH is both small and new, so it can log in during a flood.
         for session in sorted(self._pending, key=lambda each: -self._pending[each].size_bytes):
             self._disconnect(session)
-            if self._buffer_bytes <= _BUFFER_BYTES_AFTER_EVICTION:
+            if self._buffer_bytes <= _CLIENT_EVICTION_TARGET_BYTES:
                 break
         now_ms = self._context.clock.monotonic_ms
         if now_ms >= self._next_warning_ms:
@@ -154,7 +154,7 @@ class PortPendingLogins:
     def _is_no_longer_pending(self, session: Session) -> bool:
         return session.id not in self._clients.sessions or not session.awaits_login
 
-    def _remove_finished(self) -> None:
+    def _remove_no_longer_pending(self) -> None:
         for session in [*filter(self._is_no_longer_pending, self._pending)]:
             self._remove(session)
 
@@ -171,7 +171,7 @@ class PortPendingLogins:
         self._remove(session)
         # Free the input now. The runtime only closes the connection after this pass, during which
         # many other clients may send more data.
-        session.stream.discard_input()
+        session.request_stream.discard_input()
         session.close(after_reply=False)
 
 

@@ -17,7 +17,7 @@ from ..dispatch.context import NodeContext
 from ..dispatch.registry import Command, Trait
 from ..dispatch.session import ClientFeature, ClientKind, Session
 from ..errors import CommandError
-from ..resp.encoder import RESP2, bulk, integer, pack_bulks
+from ..resp.encoder import RESP2, bulk, integer, pack_bulk_array
 from ..values.glob import compile_glob
 
 #: Dicts serve as ordered sets, so subscribers get a message in the order of their subscriptions.
@@ -37,7 +37,7 @@ class Subscriptions(ClientFeature):
         self.shard_channels: dict[bytes, None] = {}
 
     @property
-    def stored_name_count(self) -> int:
+    def registration_count(self) -> int:
         """The number of subscriptions."""
         return len(self.channels) + len(self.patterns) + len(self.shard_channels)
 
@@ -135,17 +135,17 @@ class PubSub:
         )
         self.subscriber_tables: Final = (self.channels, self.patterns, self.shard_channels)
         self._matchers: dict[bytes, Callable[[bytes], bool]] = {}
-        shared = self._core_channels = context.subscriptions
+        shared = self._core_subscriptions = context.subscriptions
         shared.by_channel, shared.by_pattern = (
             self.channels.subscribers_by_name,
             self.patterns.subscribers_by_name,
         )
         shared.by_shard_channel = self.shard_channels.subscribers_by_name
         shared.deliver_to_pattern_subscribers, shared.forward_to_cluster = (
-            self._publish_by_pattern,
+            self._deliver_to_pattern_subscribers,
             None,
         )
-        shared.clients_with_output, shared.resp2_encoder = clients.ready_sessions, RESP2
+        shared.clients_with_output, shared.resp2_encoder = clients.sessions_to_process, RESP2
 
     def set_cluster_publisher(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:
         """Forward published messages to the other nodes of a cluster."""
@@ -154,7 +154,7 @@ class PubSub:
             self._loop.has_called_python = True
             publish_to_cluster(channel, message)
 
-        self._core_channels.forward_to_cluster = pass_on
+        self._core_subscriptions.forward_to_cluster = pass_on
 
     # --- subscribing -------------------------------------------------------------------------
 
@@ -218,7 +218,7 @@ class PubSub:
 
     def _leave_pubsub_mode_if_empty(self, session: Session, subscriptions: Subscriptions) -> None:
         """Turn a session back into a normal client if it has no subscriptions left."""
-        if not subscriptions.stored_name_count:
+        if not subscriptions.registration_count:
             session.stop_feature(Subscriptions)
 
     def on_slots_lost(self, slots: Collection[int]) -> None:
@@ -243,15 +243,15 @@ class PubSub:
 
     def publish(self, channel: bytes, message: bytes) -> int:
         """Send a message to the subscribers on this node, and return how many there are."""
-        return publish_message(self._core_channels, channel, message)
+        return publish_message(self._core_subscriptions, channel, message)
 
-    def _publish_by_pattern(self, channel: bytes, message: bytes) -> int:
+    def _deliver_to_pattern_subscribers(self, channel: bytes, message: bytes) -> int:
         count = 0
         matchers = self._matchers
         for pattern, listeners in self.patterns.subscribers_by_name.items():
             if matchers[pattern](channel):
-                packed = pack_bulks((b"pmessage", pattern, channel, message))
-                count += deliver_to_subscribers(self._core_channels, listeners, packed)
+                packed = pack_bulk_array((b"pmessage", pattern, channel, message))
+                count += deliver_to_subscribers(self._core_subscriptions, listeners, packed)
         if len(matchers) > 2 * len(self.patterns.subscribers_by_name) + 16:
             self._matchers = {name: matchers[name] for name in self.patterns.subscribers_by_name}
         return count
@@ -262,7 +262,7 @@ class PubSub:
         if listeners is None:
             return 0
         return deliver_to_subscribers(
-            self._core_channels, listeners, pack_bulks((b"smessage", channel, message))
+            self._core_subscriptions, listeners, pack_bulk_array((b"smessage", channel, message))
         )
 
     def deliver_from_cluster(self, channel: bytes, message: bytes, is_sharded: bool) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ..config import Config
-from ..config.kinds import AutoSize
+from ..config.kinds import AutoComputedSize
 from ..core import page_stats
 from ..dispatch.context import NodeContext
 from ..dispatch.process import Process
@@ -33,15 +33,15 @@ _CGROUP_POLL_INTERVAL_MS: Final = 10_000
 _TOLERATED_EXCESS_DIVISOR: Final = 32
 _TOLERATED_EXCESS_MIN_BYTES: Final = 4 * _MB
 #: Below the limit, trim when free memory may exceed the resident size divided by this.
-_TRIM_THRESHOLD_DIVISOR: Final = 4
-_TRIM_RETRY_MS: Final = 10_000
+_HEAP_TRIM_THRESHOLD_DIVISOR: Final = 4
+_HEAP_TRIM_RETRY_MS: Final = 10_000
 #: At most limit / _MAX_UNACCOUNTED_DIVISOR is taken from the data, so a leak can't empty the cache.
 _MAX_UNACCOUNTED_DIVISOR: Final = 2
 #: The most fragmentation that is attributed to unauthenticated peers after a trim. A trim can't
 #: release partly used arenas of the Python heap, or the free end of a worker thread's C heap.
 _LOGIN_FRAGMENTATION_MAX_BYTES: Final = 16 * _MB
 #: Shorter-lived allocations, such as a large reply, don't cause evictions.
-_SUSTAINED_USAGE_MIN_MS: Final = 300
+_UNACCOUNTED_MIN_DURATION_MS: Final = 300
 #: Writes are rejected once the process has exceeded the limit by limit / _OVERRUN_THRESHOLD_DIVISOR
 #: plus _OVERRUN_THRESHOLD_BASE_BYTES for this long.
 _OVERRUN_THRESHOLD_DIVISOR: Final = 10
@@ -62,7 +62,7 @@ class AutoMaxmemory:
 
     def __init__(self, context: NodeContext, process: Process) -> None:
         self._config, self._log, self._process = context.config, context.log, process
-        self._clock, self._next_read_ms = context.clock, 0
+        self._clock, self._next_cgroup_read_ms = context.clock, 0
         self._config.on_change("maxmemory", self._resolve_auto)
         if reason := self._resolve_auto():
             self._log.warning(f"maxmemory auto: {reason}. There is no limit for now.")
@@ -73,10 +73,10 @@ class AutoMaxmemory:
         )
 
     def _resolve_auto(self) -> str | None:
-        if isinstance(self._config.maxmemory, AutoSize):
+        if isinstance(self._config.maxmemory, AutoComputedSize):
             try:
                 self._config.set_without_hooks(
-                    Config.maxmemory, AutoSize(self._compute_limit_bytes())
+                    Config.maxmemory, AutoComputedSize(self._compute_limit_bytes())
                 )
             except OSError as failure:
                 return f"cannot read the cgroup memory limit: {failure.strerror}"
@@ -85,9 +85,12 @@ class AutoMaxmemory:
     def on_tick(self) -> None:
         """Reread the cgroup limit, which can change at runtime."""
         old_bytes = self._config.maxmemory
-        if not isinstance(old_bytes, AutoSize) or self._clock.monotonic_ms < self._next_read_ms:
+        if (
+            not isinstance(old_bytes, AutoComputedSize)
+            or self._clock.monotonic_ms < self._next_cgroup_read_ms
+        ):
             return
-        self._next_read_ms = self._clock.monotonic_ms + _CGROUP_POLL_INTERVAL_MS
+        self._next_cgroup_read_ms = self._clock.monotonic_ms + _CGROUP_POLL_INTERVAL_MS
         try:
             if self._compute_limit_bytes() == old_bytes:
                 return
@@ -109,7 +112,7 @@ class ResidentMemory:
         self._eviction = eviction
         self._pending_logins = logins
         #: The memory that unauthenticated peers use or have left behind. Only a trim lowers it.
-        self._exempt_login_bytes = 0
+        self._pending_login_exempt_bytes = 0
         #: The memory that they were using when the last trim started.
         self._login_bytes_at_last_trim = 0
         #: The lowest amount of unaccounted memory since the last trim.
@@ -117,11 +120,11 @@ class ResidentMemory:
         #: Whether garbage was pending during the last trim, and when to retry regardless.
         self._was_freeing_at_last_trim, self._next_trim_retry_ms = False, 0
         #: Recent (time, unaccounted bytes) samples.
-        self._recent_samples: deque[tuple[int, int]] = deque()
+        self._recent_unaccounted_samples: deque[tuple[int, int]] = deque()
         #: Since when the process has been far above the limit, or None if it isn't.
         self._far_above_limit_since_ms: int | None = None
         #: The resident size and the size of the data when writes were last rejected in that period.
-        self._sizes_when_writes_rejected: tuple[int, int] | None = None
+        self._rss_and_data_at_last_rejection: tuple[int, int] | None = None
         #: Returns the memory usage by category, except for the data. Set by the machine.
         self.usage_by_category: Callable[[], Mapping[str, int]] = dict
 
@@ -129,9 +132,12 @@ class ResidentMemory:
         used_bytes = self._context.keyspace.budget.used_bytes + login_bytes
         return resident_bytes - used_bytes - self._limit.overhead.total_bytes
 
-    def should_trim(self, resident_bytes: int, now_ms: int) -> bool:
+    def should_trim_heap(self, resident_bytes: int, now_ms: int) -> bool:
         """Return whether to release free memory now. `resident_bytes` excludes the empty node."""
-        is_freeing, limit_bytes = self._context.lazy_free.is_busy, self._limit.maxmemory_bytes
+        is_freeing, limit_bytes = (
+            self._context.lazy_free.has_pending_objects,
+            self._limit.maxmemory_bytes,
+        )
         slack_bytes = _tolerated_excess_bytes(limit_bytes)
         is_above = (
             self._limit.applies_to_resident_memory and resident_bytes > limit_bytes + slack_bytes
@@ -150,31 +156,35 @@ class ResidentMemory:
         # Trimming blocks every client that needs the C heap, for a few microseconds per free block.
         # Below the limit, wait until a lot has been freed and the blocks have coalesced.
         has_grown_much = grown_bytes > max(
-            _TOLERATED_EXCESS_MIN_BYTES, resident_bytes // _TRIM_THRESHOLD_DIVISOR
+            _TOLERATED_EXCESS_MIN_BYTES, resident_bytes // _HEAP_TRIM_THRESHOLD_DIVISOR
         )
         if not (grown_bytes > slack_bytes // 2 if is_above else has_grown_much and not is_freeing):
             return False
         self._was_freeing_at_last_trim, self._next_trim_retry_ms = (
             is_freeing,
-            now_ms + _TRIM_RETRY_MS,
+            now_ms + _HEAP_TRIM_RETRY_MS,
         )
         self._login_bytes_at_last_trim = self._pending_logins.used_bytes
         return True
 
-    def record_trim(self, resident_bytes: int) -> None:
+    def record_heap_trim(self, resident_bytes: int) -> None:
         """Record the resident size after a trim."""
         # The trim runs in a thread, so it may have missed the peers that left in the meantime.
         login_bytes = max(self._login_bytes_at_last_trim, self._pending_logins.used_bytes)
         self._min_unaccounted_bytes = self._unaccounted_bytes(resident_bytes, login_bytes)
-        freed_bytes = self._exempt_login_bytes - login_bytes
+        freed_bytes = self._pending_login_exempt_bytes - login_bytes
         residue_bytes = max(
             0, min(freed_bytes, self._min_unaccounted_bytes, _LOGIN_FRAGMENTATION_MAX_BYTES)
         )
-        self._exempt_login_bytes = login_bytes + residue_bytes
+        self._pending_login_exempt_bytes = login_bytes + residue_bytes
 
     def adjust_data_limit(self, resident_bytes: int, now_ms: int) -> None:
         """Lower the limit for data by the memory that has stayed unaccounted for a while."""
-        keyspace, limit, recent = self._context.keyspace, self._limit, self._recent_samples
+        keyspace, limit, recent = (
+            self._context.keyspace,
+            self._limit,
+            self._recent_unaccounted_samples,
+        )
         limit_bytes = limit.maxmemory_bytes
         slack_bytes = _tolerated_excess_bytes(limit_bytes)
         # During mass eviction after lowering the limit, freed memory hasn't been released yet.
@@ -182,24 +192,28 @@ class ResidentMemory:
             limit.applies_to_resident_memory
             and keyspace.budget.used_bytes <= limit_bytes + slack_bytes
         )
-        self._exempt_login_bytes = max(self._exempt_login_bytes, self._pending_logins.used_bytes)
+        self._pending_login_exempt_bytes = max(
+            self._pending_login_exempt_bytes, self._pending_logins.used_bytes
+        )
         if is_comparable:
-            uncounted_bytes = self._unaccounted_bytes(resident_bytes, self._exempt_login_bytes)
+            uncounted_bytes = self._unaccounted_bytes(
+                resident_bytes, self._pending_login_exempt_bytes
+            )
             recent.append((now_ms, uncounted_bytes - slack_bytes))
         else:
             recent.append((now_ms, limit.unaccounted_bytes))
-        while len(recent) > 1 and recent[1][0] <= now_ms - _SUSTAINED_USAGE_MIN_MS:
+        while len(recent) > 1 and recent[1][0] <= now_ms - _UNACCOUNTED_MIN_DURATION_MS:
             recent.popleft()
         sustained_bytes = min(size_bytes for _, size_bytes in recent)
         # With `noeviction`, this is 0.
         max_bytes = min(limit_bytes // _MAX_UNACCOUNTED_DIVISOR, keyspace.evictable_bytes())
-        limit.set_unaccounted(max(0, min(sustained_bytes, max_bytes)))
+        limit.set_unaccounted_bytes(max(0, min(sustained_bytes, max_bytes)))
         # A replica must apply all writes of its primary, so it has nothing to reject.
         eviction_cannot_help = (
             is_comparable and sustained_bytes > max_bytes and not keyspace.is_replica
         )
         if not (eviction_cannot_help and self._is_far_above_limit(resident_bytes)):
-            self._far_above_limit_since_ms = self._sizes_when_writes_rejected = None
+            self._far_above_limit_since_ms = self._rss_and_data_at_last_rejection = None
         elif self._far_above_limit_since_ms is None:
             self._far_above_limit_since_ms = now_ms
         is_sustained = (
@@ -209,7 +223,7 @@ class ResidentMemory:
         is_overrun = is_sustained and not self._can_reuse_deleted_key_memory(resident_bytes)
         if is_overrun != limit.is_far_above_maxmemory:
             if is_overrun:
-                self._sizes_when_writes_rejected = (resident_bytes, keyspace.budget.used_bytes)
+                self._rss_and_data_at_last_rejection = (resident_bytes, keyspace.budget.used_bytes)
             self._eviction.set_rejecting_writes(is_overrun)
             self._log_overrun(resident_bytes)
 
@@ -219,9 +233,9 @@ class ResidentMemory:
         Deleting keys may not shrink the process, because the remaining objects pin the pages of the
         Python heap. Writes may use that space until the data or the process outgrows its old size.
         """
-        if self._sizes_when_writes_rejected is None:
+        if self._rss_and_data_at_last_rejection is None:
             return False
-        old_resident_bytes, old_data_bytes = self._sizes_when_writes_rejected
+        old_resident_bytes, old_data_bytes = self._rss_and_data_at_last_rejection
         slack_bytes = _tolerated_excess_bytes(self._limit.maxmemory_bytes)
         freed_bytes = old_data_bytes - self._context.keyspace.budget.used_bytes
         is_enough = freed_bytes > (slack_bytes if self._limit.is_far_above_maxmemory else 0)

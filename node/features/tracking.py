@@ -44,7 +44,7 @@ class TrackingState(ClientFeature):
     """The tracking options of one session."""
 
     def __init__(self, tracking: "ClientTracking") -> None:
-        self._tracking = tracking
+        self._client_tracking = tracking
         #: The ID of the session that gets the messages instead; 0 if there is none.
         self.redirect_id = 0
         #: Whether the redirection target has disconnected.
@@ -59,7 +59,7 @@ class TrackingState(ClientFeature):
         self.is_client_caching_pending = False
 
     @property
-    def stored_name_count(self) -> int:
+    def registration_count(self) -> int:
         """The number of prefixes."""
         return len(self.prefixes)
 
@@ -78,7 +78,7 @@ class TrackingState(ClientFeature):
 
     def on_stop(self, session: Session) -> None:
         """Stop tracking."""
-        self._tracking.remove_session(session)
+        self._client_tracking.remove_session(session)
 
 
 class ClientTracking:
@@ -119,7 +119,7 @@ class ClientTracking:
         if tracker is None:
             tracker = self._sessions[session] = TrackingState(self)
             if len(self._sessions) == 1:
-                self._gate.set_tracking_listeners(self.after_command, self._on_key_modified)
+                self._gate.set_client_tracking_listeners(self.after_command, self._on_key_modified)
         tracker.redirect_id = redirect_id
         tracker.is_broadcast = is_broadcast
         tracker.is_opt_in, tracker.is_opt_out = is_opt_in, is_opt_out
@@ -145,7 +145,7 @@ class ClientTracking:
         if self._sessions:
             effects.add_consumer(self)
         elif self._gate.after_each_command is not None:
-            self._gate.set_tracking_listeners(None, None)
+            self._gate.set_client_tracking_listeners(None, None)
             effects.remove_consumer(self)
             self._clear_table()
 
@@ -179,7 +179,7 @@ class ClientTracking:
                 self._track_read_keys(reader.id, command.key_finder(args))
         if (
             tracker.is_client_caching_pending
-            and session.queue is None
+            and session.multi_queue is None
             and not self._context.keyspace.effects.nesting_depth
             and Trait.KEEPS_CLIENT_CACHING not in command.traits
         ):

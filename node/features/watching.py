@@ -48,7 +48,7 @@ class WatchedKeys:
     def watch_remote_keys(self, session: Session, keys: Sequence[bytes]) -> None:
         """Note that a session watches these keys on another node."""
         self._get_or_create_watch(session).remote_keys += keys
-        session.watches_elsewhere = True
+        session.watches_remote_keys = True
 
     def _unregister(self, watch: ClientWatchState) -> None:
         for db_key in watch.existed_by_watched_key:

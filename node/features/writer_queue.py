@@ -39,7 +39,7 @@ class WriterQueue:
         are_writes_outpacing_eviction: Callable[[], bool],
     ) -> None:
         self._clients = clients
-        self._limit = limit
+        self._memory_limit = limit
         self._are_writes_outpacing_eviction = are_writes_outpacing_eviction
         #: Whether the most recent eviction by a command was slow.
         self.is_eviction_slow = False
@@ -61,14 +61,15 @@ class WriterQueue:
         """Whether the waiting requests take so much memory that no other writer may wait."""
         return (
             self._size_bytes
-            > _QUEUE_BASE_CAPACITY_BYTES + self._limit.maxmemory_bytes // _QUEUE_MAXMEMORY_DIVISOR
+            > _QUEUE_BASE_CAPACITY_BYTES
+            + self._memory_limit.maxmemory_bytes // _QUEUE_MAXMEMORY_DIVISOR
         )
 
     def record_eviction_time(self, elapsed_ns: int) -> None:
         """Record how long a command spent on eviction."""
         self.is_eviction_slow = elapsed_ns > _SLOW_EVICTION_NS
 
-    def postpone(self, session: Session, args: list[bytes]) -> bool:
+    def postpone_unless_its_turn(self, session: Session, args: list[bytes]) -> bool:
         """Park a client that needs eviction, unless it's its turn. Return whether it's parked."""
         if session.id == self._next_writer_id:
             self._next_writer_id = None
@@ -80,7 +81,7 @@ class WriterQueue:
         wait = ChoreWait(self._clients, session, self._remove_writer)
         self._bytes_by_waiting_writer[wait] = _WRITER_OVERHEAD_BYTES + sum(map(len, args))
         self._size_bytes += self._bytes_by_waiting_writer[wait]
-        wait.begin(args)
+        wait.park_client(args)
         self.schedule_next_writer()
         return True
 
@@ -99,7 +100,7 @@ class WriterQueue:
     def _resume_writers(self, is_time_up: Callable[[], bool]) -> bool:
         while self._can_resume_writer:
             wait = next(iter(self._bytes_by_waiting_writer))
-            wait.end()
+            wait.resume_client()
             if self.is_eviction_slow:
                 self._next_writer_id = wait.session.id
                 break

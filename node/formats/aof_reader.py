@@ -23,7 +23,9 @@ _NUMBER_MAX_DIGITS: Final = 19
 _LARGE_COMMAND_BYTES: Final = 256 * 1024
 #: The start of an annotation that may follow every command. Hiredis can parse it as a simple
 #: string.
-_COMMON_ANNOTATION_PATTERN: Final = re.compile(rb"#(?=(?:WRITES|OFFSET|TS):[0-9a-f:]{1,100}\r\n)")
+_PER_COMMAND_ANNOTATION_PATTERN: Final = re.compile(
+    rb"#(?=(?:WRITES|OFFSET|TS):[0-9a-f:]{1,100}\r\n)"
+)
 _CONTROL_CHARACTER_PATTERN: Final = re.compile(rb"[\x00-\x08\x0a-\x1f]")
 
 
@@ -51,10 +53,10 @@ class AofReader:
         self.trailing_annotation = b""
         #: The commands and annotations in the latest `feed`.
         self.last_parsed_entries: list[list[bytes]] = []
-        self._unparsed = b""
+        self._unparsed_input = b""
         self._large_command_parser: _LargeCommandParser | None = None
         #: Don't try to parse again before this much input is available.
-        self._min_bytes_to_retry = 0
+        self._min_bytes_for_next_parse = 0
         self._is_at_eof = False
         #: The offsets of the entries if they are known, and that of their chunk, for
         #: `offset_of_command`.
@@ -64,7 +66,7 @@ class AofReader:
     @property
     def incomplete_command_bytes(self) -> int:
         """The size of the incomplete command."""
-        return len(self._unparsed) + (
+        return len(self._unparsed_input) + (
             0 if self._large_command_parser is None else self._large_command_parser.size_bytes
         )
 
@@ -74,13 +76,13 @@ class AofReader:
         Corruption that follows complete commands is reported by the next call, so no command is
         lost.
         """
-        buffer = self._unparsed + data if self._unparsed else data
+        buffer = self._unparsed_input + data if self._unparsed_input else data
         self._chunk_offset = self.last_command_end_offset
         self.last_parsed_entries, self._entry_offsets = [], None
         if self._large_command_parser is not None:
             return self._continue_large_command(self._large_command_parser, buffer)
-        if len(buffer) < self._min_bytes_to_retry:
-            self._unparsed = buffer
+        if len(buffer) < self._min_bytes_for_next_parse:
+            self._unparsed_input = buffer
             return []
         entries, size = (None, 0) if self._is_at_eof else _parse_fast(buffer)
         if entries is None:
@@ -89,11 +91,11 @@ class AofReader:
             self.trailing_annotation = entries[-1][0] if _is_annotation(entries[-1]) else b""
         self.last_parsed_entries = entries
         self.last_command_end_offset += size
-        self._unparsed = buffer[size:] if size else buffer
+        self._unparsed_input = buffer[size:] if size else buffer
         # Avoid reparsing a huge command for every chunk.
-        self._min_bytes_to_retry = 0 if size else 2 * len(buffer)
+        self._min_bytes_for_next_parse = 0 if size else 2 * len(buffer)
         if not size and len(buffer) >= _LARGE_COMMAND_BYTES:
-            self._large_command_parser, self._min_bytes_to_retry = _LargeCommandParser(), 0
+            self._large_command_parser, self._min_bytes_for_next_parse = _LargeCommandParser(), 0
             return self._continue_large_command(self._large_command_parser, buffer)
         if self._with_annotations or b"#" not in buffer:
             return entries
@@ -103,7 +105,7 @@ class AofReader:
         self, large: "_LargeCommandParser", buffer: bytes
     ) -> list[list[bytes]]:
         try:
-            self._unparsed = buffer[large.feed(buffer) :]
+            self._unparsed_input = buffer[large.feed(buffer) :]
         except ValueError:
             raise AofFormatError(self.last_command_end_offset) from None
         if large.is_complete:
@@ -117,9 +119,9 @@ class AofReader:
 
         `incomplete_command_bytes` is then the truncated size.
         """
-        self._min_bytes_to_retry = 0
+        self._min_bytes_for_next_parse = 0
         self._is_at_eof, self.last_parsed_entries = True, []
-        return self.feed(b"") if self._unparsed else []
+        return self.feed(b"") if self._unparsed_input else []
 
     def offset_of_command(self, index: int) -> int:
         """Return the offset of a command from the latest `feed`."""
@@ -196,7 +198,7 @@ def _parse_fast(buffer: bytes) -> tuple[list[list[bytes]] | None, int]:
     take = reader.gets
     pack = hiredis.pack_command
     try:
-        reader.feed(_COMMON_ANNOTATION_PATTERN.sub(b"+", buffer))
+        reader.feed(_PER_COMMAND_ANNOTATION_PATTERN.sub(b"+", buffer))
         while (entry := take()) is not False:
             if type(entry) is bytes:
                 entry = [b"#" + entry]

@@ -17,7 +17,7 @@ BASE_FILE_TYPE: Final = "b"
 HISTORY_FILE_TYPE: Final = "h"
 INCREMENTAL_FILE_TYPE: Final = "i"
 #: The longest line that Redis reads.
-_LINE_MAX: Final = 1024
+_LINE_MAX_BYTES: Final = 1024
 _MIN_TOKENS_PER_LINE: Final = 6
 #: Starts a comment line, which other servers ignore.
 _NODE_ID_COMMENT_PREFIX: Final = b"# clustrio-node-id "
@@ -51,7 +51,7 @@ class Manifest:
     incremental_files: list[ManifestEntry] = field(factory=list)
     history_files: list[ManifestEntry] = field(factory=list)
     base_sequence: int = 0
-    increment_sequence: int = 0
+    incremental_file_sequence: int = 0
     #: The cluster node that created the base. A base of commands can't name it, and the snapshot of
     #: a full sync names the primary.
     base_creator_node_id: bytes | None = None
@@ -83,7 +83,7 @@ class Manifest:
             list(self.incremental_files),
             list(self.history_files),
             self.base_sequence,
-            self.increment_sequence,
+            self.incremental_file_sequence,
             self.base_creator_node_id,
         )
 
@@ -117,10 +117,10 @@ class Manifest:
 
     def add_incremental_file(self) -> str:
         """Add a new incremental file and return its name."""
-        self.increment_sequence += 1
-        name = f"{self.appendfilename}.{self.increment_sequence}.incr.aof"
+        self.incremental_file_sequence += 1
+        name = f"{self.appendfilename}.{self.incremental_file_sequence}.incr.aof"
         self.incremental_files.append(
-            ManifestEntry(name, self.increment_sequence, INCREMENTAL_FILE_TYPE)
+            ManifestEntry(name, self.incremental_file_sequence, INCREMENTAL_FILE_TYPE)
         )
         return name
 
@@ -155,7 +155,7 @@ def decode_manifest_untrusted(
             manifest.base_creator_node_id = line.removeprefix(_NODE_ID_COMMENT_PREFIX)
         if line.startswith(b"#"):
             continue
-        if len(line) > _LINE_MAX:
+        if len(line) > _LINE_MAX_BYTES:
             raise ManifestError("The AOF manifest file contains too long line")
         _parse_line(manifest, line, number, is_file_name)
     return manifest
@@ -184,10 +184,10 @@ def _parse_line(
         manifest.base = entry
         manifest.base_sequence = sequence
     elif kind == INCREMENTAL_FILE_TYPE:
-        if sequence <= manifest.increment_sequence:
+        if sequence <= manifest.incremental_file_sequence:
             raise ManifestError("Found a non-monotonic sequence number")
         manifest.incremental_files.append(entry)
-        manifest.increment_sequence = sequence
+        manifest.incremental_file_sequence = sequence
     elif kind == HISTORY_FILE_TYPE:
         manifest.history_files.append(entry)
     else:

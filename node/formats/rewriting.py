@@ -9,7 +9,7 @@ because no short sequence of commands reproduces their full state.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from ..core import HashValue, ListValue, SetValue, StreamValue, ZSetValue, field_batch
+from ..core import HashValue, ListValue, SetValue, StreamValue, ZSetValue, next_hash_field_batch
 from ..core.store.saving import LongStringEncoder, SnapshotItem
 from ..data.database import Database
 from ..data.keyspace import Keyspace
@@ -30,18 +30,18 @@ _MAX_BUFFERED_COMMAND_BYTES: Final = 256 * 1024
 class CommandLayout:
     """The `Layout` of a file of commands. `preamble` comes before them, and `trailer` after."""
 
-    string_encoding: LongStringEncoder | None = None
+    long_string_encoder: LongStringEncoder | None = None
 
     def __init__(
         self, functions: Sequence[bytes] = (), preamble: bytes = b"", trailer: bytes = b""
     ) -> None:
-        self._functions, self._preamble, self._trailer = functions, preamble, trailer
+        self._function_libraries, self._preamble, self._trailer = functions, preamble, trailer
 
     def version_depends_on_values(self, database: Database) -> bool:
         """Return False, because this format isn't versioned."""
         return False
 
-    def raise_version_for_value(self, value: object) -> None:
+    def bump_version_for_value(self, value: object) -> None:
         """Do nothing, because this format isn't versioned."""
 
     def encode_signature(self) -> bytes:
@@ -50,7 +50,7 @@ class CommandLayout:
 
     def encode_metadata_and_functions(self, databases: Sequence[Database]) -> bytes:
         """Encode the commands that recreate function libraries and extension metadata."""
-        parts = [encode_command((b"FUNCTION", b"LOAD", code)) for code in self._functions]
+        parts = [encode_command((b"FUNCTION", b"LOAD", code)) for code in self._function_libraries]
         for database in databases:
             if database.extension_metadata:
                 parts.append(self.encode_select_db(database.index))
@@ -182,7 +182,7 @@ def _batched_commands(
 def _iter_fields(value: HashValue | SetValue) -> Iterator[tuple[bytes, bytes, int | None]]:
     start: int | None = None
     while start != 0:
-        batch, start = field_batch(value, start or 0)
+        batch, start = next_hash_field_batch(value, start or 0)
         yield from batch
 
 

@@ -105,7 +105,7 @@ class HttpRequestStream:
         `allow_large_body`.
         """
         self._body_bytes_max = body_bytes_max
-        self._unadmitted_body_bytes_max = unchecked_bytes_max or body_bytes_max
+        self._large_body_threshold_bytes = unchecked_bytes_max or body_bytes_max
         self._parser = httptools.HttpRequestParser(self)
         #: Input that has been received but not parsed yet.
         self._unparsed_chunks: deque[bytes] = deque()
@@ -130,13 +130,13 @@ class HttpRequestStream:
         self._body = bytearray()
         self._is_large_body_allowed = False
         #: The headers of a request that is waiting for `allow_large_body`.
-        self.unchecked_headers: Mapping[str, str] | None = None
+        self.headers_awaiting_body_approval: Mapping[str, str] | None = None
 
     def close(self) -> None:
         """Release the parser, to break its reference cycle with this object."""
         del self._parser
 
-    def receive(self, data: bytes) -> None:
+    def buffer_input(self, data: bytes) -> None:
         """Add input; `next_request` parses it."""
         self.unparsed_bytes += len(data)
         if len(data) <= _PARSE_CHUNK_BYTES:
@@ -152,7 +152,7 @@ class HttpRequestStream:
 
     def allow_large_body(self) -> None:
         """Allow the current request's large body to be read."""
-        self._is_large_body_allowed, self.unchecked_headers = True, None
+        self._is_large_body_allowed, self.headers_awaiting_body_approval = True, None
 
     def next_request(self) -> Request | None:
         """Return the next complete request, or None.
@@ -162,7 +162,7 @@ class HttpRequestStream:
         while not self._requests:
             if self._failure is not None:
                 raise self._failure
-            if not self._unparsed_chunks or self.unchecked_headers is not None:
+            if not self._unparsed_chunks or self.headers_awaiting_body_approval is not None:
                 return None
             data = self._unparsed_chunks.popleft()
             self.unparsed_bytes -= len(data)
@@ -190,7 +190,7 @@ class HttpRequestStream:
         return self._requests.popleft()
 
     @property
-    def last_head_after_target(self) -> bytes | None:
+    def last_request_bytes_after_url(self) -> bytes | None:
         """The bytes after the last request's target, if it had no body and arrived on its own."""
         if self._last_raw_headers is None or self._unparsed_chunks:
             return None
@@ -302,5 +302,5 @@ class HttpRequestStream:
                 f"the body has more than {self._body_bytes_max} bytes",
                 "send a smaller request",
             )
-        if body_bytes > self._unadmitted_body_bytes_max and not self._is_large_body_allowed:
-            self.unchecked_headers = self._headers
+        if body_bytes > self._large_body_threshold_bytes and not self._is_large_body_allowed:
+            self.headers_awaiting_body_approval = self._headers

@@ -27,11 +27,11 @@ _REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 class TargetNode:
     """A destination node, with `address` None for this node.
 
-    `is_asking` is set after an ASK redirect, for slots that the node is importing.
+    `needs_asking` is set after an ASK redirect, for slots that the node is importing.
     """
 
     address: Address | None = None
-    is_asking: bool = False
+    needs_asking: bool = False
 
 
 _LOCAL_NODE: Final = TargetNode()
@@ -72,7 +72,7 @@ class HttpDispatch:
         if len(self._command_groups) > 1:
             self._check_total_reply_size()
         commands = [command for group in groups for command in self._command_groups[group]]
-        if target.is_asking:
+        if target.needs_asking:
             commands = [each for command in commands for each in (("ASKING",), command)]
         return CommandBatch(target, commands, groups)
 
@@ -87,7 +87,7 @@ class HttpDispatch:
 
     def on_batch_replies(self, batch: CommandBatch, replies: Sequence[Reply]) -> None:
         """Process the replies to a message."""
-        if batch.target.is_asking:
+        if batch.target.needs_asking:
             replies = replies[1::2]
         start = 0
         for group in batch.group_indexes:

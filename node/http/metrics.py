@@ -158,7 +158,7 @@ _CHORE_METRICS: Final[Mapping[str, tuple[str, str, int]]] = {
     "usec": ("chore_duration_seconds_total", "Time spent in each background task", 1_000_000),
     "backlog": ("chore_backlog", "Backlog of each background task, in its own unit", 1),
 }
-_CREDENTIAL_METRICS: Final[Mapping[str, tuple[str, str, int]]] = {
+_CREDENTIAL_RELOAD_METRICS: Final[Mapping[str, tuple[str, str, int]]] = {
     "failing": ("credentials_reload_failing", "Whether the credential files are rejected", 1),
     "reloads": ("credentials_reloads_total", "Reloads of each kind of credential", 1),
     "failures": ("credentials_reload_failures_total", "Failed reloads of credentials", 1),
@@ -195,7 +195,7 @@ class MetricsPage:
         self._prefix = prefix
         self._lines: dict[str, list[str]] = {}
 
-    def add(self, name: str, doc: str, value: str, **labels: str) -> None:
+    def add_sample(self, name: str, doc: str, value: str, **labels: str) -> None:
         """Add a sample."""
         name = self._prefix + name
         if name not in self._lines:
@@ -211,7 +211,7 @@ class MetricsPage:
         for part, (name, doc, unit) in known.items():
             if part in parts:
                 value = parts[part] if unit == 1 else f"{int(parts[part]) / unit:.9g}"
-                self.add(name, doc, value, **labels)
+                self.add_sample(name, doc, value, **labels)
 
     def render(self) -> str:
         """Render the page."""
@@ -222,8 +222,8 @@ def render_metrics(info: str) -> str:
     """Render a node's metrics from its reply to INFO ALL."""
     fields = dict(_parse_info_fields(info))
     page = MetricsPage(_METRIC_NAME_PREFIX)
-    page.add("up", "Whether the node is responding", "1")
-    page.add(
+    page.add_sample("up", "Whether the node is responding", "1")
+    page.add_sample(
         "instance_info",
         "Information about the node, as labels",
         "1",
@@ -231,7 +231,7 @@ def render_metrics(info: str) -> str:
     )
     for name, value in fields.items():
         if (known := _GAUGES.get(name) or _COUNTERS.get(name)) is not None:
-            page.add(*known, _METRIC_VALUE_BY_STATUS.get(value, value))
+            page.add_sample(*known, _METRIC_VALUE_BY_STATUS.get(value, value))
         elif name.startswith("cmdstat_"):
             page.add_subfield_samples(
                 _COMMAND_METRICS, _parse_subfields(value), cmd=name.removeprefix("cmdstat_")
@@ -242,7 +242,7 @@ def render_metrics(info: str) -> str:
             )
         elif name == "miss_ratio_curve":
             for multiple, ratio in _parse_subfields(value).items():
-                page.add(
+                page.add_sample(
                     "miss_ratio",
                     "Estimated miss ratio at multiples of the memory",
                     ratio,
@@ -250,7 +250,7 @@ def render_metrics(info: str) -> str:
                 )
         elif name.startswith("errorstat_"):
             code = name.removeprefix("errorstat_")
-            page.add(
+            page.add_sample(
                 "errors_total", "Error replies by code", _parse_subfields(value)["count"], err=code
             )
         elif name.startswith("db") and name[2:].isdigit():
@@ -266,7 +266,7 @@ def render_metrics(info: str) -> str:
             page.add_subfield_samples(_REPLICA_METRICS, parts, **labels)
     _add_credential_metrics(page, fields)
     if "master_link_status" in fields:
-        page.add(
+        page.add_sample(
             "master_link_up",
             "Whether the replica is connected to its primary",
             _METRIC_VALUE_BY_STATUS[fields["master_link_status"]],
@@ -281,11 +281,13 @@ def _add_credential_metrics(page: MetricsPage, fields: Mapping[str, str]) -> Non
     for name, value in fields.items():
         if name.startswith("credentials_"):
             page.add_subfield_samples(
-                _CREDENTIAL_METRICS, _parse_subfields(value), kind=name.removeprefix("credentials_")
+                _CREDENTIAL_RELOAD_METRICS,
+                _parse_subfields(value),
+                kind=name.removeprefix("credentials_"),
             )
     for name in ("server", "client", "ca"):
         if fields.get(f"tls_{name}_cert_serial", "none") != "none":
-            page.add(
+            page.add_sample(
                 "tls_certificate_expires_in_seconds",
                 "Time until each certificate expires",
                 fields[f"tls_{name}_cert_expires_in_seconds"],

@@ -91,7 +91,7 @@ class ClientHeaders:
     """Information about the client, taken from the request headers."""
 
     #: Whether the Host header is `localhost` or an IP address, rather than a domain name.
-    has_local_host_header: bool = False
+    is_host_localhost_or_ip: bool = False
     #: The name and password of an ACL user.
     credentials: tuple[bytes, bytes] | None = None
     #: Whether the client wants raw values instead of JSON, and the ETags that it already has.
@@ -260,7 +260,7 @@ def _parse_put(key: bytes, query: str, request: Request) -> Put:
                 400, "a JSON request has 'ttl_seconds' in the query", "move it into the JSON body"
             )
         fields = _parse_json_object(request.body, "value", "ttl_seconds")
-        value = _encode_text_field(fields.get("value"), "value")
+        value = _json_string_to_bytes(fields.get("value"), "value")
         ttl = fields.get("ttl_seconds")
     else:
         value = request.body
@@ -314,7 +314,7 @@ def _parse_batch(request: Request) -> BatchGet:
             f"'keys' must be a list of 1 to {BATCH_KEYS_MAX} keys",
             'for example {"keys": ["a", "b"]}',
         )
-    return BatchGet(tuple(_checked_key(_encode_text_field(key, "keys")) for key in keys))
+    return BatchGet(tuple(_checked_key(_json_string_to_bytes(key, "keys")) for key in keys))
 
 
 def _content_type(request: Request) -> str:
@@ -336,7 +336,7 @@ def _parse_json_object(body: bytes, *known: str) -> dict[str, object]:
     return fields
 
 
-def _encode_text_field(value: object, name: str) -> bytes:
+def _json_string_to_bytes(value: object, name: str) -> bytes:
     try:
         if isinstance(value, str):
             return value.encode()

@@ -14,7 +14,7 @@ from .conversation import HttpError, Response, encode_headers
 from .metrics import METRICS_CONTENT_TYPE, render_metrics
 
 
-def _headers_for(content_type: str) -> bytes:
+def _headers_for_content_type(content_type: str) -> bytes:
     return encode_headers(
         ("Content-Type", content_type),
         ("Cache-Control", "no-cache"),
@@ -24,9 +24,9 @@ def _headers_for(content_type: str) -> bytes:
     )
 
 
-_JSON_HEADERS: Final = _headers_for("application/json")
-_RAW_HEADERS: Final = _headers_for(requests.RAW_CONTENT_TYPE)
-_METRICS_HEADERS: Final = _headers_for(METRICS_CONTENT_TYPE)
+_JSON_HEADERS: Final = _headers_for_content_type("application/json")
+_RAW_HEADERS: Final = _headers_for_content_type(requests.RAW_CONTENT_TYPE)
+_METRICS_HEADERS: Final = _headers_for_content_type(METRICS_CONTENT_TYPE)
 _CACHE_MISS_HEADER: Final = encode_headers(("Cache-Status", "Clustrio; detail=miss"))
 _TRY_LATER_STATUS_AND_HINT: Final = (503, "try again later; see GET /health for details")
 #: Maps the prefix of an error reply to an HTTP status and a suggested fix.
@@ -91,7 +91,7 @@ def build_response(
             return build_get_response(operation, *answers[0])
         case requests.BatchGet(keys):
             items = ", ".join(
-                f'{{"key": {json_text(key.decode())}, {_format_json_fields(*replies)}}}'
+                f'{{"key": {json_text(key.decode())}, {_value_and_ttl_as_json_fields(*replies)}}}'
                 for key, replies in zip(keys, answers, strict=True)
             )
             return Response(200, _JSON_HEADERS, f'{{"items": [{items}]}}\n'.encode())
@@ -139,7 +139,7 @@ def build_get_response(
 ) -> Response:
     """Build the response to a read from the replies to `value_and_ttl_commands`."""
     if not isinstance(value, bytes):
-        miss = f"{{{_format_json_fields(None, None)}}}\n".encode()
+        miss = f"{{{_value_and_ttl_as_json_fields(None, None)}}}\n".encode()
         return Response(
             404 if operation.wants_raw_value else 200, _JSON_HEADERS + _CACHE_MISS_HEADER, miss
         )
@@ -156,7 +156,7 @@ def build_get_response(
         return Response(304, _RAW_HEADERS + more_headers, b"")
     if operation.wants_raw_value:
         return Response(200, _RAW_HEADERS + more_headers, value)
-    body = f"{{{_format_json_fields(value, ttl_ms)}}}\n".encode()
+    body = f"{{{_value_and_ttl_as_json_fields(value, ttl_ms)}}}\n".encode()
     return Response(200, _JSON_HEADERS + more_headers, body)
 
 
@@ -167,7 +167,7 @@ def _ttl_seconds(ttl_ms: Reply) -> int | None:
     return -(-ttl_ms // 1000) if isinstance(ttl_ms, int) and ttl_ms >= 0 else None
 
 
-def _format_json_fields(value: Reply, ttl_ms: Reply) -> str:
+def _value_and_ttl_as_json_fields(value: Reply, ttl_ms: Reply) -> str:
     """Format a value as the fields of a JSON object."""
     text, error = "null", ""
     if isinstance(value, bytes):

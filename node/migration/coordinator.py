@@ -60,7 +60,7 @@ _NO_SUCH_JOB: Final = CommandError(b"ERR No such slot migration job")
 class SlotTransport(Protocol):
     """The runtime interface for running migration jobs."""
 
-    def begin(self, job: SlotMigrationJob) -> None:
+    def start_job(self, job: SlotMigrationJob) -> None:
         """Start an export, or ask the source of an import to start one."""
 
 
@@ -81,7 +81,7 @@ class SlotMigrationCoordinator:
         self._context = context
         self._clients = clients
         self._gate = gate
-        self._holds = holds
+        self._request_holds = holds
         self._eviction = eviction
         self._maintenance_notifier = maintenance
         self._persistence = persistence
@@ -94,9 +94,9 @@ class SlotMigrationCoordinator:
         #: The connection from the source of each import.
         self._source_sessions: dict[SlotMigrationJob, Session] = {}
         #: Sources that send commands instead of chunks.
-        self._valkey_sources: dict[SlotMigrationJob, ValkeyImportHandler] = {}
+        self._valkey_import_handlers: dict[SlotMigrationJob, ValkeyImportHandler] = {}
         #: The job whose slots are being reassigned by the current call.
-        self._reassigning_job: SlotMigrationJob | None = None
+        self._job_changing_slot_owner: SlotMigrationJob | None = None
 
     def set_transport(self, transport: SlotTransport) -> None:
         """Attach the runtime."""
@@ -145,7 +145,7 @@ class SlotMigrationCoordinator:
             f"Slot migration {job.name} of {job.ranges_text} to {target_id} started"
         )
         self._maintenance_notifier.announce_migrating(job.slots)
-        self._transport.begin(job)
+        self._transport.start_job(job)
         return job
 
     def request_import(
@@ -156,7 +156,7 @@ class SlotMigrationCoordinator:
         job = self._new_import_job(self.new_job_name(), source_id, ranges)
         job.task_id = task_id
         self.job_log.add(job)
-        self._transport.begin(job)
+        self._transport.start_job(job)
         return job
 
     def _new_import_job(
@@ -188,7 +188,7 @@ class SlotMigrationCoordinator:
             return False
         if job.state is JobState.FAILED:
             self._set_state(job, JobState.CANCELLED)
-            job.message = message
+            job.error_message = message
         else:
             self._end_job(job, JobState.CANCELLED, message)
         return True
@@ -201,14 +201,14 @@ class SlotMigrationCoordinator:
             return
         moved = set(slots)
         for job in self.job_log.jobs:
-            if job.has_ended or job is self._reassigning_job or moved.isdisjoint(job.slots):
+            if job.has_ended or job is self._job_changing_slot_owner or moved.isdisjoint(job.slots):
                 continue
             if job.direction is MigrationDirection.IMPORT:
                 if owner_id != job.source_id:
-                    self.fail(job, SLOTS_NO_LONGER_OWNED_MESSAGE)
+                    self.fail_job(job, SLOTS_NO_LONGER_OWNED_MESSAGE)
             elif job.state is JobState.GRANTED and job.target_shard_id:
                 # The job only ends with a shard record, but clients can be resumed now.
-                self.release_export(job)
+                self.release_export_resources(job)
                 self._cluster.durable_shard.request_tick()
             elif job.state is JobState.GRANTED and owner_id == job.target_id:
                 self._end_job(job, JobState.SUCCESS, "")
@@ -218,7 +218,7 @@ class SlotMigrationCoordinator:
     def on_demoted(self) -> None:
         """Fail all active jobs, because this node has become a replica."""
         for job in self.job_log.jobs:
-            if not job.has_ended and job is not self._reassigning_job:
+            if not job.has_ended and job is not self._job_changing_slot_owner:
                 self._end_job(job, JobState.FAILED, DEMOTED_MESSAGE)
 
     def on_tick(self) -> None:
@@ -228,15 +228,15 @@ class SlotMigrationCoordinator:
             # Count any input as activity, because a large value can take longer than the timeout to
             # arrive.
             if now_ms - self._source_sessions[job].last_request_ms > _SOURCE_TIMEOUT_MS:
-                self.fail(job, "The source stopped responding")
+                self.fail_job(job, "The source stopped responding")
             elif self._persistence.is_aof_buffer_full:
-                self.fail(job, _AOF_FAILURE_MESSAGE)
-        for source in [*self._valkey_sources.values()]:
+                self.fail_job(job, _AOF_FAILURE_MESSAGE)
+        for source in [*self._valkey_import_handlers.values()]:
             source.on_tick(now_ms)
 
     # --- ending jobs ------------------------------------------------------------------------------
 
-    def fail(self, job: SlotMigrationJob, message: str) -> None:
+    def fail_job(self, job: SlotMigrationJob, message: str) -> None:
         """Mark an active job as failed."""
         self._end_job(job, JobState.FAILED, message)
 
@@ -244,16 +244,16 @@ class SlotMigrationCoordinator:
         if job.has_ended:
             return
         self.set_active_job_state(job, state)
-        job.message = message
+        job.error_message = message
         job.unacknowledged_bytes = 0
         if job.direction is MigrationDirection.EXPORT:
-            self.release_export(job)
+            self.release_export_resources(job)
         else:
-            self._valkey_sources.pop(job, None)
+            self._valkey_import_handlers.pop(job, None)
             staged = self._imports.pop(job, None)
             self._source_sessions.pop(job, None)
             if staged is not None:
-                staged.discard_staged_keys(self._cluster.trimmer)
+                staged.discard_staged_keys(self._cluster.slot_trimmer)
         text = f"Slot migration {job.name} of {job.ranges_text}: {state.value}. {message}"
         (self._context.log.notice if state is JobState.SUCCESS else self._context.log.warning)(
             text.strip()
@@ -278,7 +278,7 @@ class SlotMigrationCoordinator:
         """
         answer: commands.CommandResult = commands.Done(job.handover_epoch)
         if not job.handover_epoch:
-            answer = self._run_cluster_command(commands.ProposeEpoch())
+            answer = self._run_cluster_command(commands.ProposeHandoverEpoch())
         if not isinstance(answer, commands.Refused):
             job.handover_epoch = self._int_result_or_raise(answer)
             answer = self._run_cluster_command(
@@ -290,14 +290,14 @@ class SlotMigrationCoordinator:
 
     # --- the source side, called by the runtime ---------------------------------------------------
 
-    def open_export(
+    def start_reading_slots(
         self, job: SlotMigrationJob, dialect: RdbDialect = RdbDialect.REDIS
     ) -> SlotExport:
         """Start reading the slots, serializing values in the target's `dialect`."""
         self.set_active_job_state(job, JobState.SNAPSHOTTING)
-        self._cluster.trimmer.propagate_pending(job.slots)
+        self._cluster.slot_trimmer.propagate_pending(job.slots)
         export = SlotExport(
-            self._context, job.slots, lambda: self.fail(job, FLUSHED_MESSAGE), dialect
+            self._context, job.slots, lambda: self.fail_job(job, FLUSHED_MESSAGE), dialect
         )
         self._exports[job] = export
         return export
@@ -309,12 +309,12 @@ class SlotMigrationCoordinator:
 
     def pause_slot_requests(self, job: SlotMigrationJob) -> bool:
         """Pause all requests for the slots. Return False if MIGRATE currently has keys locked."""
-        if self._holds.are_keys_locked:
+        if self._request_holds.are_keys_locked:
             return False
         self.set_active_job_state(job, JobState.PAUSED)
         # A durable shard rejects requests as soon as it gives up the slots, before the target owns
         # them, so hold those too.
-        self._holds.hold_slots(
+        self._request_holds.hold_slots(
             job.slots, before_checks=self._cluster.durable_shard.controls_slot_ownership
         )
         return True
@@ -325,7 +325,7 @@ class SlotMigrationCoordinator:
 
         The successor takes over at the offset of the pause, so it would miss a later handover.
         """
-        return self._holds.strictest_pause_mode() is not None
+        return self._request_holds.strictest_pause_mode() is not None
 
     def grant_handover(self, job: SlotMigrationJob, limit_ms: int) -> str | None:
         """Allow the target to take the slots, after which the job can only wait for the result.
@@ -336,14 +336,16 @@ class SlotMigrationCoordinator:
         if reason is not None:
             return reason
         self.set_active_job_state(job, JobState.GRANTED)
-        self._run_cluster_command(commands.FreezeEpoch(self._context.clock.monotonic_ms + limit_ms))
+        self._run_cluster_command(
+            commands.FreezeOwnConfigEpoch(self._context.clock.monotonic_ms + limit_ms)
+        )
         return None
 
     def withdraw_handover_grant(self, job: SlotMigrationJob) -> None:
         """Undo `grant_handover`, because the target has refused."""
         self.set_active_job_state(job, JobState.STREAMING)
-        self._run_cluster_command(commands.FreezeEpoch(None))
-        self._holds.release_slots(job.slots)
+        self._run_cluster_command(commands.FreezeOwnConfigEpoch(None))
+        self._request_holds.release_slots(job.slots)
 
     def complete_export(self, job: SlotMigrationJob, epoch: int = 0) -> None:
         """Complete the job after the target has taken the slots, with this config epoch."""
@@ -352,11 +354,11 @@ class SlotMigrationCoordinator:
         # Stop tracking changes, so that the deletions that follow aren't sent to the target.
         if job in self._exports:
             self._exports[job].close()
-        self._reassigning_job = job
+        self._job_changing_slot_owner = job
         try:
             self._run_cluster_command(commands.GiveSlots(tuple(job.slots), job.target_id, epoch))
         finally:
-            self._reassigning_job = None
+            self._job_changing_slot_owner = None
         self._end_job(job, JobState.SUCCESS, "")
 
     def choose_reclaim_epoch(self, job: SlotMigrationJob, epoch: int) -> None:
@@ -374,7 +376,7 @@ class SlotMigrationCoordinator:
         answer = self._run_cluster_command(
             commands.ReclaimSlots(tuple(job.slots), job.handover_epoch)
         )
-        self.fail(
+        self.fail_job(
             job,
             SLOTS_NO_LONGER_OWNED_MESSAGE
             if isinstance(answer, commands.Refused)
@@ -382,17 +384,17 @@ class SlotMigrationCoordinator:
         )
         return None
 
-    def release_export(self, job: SlotMigrationJob) -> None:
+    def release_export_resources(self, job: SlotMigrationJob) -> None:
         """Release all resources of an export, and resume the waiting clients."""
         export = self._exports.pop(job, None)
         if export is None:
             return
         export.close()
         job.key_count = export.sent_key_count
-        if self._holds.is_slot_held(job.slots[0]):
-            self._holds.release_slots(job.slots)
+        if self._request_holds.is_slot_held(job.slots[0]):
+            self._request_holds.release_slots(job.slots)
         if not any(other.state is JobState.GRANTED for other in self._exports):
-            self._run_cluster_command(commands.FreezeEpoch(None))
+            self._run_cluster_command(commands.FreezeOwnConfigEpoch(None))
 
     # --- the target ------------------------------------------------------------------------------
 
@@ -420,13 +422,13 @@ class SlotMigrationCoordinator:
                 b"ERR Slot is already being imported on the target by a different migration"
             )
         check_importable(self._cluster, job)
-        if not self._cluster.prepare_discard("it is about to import their slots", slots):
+        if not self._cluster.prepare_to_discard_keys("it is about to import their slots", slots):
             raise CommandError(
                 b"ERR The target cannot save its old keys in these slots; see its log"
             )
-        self._cluster.trimmer.propagate_pending(slots)
-        self._cluster.trimmer.delete_slot_keys(slots)
-        self._cluster.trimmer.propagate_pending(slots)
+        self._cluster.slot_trimmer.propagate_pending(slots)
+        self._cluster.slot_trimmer.delete_slot_keys(slots)
+        self._cluster.slot_trimmer.propagate_pending(slots)
         if is_requested:
             job.stop_callback()  # Stop resending the request.
         else:
@@ -461,7 +463,7 @@ class SlotMigrationCoordinator:
             raise _NO_SUCH_JOB
         job = link.job
         if self._imports[job].is_flushed:
-            self.fail(job, FLUSHED_MESSAGE)
+            self.fail_job(job, FLUSHED_MESSAGE)
             raise CommandError(f"ERR {FLUSHED_MESSAGE}".encode())
         job.last_ack_ms = self._context.clock.unfrozen_now_ms
         return job
@@ -474,7 +476,7 @@ class SlotMigrationCoordinator:
         try:
             self._imports[job].store_chunk(args)
         except CommandError as failure:
-            self.fail(job, failure.text.decode("latin-1"))
+            self.fail_job(job, failure.text.decode("latin-1"))
             raise
         return self._throttled_reply(session, job, args, OK) if session.may_block else OK
 
@@ -496,7 +498,7 @@ class SlotMigrationCoordinator:
         no replies.
         """
         job = self.import_job_of(session)
-        source = self._valkey_sources[job] = ValkeyImportHandler(
+        source = self._valkey_import_handlers[job] = ValkeyImportHandler(
             self, self._gate, self._imports[job], session
         )
 
@@ -520,7 +522,7 @@ class SlotMigrationCoordinator:
     def fail_import(self, session: Session, message: str) -> None:
         """Mark a session's import as failed."""
         if (link := session.feature_state(ImportSessionFeature)) is not None:
-            self.fail(link.job, message)
+            self.fail_job(link.job, message)
 
     # --- taking ownership on the target -----------------------------------------------------------
 
@@ -534,7 +536,7 @@ class SlotMigrationCoordinator:
         self.reserve_epoch(job)
         return job.handover_epoch
 
-    def reserve_source_epoch(self, session: Session, epoch: int) -> None:
+    def reserve_epoch_chosen_by_source(self, session: Session, epoch: int) -> None:
         """Reserve the epoch that the source has chosen. Raise CommandError until it's granted."""
         answer = self._run_cluster_command(
             commands.ReserveEpoch(epoch, self.import_job_of(session).source_id)
@@ -551,12 +553,12 @@ class SlotMigrationCoordinator:
         # by then. Otherwise, a power failure would lose keys of any age.
         if not self._persistence.files.sync_aof():
             raise CommandError(f"ERR {_AOF_FAILURE_MESSAGE}".encode())
-        self._reassigning_job = job
+        self._job_changing_slot_owner = job
         try:
             request = commands.TakeSlots(tuple(job.slots), job.source_id, epoch)
             self._int_result_or_raise(self._run_cluster_command(request))
         finally:
-            self._reassigning_job = None
+            self._job_changing_slot_owner = None
         self.finish_import(job, JobState.SUCCESS, "")
 
     def finish_import(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
@@ -574,12 +576,12 @@ class SlotMigrationCoordinator:
         assert isinstance(answer.value, int)
         return answer.value
 
-    def final_outcome(self, name: str, slots: Iterable[int]) -> str:
+    def final_import_outcome(self, name: str, slots: Iterable[int]) -> str:
         """Return the final result, `success` or `failed`, to a source that lost its connection."""
         view = self._cluster.routing_state
         if all(view.table.owner(slot) == view.my_id for slot in slots):
             return JobState.SUCCESS.value
         job = self.job_log.maybe_find(name, MigrationDirection.IMPORT)
         if job is not None:
-            self.fail(job, "The source restarted the migration")
+            self.fail_job(job, "The source restarted the migration")
         return JobState.FAILED.value

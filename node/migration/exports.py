@@ -28,7 +28,7 @@ _CHUNK_TIME_LIMIT_NS: Final = 150_000
 CHUNK_KEYS_MAX: Final = 24
 #: The factor by which chunks are enlarged while the slots are paused, to shorten the pause.
 #: PERFORMANCE: 20,000 changed strings took 0.2 s instead of 0.37 s.
-CHUNK_SCALE_WHILE_PAUSED: Final = 4
+PAUSED_CHUNK_SIZE_FACTOR: Final = 4
 #: The overhead per key, in addition to its name and payload.
 _KEY_OVERHEAD_BYTES: Final = 40
 #: The payload of a deleted key.

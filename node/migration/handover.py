@@ -38,7 +38,7 @@ class DurableHandovers:
         cluster.durable_shard.slots.set_migration_handler(self)
 
     @property
-    def is_active(self) -> bool:
+    def is_any_migration_active(self) -> bool:
         """Whether any migration is in progress."""
         return self._migration.is_migrating
 
@@ -61,7 +61,7 @@ class DurableHandovers:
         if is_accepted:
             self._migration.complete_export(job)
         else:
-            self._migration.fail(job, _TARGET_LOST_DATA_MESSAGE)
+            self._migration.fail_job(job, _TARGET_LOST_DATA_MESSAGE)
 
     # --- the target ------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ from .jobs import SlotMigrationJob
 class _JobCoordinator(Protocol):
     """The part of `SlotMigrationCoordinator` that an import session uses."""
 
-    def fail(self, job: SlotMigrationJob, message: str) -> None:
+    def fail_job(self, job: SlotMigrationJob, message: str) -> None:
         """Mark an active job as failed."""
 
 
@@ -32,7 +32,7 @@ class ImportSessionFeature(ClientFeature):
 
     def on_stop(self, session: Session) -> None:
         """Fail the job when the connection to the source is lost."""
-        self._migration.fail(self.job, "Connection lost to source")
+        self._migration.fail_job(self.job, "Connection lost to source")
 
 
 class ImportThrottleWait(Wait):

@@ -23,7 +23,7 @@ from ..formats.rdb import (
     CorruptSnapshotError,
     PayloadFooterError,
     decode_value_untrusted,
-    has_portable_version,
+    is_readable_by_redis_7_0,
 )
 from ..formats.rewriting import commands_to_replace_key
 from ..values.numbers import parse_integer
@@ -116,7 +116,7 @@ class SlotImport:
                 self._propagate(staging, mset_args, propagated)
                 mset_args, propagated = [], []
                 staging = self._selected_db = self._get_staged_database(
-                    self._parse_non_negative(payload)
+                    self._parse_non_negative_int(payload)
                 )
                 continue
             if not self._slot_mask[key_slot(key)]:
@@ -127,7 +127,7 @@ class SlotImport:
             elif expiry[:1] == RAW_STRING_MARKER:
                 propagated.append(self._store_string_with_ttl(key, expiry[1:], payload))
             elif payload:
-                propagated += self._store_payload(key, expiry, payload)
+                propagated += self._store_dump_payload(key, expiry, payload)
             elif staging.delete(key):
                 propagated.append((b"DEL", key))
         self._effects.dirty += len(args) // 3
@@ -183,26 +183,26 @@ class SlotImport:
     def _store_string_with_ttl(self, key: bytes, expiry: bytes, text: bytes) -> tuple[bytes, ...]:
         """Store a string with a TTL and return the command to propagate."""
         self._selected_db.set(key, text)
-        self._selected_db.expire_at(key, self._parse_non_negative(expiry))
+        self._selected_db.expire_at(key, self._parse_non_negative_int(expiry))
         return (b"SET", key, text, b"PXAT", expiry)
 
-    def _store_payload(
+    def _store_dump_payload(
         self, key: bytes, expiry: bytes, payload: bytes
     ) -> Iterable[Sequence[bytes]]:
         """Store a serialized value and return the commands to propagate."""
         staging = self._selected_db
-        expires_at_ms = self._parse_non_negative(expiry)
+        expires_at_ms = self._parse_non_negative_int(expiry)
         value = self._decode_payload(payload)
         staging.set(key, value)
         staging.pack_value_inline(key)
         if expires_at_ms:
             staging.expire_at(key, expires_at_ms)
-        if not has_portable_version(payload):
+        if not is_readable_by_redis_7_0(payload):
             return commands_to_replace_key(key, value, expires_at_ms)
         return ((b"RESTORE", key, expiry, payload, b"REPLACE", b"ABSTTL"),)
 
     @staticmethod
-    def _parse_non_negative(expiry: bytes) -> int:
+    def _parse_non_negative_int(expiry: bytes) -> int:
         expires_at_ms = parse_integer(expiry)
         if expires_at_ms is None or expires_at_ms < 0:
             raise SYNTAX_ERROR
@@ -219,7 +219,7 @@ class SlotImport:
         keyspace = self._context.keyspace
         # The slots should be empty; any remaining keys would be obsolete.
         for database in keyspace.existing_databases():
-            self._context.lazy_free.enqueue_removed_keys(database.take_slots(self._slots))
+            self._context.lazy_free.enqueue_removed_keys(database.remove_keys_of_slots(self._slots))
         count = sum(staged.key_count() for staged in self._staged_databases.values())
         for index, staged in self._staged_databases.items():
             database = keyspace.database(index)

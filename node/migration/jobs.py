@@ -74,7 +74,7 @@ class SlotMigrationJob:
     previous_state: JobState = JobState.REQUESTED
     updated_ms: int = 0
     last_ack_ms: int = 0
-    message: str = ""
+    error_message: str = ""
     #: Bytes that the target has not acknowledged yet.
     unacknowledged_bytes: int = 0
     #: How long requests had to wait during the handover.
@@ -114,7 +114,7 @@ class SlotMigrationJob:
             "last_update_time": self.updated_ms // 1000,
             "last_ack_time": self.last_ack_ms // 1000,
             "state": self.state.value,
-            "message": self.message,
+            "message": self.error_message,
             "cow_size": 0,
             "remaining_repl_size": self.unacknowledged_bytes,
         }

@@ -55,11 +55,9 @@ _REDIS_STATE_NAMES: Final = {
 
 
 def _format_job_error(job: SlotMigrationJob) -> str:
-    if not job.message:
+    if not job.error_message:
         return ""
-    return (
-        f"{job.message} (state: {_REDIS_STATE_NAMES[job.previous_state]}, rdb_channel_state: none)"
-    )
+    return f"{job.error_message} (state: {_REDIS_STATE_NAMES[job.previous_state]}, rdb_channel_state: none)"
 
 
 @define(eq=False)
@@ -116,14 +114,14 @@ class MigrationTasks:
         #: Newest first. Only the first one can be open.
         self.tasks: list[MigrationTask] = []
 
-    def _maybe_open_task(self) -> MigrationTask | None:
+    def _active_task_or_none(self) -> MigrationTask | None:
         return self.tasks[0] if self.tasks and self.tasks[0].is_running_or_retryable else None
 
     def info_fields(self) -> dict[str, int]:
         """Return the fields for CLUSTER INFO. As in Redis, a failed task counts as active."""
-        task = self._maybe_open_task()
+        task = self._active_task_or_none()
         is_failed = task is not None and task.job.has_ended
-        trimmer = self._cluster.trimmer
+        trimmer = self._cluster.slot_trimmer
         running = trimmer.pending_slot_count
         fields = {
             "active_tasks": sum(not job.has_ended for job in self._migration.job_log.jobs)
@@ -132,9 +130,9 @@ class MigrationTasks:
             "active_trim_current_job_keys": trimmer.pending_key_count
             + trimmer.propagated_key_count * (running > 0),
             "active_trim_current_job_trimmed": trimmer.propagated_key_count if running else 0,
-            "stats_active_trim_started": trimmer.started_count,
-            "stats_active_trim_completed": trimmer.completed_count,
-            "stats_active_trim_cancelled": trimmer.cancelled_count,
+            "stats_active_trim_started": trimmer.started_slot_count,
+            "stats_active_trim_completed": trimmer.completed_slot_count,
+            "stats_active_trim_cancelled": trimmer.cancelled_slot_count,
         }
         return {f"cluster_slot_migration_{name}": value for name, value in fields.items()}
 
@@ -143,19 +141,19 @@ class MigrationTasks:
 
     def cancel(self, task_id: str | None, reason: str = "user request") -> bool:
         """Cancel the open task if `task_id` matches or is None. Return whether it was canceled."""
-        task = self._maybe_open_task()
+        task = self._active_task_or_none()
         if task is None or task_id not in (None, task.job.task_id):
             return False
         return self._migration.cancel(task.job, f"Cancelled due to {reason}")
 
     def on_tick(self) -> None:
         """Retry or cancel a task that has failed."""
-        task = self._maybe_open_task()
+        task = self._active_task_or_none()
         if task is None or not task.job.has_ended:
             return
         job = task.job
-        if job.message in _CANCEL_REASON_BY_FAILURE:
-            self.cancel(None, _CANCEL_REASON_BY_FAILURE[job.message])
+        if job.error_message in _CANCEL_REASON_BY_FAILURE:
+            self.cancel(None, _CANCEL_REASON_BY_FAILURE[job.error_message])
         elif (
             job.direction is MigrationDirection.IMPORT
             and self._context.clock.unfrozen_now_ms - job.updated_ms >= _RETRY_MS
@@ -166,7 +164,7 @@ class MigrationTasks:
 
     def start_import(self, ranges: Sequence[tuple[int, int]]) -> str:
         """Start a task that imports the slots and return its ID. May raise CommandError."""
-        source_id = self._single_owner_of(ranges, self._maybe_open_task())
+        source_id = self._single_owner_of(ranges, self._active_task_or_none())
         if source_id == self._cluster.routing_state.my_id:
             raise CommandError(b"ERR this node is already the owner of the slot range")
         if self._migration.is_migrating:
@@ -232,15 +230,15 @@ class MigrationTasks:
         """
         migration = self._migration
         if (known := migration.job_log.maybe_find(name, MigrationDirection.EXPORT)) is not None:
-            if known.message:
-                raise CommandError(f"ERR {known.message}".encode())
+            if known.error_message:
+                raise CommandError(f"ERR {known.error_message}".encode())
             return
         if self._single_owner_of(ranges, None) != self._cluster.routing_state.my_id:
             raise CommandError(b"ERR This node is not the owner of the slots")
         if migration.is_migrating:
             raise CommandError(b"ERR Another ASM task is already in progress")
         migration.check_exportable()
-        task = self._maybe_open_task()
+        task = self._active_task_or_none()
         if task is not None and task.job.task_id == task_id:
             task.retry_with(migration.start_export(ranges, target_id, name, task_id))
         else:

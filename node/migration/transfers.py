@@ -54,7 +54,7 @@ class KeyTransfer:
     #: Keys that the target has confirmed.
     confirmed_keys: list[bytes] = field(factory=list)
     #: The error for the client.
-    failure: str | None = None
+    error_message: str | None = None
 
 
 class MigrateExchange:
@@ -79,7 +79,7 @@ class MigrateExchange:
         return self._setup_replies_left + len(self._sent_keys) - self._reply_count
 
     @property
-    def has_no_key_replies(self) -> bool:
+    def is_before_first_key_reply(self) -> bool:
         """Whether the target has not replied to any key, so another connection can be tried."""
         return self._reply_count == 0
 
@@ -133,8 +133,8 @@ class MigrateExchange:
             transfer.confirmed_keys.append(key)
         elif failure == _PAYLOAD_VERSION_ERROR and self._rdb_dialect is RdbDialect.REDIS:
             self._keys_to_resend_as_valkey.append(key)
-        elif transfer.failure is None:
-            transfer.failure = f"ERR Target instance replied with error: {failure}"
+        elif transfer.error_message is None:
+            transfer.error_message = f"ERR Target instance replied with error: {failure}"
         if self._keys_to_resend_as_valkey and not self.outstanding_replies:
             self._rdb_dialect = RdbDialect.VALKEY
             self._unsent_keys, self._keys_to_resend_as_valkey = self._keys_to_resend_as_valkey, []
@@ -143,7 +143,7 @@ class MigrateExchange:
 class MigrateTransport(Protocol):
     """The runtime interface for MIGRATE."""
 
-    def begin(self, transfer: KeyTransfer) -> None:
+    def start_transfer(self, transfer: KeyTransfer) -> None:
         """Start a transfer, and call `KeyTransfers.finish()` when it ends."""
 
     def run_blocking(self, transfer: KeyTransfer) -> None:
@@ -159,7 +159,7 @@ class KeyTransfers:
     def __init__(self, context: NodeContext, clients: Clients, holds: RequestHolds) -> None:
         self._context = context
         self._clients = clients
-        self._holds = holds
+        self._request_holds = holds
         #: None until a runtime is attached.
         self._transport: MigrateTransport | None = None
         self._sessions: dict[KeyTransfer, Session] = {}
@@ -172,18 +172,18 @@ class KeyTransfers:
         """Return the number of cached connections."""
         return 0 if self._transport is None else self._transport.count_connections()
 
-    def begin(self, session: Session, transfer: KeyTransfer) -> bytes:
+    def start_transfer(self, session: Session, transfer: KeyTransfer) -> bytes:
         """Start a MIGRATE. Return its reply, or b"" if the client is now blocked."""
         if self._transport is None:
             raise CommandError(CONNECT_ERROR.encode())
         if not session.may_block:
             self._transport.run_blocking(transfer)
             return self._delete_confirmed_and_reply(transfer)
-        self._holds.lock_keys(transfer.keys)
+        self._request_holds.lock_keys(transfer.keys)
         self._sessions[transfer] = session
         wait = Wait("migrating", None, _no_reply, lambda: self._detach_client(transfer))
         self._clients.park(session, wait)
-        self._transport.begin(transfer)
+        self._transport.start_transfer(transfer)
         return b""
 
     def _detach_client(self, transfer: KeyTransfer) -> None:
@@ -197,9 +197,9 @@ class KeyTransfers:
         reply = self._delete_confirmed_and_reply(transfer)
         effects.finish_command(transfer.source_db.index, (), dirty_before)
         effects.deliver()
-        self._holds.unlock_keys(transfer.keys)
+        self._request_holds.unlock_keys(transfer.keys)
         session = self._sessions.pop(transfer, None)
-        if session is not None and session.wait is not None:
+        if session is not None and session.current_wait is not None:
             self._clients.unpark(session, reply)
 
     def _delete_confirmed_and_reply(self, transfer: KeyTransfer) -> bytes:
@@ -213,9 +213,9 @@ class KeyTransfers:
             deleted = [key for key in transfer.confirmed_keys if self._delete_key(database, key)]
             if deleted:
                 database.effects.propagate_instead(database.index, (b"DEL", *deleted))
-        if transfer.failure is None:
+        if transfer.error_message is None:
             return OK
-        failure = CommandError(transfer.failure.encode("latin-1"))
+        failure = CommandError(transfer.error_message.encode("latin-1"))
         self._context.request_stats.count_error(failure)
         return failure.encoded()
 

@@ -25,7 +25,7 @@ from .exports import DELETED_KEY_PAYLOAD, RAW_STRING_MARKER, SELECT_DB_MARKER
 from .imports import SlotImport
 from .jobs import STEP_RETRY_TIMEOUT_MS
 
-ACK: Final = b"ACK"
+ACK_CONTROL_MESSAGE: Final = b"ACK"
 SNAPSHOT_END: Final = b"SNAPSHOT-EOF"
 REQUEST_PAUSE: Final = b"REQUEST-PAUSE"
 PAUSED_CONTROL_MESSAGE: Final = b"PAUSED"
@@ -109,7 +109,7 @@ class ValkeyImportHandler:
             name = parse_control_message(args)
             if name is None:
                 self._dispatch_request(args)
-            elif name != ACK:
+            elif name != ACK_CONTROL_MESSAGE:
                 self._handle_control_message(name)
         except CommandError as failure:
             self._coordinator.fail_import(self._session, failure.text.decode("latin-1"))
@@ -165,7 +165,7 @@ class ValkeyImportHandler:
         """Send an ACK to the source once per second, and check whether the epoch is granted."""
         if now_ms - self._last_ack_sent_ms >= ACK_INTERVAL_MS:
             self._last_ack_sent_ms = now_ms
-            self._session.push(encode_control_message(ACK))
+            self._session.push(encode_control_message(ACK_CONTROL_MESSAGE))
         if self._epoch_deadline_ms is not None:
             try:
                 self._request_pause(is_last_try=now_ms >= self._epoch_deadline_ms)

@@ -35,7 +35,7 @@ _LN2_SQUARED: Final = 0.480453013918201
 _OPTION_NOT_POWER_OF_TWO, _OPTION_64_BIT_HASHES, _OPTION_NON_SCALING = 1, 4, 8
 _KNOWN_OPTIONS_MASK: Final = 15
 #: Overhead per filter and per layer, as reported by Redis.
-_FILTER_BYTES, _LAYER_BYTES = 32, 64
+_REDIS_FILTER_OVERHEAD_BYTES, _REDIS_LAYER_OVERHEAD_BYTES = 32, 64
 #: Overhead of the corresponding Python objects.
 _FILTER_OBJECT_BYTES, _LAYER_OBJECT_BYTES = 200, 340
 #: The largest count that fits in a reply or a snapshot.
@@ -56,17 +56,17 @@ class BloomLayer:
     __slots__ = (
         "allocated_bit_count",
         "bit_array",
+        "bit_count_log2",
         "bits_per_item",
         "capacity",
         "count",
-        "error",
-        "exponent",
+        "error_rate",
         "hash_count",
         "usable_bit_count",
     )
 
     def __init__(self, capacity: int, error_rate: float) -> None:
-        self.capacity, self.error, self.count, self.exponent = capacity, error_rate, 0, 0
+        self.capacity, self.error_rate, self.count, self.bit_count_log2 = capacity, error_rate, 0, 0
         self.bits_per_item = -log(error_rate) / _LN2_SQUARED
         self.allocated_bit_count = -(-max(int(capacity * self.bits_per_item), 1) // 64) * 64
         #: The number of bits in use.
@@ -105,13 +105,13 @@ class BloomLayer:
         elif len(field) * 8 != bits:
             raise ValueError("a layer with the wrong length")
         self = cls.__new__(cls)
-        self.capacity, self.error, self.hash_count, self.bits_per_item = (
+        self.capacity, self.error_rate, self.hash_count, self.bits_per_item = (
             capacity,
             error_rate,
             hashes,
             bits_per_item,
         )
-        self.allocated_bit_count, self.exponent, self.bit_array, self.count = (
+        self.allocated_bit_count, self.bit_count_log2, self.bit_array, self.count = (
             bits,
             exponent,
             field,
@@ -154,9 +154,9 @@ class Bloom(Value, name="MBbloom--", version=4):
                 return False
             if self.option_flags & _OPTION_NON_SCALING:
                 return Error("non scaling filter is full")
-            if not last.error / 2:  # Underflows after about 1,000 layers.
+            if not last.error_rate / 2:  # Underflows after about 1,000 layers.
                 return Error("problem inserting into filter")
-            last = BloomLayer(last.capacity * self.expansion, last.error / 2)
+            last = BloomLayer(last.capacity * self.expansion, last.error_rate / 2)
             self.layers.append(last)
         is_new = bloom_add(last.bit_array, last.usable_bit_count, last.hash_count, item)
         last.count += is_new
@@ -181,12 +181,12 @@ class Bloom(Value, name="MBbloom--", version=4):
         for each in self.layers:
             yield from (
                 each.capacity,
-                each.error,
+                each.error_rate,
                 each.hash_count,
                 each.bits_per_item,
                 each.allocated_bit_count,
             )
-            yield from (each.exponent, each.bit_array, each.count)
+            yield from (each.bit_count_log2, each.bit_array, each.count)
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "Bloom":
@@ -235,7 +235,8 @@ class Bloom(Value, name="MBbloom--", version=4):
         """Return the fields of the BF.INFO reply."""
         return {
             "Capacity": sum(each.capacity for each in self.layers),
-            "Size": _FILTER_BYTES + sum(_LAYER_BYTES + len(each.bit_array) for each in self.layers),
+            "Size": _REDIS_FILTER_OVERHEAD_BYTES
+            + sum(_REDIS_LAYER_OVERHEAD_BYTES + len(each.bit_array) for each in self.layers),
             "Number of filters": len(self.layers),
             "Number of items inserted": self.count,
             "Expansion rate": None if self.option_flags & _OPTION_NON_SCALING else self.expansion,
@@ -419,7 +420,7 @@ def debug(bloom: Bloom | None) -> list[str]:
         f"size:{bloom.count}",
         *(
             f"bytes:{len(each.bit_array)} bits:{each.usable_bit_count} hashes:{each.hash_count} "
-            f"hashwidth:64 capacity:{each.capacity} size:{each.count} ratio:{each.error:g}"
+            f"hashwidth:64 capacity:{each.capacity} size:{each.count} ratio:{each.error_rate:g}"
             for each in bloom.layers
         ),
     ]
@@ -447,7 +448,13 @@ def scan_dump(bloom: Bloom | None, iterator: bytes) -> list[int | bytes | None]:
 
 
 def _pack_layer_header(layer: BloomLayer) -> bytes:
-    numbers = (layer.error, layer.bits_per_item, layer.hash_count, layer.capacity, layer.exponent)
+    numbers = (
+        layer.error_rate,
+        layer.bits_per_item,
+        layer.hash_count,
+        layer.capacity,
+        layer.bit_count_log2,
+    )
     return _LAYER_HEADER_STRUCT.pack(
         len(layer.bit_array), layer.allocated_bit_count, layer.count, *numbers
     )

@@ -38,10 +38,10 @@ def _error(text: str) -> Error:
 class CountMinSketch(Value, name="CMSk-TYPE"):
     """A Count-Min sketch."""
 
-    __slots__ = ("counters", "depth", "total", "width")
+    __slots__ = ("counters", "depth", "total_count", "width")
 
     def __init__(self, width: int, depth: int) -> None:
-        self.width, self.depth, self.total = width, depth, 0
+        self.width, self.depth, self.total_count = width, depth, 0
         check_memory(4 * width * depth)
         self.counters = array("I", [0]) * (width * depth)
 
@@ -56,7 +56,7 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         for index in indexes:
             count = counters[index] + amount & _COUNTER_MAX
             counters[index] = count if count >= amount else _COUNTER_MAX
-        self.total = self.total + amount & (1 << 64) - 1
+        self.total_count = self.total_count + amount & (1 << 64) - 1
         return min(map(counters.__getitem__, indexes))
 
     def count(self, item: bytes) -> int:
@@ -64,7 +64,7 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         return min(map(self.counters.__getitem__, self.counter_indexes(item)))
 
     def save(self) -> Iterator[int | bytes]:
-        yield from (self.width, self.depth, self.total)
+        yield from (self.width, self.depth, self.total_count)
         yield self.counters.tobytes()
 
     @classmethod
@@ -80,7 +80,7 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         if version or len(counters) != width * depth:
             raise ValueError("a sketch with inconsistent parameters")
         self = cls.__new__(cls)
-        self.width, self.depth, self.total, self.counters = width, depth, total, counters
+        self.width, self.depth, self.total_count, self.counters = width, depth, total, counters
         return self
 
     def estimate_bytes(self, samples: int) -> int:
@@ -168,7 +168,7 @@ def info(key: Key[CountMinSketch]) -> dict[Status, int]:
     return {
         Status(b"width"): sketch.width,
         Status(b"depth"): sketch.depth,
-        Status(b"count"): sketch.total,
+        Status(b"count"): sketch.total_count,
     }
 
 
@@ -205,8 +205,10 @@ def merge(key: Key[CountMinSketch], number: bytes, *args: bytes) -> Status:
             raise _error("width/depth is not equal")
         sources.append(source)
     budget().spend(len(sources) * len(target.counters) / 32)
-    total = sum(source.total * weight for source, weight in zip(sources, weights, strict=True))
-    target.counters, target.total = _weighted_sum(sources, weights), total
+    total = sum(
+        source.total_count * weight for source, weight in zip(sources, weights, strict=True)
+    )
+    target.counters, target.total_count = _weighted_sum(sources, weights), total
     return OK
 
 
@@ -216,7 +218,9 @@ def _weighted_sum(sources: Sequence[CountMinSketch], weights: Sequence[int]) -> 
         source.counters if weight == 1 else map(weight.__mul__, source.counters)
         for source, weight in zip(sources, weights, strict=True)
     ]
-    total = sum(source.total * weight for source, weight in zip(sources, weights, strict=True))
+    total = sum(
+        source.total_count * weight for source, weight in zip(sources, weights, strict=True)
+    )
     try:
         if not 0 <= total < 1 << 63:
             raise OverflowError

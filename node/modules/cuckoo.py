@@ -33,7 +33,7 @@ _BUCKETS_MAX: Final = (1 << 56) - 1
 _CAPACITY_MAX: Final = 1 << 30
 _LAYERS_MAX: Final = 32
 #: Overhead per filter and per layer, as reported by Redis.
-_FILTER_BYTES, _LAYER_BYTES = 40, 16
+_REDIS_FILTER_OVERHEAD_BYTES, _REDIS_LAYER_OVERHEAD_BYTES = 40, 16
 #: Overhead of the corresponding Python objects.
 _FILTER_OBJECT_BYTES, _LAYER_OBJECT_BYTES = 260, 72
 #: Commands can't add or delete this many items, so a loaded count can never double and overflow.
@@ -42,7 +42,7 @@ _SCANDUMP_CHUNK_BYTES: Final = 16 * 1024 * 1024
 _SCANDUMP_HEADER_STRUCT: Final = Struct("<QQQQHHH")
 _NOT_FOUND: Final = Error("not found")
 #: Return values of `Cuckoo.add`.
-_ADDED, _PRESENT, _FULL = 1, 0, -1
+_RESULT_ADDED, _RESULT_ALREADY_PRESENT, _RESULT_FILTER_FULL = 1, 0, -1
 
 
 def _alternate_bucket(fingerprint: int, index: int) -> int:
@@ -58,7 +58,15 @@ def _round_up_to_power_of_two(number: int) -> int:
 class Cuckoo(Value, name="MBbloomCF", version=4):
     """A cuckoo filter: layers of buckets, extended when an item doesn't fit."""
 
-    __slots__ = ("bucket", "bucket_count", "count", "deleted", "expansion", "layers", "tries")
+    __slots__ = (
+        "bucket_count",
+        "bucket_size",
+        "count",
+        "deleted_count",
+        "expansion",
+        "layers",
+        "max_iterations",
+    )
 
     def __init__(
         self,
@@ -67,13 +75,13 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         max_iterations: int = 20,
         expansion: int = 1,
     ) -> None:
-        self.bucket, self.tries, self.expansion = (
+        self.bucket_size, self.max_iterations, self.expansion = (
             bucket_size,
             max_iterations,
             _round_up_to_power_of_two(expansion),
         )
         self.bucket_count = _round_up_to_power_of_two(capacity // bucket_size) or 1
-        self.count = self.deleted = 0
+        self.count = self.deleted_count = 0
         self.layers: list[bytearray] = []
         self._grow()
 
@@ -82,13 +90,13 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         buckets = self.bucket_count * self.expansion ** len(self.layers)
         if len(self.layers) >= _LAYERS_MAX or buckets > _BUCKETS_MAX:
             return False
-        check_memory(buckets * self.bucket)
-        self.layers.append(bytearray(buckets * self.bucket))
+        check_memory(buckets * self.bucket_size)
+        self.layers.append(bytearray(buckets * self.bucket_size))
         return True
 
     def _bucket_offsets(self, layer: bytearray, one: int, other: int) -> tuple[int, int]:
         """Return the offsets of two buckets within a layer."""
-        size = self.bucket
+        size = self.bucket_size
         buckets = len(layer) // size
         return one % buckets * size, other % buckets * size
 
@@ -96,7 +104,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         """Return an estimate of how many times an item was added."""
         index = hash64(item, 0)
         fingerprint = index % 255 + 1
-        other, size = _alternate_bucket(fingerprint, index), self.bucket
+        other, size = _alternate_bucket(fingerprint, index), self.bucket_size
         return sum(
             layer.count(fingerprint, start, start + size)
             for layer in self.layers
@@ -104,9 +112,9 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         )
 
     def add(self, item: bytes, *, is_unique: bool = False) -> int:
-        """Add an item and return _ADDED, _PRESENT or _FULL."""
+        """Add an item and return _RESULT_ADDED, _RESULT_ALREADY_PRESENT or _RESULT_FILTER_FULL."""
         if is_unique and self.count_of(item):
-            return _PRESENT
+            return _RESULT_ALREADY_PRESENT
         index = hash64(item, 0)
         fingerprint = index % 255 + 1
         # Try the newest layer first.
@@ -114,9 +122,9 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
             self.layers[::-1], fingerprint, index
         ) and not self._insert_by_displacing(fingerprint, index):
             if not self.expansion or not self._grow():
-                return _FULL
+                return _RESULT_FILTER_FULL
         self.count += 1
-        return _ADDED
+        return _RESULT_ADDED
 
     def _store_in_free_slot(
         self, layers: Sequence[bytearray], fingerprint: int, index: int
@@ -125,7 +133,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         other = _alternate_bucket(fingerprint, index)
         for layer in layers:
             for start in self._bucket_offsets(layer, index, other):
-                free = layer.find(0, start, start + self.bucket)
+                free = layer.find(0, start, start + self.bucket_size)
                 if free >= 0:
                     layer[free] = fingerprint
                     return True
@@ -136,10 +144,10 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
 
         Roll back and return False if no free slot is found within `max_iterations` moves.
         """
-        layer, size = self.layers[-1], self.bucket
+        layer, size = self.layers[-1], self.bucket_size
         buckets = len(layer) // size
         number, victim = index % buckets, 0
-        for _ in range(self.tries):
+        for _ in range(self.max_iterations):
             at = number * size + victim
             layer[at], fingerprint = fingerprint, layer[at]
             number = _alternate_bucket(fingerprint, number) % buckets
@@ -148,7 +156,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
                 layer[free] = fingerprint
                 return True
             victim = (victim + 1) % size
-        for _ in range(self.tries):
+        for _ in range(self.max_iterations):
             victim = (victim - 1) % size
             number = _alternate_bucket(fingerprint, number) % buckets
             at = number * size + victim
@@ -162,12 +170,12 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         other = _alternate_bucket(fingerprint, index)
         for layer in reversed(self.layers):
             for start in self._bucket_offsets(layer, index, other):
-                at = layer.find(fingerprint, start, start + self.bucket)
+                at = layer.find(fingerprint, start, start + self.bucket_size)
                 if at >= 0:
                     layer[at] = 0
                     self.count = max(self.count - 1, 0)  # CF.LOADCHUNK can set it too low.
-                    self.deleted += 1
-                    if len(self.layers) > 1 and self.deleted > self.count * 0.1:
+                    self.deleted_count += 1
+                    if len(self.layers) > 1 and self.deleted_count > self.count * 0.1:
                         self.compact(is_thorough=False)
                     return True
         return False
@@ -178,7 +186,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
             layer, is_empty = self.layers[number], True
             for at, fingerprint in enumerate(layer):
                 if fingerprint and self._store_in_free_slot(
-                    self.layers[:number], fingerprint, at // self.bucket
+                    self.layers[:number], fingerprint, at // self.bucket_size
                 ):
                     layer[at] = 0
                 elif fingerprint:
@@ -187,13 +195,13 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
                 self.layers.pop()
             if not is_empty and not is_thorough:
                 break
-        self.deleted = 0
+        self.deleted_count = 0
 
     def save(self) -> Iterator[int | bytearray]:
-        yield from (len(self.layers), self.bucket_count, self.count, self.deleted)
-        yield from (self.bucket, self.tries, self.expansion)
+        yield from (len(self.layers), self.bucket_count, self.count, self.deleted_count)
+        yield from (self.bucket_size, self.max_iterations, self.expansion)
         for layer in self.layers:
-            yield len(layer) // self.bucket
+            yield len(layer) // self.bucket_size
             yield layer
 
     @classmethod
@@ -204,7 +212,7 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         self = cls.from_parameters(number, *fields)
         for _ in range(number):
             buckets, layer = parts.integer(), parts.buffer()
-            if not layer or len(layer) != buckets * self.bucket:
+            if not layer or len(layer) != buckets * self.bucket_size:
                 raise ValueError("a layer with the wrong length")
             self.layers.append(layer)
         return self
@@ -233,8 +241,8 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         ):
             raise ValueError("a filter with inconsistent parameters")
         self = cls.__new__(cls)
-        self.bucket_count, self.count, self.deleted = buckets, count, deleted
-        self.bucket, self.tries, self.expansion, self.layers = (
+        self.bucket_count, self.count, self.deleted_count = buckets, count, deleted
+        self.bucket_size, self.max_iterations, self.expansion, self.layers = (
             bucket_size,
             max_iterations,
             expansion,
@@ -338,7 +346,7 @@ def _insert(key: Key[Cuckoo], name: str, args: Sequence[bytes], *, is_unique: bo
         try:
             results.append(cuckoo.add(item, is_unique=is_unique))
         except Error as failure:  # Not enough memory for a new layer.
-            raise PartialError(failure) if _ADDED in results else failure from None
+            raise PartialError(failure) if _RESULT_ADDED in results else failure from None
     return results
 
 
@@ -350,7 +358,7 @@ def _insert(key: Key[Cuckoo], name: str, args: Sequence[bytes], *, is_unique: bo
 def insert(key: Key[Cuckoo], *args: bytes) -> list[int] | list[bool]:
     """Adds items to a Cuckoo filter, creating it if necessary."""
     results = _insert(key, "cf.insert", args, is_unique=False)
-    return [result == _ADDED for result in results] if resp_version() == 3 else results
+    return [result == _RESULT_ADDED for result in results] if resp_version() == 3 else results
 
 
 @command(
@@ -369,7 +377,7 @@ def insert_if_absent(key: Key[Cuckoo], *args: bytes) -> list[int]:
 @command("CF.ADD key item", "write denyoom", complexity="O(1)")
 def add(key: Key[Cuckoo], item: bytes) -> bool:
     """Adds an item to a Cuckoo filter."""
-    if _get_or_create_filter(key).add(item) == _FULL:
+    if _get_or_create_filter(key).add(item) == _RESULT_FILTER_FULL:
         raise Error("is full", code="Filter")
     return True
 
@@ -378,9 +386,9 @@ def add(key: Key[Cuckoo], item: bytes) -> bool:
 def add_if_absent(key: Key[Cuckoo], item: bytes) -> bool:
     """Adds an item to a Cuckoo filter unless it already exists."""
     result = _get_or_create_filter(key).add(item, is_unique=True)
-    if result == _FULL:
+    if result == _RESULT_FILTER_FULL:
         raise Error("is full", code="Filter")
-    return result == _ADDED or unchanged(False)
+    return result == _RESULT_ADDED or unchanged(False)
 
 
 @command("CF.EXISTS key item", "readonly fast", complexity="O(1)")
@@ -427,14 +435,15 @@ def info(cuckoo: Cuckoo | None) -> dict[Status, int]:
     if cuckoo is None:
         raise _NOT_FOUND
     return {
-        Status(b"Size"): _FILTER_BYTES + sum(_LAYER_BYTES + len(each) for each in cuckoo.layers),
+        Status(b"Size"): _REDIS_FILTER_OVERHEAD_BYTES
+        + sum(_REDIS_LAYER_OVERHEAD_BYTES + len(each) for each in cuckoo.layers),
         Status(b"Number of buckets"): cuckoo.bucket_count,
         Status(b"Number of filters"): len(cuckoo.layers),
         Status(b"Number of items inserted"): cuckoo.count,
-        Status(b"Number of items deleted"): cuckoo.deleted,
-        Status(b"Bucket size"): cuckoo.bucket,
+        Status(b"Number of items deleted"): cuckoo.deleted_count,
+        Status(b"Bucket size"): cuckoo.bucket_size,
         Status(b"Expansion rate"): cuckoo.expansion,
-        Status(b"Max iterations"): cuckoo.tries,
+        Status(b"Max iterations"): cuckoo.max_iterations,
     }
 
 
@@ -444,9 +453,9 @@ def debug(cuckoo: Cuckoo | None) -> str:
     if cuckoo is None:
         raise _NOT_FOUND
     return (
-        f"bktsize:{cuckoo.bucket} buckets:{cuckoo.bucket_count} items:{cuckoo.count} "
-        f"deletes:{cuckoo.deleted} filters:{len(cuckoo.layers)} "
-        f"max_iterations:{cuckoo.tries} expansion:{cuckoo.expansion}"
+        f"bktsize:{cuckoo.bucket_size} buckets:{cuckoo.bucket_count} items:{cuckoo.count} "
+        f"deletes:{cuckoo.deleted_count} filters:{len(cuckoo.layers)} "
+        f"max_iterations:{cuckoo.max_iterations} expansion:{cuckoo.expansion}"
     )
 
 
@@ -462,10 +471,12 @@ def scan_dump(key: Key[Cuckoo], iterator: bytes) -> list[int | bytes | None]:
     if not cuckoo.count:
         return [0, None]
     if index == 0:
-        fields = (cuckoo.count, cuckoo.bucket_count, cuckoo.deleted, len(cuckoo.layers))
+        fields = (cuckoo.count, cuckoo.bucket_count, cuckoo.deleted_count, len(cuckoo.layers))
         return [
             1,
-            _SCANDUMP_HEADER_STRUCT.pack(*fields, cuckoo.bucket, cuckoo.tries, cuckoo.expansion),
+            _SCANDUMP_HEADER_STRUCT.pack(
+                *fields, cuckoo.bucket_size, cuckoo.max_iterations, cuckoo.expansion
+            ),
         ]
     found = _layer_at_byte_offset(cuckoo, index - 1)
     if found is None:

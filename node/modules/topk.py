@@ -38,7 +38,7 @@ _SKETCH_CELL_BYTES: Final = 8
 #: Redis' heap entry: the fingerprint, the item's length, a pointer to it, and the count.
 _HEAP_ENTRY_STRUCT: Final = Struct("<IIQI4x")
 #: Object overhead per list and per entry, excluding the item itself.
-_VALUE_BYTES, _ENTRY_BYTES = 400, 140
+_TOPK_OVERHEAD_BYTES, _ENTRY_OVERHEAD_BYTES = 400, 140
 #: The maximum number of rows (about ten is typical). Adding an item updates every row, and blocks
 #: all clients while it does.
 _SKETCH_DEPTH_MAX: Final = 1000
@@ -54,10 +54,10 @@ def _error(text: str) -> Error:
 class HeapEntry:
     """An entry in the heap of top items."""
 
-    __slots__ = ("count", "item", "mark")
+    __slots__ = ("count", "fingerprint", "item")
 
     def __init__(self, fingerprint: int = 0, item: bytes | None = None, count: int = 0) -> None:
-        self.mark, self.item, self.count = fingerprint, item, count
+        self.fingerprint, self.item, self.count = fingerprint, item, count
 
 
 #: A shared placeholder for free heap positions. It is never modified.
@@ -65,32 +65,32 @@ _EMPTY_ENTRY: Final = HeapEntry()
 
 
 def _entry_size_bytes(entry: HeapEntry) -> int:
-    return 0 if entry.item is None else _ENTRY_BYTES + len(entry.item)
+    return 0 if entry.item is None else _ENTRY_OVERHEAD_BYTES + len(entry.item)
 
 
 class TopK(Value, name="TopK-TYPE"):
     """A Top-K list."""
 
-    __slots__ = ("counts", "decay", "depth", "entry_bytes", "heap", "marks", "width")
+    __slots__ = ("counts", "decay", "depth", "fingerprints", "heap", "heap_entries_bytes", "width")
 
     def __init__(self, size: int, width: int = 8, depth: int = 7, decay: float = 0.9) -> None:
         self.width, self.depth, self.decay = width, depth, decay
         check_memory(_SKETCH_CELL_BYTES * width * depth + _HEAP_ENTRY_STRUCT.size * size)
-        self.marks, self.counts = (array("I", [0]) * (width * depth) for _ in range(2))
-        self.heap, self.entry_bytes = [_EMPTY_ENTRY] * size, 0
+        self.fingerprints, self.counts = (array("I", [0]) * (width * depth) for _ in range(2))
+        self.heap, self.heap_entries_bytes = [_EMPTY_ENTRY] * size, 0
 
     def add(self, item: bytes, amount: int) -> bytes | None:
         """Increase an item's count and return the item it expelled from the list, if any."""
         fingerprint, highest, lowest = hash32(item, _FINGERPRINT_SEED), 0, self.heap[0].count
         for row in range(self.depth):
             index = row * self.width + hash32(item, row) % self.width
-            if self.counts[index] and self.marks[index] != fingerprint:
+            if self.counts[index] and self.fingerprints[index] != fingerprint:
                 remaining = self._decay_counter(index, item, amount)
                 if not remaining:
                     continue
-                self.marks[index], self.counts[index] = fingerprint, remaining
+                self.fingerprints[index], self.counts[index] = fingerprint, remaining
             else:
-                self.marks[index] = fingerprint
+                self.fingerprints[index] = fingerprint
                 self.counts[index] = self.counts[index] + amount & _UINT32_MAX
             highest = max(highest, self.counts[index])
         if highest < lowest:
@@ -101,7 +101,7 @@ class TopK(Value, name="TopK-TYPE"):
             self._sift_down(index)
             return None
         expelled, self.heap[0] = self.heap[0], HeapEntry(fingerprint, item, highest)
-        self.entry_bytes += _entry_size_bytes(self.heap[0]) - _entry_size_bytes(expelled)
+        self.heap_entries_bytes += _entry_size_bytes(self.heap[0]) - _entry_size_bytes(expelled)
         self._sift_down(0)
         return expelled.item
 
@@ -132,7 +132,7 @@ class TopK(Value, name="TopK-TYPE"):
     def _find_heap_entry(self, fingerprint: int, item: bytes) -> tuple[int, HeapEntry | None]:
         for index in range(len(self.heap) - 1, -1, -1):
             entry = self.heap[index]
-            if entry.mark == fingerprint and entry.item == item:
+            if entry.fingerprint == fingerprint and entry.item == item:
                 return index, entry
         return 0, None
 
@@ -158,17 +158,17 @@ class TopK(Value, name="TopK-TYPE"):
         fingerprint = hash32(item, _FINGERPRINT_SEED)
         least = self.heap[0].count if item in self else 0
         indexes = (row * self.width + hash32(item, row) % self.width for row in range(self.depth))
-        found = [self.counts[index] for index in indexes if self.marks[index] == fingerprint]
+        found = [self.counts[index] for index in indexes if self.fingerprints[index] == fingerprint]
         return max((count for count in found if count >= least), default=0)
 
     def save(self) -> Iterator[int | float | bytes]:
         yield from (len(self.heap), self.width, self.depth)
         yield self.decay
-        cells = self.marks * 2
-        cells[::2], cells[1::2] = self.marks, self.counts
+        cells = self.fingerprints * 2
+        cells[::2], cells[1::2] = self.fingerprints, self.counts
         yield cells.tobytes()
         yield b"".join(
-            _HEAP_ENTRY_STRUCT.pack(entry.mark, len(entry.item or b""), 0, entry.count)
+            _HEAP_ENTRY_STRUCT.pack(entry.fingerprint, len(entry.item or b""), 0, entry.count)
             for entry in self.heap
         )
         for entry in self.heap:
@@ -192,7 +192,7 @@ class TopK(Value, name="TopK-TYPE"):
             raise ValueError("unexpected length")
         self = cls.__new__(cls)
         self.width, self.depth, self.decay = width, depth, decay
-        self.marks, self.counts = fingerprints, counts
+        self.fingerprints, self.counts = fingerprints, counts
         self.heap = []
         for fingerprint, _, _, count in _HEAP_ENTRY_STRUCT.iter_unpack(entries):
             item = parts.string()[:-1]
@@ -201,15 +201,15 @@ class TopK(Value, name="TopK-TYPE"):
                 if fingerprint or item or count
                 else _EMPTY_ENTRY
             )
-        self.entry_bytes = sum(map(_entry_size_bytes, self.heap))
+        self.heap_entries_bytes = sum(map(_entry_size_bytes, self.heap))
         return self
 
     def estimate_bytes(self, samples: int) -> int:
         return (
-            _VALUE_BYTES
-            + _SKETCH_CELL_BYTES * len(self.marks)
+            _TOPK_OVERHEAD_BYTES
+            + _SKETCH_CELL_BYTES * len(self.fingerprints)
             + 8 * len(self.heap)
-            + self.entry_bytes
+            + self.heap_entries_bytes
         )
 
 

@@ -64,7 +64,9 @@ def measure_memory_usage(
     peers = replication.replicas
     # The backlog and all waiting replicas share one copy. Replicas may need more than its
     # configured size.
-    replication_bytes = max((replication_bytes, *(peer.session.output_bytes for peer in peers)))
+    replication_bytes = max(
+        (replication_bytes, *(peer.session.buffered_output_bytes for peer in peers))
+    )
     replication_bytes += sum(peer.spooled_bytes for peer in peers)
     replica_bytes = max(0, replication_bytes - context.config.repl_backlog_size) if peers else 0
     return MemoryUsage(
@@ -75,7 +77,7 @@ def measure_memory_usage(
         + (
             0
             if context.keyspace.adaptive_policy is None
-            else context.keyspace.adaptive_policy.ghost_bytes
+            else context.keyspace.adaptive_policy.ghost_table_bytes
         ),
         client_buffer_bytes=total_client_bytes(clients),
         tracking_table_bytes=clients.tracking_table_bytes,
@@ -90,7 +92,9 @@ def database_bytes(database: Database) -> int:
     """Return the memory usage of the keys and values in a database."""
     if database.tracks_collection_sizes:
         return database.used_bytes
-    sizes = list(map(value_size, database.uncounted_collections(_SAMPLED_KEYS_PER_DATABASE)))
+    sizes = list(
+        map(value_size, database.collections_not_in_used_bytes(_SAMPLED_KEYS_PER_DATABASE))
+    )
     return database.used_bytes + (
         sum(sizes) * database.key_count() // min(_SAMPLED_KEYS_PER_DATABASE, database.key_count())
         if sizes

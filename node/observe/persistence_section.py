@@ -34,7 +34,7 @@ def persistence_info(
 ) -> Sequence[InfoField]:
     """Report the state of snapshots and the append-only file."""
     state = persistence
-    snapshots, rewrites, run = state.snapshots, state.rewrite_stats, state.background_save
+    snapshots, rewrites, run = state.rdb_save_stats, state.rewrite_stats, state.background_save
     run_s = max(0, context.clock.now_ms - run.started_ms) // 1000 if run is not None else -1
     has_aof = state.aof_state is not AofState.OFF
     fields: list[InfoField] = [
@@ -44,7 +44,7 @@ def persistence_info(
         ("rdb_changes_since_last_save", state.dirty),
         ("rdb_bgsave_in_progress", int(state.is_saving)),
         ("rdb_last_save_time", state.last_save_s),
-        ("rdb_last_bgsave_status", _ok_or_err(snapshots.last_failed)),
+        ("rdb_last_bgsave_status", _ok_or_err(snapshots.did_last_run_fail)),
         ("rdb_last_bgsave_time_sec", snapshots.last_duration_s),
         ("rdb_current_bgsave_time_sec", run_s if state.is_saving else -1),
         ("rdb_saves", snapshots.count),
@@ -57,7 +57,7 @@ def persistence_info(
         ("aof_rewrite_scheduled", int(rewrites.is_scheduled)),
         ("aof_last_rewrite_time_sec", rewrites.last_duration_s),
         ("aof_current_rewrite_time_sec", run_s if state.is_rewriting else -1),
-        ("aof_last_bgrewrite_status", _ok_or_err(rewrites.last_failed)),
+        ("aof_last_bgrewrite_status", _ok_or_err(rewrites.did_last_run_fail)),
         ("aof_rewrites", rewrites.count),
         ("aof_rewrites_consecutive_failures", rewrites.consecutive_failures),
         ("aof_last_write_status", _ok_or_err(state.aof_write_error or state.aof_sync_error)),

@@ -43,7 +43,7 @@ _NON_DEFAULT_SECTIONS: Final = frozenset(
 )
 #: Sections that are only shown on request, because they show the names of keys. Their providers
 #: take the session as their first parameter, to check its permissions.
-_SESSION_SPECIFIC_SECTIONS: Final = frozenset({"hotkeys"})
+_PERMISSION_CHECKED_SECTIONS: Final = frozenset({"hotkeys"})
 _SECTION_ALIASES: Final = {"module_list": "modules", "search": "modules"}
 
 
@@ -54,17 +54,17 @@ class InfoRegistry:
         self._node_components = parts
         self._providers: dict[str, list[InfoProvider]] = {name: [] for name in SECTION_TITLES}
 
-    def add(self, section: str, provider: InfoProvider) -> None:
+    def add_provider(self, section: str, provider: InfoProvider) -> None:
         """Add the fields of `provider` to a section, or replace existing ones."""
         self._providers[section].append(
-            self._node_components.bind(provider, int(section in _SESSION_SPECIFIC_SECTIONS))
+            self._node_components.bind(provider, int(section in _PERMISSION_CHECKED_SECTIONS))
         )
 
     def fields(self, section: str, session: Session | None = None) -> dict[str, int | str]:
         """Return the fields of one section."""
         found: dict[str, int | str] = {}
         for provider in self._providers[section]:
-            if section not in _SESSION_SPECIFIC_SECTIONS:
+            if section not in _PERMISSION_CHECKED_SECTIONS:
                 found.update(provider())
             elif session is not None:
                 found.update(provider(session))
@@ -88,10 +88,10 @@ def resolve_section_names(requested: Sequence[str]) -> set[str]:
     for name in requested or ("default",):
         lowered = name.lower()
         if lowered in ("all", "everything"):
-            chosen.update(SECTION_TITLES.keys() - _SESSION_SPECIFIC_SECTIONS)
+            chosen.update(SECTION_TITLES.keys() - _PERMISSION_CHECKED_SECTIONS)
         elif lowered == "default":
             chosen.update(
-                SECTION_TITLES.keys() - _NON_DEFAULT_SECTIONS - _SESSION_SPECIFIC_SECTIONS
+                SECTION_TITLES.keys() - _NON_DEFAULT_SECTIONS - _PERMISSION_CHECKED_SECTIONS
             )
         else:
             section = _SECTION_ALIASES.get(lowered, lowered)

@@ -66,7 +66,7 @@ def replication_info(context: NodeContext, replication: Replication) -> Sequence
             (
                 f"slave{number}",
                 f"ip={peer.ip},port={peer.port},state={peer.info_state},"
-                f"offset={peer.acked_offset},lag={lag}",
+                f"offset={peer.receiver_acked_offset},lag={lag}",
             )
         )
     ids, backlog = state.ids, state.backlog
@@ -106,7 +106,10 @@ def role_reply(replication: Replication) -> bytes:
     if state.primary is None:
         peers = [
             array(
-                [bulk(text.encode()) for text in (peer.ip, str(peer.port), str(peer.acked_offset))]
+                [
+                    bulk(text.encode())
+                    for text in (peer.ip, str(peer.port), str(peer.receiver_acked_offset))
+                ]
             )
             for peer in state.replicas
             if peer.is_online

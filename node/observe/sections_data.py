@@ -9,7 +9,7 @@ from typing import Final
 from attrs import frozen
 
 from ..cluster.cluster import Cluster
-from ..config.kinds import AutoSize
+from ..config.kinds import AutoComputedSize
 from ..core import IS_COMPILED, TTL_OVERHEAD_BYTES, PageStats, page_stats
 from ..data.database import Database
 from ..data.field_expiry import count_volatile_hashes
@@ -31,7 +31,7 @@ from .traffic import TrafficStats
 #: The number of keys sampled for the average TTL.
 _TTL_SAMPLES: Final = 100
 #: The number of keys sampled for the size histograms.
-_SIZE_SAMPLES: Final = 2000
+_KEYSIZES_SAMPLE_COUNT: Final = 2000
 #: Maps a type to the name of its length histogram.
 _LENGTH_HISTOGRAM_NAMES: Final = {
     b"string": "strings_sizes",
@@ -67,15 +67,17 @@ class MemoryReport:
     slab_page_stats: PageStats
 
     @property
-    def allocated(self) -> int:
+    def allocated_bytes(self) -> int:
         """All accounted memory, including the interpreter."""
         return self.startup_bytes + self.used_memory_bytes
 
     @property
     def allocator_active(self) -> int:
-        """`allocated`, plus the free chunks in the slab allocator's pages."""
+        """`allocated_bytes`, plus the free chunks in the slab allocator's pages."""
         return (
-            self.allocated + self.slab_page_stats.used_page_bytes - self.slab_page_stats.live_bytes
+            self.allocated_bytes
+            + self.slab_page_stats.used_page_bytes
+            - self.slab_page_stats.live_bytes
         )
 
     @property
@@ -106,7 +108,7 @@ class MemoryReport:
     @property
     def fragmentation_ratio(self) -> float:
         """The ratio of resident to allocated memory. A value close to 1 is healthy."""
-        return self.resident / self.allocated if self.allocated else 0.0
+        return self.resident / self.allocated_bytes if self.allocated_bytes else 0.0
 
 
 def ratio_and_difference(larger: int, smaller: int) -> tuple[float, int]:
@@ -176,7 +178,7 @@ def memory_info(
         ("used_memory_startup", 0),
         ("used_memory_dataset", report.dataset),
         ("used_memory_dataset_perc", f"{report.dataset_percentage:.2f}%"),
-        ("allocator_allocated", report.allocated),
+        ("allocator_allocated", report.allocated_bytes),
         ("allocator_active", report.allocator_active),
         ("allocator_resident", report.allocator_resident),
         ("allocator_muzzy", 0),
@@ -186,14 +188,14 @@ def memory_info(
         ("maxmemory", config.maxmemory),
         ("maxmemory_human", _human_readable_bytes(config.maxmemory)),
         ("maxmemory_policy", config.maxmemory_policy),
-        ("maxmemory_auto", int(isinstance(config.maxmemory, AutoSize))),
+        ("maxmemory_auto", int(isinstance(config.maxmemory, AutoComputedSize))),
         ("maxmemory_state", limit.state.value),
-        *_ratio_and_bytes_fields("allocator_frag", report.allocator_active, report.allocated),
+        *_ratio_and_bytes_fields("allocator_frag", report.allocator_active, report.allocated_bytes),
         *_ratio_and_bytes_fields(
             "allocator_rss", report.allocator_resident, report.allocator_active
         ),
         *_ratio_and_bytes_fields("rss_overhead", report.resident, report.allocator_resident),
-        *_ratio_and_bytes_fields("mem_fragmentation", report.resident, report.allocated),
+        *_ratio_and_bytes_fields("mem_fragmentation", report.resident, report.allocated_bytes),
         ("mem_not_counted_for_evict", usage.not_counted_for_evict),
         ("mem_unaccounted", limit.unaccounted_bytes),
         ("mem_replication_backlog", usage.backlog_bytes),
@@ -273,14 +275,14 @@ def keysizes_info(context: NodeContext) -> Sequence[InfoField]:
             row: Counter[int]()
             for row in (*_LENGTH_HISTOGRAM_NAMES.values(), *memory_rows.values())
         }
-        for key, value, _ in islice(database.items(), _SIZE_SAMPLES):
+        for key, value, _ in islice(database.items(), _KEYSIZES_SAMPLE_COUNT):
             kind = type_name(value)
             if kind not in _LENGTH_HISTOGRAM_NAMES:
                 continue  # An extension type.
             counts[_LENGTH_HISTOGRAM_NAMES[kind]][len(value).bit_length()] += 1
             if kind in memory_rows:
                 counts[memory_rows[kind]][database.estimate_key_bytes(key, value).bit_length()] += 1
-        scale = max(1.0, database.key_count() / _SIZE_SAMPLES)
+        scale = max(1.0, database.key_count() / _KEYSIZES_SAMPLE_COUNT)
         for row, by_bits in counts.items():
             if by_bits:
                 text = ",".join(

@@ -106,7 +106,7 @@ def credential_reload_fields(context: NodeContext) -> Sequence[InfoField]:
     return [
         (
             f"credentials_{kind}",
-            f"failing={int(bool(each.error))},reloads={each.count},failures={each.failure_count}",
+            f"failing={int(bool(each.current_error))},reloads={each.count},failures={each.failure_count}",
         )
         for kind, each in context.request_stats.credential_reloads.items()
     ]
@@ -117,10 +117,10 @@ def clients_info(
 ) -> Sequence[InfoField]:
     """Report the number of connected and blocked clients, and any active pause."""
     sessions = list(clients.sessions.values())
-    waits = [session.wait for session in sessions if session.wait is not None]
+    waits = [session.current_wait for session in sessions if session.current_wait is not None]
     watches = [each.feature_state(ClientWatchState) for each in sessions]
     watched = [
-        each.stored_name_count
+        each.registration_count
         for each in watches
         if each is not None and each.existed_by_watched_key
     ]
@@ -130,11 +130,11 @@ def clients_info(
         ("maxclients", context.config.maxclients),
         (
             "client_recent_max_input_buffer",
-            max((session.stream.pending_bytes for session in sessions), default=0),
+            max((session.request_stream.pending_bytes for session in sessions), default=0),
         ),
         (
             "client_recent_max_output_buffer",
-            max((session.output_bytes for session in sessions), default=0),
+            max((session.buffered_output_bytes for session in sessions), default=0),
         ),
         ("blocked_clients", len(waits)),
         ("tracking_clients", sum(TrackingState in session.features for session in sessions)),
@@ -198,10 +198,10 @@ def cluster_info(parts: NodeParts) -> Sequence[InfoField]:
     return [(name, value) for name, _, value in (row.partition(":") for row in text.split())]
 
 
-def cluster_summary_info(context: NodeContext, parts: NodeParts) -> Sequence[InfoField]:
+def cluster_mode_and_plan_info(context: NodeContext, parts: NodeParts) -> Sequence[InfoField]:
     """Report whether cluster mode is enabled, the plan (`cluster-join`) and the last backup."""
     found = parts.get(Cluster)
     plan = [] if found is None or found.planning is None else found.planning.info_fields()
-    backup_s = None if found is None else found.last_backup_s
+    backup_s = None if found is None else found.last_backup_unix_s
     backup = [] if backup_s is None else [("cluster_last_backup_time", backup_s)]
     return [("cluster_enabled", int(context.config.cluster_enabled)), *plan, *backup]

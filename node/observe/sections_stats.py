@@ -48,7 +48,7 @@ def stats_info(
     databases = context.keyspace.existing_databases()
     stats = context.request_stats
     replication_stats = replication.stats
-    tracked_key_count = sum(len(database.replica_volatile_keys or ()) for database in databases)
+    tracked_key_count = sum(len(database.replica_local_ttl_keys or ()) for database in databases)
     return [
         ("total_connections_received", stats.connections_total),
         ("total_commands_processed", traffic.commands_total()),
@@ -133,7 +133,7 @@ def _slowlog_fields(context: NodeContext) -> Sequence[InfoField]:
 
 
 def _acl_denial_fields(accounts: Accounts) -> Sequence[InfoField]:
-    totals = accounts.log.denial_counts
+    totals = accounts.acl_log.denial_counts
     return [
         ("acl_access_denied_auth", totals[DenialReason.AUTH]),
         ("acl_access_denied_cmd", totals[DenialReason.COMMAND]),
@@ -175,11 +175,11 @@ def _compression_fields(context: NodeContext) -> Sequence[InfoField]:
         ("compression_trainings", compression.training_count),
         ("compression_rounds", compression.round_count),
         ("compression_compressions", codec.compressions),
-        ("compression_decompressions", codec.expansions),
-        ("compression_hot_decompressions", codec.thaws),
+        ("compression_decompressions", codec.decompressions),
+        ("compression_hot_decompressions", codec.hot_decompressions),
         ("compression_train_seconds", f"{compression.training_ns / 1e9:.6f}"),
         ("compression_compress_seconds", f"{codec.compressing_ns / 1e9:.6f}"),
-        ("compression_decompress_seconds", f"{codec.expanding_ns / 1e9:.6f}"),
+        ("compression_decompress_seconds", f"{codec.decompressing_ns / 1e9:.6f}"),
     ]
 
 
@@ -187,11 +187,11 @@ def _miss_ratio_fields(miss_ratio: MissRatioEstimator) -> Sequence[InfoField]:
     curve = miss_ratio.curve()
     if curve is None:
         return []
-    points = zip(MEMORY_SIZE_MULTIPLES, curve.ratios, strict=True)
+    points = zip(MEMORY_SIZE_MULTIPLES, curve.miss_ratios_by_size, strict=True)
     return [
         ("miss_ratio_curve", ",".join(f"{multiple}={ratio:.4g}" for multiple, ratio in points)),
         ("miss_ratio_lru", f"{curve.lru_miss_ratio:.4g}"),
-        ("miss_ratio_floor", f"{curve.ratios[-1]:.4g}"),
+        ("miss_ratio_floor", f"{curve.miss_ratios_by_size[-1]:.4g}"),
         ("miss_ratio_memory", curve.current_size_bytes),
         ("miss_ratio_reads", curve.weighted_read_count),
     ]
@@ -258,7 +258,7 @@ def chores_info(context: NodeContext) -> Sequence[InfoField]:
         (
             f"chore_{chore.name}",
             f"steps={chore.step_count},usec={chore.spent_ns // 1000},"
-            f"longest_step_usec={chore.longest_step_ns // 1000},backlog={chore.backlog()}",
+            f"longest_step_usec={chore.longest_step_ns // 1000},backlog={chore.measure_backlog()}",
         )
         for chore in context.chores
     ]

@@ -109,7 +109,7 @@ class TrafficStats:
             *(self.event_loop_cycle_rate, self.main_thread_cpu_rate),
         )
         self._next_sample_ms = now_ms
-        self._memory_measured_at_ms = self._next_measure_ms = now_ms
+        self._memory_measured_at_ms = self._next_memory_measure_ms = now_ms
 
     def on_tick(self) -> None:
         """Take the samples that are due."""
@@ -119,10 +119,10 @@ class TrafficStats:
             self._next_sample_ms = now_ms + _SAMPLE_INTERVAL_MS
             for rate in self._rates:
                 rate.sample(now_ms)
-        if now_ms >= self._next_measure_ms or now_ms < self._memory_measured_at_ms:
+        if now_ms >= self._next_memory_measure_ms or now_ms < self._memory_measured_at_ms:
             databases = len(self._context.keyspace.existing_databases())
             self._memory_measured_at_ms = now_ms
-            self._next_measure_ms = now_ms + _MEMORY_MEASURE_INTERVAL_MS * max(1, databases)
+            self._next_memory_measure_ms = now_ms + _MEMORY_MEASURE_INTERVAL_MS * max(1, databases)
             self.update_peak_memory(
                 measure_memory_usage(
                     self._context, self._clients, self._persistence, self._replication

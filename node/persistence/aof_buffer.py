@@ -11,7 +11,7 @@ from ..data.effects import ConsumerInterest, EffectBatch, PropagationTarget
 from ..data.propagation import CommandStream
 from ..resp.encoder import join_small_chunks
 from .aof_positions import (
-    ShardStream,
+    DurableShardLog,
     StreamPosition,
     encode_position_line,
     encode_shard_record_lines,
@@ -44,7 +44,7 @@ class AofBuffer:
         self.writes_timestamps = False
         self._last_timestamp_s = 0
         #: Set on a member of a durable shard.
-        self.shard_stream: ShardStream | None = None
+        self.shard_stream: DurableShardLog | None = None
         #: The last stream position that was recorded in the current file.
         self.last_recorded_position: StreamPosition | None = None
         #: The value of `total_appended_bytes` right after that line.
@@ -55,7 +55,7 @@ class AofBuffer:
         self._last_history: HistoryRecord | None = None
         self._offset_after_history_line = 0
 
-    def set_shard_stream(self, stream: ShardStream | None) -> None:
+    def set_shard_stream(self, stream: DurableShardLog | None) -> None:
         """Record the positions of a durable shard's stream, or stop doing so if it is None."""
         self.shard_stream = stream
 
@@ -73,7 +73,7 @@ class AofBuffer:
             for text in self.shard_stream.serialized_records():
                 self.write_annotation(text)
 
-    def shard_header(self) -> bytes:
+    def encode_shard_header(self) -> bytes:
         """Return the shard records and the position, or b"" outside of a durable shard."""
         if self.shard_stream is None or (position := self.shard_stream.applied_position()) is None:
             return b""

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple, Protocol
 
 _OFFSET_LINE_PREFIX: Final = b"#OFFSET:"
 #: Long notes are split into #PART lines, followed by a final #NOTE line.
-_NOTE_CONTINUATION_PREFIX: Final = b"#PART:"
-_NOTE_LINE_PREFIX: Final = b"#NOTE:"
-_NOTE_BYTES_PER_LINE: Final = 900
+_SHARD_RECORD_PART_PREFIX: Final = b"#PART:"
+_SHARD_RECORD_LINE_PREFIX: Final = b"#NOTE:"
+_SHARD_RECORD_BYTES_PER_LINE: Final = 900
 _REPLID_BYTES: Final = 40
 #: Longer numbers might not fit in 63 bits.
 _OFFSET_DIGITS_MAX: Final = 18
@@ -32,7 +32,7 @@ class StreamPosition(NamedTuple):
     selected_db: int
 
 
-class ShardStream(Protocol):
+class DurableShardLog(Protocol):
     """A member of a durable shard, for which the AOF holds the log of the shard."""
 
     @property
@@ -59,16 +59,16 @@ def encode_position_line(position: StreamPosition) -> bytes:
     )
 
 
-def encode_shard_record_lines(note: bytes) -> bytes:
+def encode_shard_record_lines(record: bytes) -> bytes:
     """Encode a note as one or more AOF lines."""
     parts = [
-        note[start : start + _NOTE_BYTES_PER_LINE]
-        for start in range(0, len(note), _NOTE_BYTES_PER_LINE)
+        record[start : start + _SHARD_RECORD_BYTES_PER_LINE]
+        for start in range(0, len(record), _SHARD_RECORD_BYTES_PER_LINE)
     ]
     *first, last = parts or [b""]
     return (
-        b"".join([_NOTE_CONTINUATION_PREFIX + part + b"\r\n" for part in first])
-        + _NOTE_LINE_PREFIX
+        b"".join([_SHARD_RECORD_PART_PREFIX + part + b"\r\n" for part in first])
+        + _SHARD_RECORD_LINE_PREFIX
         + last
         + b"\r\n"
     )
@@ -118,12 +118,12 @@ class PositionReader:
         self._partial_record_lines: list[bytes] = []
         self._pending_shard_records: list[bytes] = []
         #: Commands that aren't followed by a position yet.
-        self._pending_commands: list[list[bytes]] = []
+        self._commands_after_last_position: list[list[bytes]] = []
 
     @property
     def has_pending_commands(self) -> bool:
         """Whether anything follows the last position."""
-        return bool(self._pending_commands)
+        return bool(self._commands_after_last_position)
 
     def feed_entries(self, entries: list[list[bytes]]) -> list[list[bytes]]:
         """Add commands and `#` lines (as a single argument). Return the commands to execute."""
@@ -131,29 +131,30 @@ class PositionReader:
         for args in entries:
             line = args[0]
             if line[:1] != b"#" or len(args) > 1:
-                self._pending_commands.append(args)
+                self._commands_after_last_position.append(args)
             elif self._is_durable_member and (position := parse_position_line(line)) is not None:
                 self.last_stream_position = position
                 self.shard_records += self._pending_shard_records
                 self._pending_shard_records.clear()
-                ready += self._pending_commands
-                self._pending_commands.clear()
-            elif line.startswith(_NOTE_CONTINUATION_PREFIX):
-                self._partial_record_lines.append(line.removeprefix(_NOTE_CONTINUATION_PREFIX))
-            elif line.startswith(_NOTE_LINE_PREFIX):
+                ready += self._commands_after_last_position
+                self._commands_after_last_position.clear()
+            elif line.startswith(_SHARD_RECORD_PART_PREFIX):
+                self._partial_record_lines.append(line.removeprefix(_SHARD_RECORD_PART_PREFIX))
+            elif line.startswith(_SHARD_RECORD_LINE_PREFIX):
                 self.has_shard_records = True
                 self._pending_shard_records.append(
-                    b"".join(self._partial_record_lines) + line.removeprefix(_NOTE_LINE_PREFIX)
+                    b"".join(self._partial_record_lines)
+                    + line.removeprefix(_SHARD_RECORD_LINE_PREFIX)
                 )
                 self._partial_record_lines.clear()
         if self.last_stream_position is None:
             # This part of the file predates the shard.
-            ready += self._pending_commands
-            self._pending_commands.clear()
+            ready += self._commands_after_last_position
+            self._commands_after_last_position.clear()
         return ready
 
     def discard_pending(self) -> None:
         """Discard everything after the last position."""
         self._partial_record_lines.clear()
         self._pending_shard_records.clear()
-        self._pending_commands.clear()
+        self._commands_after_last_position.clear()

@@ -23,7 +23,7 @@ class AofWritePostponer:
     """The observed behavior of the disk of one AOF."""
 
     def __init__(self, state: Persistence, log: Log) -> None:
-        self._state = state
+        self._persistence = state
         self._log = log
         self._postpone_until_s = 0.0
         self._postponed_since_s: float | None = None
@@ -36,7 +36,7 @@ class AofWritePostponer:
             self._postponed_since_s = now_s
         if now_s - self._postponed_since_s < WRITE_DELAY_MAX_S:
             return True
-        self._state.delayed_fsyncs += 1
+        self._persistence.delayed_fsyncs += 1
         self._log.notice(
             "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer "
             "without waiting for fsync to complete, this may slow down Redis."

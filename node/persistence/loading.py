@@ -62,7 +62,7 @@ class LoadingState:
         if is_rejected:
             raise LOADING
 
-    def record_snapshot_result(self, keys_loaded: int, keys_expired: int) -> None:
+    def record_loaded_key_counts(self, keys_loaded: int, keys_expired: int) -> None:
         """Record the results of a complete snapshot."""
         self.keys_loaded, self.keys_expired = keys_loaded, keys_expired
 

@@ -45,7 +45,7 @@ class CommandReplayer:
         self._commands = gate.commands_by_original_name
         self._clock = context.clock
         self._effects = context.keyspace.effects
-        self._value_packer = context.keyspace.packer
+        self._value_packer = context.keyspace.collection_packer
         self._is_from_primary = kind is ClientKind.MASTER
         self.session = clients.new_session(gate.update_needs_gate, accounts.internal_user)
         self.session.kind = kind
@@ -78,7 +78,7 @@ class CommandReplayer:
         elif self._transaction_queue is not None:
             self._transaction_queue.append((command, args))
         else:
-            self._run(command, args)
+            self._run_command(command, args)
             if self._effects.has_consumers:
                 self._deliver_effects()
         if self._transaction_queue is None and self._value_packer.backlog():
@@ -130,13 +130,13 @@ class CommandReplayer:
         try:
             for command, args in queue:
                 self._context.compression.compress_if_over_limit()
-                self._run(command, args)
+                self._run_command(command, args)
         finally:
             effects.nesting_depth -= 1
         if effects.has_consumers:
             self._deliver_effects()
 
-    def _run(self, command: Command, args: Sequence[bytes]) -> None:
+    def _run_command(self, command: Command, args: Sequence[bytes]) -> None:
         session = self.session
         effects = self._effects
         dirty_before = effects.dirty
@@ -176,7 +176,7 @@ class CommandReplayer:
 
     def _deliver_effects(self) -> None:
         self._effects.deliver()
-        self._gate.wake_blocked()
+        self._gate.wake_blocked_clients()
 
     def _on_failure(self, name: str, text: str) -> None:
         """Count and log the failure of a command that succeeded at its source."""

@@ -64,7 +64,7 @@ class _DatabaseSaver:
         self.database = database
         #: The number of the database in the file; SWAPDB doesn't change it.
         self.database_index = index
-        self.long_string_encoder = snapshot.layout.string_encoding
+        self.long_string_encoder = snapshot.layout.long_string_encoder
         #: Maps each slot that may have unsaved keys to the cursor's position in it.
         self.cursor_by_unsaved_slot: dict[int, int] = {}
         #: Whether the keys were flushed, so that only the snapshot uses this database.
@@ -76,7 +76,7 @@ class _DatabaseSaver:
     def on_encoded_string_key(self, encoded: bytes) -> None:
         self._snapshot.append_encoded_keys(self.database_index, encoded, 1)
 
-    def on_item(self, item: SnapshotItem, may_change: bool) -> None:
+    def on_key_about_to_change(self, item: SnapshotItem, may_change: bool) -> None:
         self._snapshot.save_key_before_change(self, item, may_change)
 
     def on_emptying_slots(self, slots: list[int] | None) -> None:
@@ -88,7 +88,7 @@ class _DatabaseSaver:
                 self.cursor_by_unsaved_slot,
                 {},
             )
-            self._snapshot.queue_for_version_scan(holder, holder.cursor_by_unsaved_slot)
+            self._snapshot.queue_for_rdb_version_scan(holder, holder.cursor_by_unsaved_slot)
         for slot in slots or ():
             if slot in self.cursor_by_unsaved_slot:
                 holder = self._flushed_keys_saver or self._create_flushed_keys_saver()
@@ -118,7 +118,7 @@ class _DatabaseSaver:
             slot, self.database
         ):
             saver.cursor_by_unsaved_slot[slot] = start
-            self._snapshot.queue_for_version_scan(saver, [slot])
+            self._snapshot.queue_for_rdb_version_scan(saver, [slot])
         else:
             for key in self.database.keys_of_slot(slot):
                 self.database.save_key_before_change(key)
@@ -142,13 +142,13 @@ class Snapshot:
     ) -> None:
         self._context, self.keyspace = context, context.keyspace
         self.layout, self.spool = layout, spool
-        self._large_value_bytes = large_value_bytes
+        self._large_value_threshold_bytes = large_value_bytes
         self.database_savers: list[_DatabaseSaver] = []
         self._large_values: list[_LargeValue] = []
         #: The large values whose keys are still unsaved, indexed by `id(value)`.
         self._unsaved_large_values: dict[int, _LargeValue] = {}
         #: Callbacks to run once a value is safe to modify. These values are written first.
-        self._resume_callbacks: dict[_LargeValue, list[Callable[[], None]]] = {}
+        self._waiters_by_large_value: dict[_LargeValue, list[Callable[[], None]]] = {}
         self._retained_deleted_value_bytes = 0
         #: The database of the keys at the end of the spool.
         self._selected_db = -1
@@ -159,10 +159,10 @@ class Snapshot:
         #: The exception that aborted the snapshot, if any.
         self.failure: Exception | None = None
         #: Whether `take_ready_bytes` has returned everything.
-        self.is_fully_read = False
+        self.is_output_fully_taken = False
         #: The slots whose values the layout must inspect before it can choose the file signature.
-        self._slots_to_scan_for_version: list[tuple[_DatabaseSaver, list[int]]] = []
-        self._version_scan = self._scan_values_for_version()
+        self._slots_to_scan_for_rdb_version: list[tuple[_DatabaseSaver, list[int]]] = []
+        self._rdb_version_scan = self._scan_values_for_rdb_version()
         self._signature_section: SpoolSection | None = spool.reserve_section()
         spool.add(layout.encode_metadata_and_functions(self.keyspace.existing_databases()))
         for database in (
@@ -180,7 +180,7 @@ class Snapshot:
                     reversed(database.non_empty_slots()), 0
                 )
                 database.begin_saving()
-                self.queue_for_version_scan(saver, saver.cursor_by_unsaved_slot)
+                self.queue_for_rdb_version_scan(saver, saver.cursor_by_unsaved_slot)
 
     @property
     def has_keys_left(self) -> bool:
@@ -195,7 +195,7 @@ class Snapshot:
     @property
     def has_waiting_clients(self) -> bool:
         """Whether a client is waiting for a value to be written."""
-        return bool(self._resume_callbacks)
+        return bool(self._waiters_by_large_value)
 
     # --- steps -----------------------------------------------------------------------------------
 
@@ -210,12 +210,12 @@ class Snapshot:
             return True
 
     def _step(self) -> bool:
-        if self._resume_callbacks or self._retained_deleted_value_bytes:
+        if self._waiters_by_large_value or self._retained_deleted_value_bytes:
             # Don't wait for the reader, as that would delay a client or tie up memory.
             retained = (each for each in self._large_values if each.is_retained_for_snapshot)
-            self._write_next_chunk(next(iter(self._resume_callbacks or retained)))
+            self._write_next_chunk(next(iter(self._waiters_by_large_value or retained)))
         elif self._signature_section is not None:
-            if not next(self._version_scan, False):
+            if not next(self._rdb_version_scan, False):
                 self.spool.add(self.layout.encode_signature(), self._signature_section)
                 self.spool.close_section(self._signature_section)
                 self._signature_section = None
@@ -232,26 +232,26 @@ class Snapshot:
             each.is_flushed for each in self.database_savers
         )
 
-    def queue_for_version_scan(self, saver: _DatabaseSaver, slots: Iterable[int]) -> None:
+    def queue_for_rdb_version_scan(self, saver: _DatabaseSaver, slots: Iterable[int]) -> None:
         """Queue slots so that the layout inspects their unsaved values, also after a move."""
         if self._signature_section is not None and self.layout.version_depends_on_values(
             saver.database
         ):
-            self._slots_to_scan_for_version.append((saver, [*slots]))
+            self._slots_to_scan_for_rdb_version.append((saver, [*slots]))
 
-    def _scan_values_for_version(self) -> Iterator[bool]:
+    def _scan_values_for_rdb_version(self) -> Iterator[bool]:
         """Pass unsaved values to the layout.
 
         `_write_or_queue_key` passes those saved in the meantime.
         """
-        while self._slots_to_scan_for_version:
-            saver, slots = self._slots_to_scan_for_version.pop()
+        while self._slots_to_scan_for_rdb_version:
+            saver, slots = self._slots_to_scan_for_rdb_version.pop()
             for slot in slots:
                 start: int | None = None
                 while start != 0:
                     values, start = saver.database.unsaved_values(slot, start or 0)
                     for value in values:
-                        self.layout.raise_version_for_value(value)
+                        self.layout.bump_version_for_value(value)
                     yield True
 
     def _advance_cursor(self, saver: _DatabaseSaver) -> None:
@@ -269,20 +269,20 @@ class Snapshot:
             return
         del saver.cursor_by_unsaved_slot[slot]
         if saver.is_flushed:
-            self._context.lazy_free.enqueue_removed_keys(database.take_slots([slot]))
+            self._context.lazy_free.enqueue_removed_keys(database.remove_keys_of_slots([slot]))
 
     def _finish_database(self, saver: _DatabaseSaver) -> None:
         database = saver.database
         self.database_savers.remove(saver)
         database.saver = None
         if saver.is_flushed:
-            self._context.lazy_free.enqueue_removed_keys(database.take_slots())
+            self._context.lazy_free.enqueue_removed_keys(database.remove_keys_of_slots())
 
     def _save_next_keys(self, saver: _DatabaseSaver, slot: int, start: int) -> int:
         database = saver.database
         if self.is_aborted:
             return database.mark_batch_saved(slot, start)
-        strings, count, others, next_cursor = database.save_keys(
+        strings, count, others, next_cursor = database.read_snapshot_batch(
             slot, start, saver.long_string_encoder, self.chunk_bytes, True
         )
         if count:
@@ -310,9 +310,9 @@ class Snapshot:
         if id(value) in self._unsaved_large_values:
             return self._unsaved_large_values[id(value)]
         if self._signature_section is not None:
-            self.layout.raise_version_for_value(value)
+            self.layout.bump_version_for_value(value)
         chunks, size_bytes = self.layout.encode_key_chunks(saver.database, item), value_size(value)
-        if size_bytes <= self._large_value_bytes:
+        if size_bytes <= self._large_value_threshold_bytes:
             self.append_encoded_keys(saver.database_index, b"".join(chunks), 1)
             return None
         large = _LargeValue(saver.database_index, key, value, iter(chunks), size_bytes)
@@ -366,7 +366,7 @@ class Snapshot:
             for saver in self.database_savers:
                 if saver.database.get_even_if_expired(large.key) is large.value:
                     saver.database.mark_saved(large.key)
-        for resume in self._resume_callbacks.pop(large, ()):
+        for resume in self._waiters_by_large_value.pop(large, ()):
             resume()
 
     # --- keys that are about to change -----------------------------------------------------------
@@ -390,18 +390,20 @@ class Snapshot:
         if self.is_aborted or not isinstance(saver, _DatabaseSaver) or not database.is_unsaved(key):
             return False
         value = database.get_even_if_expired(key)
-        if value_size(value) <= self._large_value_bytes or not _is_mutable(database, key, value):
+        if value_size(value) <= self._large_value_threshold_bytes or not _is_mutable(
+            database, key, value
+        ):
             return False
         large = self._write_or_queue_key(saver, (key, value, database.expiry(key)))
         assert large is not None
-        self._resume_callbacks.setdefault(large, []).append(resume)
+        self._waiters_by_large_value.setdefault(large, []).append(resume)
         return True
 
     # --- output and completion --------------------------------------------------------------------
 
     def take_ready_bytes(self) -> bytes:
         """Return the next bytes of the file, or b"" if none are ready."""
-        if self.is_aborted or self.is_fully_read:
+        if self.is_aborted or self.is_output_fully_taken:
             return b""
         try:
             chunk = self.spool.take_block()
@@ -409,8 +411,8 @@ class Snapshot:
             self._fail(failure)
             return b""
         self.layout.update_checksum(chunk)
-        self.is_fully_read = not (self.spool.size_bytes or self.has_keys_left)
-        return chunk + self.layout.encode_trailer() if self.is_fully_read else chunk
+        self.is_output_fully_taken = not (self.spool.size_bytes or self.has_keys_left)
+        return chunk + self.layout.encode_trailer() if self.is_output_fully_taken else chunk
 
     def has_batch(self, size_bytes: int) -> bool:
         """Return whether `size_bytes` are ready, or the snapshot is fully encoded."""

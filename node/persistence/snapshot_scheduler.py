@@ -19,7 +19,7 @@ from .spool import SpillFunction, Spool, no_spill
 #: The fraction of time that a snapshot is guaranteed under any load.
 _SNAPSHOT_MIN_CPU_SHARE: Final = 0.25
 #: Effectively infinite. Unsaved keys don't accumulate, so their number shouldn't raise the share.
-_UNREACHABLE_HIGH_BACKLOG: Final = 1 << 40
+_INFINITE_CHORE_BACKLOG_LIMIT: Final = 1 << 40
 #: A script has one of these flags unless it is read-only.
 _MAY_WRITE_FLAGS: Final = Flag.WRITE | Flag.MAY_REPLICATE
 
@@ -38,7 +38,7 @@ class SnapshotScheduler:
             "snapshot",
             self._step,
             self._unsaved_key_count,
-            high_backlog=_UNREACHABLE_HIGH_BACKLOG,
+            high_backlog=_INFINITE_CHORE_BACKLOG_LIMIT,
             share=_SNAPSHOT_MIN_CPU_SHARE,
         )
         #: When the next key is due, while `rdb-key-save-delay` is set.
@@ -48,7 +48,7 @@ class SnapshotScheduler:
         """Set the function that spills data to temporary files."""
         self.spill_to_disk = spill
 
-    def begin(
+    def start_snapshot(
         self,
         layout: SnapshotLayout,
         on_step: Callable[[], object],
@@ -62,7 +62,7 @@ class SnapshotScheduler:
         snapshot = self.current_snapshot = Snapshot(
             context, layout, Spool(self.spill_to_disk), large_value_bytes
         )
-        self._on_step, self._gate.postpone_for_snapshot = on_step, self._block_until_value_saved
+        self._on_step, self._gate.snapshot_postpone_check = on_step, self._block_until_value_saved
         # Like a Redis child process, ignore later changes to the setting.
         self._started_ns, self._key_save_delay_ns = (
             context.timer_ns(),
@@ -91,7 +91,7 @@ class SnapshotScheduler:
         ) and not is_time_up():
             pass
         if not snapshot.has_keys_left:
-            self.current_snapshot = self._on_step = self._gate.postpone_for_snapshot = None
+            self.current_snapshot = self._on_step = self._gate.snapshot_postpone_check = None
         on_step()
         return has_more
 
@@ -108,14 +108,14 @@ class SnapshotScheduler:
         self, session: Session, command: Command, args: list[bytes]
     ) -> bool:
         """Block a client that is about to modify a large value until the value is saved."""
-        if not (command.key_finder or session.queue) or not ChoreWait.can_wait(session):
+        if not (command.key_finder or session.multi_queue) or not ChoreWait.can_wait(session):
             return False
         wait = ChoreWait(self._clients, session)
         if not self.maybe_wait_for_large_values(
-            session.db, effective_requests(session, command, args), wait.end
+            session.db, effective_requests(session, command, args), wait.resume_client
         ):
             return False
-        wait.begin(args)
+        wait.park_client(args)
         return True
 
     def maybe_wait_for_large_values(

@@ -43,8 +43,8 @@ SAVE_RETRY_MS: Final = 5_000
 #: After this many consecutive failures, automatic rewrites are delayed, longer each time.
 FAILURES_BEFORE_REWRITE_BACKOFF: Final = 3
 _REWRITE_DELAY_MAX_MINUTES: Final = 60
-#: After FLUSHALL, a rewrite may keep maxmemory / _FLUSHED_KEYS_LIMIT_DIVISOR of deleted keys.
-_FLUSHED_KEYS_LIMIT_DIVISOR: Final = 32
+#: After FLUSHALL, a rewrite may keep maxmemory / _FLUSHED_KEYS_MAXMEMORY_DIVISOR of deleted keys.
+_FLUSHED_KEYS_MAXMEMORY_DIVISOR: Final = 32
 
 
 class BackgroundSaveKind(Enum):
@@ -82,7 +82,7 @@ class BackgroundSaveStats:
     #: Reset by CONFIG RESETSTAT. `consecutive_failures` counts consecutive failures.
     count: int = 0
     consecutive_failures: int = 0
-    last_failed: bool = False
+    did_last_run_fail: bool = False
     last_attempt_ms: int = 0
     #: The duration of the last run, or -1 if there hasn't been one.
     last_duration_s: int = -1
@@ -100,12 +100,12 @@ class BackgroundSaveStats:
 
     def record_failure(self) -> None:
         """Record that a run failed or couldn't be started."""
-        self.last_failed = True
+        self.did_last_run_fail = True
         self.consecutive_failures += 1
 
     def record_success(self) -> None:
         """Record that a run succeeded."""
-        self.last_failed = False
+        self.did_last_run_fail = False
         self.consecutive_failures = 0
 
 
@@ -126,7 +126,7 @@ class Persistence:
         self._context = context
         self._gate = gate
         self._loading = loading
-        self.snapshots, self.rewrite_stats = BackgroundSaveStats(), BackgroundSaveStats()
+        self.rdb_save_stats, self.rewrite_stats = BackgroundSaveStats(), BackgroundSaveStats()
         self.last_save_s = context.clock.now_ms // 1000
         #: The change counter as of the last snapshot, and at the start of the running one. The
         #: counter itself is never reset, because a command is propagated if it changes the counter.
@@ -135,7 +135,7 @@ class Persistence:
         self.background_save: BackgroundSave | None = None
         #: The replication stream position of the loaded data, if known.
         self.loaded_stream_position: StreamPosition | None = None
-        self.loaded_history = HistoryReader()
+        self.loaded_history_reader = HistoryReader()
         # Metadata of the last snapshot that was loaded.
         self.loaded_aux_fields: dict[bytes, bytes] = {}
         #: The expired keys in that snapshot, kept until their deletion has been propagated.
@@ -185,7 +185,7 @@ class Persistence:
 
     def reset_counts(self) -> None:
         """Reset the counters for CONFIG RESETSTAT."""
-        self.snapshots.count = self.rewrite_stats.count = (
+        self.rdb_save_stats.count = self.rewrite_stats.count = (
             self.rewrite_stats.consecutive_failures
         ) = 0
         self.delayed_fsyncs = 0
@@ -218,11 +218,11 @@ class Persistence:
         """The number of changes since the last snapshot."""
         return self._context.keyspace.effects.dirty - self._dirty_at_last_save
 
-    def on_saved(self) -> None:
+    def on_foreground_saved(self) -> None:
         """Record a successful foreground save."""
         self._dirty_at_last_save = self._context.keyspace.effects.dirty
         self.last_save_s = self._context.clock.now_ms // 1000
-        self.snapshots.record_success()
+        self.rdb_save_stats.record_success()
         self.update_write_rejection()
 
     def on_aof_reloaded(self) -> None:
@@ -251,7 +251,9 @@ class Persistence:
         run, limit_bytes = self.background_save, self._context.config.maxmemory
         if run is None or run.snapshot is None or not (self.is_rewriting and limit_bytes):
             return False
-        return run.snapshot.unsaved_flushed_key_bytes > limit_bytes // _FLUSHED_KEYS_LIMIT_DIVISOR
+        return (
+            run.snapshot.unsaved_flushed_key_bytes > limit_bytes // _FLUSHED_KEYS_MAXMEMORY_DIVISOR
+        )
 
     def record_background_save_start(
         self, kind: BackgroundSaveKind, *, is_for_replicas: bool = False
@@ -270,7 +272,7 @@ class Persistence:
         self.background_save.snapshot = snapshot
 
     def _stats_of(self, kind: BackgroundSaveKind) -> BackgroundSaveStats:
-        return self.snapshots if kind is BackgroundSaveKind.SNAPSHOT else self.rewrite_stats
+        return self.rdb_save_stats if kind is BackgroundSaveKind.SNAPSHOT else self.rewrite_stats
 
     def record_background_save_end(self) -> BackgroundSave:
         """Record the end of the run, whatever its result."""
@@ -314,16 +316,16 @@ class Persistence:
         """Record a failed AOF rewrite, which leaves the AOF unchanged."""
         self._record_background_save_result(is_success=False, was_cancelled=was_cancelled)
 
-    def on_snapshot_read(
+    def on_snapshot_loaded(
         self, keys: int, expired: Sequence[tuple[int, bytes]], metadata: dict[bytes, bytes]
     ) -> None:
         """Record the results of loading a snapshot."""
-        self._loading.record_snapshot_result(keys, len(expired))
+        self._loading.record_loaded_key_counts(keys, len(expired))
         self.loaded_aux_fields, self.loaded_expired_keys = metadata, expired
         self.loaded_stream_position = position_from_rdb_aux_fields(metadata)
-        self.loaded_history.on_snapshot(metadata)
+        self.loaded_history_reader.on_snapshot(metadata)
 
-    def on_aof_read(self, last_line: bytes) -> None:
+    def on_aof_file_loaded(self, last_line: bytes) -> None:
         """Record the final `#` line of an AOF file, or b"" if the file ends with a command."""
         self.loaded_stream_position = parse_position_line(last_line)
 
@@ -349,16 +351,16 @@ class Persistence:
         elif self._is_auto_rewrite_due() and not self._should_delay_rewrite():
             self.files.start_rewrite()
         elif (
-            self.snapshots.is_scheduled or self._rejects_writes_until_saved
+            self.rdb_save_stats.is_scheduled or self._rejects_writes_until_saved
         ) and self._can_attempt_save():
-            self.snapshots.is_scheduled = False
+            self.rdb_save_stats.is_scheduled = False
             self.files.start_background_save()
 
     def _can_attempt_save(self) -> bool:
         now_ms = self._context.clock.now_ms
         return (
-            not self.snapshots.last_failed
-            or now_ms - self.snapshots.last_attempt_ms > SAVE_RETRY_MS
+            not self.rdb_save_stats.did_last_run_fail
+            or now_ms - self.rdb_save_stats.last_attempt_ms > SAVE_RETRY_MS
         )
 
     def _is_save_point_due(self) -> bool:
@@ -430,7 +432,7 @@ class Persistence:
         """Whether writes are rejected until a snapshot has been saved."""
         config = self._context.config
         is_required = config.stop_writes_on_bgsave_error and bool(config.save)
-        return is_required and self.snapshots.last_failed
+        return is_required and self.rdb_save_stats.did_last_run_fail
 
     def _misconf_error(self) -> CommandError | None:
         if self._rejects_writes_until_saved:

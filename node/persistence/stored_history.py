@@ -46,7 +46,7 @@ class HistoryRecord(NamedTuple):
     lineage: History = ()
 
     @property
-    def history(self) -> History:
+    def history_to_last_write(self) -> History:
         return history_up_to(self.lineage, self.last_write_offset)
 
     def encode(self) -> bytes:
@@ -137,7 +137,9 @@ class HistoryReader:
             # Older versions may restart their offsets, and an equal offset would hide their writes.
             min_offset = self.record.last_write_offset + min(self.command_bytes_after_record, 1)
             is_later = position.offset >= min_offset
-            lineage = with_branch(self.record.history if is_later else (), NO_TERM, branch)
+            lineage = with_branch(
+                self.record.history_to_last_write if is_later else (), NO_TERM, branch
+            )
         self.record = self.record._replace(last_write_offset=position.offset, lineage=lineage)
         self.command_bytes_after_record = 0
 

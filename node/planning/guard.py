@@ -33,7 +33,9 @@ _BACKOFF_EXPIRY_MS: Final = 10_000
 class SetAsideStorage(Protocol):
     """The files containing keys that this node has set aside."""
 
-    def save(self, slots: Collection[int] | None, keys: Collection[bytes] | None = None) -> str:
+    def save_keys(
+        self, slots: Collection[int] | None, keys: Collection[bytes] | None = None
+    ) -> str:
         """Write the keys that match both filters, and return the path. Raises OSError."""
 
     def paths(self) -> Sequence[str]:
@@ -76,17 +78,17 @@ class NodeDataGuard:
         self.set_aside_files = files
         #: The planner's latest view of the cluster.
         self.cluster_members: Collection[Member] = ()
-        self._migrated_slots: set[int] = set()
+        self._just_exported_slots: set[int] = set()
         self._disk_error_backoff: _DiskErrorBackoff | None = None
         context.config.on_change("cluster-set-aside", self._end_backoff)
         # The migration ends its job when it is notified, so this listener must come first.
         cluster.listeners.insert(0, self)
 
     def on_slots_moved(self, slots: Sequence[int], owner_id: NodeId | None) -> None:
-        self._migrated_slots = self._migration.slots_being_exported().intersection(slots)
+        self._just_exported_slots = self._migration.slots_being_exported().intersection(slots)
 
     def on_demoted(self) -> None:
-        self._migrated_slots = set()
+        self._just_exported_slots = set()
 
     def awaits_old_primary_status(self) -> bool:
         if (
@@ -109,7 +111,7 @@ class NodeDataGuard:
         )
 
     @property
-    def is_backing_off(self) -> bool:
+    def is_backing_off_after_disk_error(self) -> bool:
         backoff = self._current_backoff()
         return backoff is not None and self._context.clock.monotonic_ms < backoff.until_ms
 
@@ -142,7 +144,7 @@ class NodeDataGuard:
         keyspace = self._context.keyspace
         filled_slots = set(keyspace.non_empty_slots())
         if slots is not None:
-            filled_slots = filled_slots.intersection(slots) - self._migrated_slots
+            filled_slots = filled_slots.intersection(slots) - self._just_exported_slots
         self._replication.add_unstreamed_writes_to_offset()
         history, others = self._replication.lineage.history, [source or ()]
         # A status may predate a restart of its sender, so within a shard only the source counts.
@@ -174,12 +176,12 @@ class NodeDataGuard:
             )
             return True
         is_entire_dataset = slots is None and keys is None
-        return self._set_aside(reason, None if is_entire_dataset else filled_slots, keys)
+        return self._write_set_aside_file(reason, None if is_entire_dataset else filled_slots, keys)
 
     def _other_primaries_histories(self) -> Iterator[History]:
         for node in self.cluster_members:
             if node.is_primary and node.is_up and node.node_id != self._cluster.core.node_id:
-                yield node.report.history or ()
+                yield node.self_report.data_history or ()
 
     def _find_keys_written_after(self, offset: int) -> set[bytes] | None:
         """Return the keys written after an offset, or None if they can't be determined."""
@@ -207,16 +209,18 @@ class NodeDataGuard:
                 raise LookupError(command.full_name)
         return keys
 
-    def _set_aside(self, reason: str, slots: set[int] | None, keys: set[bytes] | None) -> bool:
+    def _write_set_aside_file(
+        self, reason: str, slots: set[int] | None, keys: set[bytes] | None
+    ) -> bool:
         log = self._context.log
         text = f"This node must discard keys because {reason}, but no other node is known to have"
         if not self._context.config.cluster_set_aside:
             log.warning(f"{text} them. They were discarded, because cluster-set-aside is no.")
             return True
-        if self.is_backing_off:
+        if self.is_backing_off_after_disk_error:
             return False
         try:
-            path = self.set_aside_files.save(slots, keys)
+            path = self.set_aside_files.save_keys(slots, keys)
         except OSError as failure:
             self.on_disk_error(failure)
             log.warning(f"{text} them. It keeps them until it can save them: {failure.strerror}.")

@@ -31,11 +31,11 @@ HostResolver: TypeAlias = Callable[[str, Callable[[Sequence[str], str], None]], 
 
 _DECLARATION_CONF_VAR: Final = "planner-declaration"
 #: Memory usage is only reported again once it has changed by the limit divided by this number.
-_MEMORY_REPORT_STEP_DIVISOR: Final = 32
+_MEMORY_REPORT_THRESHOLD_DIVISOR: Final = 32
 _LARGE_DATASET_MIN_KEYS: Final = 1_000
 
 
-def _printable(text: str) -> str:
+def _to_printable_text(text: str) -> str:
     return "".join(letter if letter.isprintable() else "?" for letter in text[:MAX_STRING_CHARS])
 
 
@@ -71,7 +71,7 @@ class NodePlannerHost:
         self.on_seeds_resolved: Callable[[list[Address], str], None] | None = None
         self.executed_step_count = self.reassigned_slot_count = 0
         self._pending_dns_lookup_count = 0
-        self._used_bytes = self._limit_bytes = 0
+        self._memory_used_bytes = self._memory_limit_bytes = 0
         self._last_step: Step | None = None
         self._step_error = ""
 
@@ -88,9 +88,11 @@ class NodePlannerHost:
         key_count, members = self._cluster.total_key_count(), self._cluster.shard_members
         set_aside = self.data_guard.set_aside_files.paths()
         # Replicas must receive the deletions of moved keys before they leave an emptied shard.
-        is_moving = self._migration.is_migrating or self._cluster.trimmer.pending_slot_count > 0
+        is_moving = (
+            self._migration.is_migrating or self._cluster.slot_trimmer.pending_slot_count > 0
+        )
         report = NodeReport(
-            Location(_printable(config.availability_zone), _printable(machine)),
+            Location(_to_printable_text(config.availability_zone), _to_printable_text(machine)),
             is_in_sync=self._is_in_sync(),
             has_keys=key_count > 0,
             has_many_keys=key_count > _LARGE_DATASET_MIN_KEYS,
@@ -101,17 +103,17 @@ class NodePlannerHost:
             has_aof=config.appendonly,
             has_disk_error=self._persistence.rejects_writes,
             is_durable=shard.is_durable_mode_on,
-            membership=members.membership(),
-            used_bytes=self._used_bytes,
-            memory_limit_bytes=self._limit_bytes,
+            durable_membership=members.membership(),
+            used_bytes=self._memory_used_bytes,
+            memory_limit_bytes=self._memory_limit_bytes,
             may_witness=config.cluster_durable_witness,
             may_be_promoted=not config.cluster_replica_no_failover,
-            may_give_up_lost_data=config.cluster_give_up != "never",
-            set_aside_path=set_aside[-1] if set_aside else "",
-            set_aside_count=len(set_aside),
-            is_serving=self._cluster.routing_state.is_healthy,
-            history=self._history_for_status(),
-            sync_disk_error=_printable(self.data_guard.disk_error),
+            may_accept_data_loss=config.cluster_give_up != "never",
+            newest_set_aside_path=set_aside[-1] if set_aside else "",
+            set_aside_file_count=len(set_aside),
+            is_serving=self._cluster.routing_state.is_cluster_state_ok,
+            data_history=self._history_for_status(),
+            full_sync_disk_error=_to_printable_text(self.data_guard.disk_error),
         )
         return LocalStatus(self._loading.is_active, self._shutdown.is_in_progress, report)
 
@@ -120,7 +122,9 @@ class NodePlannerHost:
         if self._cluster.durable_shard.is_durable_mode_on:
             return self._cluster.durable_shard.not_ready_reason() is None
         if state.myself.is_primary:
-            return not (state.myself.slot_mask and state.availability.must_compare_data)
+            return not (
+                state.myself.slot_mask and state.availability.must_compare_data_with_replicas
+            )
         # A replica stays in sync if its primary dies, but not if the primary continues without it.
         is_current = (
             self._cluster.core.was_following_primary()
@@ -149,14 +153,16 @@ class NodePlannerHost:
     def _measure_memory(self) -> None:
         config, compression = self._context.config, self._context.compression
         if config.maxmemory_policy.startswith("allkeys") or not config.maxmemory:
-            self._used_bytes = self._limit_bytes = 0
+            self._memory_used_bytes = self._memory_limit_bytes = 0
             return
         _, _, saved_bytes = compression.codec.usage_stats()
         used_bytes = max(0, self._context.keyspace.budget.used_bytes + saved_bytes)
         limit_bytes = int(config.maxmemory * (compression.expected_ratio or 0))
-        change_bytes = abs(used_bytes - self._used_bytes) + abs(limit_bytes - self._limit_bytes)
-        if change_bytes > config.maxmemory // _MEMORY_REPORT_STEP_DIVISOR:
-            self._used_bytes, self._limit_bytes = used_bytes, limit_bytes
+        change_bytes = abs(used_bytes - self._memory_used_bytes) + abs(
+            limit_bytes - self._memory_limit_bytes
+        )
+        if change_bytes > config.maxmemory // _MEMORY_REPORT_THRESHOLD_DIVISOR:
+            self._memory_used_bytes, self._memory_limit_bytes = used_bytes, limit_bytes
 
     def peers(self) -> tuple[Peer, ...]:
         state, clock = self._gossip_state, self._context.clock
@@ -181,7 +187,7 @@ class NodePlannerHost:
     def unassigned_slots(self) -> SlotSet:
         return SlotSet(ALL_SLOTS & ~self._gossip_state.assigned_slots)
 
-    def load(self) -> Declaration | None:
+    def load_declaration(self) -> Declaration | None:
         """Return the declaration in nodes.conf, and apply it to the bus.
 
         Raise ValueError if it is corrupt.
@@ -342,10 +348,10 @@ class NodePlannerHost:
         failure, jobs = self._step_error, self._migration.job_log.jobs
         step_kind = None if failure or self._last_step is None else self._last_step.kind
         if step_kind is StepKind.MOVE_SLOTS and jobs:
-            failure = jobs[0].message
+            failure = jobs[0].error_message
         elif step_kind in (StepKind.RELEASE_MEMBER, StepKind.APPOINT_WITNESS):
-            failure = self._cluster.shard_members.last_rejection_reason
-        return _printable(f"the step failed: {failure or 'see the log of that node'}")
+            failure = self._cluster.shard_members.last_planner_rejection_reason
+        return _to_printable_text(f"the step failed: {failure or 'see the log of that node'}")
 
 
 def _build_peer(node: Node, silent_ids: set[str], voter_ids: Container[str]) -> Peer:

@@ -52,15 +52,15 @@ class NodePlanning:
         self._planner = self._new_planner()
         self._next_tick_ms = 0
         #: The current reason, when it first appeared, and the last reason that was logged.
-        self._reason, self._reason_since, self._last_logged_reason = "", 0, ""
-        self._warnings: list[str] = []
+        self._plan_reason, self._plan_reason_since_ms, self._last_logged_reason = "", 0, ""
+        self._logged_warnings: list[str] = []
         for name in _PLANNER_DIRECTIVES:
             context.config.on_change(name, self._on_config_change)
 
     def _new_planner(self) -> Planner:
         now_ms = self._context.clock.monotonic_ms
         planner = Planner(
-            self._host, self._settings(), self._host.load(), now_ms, self._compute_plan
+            self._host, self._settings(), self._host.load_declaration(), now_ms, self._compute_plan
         )
         self._host.on_seeds_resolved = planner.discovery.on_addresses_resolved
         return planner
@@ -110,18 +110,22 @@ class NodePlanning:
 
     def _log_plan(self, now_ms: int) -> None:
         plan, log = self._displayed_plan(), self._context.log
-        if plan.reason != self._reason:
-            self._reason, self._reason_since = plan.reason, now_ms
+        if plan.reason != self._plan_reason:
+            self._plan_reason, self._plan_reason_since_ms = plan.reason, now_ms
         is_lasting = (
-            plan.state is PlanState.DONE or now_ms - self._reason_since >= _LOG_WAIT_REASON_AFTER_MS
+            plan.state is PlanState.DONE
+            or now_ms - self._plan_reason_since_ms >= _LOG_WAIT_REASON_AFTER_MS
         )
         if is_lasting and plan.reason != self._last_logged_reason:
             self._last_logged_reason = plan.reason
             log_message = log.warning if plan.state is PlanState.BLOCKED else log.notice
             log_message(f"Plan ({plan.state.value}): {plan.reason}.")
         if plan.state in (PlanState.DONE, PlanState.OFF):
-            previous_warnings, self._warnings = self._warnings, self._planner.warnings()
-            for text in [each for each in self._warnings if each not in previous_warnings]:
+            previous_warnings, self._logged_warnings = (
+                self._logged_warnings,
+                self._planner.warnings(),
+            )
+            for text in [each for each in self._logged_warnings if each not in previous_warnings]:
                 log.warning(f"Plan: {text}.")
 
     def receive(self, delivery: DeliverPlanMessage) -> None:
@@ -204,7 +208,7 @@ class NodePlanning:
 
     @property
     def is_idle_spare(self) -> bool:
-        return self._host.node_id in self._planner.plan.spare_ids
+        return self._host.node_id in self._planner.plan.idle_spare_ids
 
     @property
     def is_replica_missing(self) -> bool:
@@ -242,8 +246,8 @@ class NodePlanning:
             "reason": plan.reason,
             "step": None if plan.step is None else plan.step.kind.value,
             "actor": None if plan.step is None else plan.step.actor_id,
-            "spares": sorted(plan.spare_ids),
-            "needed": self._planner.needed_node_names(),
+            "spares": sorted(plan.idle_spare_ids),
+            "needed": self._planner.names_of_nodes_needed_for_data(),
             "warnings": self._planner.warnings(),
             "retired": [] if declaration is None else list(declaration.retired_node_names),
             "awaits-restore": int(self.awaits_restore),

@@ -23,7 +23,7 @@ if sys.platform == "win32":
     _GENERIC_WRITE: Final = 0x4000_0000
     _READ_ATTRIBUTES: Final = 0x80
     _DELETE_ACCESS: Final = 0x1_0000
-    _WRITE_ACL: Final = 0x4_0000
+    _WRITE_DAC_ACCESS: Final = 0x4_0000
     _FILE_SHARE_ALL: Final = 7
     _CREATE_NEW: Final = 1
     _OPEN_EXISTING: Final = 3
@@ -244,7 +244,7 @@ if sys.platform == "win32":
             os.rename(temporary_path, path)
             raise
 
-    def enter_directory(path: StrPath, /) -> None:
+    def change_directory(path: StrPath, /) -> None:
         _retry_while_busy(lambda: os.chdir(path), path)
 
     def copy_permissions(source: StrPath, descriptor: int) -> None:
@@ -255,7 +255,7 @@ if sys.platform == "win32":
             os.fspath(source), _DACL_SECURITY_INFORMATION, security, len(security), needed
         ):
             return
-        handle = _reopen(msvcrt.get_osfhandle(descriptor), _WRITE_ACL, _FILE_SHARE_ALL, 0)
+        handle = _reopen(msvcrt.get_osfhandle(descriptor), _WRITE_DAC_ACCESS, _FILE_SHARE_ALL, 0)
         if handle != _INVALID_HANDLE:
             with _closing(handle):
                 _set_security(handle, _DACL_SECURITY_INFORMATION, security)

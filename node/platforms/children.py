@@ -246,7 +246,7 @@ for _ in range(50):
 
         def __init__(self, *, shares_terminal: bool, saves_data: bool) -> None:
             self._job = _windows_objects.create_job()
-            self.process_group_id = self.before_exec = None
+            self.process_group_id = self.preexec_fn = None
             # Suspend the child until it is in the job, or its own children could escape.
             self.creation_flags = _CREATE_SUSPENDED
             if not shares_terminal:
@@ -275,7 +275,7 @@ for _ in range(50):
             "__PYVENV_LAUNCHER__": sys.executable,
         }
 
-    def start_independent(
+    def start_outliving_parent(
         args: Sequence[str], *, has_console: bool = True, **options: Any
     ) -> subprocess.Popen[bytes]:
         # A hidden console, since each child of a process without a console would open a window.
@@ -288,7 +288,7 @@ for _ in range(50):
             return subprocess.Popen(args, creationflags=flags, **options)
 
     def _start_directory_remover(path: Path) -> subprocess.Popen[bytes]:
-        return start_independent(
+        return start_outliving_parent(
             [_BASE_PYTHON_EXECUTABLE, "-I", "-S", "-c", _REMOVE_DIRECTORY_SCRIPT, str(path)],
             has_console=False,
             stdin=subprocess.PIPE,
@@ -356,7 +356,7 @@ kill -s KILL 0
             script = _KILL_BY_PID_SCRIPT if shares_terminal else _KILL_GROUP_SCRIPT
             if saves_data:
                 script = _GRACEFUL_KILL_SCRIPT
-            self._needs_pid = saves_data and not shares_terminal
+            self._must_send_pid_to_watcher = saves_data and not shares_terminal
             self._watcher = _start_watcher(
                 script, "clustrio-watcher", in_new_session=shares_terminal
             )
@@ -364,7 +364,7 @@ kill -s KILL 0
             self.creation_flags = 0
             # The watcher only finds a child outside its group by its ID. Such a child sends the ID
             # itself, because this process could be killed before it has done so.
-            self.before_exec = self._send_own_pid if shares_terminal else None
+            self.preexec_fn = self._send_own_pid if shares_terminal else None
             assert self._watcher.stdin is not None
             #: A copy of the watcher's pipe, which `_disown_watchers` doesn't close.
             self._pid_pipe = os.fdopen(os.dup(self._watcher.stdin.fileno()), "wb", buffering=0)
@@ -375,7 +375,7 @@ kill -s KILL 0
 
         def attach(self, pid: int) -> None:
             with self._pid_pipe:
-                if self._needs_pid:
+                if self._must_send_pid_to_watcher:
                     self._pid_pipe.write(b"%d\n" % pid)
 
         def close(self) -> None:
@@ -391,7 +391,7 @@ kill -s KILL 0
     ) -> tuple[Sequence[str], Mapping[str, str] | None]:
         return args, environment
 
-    def start_independent(args: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+    def start_outliving_parent(args: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
         """Start a process that outlives this one and its terminal. The options are `Popen`'s."""
         return subprocess.Popen(args, start_new_session=True, **options)
 
@@ -405,7 +405,7 @@ kill -s KILL 0
 class Child(subprocess.Popen[bytes]):
     """A process from `start`. Once it is known to have exited, its descendants are killed."""
 
-    _killers: list[_ChildKiller]
+    _pending_tree_killer: list[_ChildKiller]
 
     def poll(self) -> int | None:
         code = super().poll()
@@ -431,7 +431,7 @@ class Child(subprocess.Popen[bytes]):
     def _kill_descendants(self) -> None:
         # `pop` is atomic, so only one thread closes the leash.
         with contextlib.suppress(IndexError):
-            self._killers.pop().close()
+            self._pending_tree_killer.pop().close()
 
 
 def start(
@@ -467,14 +467,14 @@ def start(
             # Keep ignoring SIGXFSZ, or `set_file_writes_blocked` would kill the child.
             restore_signals=shares_terminal,
             process_group=killer.process_group_id,
-            preexec_fn=killer.before_exec,
+            preexec_fn=killer.preexec_fn,
             creationflags=killer.creation_flags,
         )
-        child._killers = []
+        child._pending_tree_killer = []
         undo.callback(child.wait)
         undo.callback(child.kill)
         killer.attach(child.pid)
-        child._killers.append(killer)
+        child._pending_tree_killer.append(killer)
         undo.pop_all()
     return child
 

@@ -27,21 +27,21 @@ def _load_private_time_module() -> Any:
     return module
 
 
-_unfrozen_time: Final = _load_private_time_module()
+_unpatched_time_module: Final = _load_private_time_module()
 #: Before Python 3.13, `time.monotonic` advances in steps of 16 ms on Windows.
 _MONOTONIC_CLOCK_NAME: Final = "perf_counter" if sys.platform == "win32" else "monotonic"
 
 #: The compiled core's `now_ns` must read the same clock, because their values are compared.
-monotonic: Callable[[], float] = getattr(_unfrozen_time, _MONOTONIC_CLOCK_NAME)
-monotonic_ns: Callable[[], int] = getattr(_unfrozen_time, f"{_MONOTONIC_CLOCK_NAME}_ns")
+monotonic: Callable[[], float] = getattr(_unpatched_time_module, _MONOTONIC_CLOCK_NAME)
+monotonic_ns: Callable[[], int] = getattr(_unpatched_time_module, f"{_MONOTONIC_CLOCK_NAME}_ns")
 
 #: A monotonic clock that also advances while the machine is suspended.
-elapsed_ns: Callable[[], int]
+monotonic_with_suspend_ns: Callable[[], int]
 if sys.platform == "win32":
-    elapsed_ns = monotonic_ns
+    monotonic_with_suspend_ns = monotonic_ns
 else:
     # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC includes the time spent suspended.
-    elapsed_ns = partial(
+    monotonic_with_suspend_ns = partial(
         time.clock_gettime_ns, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     )
 

@@ -45,4 +45,6 @@ def start_detached(command: Sequence[str]) -> "subprocess.Popen[bytes]":
     Its standard input is a pipe. So is its standard output, which also carries its errors.
     """
     pipe = subprocess.PIPE
-    return children.start_independent(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)
+    return children.start_outliving_parent(
+        command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT
+    )

@@ -58,6 +58,6 @@ class _BufferedSystemRandom(SystemRandom):
         return super().randrange(start, stop, step)
 
 
-def new_generator() -> Random:
+def new_secure_rng() -> Random:
     """Return a generator whose numbers are suitable for passwords."""
     return _BufferedSystemRandom()

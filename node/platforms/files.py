@@ -27,7 +27,7 @@ CAN_REPLACE_OPEN_FILES: Final[bool] = sys.platform != "win32"
 CAN_SYNC_DIRECTORIES: Final[bool] = sys.platform != "win32"
 
 #: Windows ignores trailing dots and spaces, and a device name is reserved with any extension.
-_WINDOWS_SPECIAL_NAME: Final = re.compile(
+_INVALID_WINDOWS_NAME_PATTERN: Final = re.compile(
     r'[\x00-\x1f<>:"/\\|?*]|[. ]\Z'
     r"|\A(?:con|conin\$|conout\$|prn|aux|nul|(?:com|lpt)[0-9\xb9\xb2\xb3]) *(?:\.|\Z)",
     re.IGNORECASE,
@@ -53,7 +53,7 @@ if sys.platform == "win32":
     write_at = _windows_files.write_at
     replace = _windows_files.replace
     unlink = _windows_files.unlink
-    enter_directory = _windows_files.enter_directory
+    change_directory = _windows_files.change_directory
     sync = os.fsync
     sync_directory = _windows_files.sync_directory
     try_lock = _windows_files.try_lock
@@ -84,7 +84,7 @@ else:
     replace = os.rename
     #: Delete a file. Its name can be reused immediately, even if the file is still open.
     unlink = os.unlink
-    enter_directory = os.chdir
+    change_directory = os.chdir
 
     def _sync_through_drive_cache(descriptor: int, /) -> None:
         """Sync a file on macOS, where fsync leaves the data in the drive's cache."""
@@ -174,7 +174,7 @@ def size_of(path: StrPath) -> int:
     return os.stat(path).st_size
 
 
-def open_file_size(descriptor: int) -> int:
+def size_of_open_file(descriptor: int) -> int:
     """Return the size of an open file in bytes."""
     return os.fstat(descriptor).st_size
 
@@ -194,7 +194,7 @@ def matching_paths(pattern: str) -> list[str]:
 
 def is_valid_windows_file_name(name: str) -> bool:
     """Return whether Windows takes `name` for an ordinary file in the current directory."""
-    return _WINDOWS_SPECIAL_NAME.search(name) is None
+    return _INVALID_WINDOWS_NAME_PATTERN.search(name) is None
 
 
 def read_bytes(path: StrPath) -> bytes:

@@ -45,7 +45,7 @@ class SocketPoller(Protocol):
     """The interface of `Poller`. Only one thread may use an instance."""
 
     #: The descriptor that the compiled core may pass to `epoll_wait`, or -1.
-    epoll: int
+    epoll_fd: int
 
     @property
     def poll(self) -> Callable[[float], Events]:
@@ -54,7 +54,9 @@ class SocketPoller(Protocol):
     def watch(self, descriptor: int, *, writable: bool) -> None:
         """Start watching a socket."""
 
-    def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+    def change_watched_events(
+        self, descriptor: int, *, writable: bool, readable: bool = True
+    ) -> None:
         """Change the events that are watched for a socket."""
 
     def forget(self, descriptor: int, /) -> None:
@@ -140,7 +142,7 @@ class PortablePoller:
     thread first. Otherwise it would miss new sockets, and keep closed ones open.
     """
 
-    epoll = -1
+    epoll_fd = -1
 
     def __init__(self) -> None:
         self._poll = _WinsockSelectPoll()
@@ -170,9 +172,11 @@ class PortablePoller:
         """Start watching a socket."""
         if not self._masks:
             self._wakeup_event.set()
-        self.change(descriptor, writable=writable)
+        self.change_watched_events(descriptor, writable=writable)
 
-    def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+    def change_watched_events(
+        self, descriptor: int, *, writable: bool, readable: bool = True
+    ) -> None:
         """Change the events that are watched for a socket."""
         mask = (READABLE if readable else 0) | (WRITABLE if writable else 0)
         if self._masks.get(descriptor) != mask:
@@ -242,7 +246,7 @@ if sys.platform == "linux":
 
         def __init__(self) -> None:
             self._epoll = select.epoll()
-            self.epoll = self._epoll.fileno()
+            self.epoll_fd = self._epoll.fileno()
             self.poll = self._epoll.poll
             self.close = self._epoll.close
             self.forget = self._epoll.unregister
@@ -251,7 +255,9 @@ if sys.platform == "linux":
             """Start watching a socket."""
             self._epoll.register(descriptor, READABLE | (WRITABLE if writable else 0))
 
-        def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+        def change_watched_events(
+            self, descriptor: int, *, writable: bool, readable: bool = True
+        ) -> None:
             """Change the events that are watched for a socket."""
             self._epoll.modify(
                 descriptor, (READABLE if readable else 0) | (WRITABLE if writable else 0)
@@ -259,7 +265,7 @@ if sys.platform == "linux":
 
         async def wait(self) -> None:
             """Wait until there are events."""
-            await trio.lowlevel.wait_readable(self.epoll)
+            await trio.lowlevel.wait_readable(self.epoll_fd)
 
     if USES_LINUX_FEATURES:
         Poller = EpollPoller

@@ -254,10 +254,10 @@ def tune_allocator() -> None:
 
 def cgroup_memory_limit_bytes() -> int:
     """Return the process's tightest cgroup memory limit, or 0. May raise OSError."""
-    return cgroup_memory_limit_at_root(Path("/")) if sys.platform == "linux" else 0
+    return cgroup_limit_under_fs_root(Path("/")) if sys.platform == "linux" else 0
 
 
-def cgroup_memory_limit_at_root(root: Path) -> int:
+def cgroup_limit_under_fs_root(root: Path) -> int:
     """Return the tightest cgroup memory limit in a Linux file system tree, or 0."""
     limits: list[int] = []
     for line in _read_optional_file(root / "proc/self/cgroup").splitlines():

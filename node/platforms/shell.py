@@ -55,7 +55,7 @@ if sys.platform == "win32":
             [args[0], *(re.sub(r'["%!\0-\x1f]', "_", each) for each in args[1:])]
         )
 
-    def _was_signal_sent_to_children(signal_number: int) -> bool:
+    def _children_also_received_signal(signal_number: int) -> bool:
         return True
 
     def _as_exit_code(code: int) -> int:
@@ -84,7 +84,7 @@ else:
 
     resolve_untrusted_command = resolve_command_for_popen
 
-    def _was_signal_sent_to_children(signal_number: int) -> bool:
+    def _children_also_received_signal(signal_number: int) -> bool:
         """Return whether a signal came from the terminal, which also sends it to the children."""
         if signal_number not in _KEYBOARD_SIGNALS:
             return False
@@ -139,7 +139,7 @@ def run_in_foreground(args: Sequence[str], environment: Mapping[str, str]) -> in
         if child is None:
             pending_signals.append(signal_number)
         # A second Ctrl-C would abort the command's cleanup.
-        elif not _was_signal_sent_to_children(signal_number):
+        elif not _children_also_received_signal(signal_number):
             child.send_signal(signal_number)
 
     for signal_number in _FORWARDED_SIGNALS:

@@ -32,10 +32,10 @@ _KEEPALIVE_PROBES: Final = 3
 _ZERO_TIMEOUT_LINGER: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
 if sys.platform == "darwin":
-    _KEEPALIVE_IDLE: Final = socket.TCP_KEEPALIVE
+    _TCP_KEEPIDLE_OPTION: Final = socket.TCP_KEEPALIVE
 else:
     # OpenBSD and old versions of Windows only have system-wide keepalive settings.
-    _KEEPALIVE_IDLE: Final[int | None] = getattr(socket, "TCP_KEEPIDLE", None)
+    _TCP_KEEPIDLE_OPTION: Final[int | None] = getattr(socket, "TCP_KEEPIDLE", None)
 
 if sys.platform == "win32":
     import ctypes
@@ -45,7 +45,7 @@ if sys.platform == "win32":
 
     winsock: Final = ctypes.WinDLL("ws2_32", use_last_error=True)
 
-    _PLACEHOLDER_FAMILY: Final = socket.AF_INET
+    _PLACEHOLDER_SOCKET_FAMILY: Final = socket.AF_INET
     _SEND_MAX_BYTES: Final = 1 << 30
     _SEND_RETRY_S: Final = 0.001
     _SEND_CHUNK_BYTES: Final = 4 << 20
@@ -110,7 +110,10 @@ if sys.platform == "win32":
     async def start_child_with_sockets(
         command: list[str], passed: list[socket.socket]
     ) -> trio.Process:
-        """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
+        """Start a Python process that calls `receive_inherited_sockets`.
+
+        `stdout` also has its errors.
+        """
         # Sockets are shared with a process ID, which must not be that of a launcher.
         args, environment = children.bypass_venv_launcher(command, None)
         child = await trio.lowlevel.open_process(
@@ -130,7 +133,7 @@ if sys.platform == "win32":
                 await stdin.send_all(shares.encode())
         return child
 
-    def receive_passed() -> list[socket.socket]:
+    def receive_inherited_sockets() -> list[socket.socket]:
         """Return the sockets that `start_child_with_sockets` has passed to this process."""
         shares = sys.stdin.read().split()
         return [_prepare_inherited_socket(socket.fromshare(bytes.fromhex(each))) for each in shares]
@@ -157,7 +160,7 @@ if sys.platform == "win32":
             raise
         return trio.SocketStream(opened)
 
-    def allow_rebinding(listener: socket.socket) -> None:
+    def allow_address_reuse(listener: socket.socket) -> None:
         """Let a socket bind to a port that still has connections of an earlier listener.
 
         That is the default on Windows. SO_REUSEADDR would let two servers share a port, and
@@ -178,7 +181,7 @@ if sys.platform == "win32":
 else:
     import resource
 
-    _PLACEHOLDER_FAMILY: Final = socket.AF_UNIX
+    _PLACEHOLDER_SOCKET_FAMILY: Final = socket.AF_UNIX
     _PASSED_SOCKETS_ENV_VAR: Final = "CLUSTRIO_PASSED_SOCKETS"
 
     read = os.read
@@ -201,7 +204,10 @@ else:
     async def start_child_with_sockets(
         command: list[str], passed: list[socket.socket]
     ) -> trio.Process:
-        """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
+        """Start a Python process that calls `receive_inherited_sockets`.
+
+        `stdout` also has its errors.
+        """
         descriptors = [each.fileno() for each in passed]
         return await trio.lowlevel.open_process(
             command,
@@ -212,7 +218,7 @@ else:
             pass_fds=descriptors,
         )
 
-    def receive_passed() -> list[socket.socket]:
+    def receive_inherited_sockets() -> list[socket.socket]:
         """Return the sockets that `start_child_with_sockets` has passed to this process."""
         descriptors = os.environ.pop(_PASSED_SOCKETS_ENV_VAR).split()
         return [_prepare_inherited_socket(socket.socket(fileno=int(each))) for each in descriptors]
@@ -221,7 +227,7 @@ else:
         """Open a TCP connection, optionally from the local address `source`."""
         return await trio.open_tcp_stream(host, port, local_address=source)
 
-    def allow_rebinding(listener: socket.socket) -> None:
+    def allow_address_reuse(listener: socket.socket) -> None:
         """Let a socket bind to a port that still has connections of an earlier listener."""
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
@@ -262,7 +268,7 @@ def listen_tcp(host: str, port: int, backlog: int) -> socket.socket:
         family, address = found[0][0], str(found[0][4][0])
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
-        allow_rebinding(listener)
+        allow_address_reuse(listener)
         if family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.bind((address, port))
@@ -311,7 +317,7 @@ def accept(listener: socket.socket, family: int) -> socket.socket:
 # --- connections ---------------------------------------------------------------------------------
 
 
-def is_raw_socket(connection: socket.socket) -> bool:
+def allows_direct_descriptor_io(connection: socket.socket) -> bool:
     """Return whether a socket's data may be read and written directly via its descriptor."""
     return type(connection) is socket.socket
 
@@ -335,9 +341,9 @@ def set_tcp_options(connection: socket.socket, keepalive_s: int) -> None:
     with suppress(OSError):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, keepalive_s > 0)
-        if not keepalive_s or _KEEPALIVE_IDLE is None:
+        if not keepalive_s or _TCP_KEEPIDLE_OPTION is None:
             return
-        connection.setsockopt(socket.IPPROTO_TCP, _KEEPALIVE_IDLE, keepalive_s)
+        connection.setsockopt(socket.IPPROTO_TCP, _TCP_KEEPIDLE_OPTION, keepalive_s)
         if hasattr(socket, "TCP_KEEPINTVL"):
             interval_s = max(1, keepalive_s // _KEEPALIVE_PROBES)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
@@ -373,7 +379,7 @@ class PlaceholderSocket(socket.socket):
     """A socket that is always writable and never readable. It has no address to send data to."""
 
     def __init__(self) -> None:
-        super().__init__(_PLACEHOLDER_FAMILY, socket.SOCK_DGRAM)
+        super().__init__(_PLACEHOLDER_SOCKET_FAMILY, socket.SOCK_DGRAM)
 
 
 # --- names and systemd ---------------------------------------------------------------------------

@@ -40,7 +40,7 @@ else:
         return process.uids().effective
 
 
-def can_identify_peers() -> bool:
+def can_identify_peer_users() -> bool:
     """Return whether this system reports the owners of TCP sockets."""
     if USES_LINUX_FEATURES:
         return _sock_diag.can_identify_peers()

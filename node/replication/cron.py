@@ -26,7 +26,7 @@ class ReplicationCron:
         replication: ReplicationInterface,
     ) -> None:
         self._context = context
-        self._holds = holds
+        self._request_holds = holds
         self._output_limits = output_limits
         self._replication = replication
         #: These are monotonic times, so that pings continue if the system clock is set back.
@@ -56,7 +56,7 @@ class ReplicationCron:
         if (
             is_due
             and not self._replication.is_replica
-            and not self._holds.is_paused_for(_PAUSE_REASONS_WITHOUT_PINGS)
+            and not self._request_holds.is_paused_for(_PAUSE_REASONS_WITHOUT_PINGS)
         ):
             self._last_ping_ms = now_ms
             self._replication.append_to_stream(PING)

@@ -29,7 +29,7 @@ class Failover:
         self, context: NodeContext, holds: RequestHolds, replication: ReplicationInterface
     ) -> None:
         self._context = context
-        self._holds = holds
+        self._request_holds = holds
         self._replication = replication
         self.state = FailoverState.NONE
         self._target: tuple[str, int] | None = None
@@ -41,7 +41,7 @@ class Failover:
         self._target, self._is_forced = target, is_forced
         self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms if timeout_ms else None
         self.state = FailoverState.WAITING_FOR_SYNC
-        self._holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
+        self._request_holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
         self._context.log.notice(f"FAILOVER requested to {self._target_name}.")
         self._replication.request_acks()
         self.advance()
@@ -84,9 +84,9 @@ class Failover:
         ]
 
     def _is_caught_up(self, replica: ConnectedReplica) -> bool:
-        if self._holds.are_keys_locked:
+        if self._request_holds.are_keys_locked:
             return False  # A MIGRATE that started before the pause has yet to delete its keys.
-        return replica.raw_acked_offset >= self._replication.offset
+        return replica.acked_offset_or_minus_one >= self._replication.offset
 
     def _hand_over(self, target: tuple[str, int]) -> None:
         self.state = FailoverState.IN_PROGRESS
@@ -114,4 +114,4 @@ class Failover:
     def _finish(self) -> None:
         self.state = FailoverState.NONE
         self._replication.is_failing_over = False
-        self._holds.resume(_PAUSE_REASON)
+        self._request_holds.resume(_PAUSE_REASON)

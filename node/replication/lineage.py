@@ -19,7 +19,7 @@ from ..persistence.aof_positions import is_valid_offset
 from ..persistence.stored_history import HistoryRecord, parse_history_record
 
 
-class BranchShardInfo(Protocol):
+class ShardAndTermProvider(Protocol):
     """The facts about its shard that a cluster node needs to start a branch."""
 
     def shard_id(self) -> str: ...
@@ -86,7 +86,7 @@ class PrimaryHistoryReply(NamedTuple):
             self.history_record.encode(),
         )
 
-    def branch_starts_at_history(self, history: History) -> bool:
+    def is_branch_start_history(self, history: History) -> bool:
         """Return whether a copy has exactly the data from which the primary's branch started."""
         before = self.history_record.lineage[:-1]
         return includes_all_writes(before, history) and includes_all_writes(history, before)

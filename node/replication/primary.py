@@ -67,7 +67,7 @@ class ConnectedReplica(ClientFeature):
         #: Whether the replica supports replicated MIGRATING and IMPORTING marks.
         self.supports_slot_migration_state = False
         #: The major version that the replica reported. Only Valkey and Clustrio report one.
-        self.valkey_version = 0
+        self.valkey_major_version = 0
         #: Whether the replica only wants a snapshot, without the stream.
         self.is_rdb_only = False
         #: Whether the replica used the legacy SYNC command. It gets no FULLRESYNC line and sends no
@@ -77,7 +77,7 @@ class ConnectedReplica(ClientFeature):
         self.wants_snapshot_without_keys = False
         self.wants_functions = True
         #: The offset that the replica has acknowledged, or -1 until its first acknowledgment.
-        self.raw_acked_offset = -1
+        self.acked_offset_or_minus_one = -1
         #: The offset that the replica reports as synced to disk.
         self.fsynced_offset = -1
         self.last_ack_ms = 0
@@ -97,16 +97,16 @@ class ConnectedReplica(ClientFeature):
         return self.announced_ip or self.session.address.rpartition(":")[0].strip("[]")
 
     @property
-    def acked_offset(self) -> int:
+    def receiver_acked_offset(self) -> int:
         """The acknowledged offset as Redis reports it: 0 until the first acknowledgment."""
-        return max(0, self.raw_acked_offset)
+        return max(0, self.acked_offset_or_minus_one)
 
     @property
     def needs_valkey_format(self) -> bool:
         """Whether the replica can't read Redis' format for hashes with field TTLs."""
         # Only Clustrio supports marks, and it reads both formats.
         return (
-            self.valkey_version >= _VALKEY_RDB_FORMAT_MIN_VERSION
+            self.valkey_major_version >= _VALKEY_RDB_FORMAT_MIN_VERSION
             and not self.supports_slot_migration_state
         )
 
@@ -164,7 +164,7 @@ class ConnectedReplica(ClientFeature):
         self._stream_spool = None if self.is_rdb_only else Spool(spill)
         self.session.held_replication_bytes = 0
 
-    def feed(self, chunk: bytes) -> None:
+    def send_stream_chunk(self, chunk: bytes) -> None:
         """Send the next part of the stream."""
         session = self.session
         if (
@@ -185,7 +185,7 @@ class ConnectedReplica(ClientFeature):
                 session.held_replication_bytes = self._stream_spool.size_bytes
         elif self.state is ReplicaState.ONLINE:
             session.push(chunk)
-            if session.output_bytes > _SPOOL_OUTPUT_ABOVE_BYTES:
+            if session.buffered_output_bytes > _SPOOL_OUTPUT_ABOVE_BYTES:
                 self._on_output_backed_up(self)
 
     def start_spooling(self, spill: SpillFunction) -> None:

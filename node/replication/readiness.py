@@ -85,7 +85,7 @@ class Replica(Protocol):
     """The primary's view of a replica."""
 
     @property
-    def acked_offset(self) -> int: ...
+    def receiver_acked_offset(self) -> int: ...
 
 
 R = TypeVar("R", bound=Replica)
@@ -98,4 +98,4 @@ def eligible_successors(replicas: Iterable[R], requested_offset: int) -> list[R]
     enough, because a replica that is shutting down may stay connected while it saves its data, but
     won't respond to the request.
     """
-    return [replica for replica in replicas if replica.acked_offset >= requested_offset]
+    return [replica for replica in replicas if replica.receiver_acked_offset >= requested_offset]

@@ -16,7 +16,7 @@ from ...slots.history import History
 from ..data.propagation import encode_command
 from ..persistence.aof_positions import is_valid_offset
 from ..persistence.stored_history import HistoryRecord
-from ..version import VALKEY_VERSION
+from ..version import REPORTED_VALKEY_VERSION
 from .lineage import PrimaryHistoryReply, parse_primary_history_reply
 
 
@@ -72,7 +72,7 @@ class ReplicaHandshakeParams:
     #: one.
     node_id: str | None = None
     #: The node ID of the expected primary.
-    primary_id: str | None = None
+    expected_primary_id: str | None = None
     #: The replica's data history, if it may skip to the start of the primary's branch.
     history: History | None = None
 
@@ -107,7 +107,7 @@ class DurableReplicationHooks(Protocol):
     def expected_primary_id(self) -> str | None:
         """Return the node ID of the shard's primary, or None if it has none."""
 
-    def attach_options(self) -> tuple[bytes, ...]:
+    def replconf_attach_options(self) -> tuple[bytes, ...]:
         """Return the REPLCONF options to send before PSYNC. Raise LinkError without a primary."""
 
     def handle_attach_reply(self, answer: bytes) -> tuple[bytes, int] | None:
@@ -128,13 +128,13 @@ class DurableReplicationHooks(Protocol):
     def on_link_lost(self) -> None:
         """Handle the loss of the replication link."""
 
-    def on_data_flushed(self) -> None:
+    def on_data_dropped_for_full_sync(self) -> None:
         """Record that the data in memory was dropped to make room for a full sync."""
 
     def on_data_diverged(self) -> None:
         """Record that the data no longer matches the log, after a failed command or a flush."""
 
-    def current_ack(self) -> bytes:
+    def build_ack_command(self) -> bytes:
         """Return an ACK for the log written so far, or b"" if this replica can't
         acknowledge yet.
         """
@@ -163,7 +163,7 @@ MYID_UNAVAILABLE_ERRORS: Final = (b"NOPERM", b"ERR unknown command")
 
 def is_expected_primary(node_id: str, replica_info: ReplicaHandshakeParams) -> bool:
     """Return whether the node that responded is the expected primary."""
-    return node_id == replica_info.primary_id
+    return node_id == replica_info.expected_primary_id
 
 
 class Handshake:
@@ -177,7 +177,7 @@ class Handshake:
         is_failover: bool = False,
         member: DurableReplicationHooks | None = None,
     ) -> None:
-        self._replica_info = replica_info
+        self._params = replica_info
         self._resume_point = resume_point
         self._is_failover = is_failover
         self._durable_hooks = member
@@ -190,7 +190,7 @@ class Handshake:
         #: way.
         self.is_primary_id_unverified = False
 
-    def begin(self) -> bytes:
+    def build_first_command(self) -> bytes:
         """Return the first command to send."""
         self._pending_steps = [HandshakeStep.PING]
         return encode_command((b"PING",))
@@ -238,11 +238,11 @@ class Handshake:
         offer = self._primary_history_reply = parse_primary_history_reply(line[1:])
         if offer is None:
             raise LinkError(f"Unexpected reply to REPLCONF history: {_decode_line(line[:80])}")
-        history = self._replica_info.history
+        history = self._params.history
         if (
             history is not None
             and offer.branch_start_offset
-            and offer.branch_starts_at_history(history)
+            and offer.is_branch_start_history(history)
         ):
             self._resume_point = offer.replication_id, offer.branch_start_offset
             self._skipped_to_offset = offer.branch_start_offset - 1
@@ -265,14 +265,14 @@ class Handshake:
             self._pending_steps.insert(0, HandshakeStep.PRIMARY_ID)  # The ID is in the next line.
         elif line[:1] == b"-" and line[1:].startswith(MYID_UNAVAILABLE_ERRORS):
             self.is_primary_id_unverified = True
-        elif not is_expected_primary(_decode_line(line), self._replica_info):
+        elif not is_expected_primary(_decode_line(line), self._params):
             raise LinkError(
-                f"The node at this address is not the primary {self._replica_info.primary_id}: "
+                f"The node at this address is not the primary {self._params.expected_primary_id}: "
                 f"its reply to CLUSTER MYID is {_decode_line(line)}"
             )
 
     def _build_setup_commands(self) -> bytes:
-        info = self._replica_info
+        info = self._params
         commands: list[tuple[HandshakeStep, tuple[bytes, ...]]] = []
         if info.password is not None:
             login = (
@@ -287,7 +287,9 @@ class Handshake:
         capabilities = (b"eof", b"psync2", b"slot-marks")
         capa_args = [arg for name in capabilities for arg in (b"capa", name)]
         commands.append((HandshakeStep.CAPABILITIES, (b"REPLCONF", *capa_args)))
-        commands.append((HandshakeStep.VERSION, (b"REPLCONF", b"version", VALKEY_VERSION.encode())))
+        commands.append(
+            (HandshakeStep.VERSION, (b"REPLCONF", b"version", REPORTED_VALKEY_VERSION.encode()))
+        )
         if info.node_id is not None:
             commands.append(
                 (
@@ -297,9 +299,12 @@ class Handshake:
             )
         if self._durable_hooks is not None:
             commands.append(
-                (HandshakeStep.ATTACH, (b"REPLCONF", *self._durable_hooks.attach_options()))
+                (
+                    HandshakeStep.ATTACH,
+                    (b"REPLCONF", *self._durable_hooks.replconf_attach_options()),
+                )
             )
-        elif info.primary_id is not None:
+        elif info.expected_primary_id is not None:
             commands.append((HandshakeStep.PRIMARY_ID, (b"CLUSTER", b"MYID")))
         if info.node_id is not None:
             resume_point = b"%b:%d" % (self._resume_point or (b"?", -1))

@@ -25,7 +25,7 @@ from .primary import ConnectedReplica
 from .readiness import eligible_successors
 from .state import Replication
 
-SHUTDOWN_FAILED: Final = CommandError(b"ERR Errors trying to SHUTDOWN. Check logs.")
+SHUTDOWN_FAILED_ERROR: Final = CommandError(b"ERR Errors trying to SHUTDOWN. Check logs.")
 _PAUSE_REASON: Final = "shutdown"
 #: How long a former primary keeps running to redirect its clients.
 _REDIRECT_GRACE_PERIOD_MS: Final = 100
@@ -83,7 +83,7 @@ class Shutdown:
     ) -> None:
         self._context = context
         self._clients = clients
-        self._holds = holds
+        self._request_holds = holds
         self._process = process
         self._loading = loading
         self._persistence = persistence
@@ -95,7 +95,7 @@ class Shutdown:
         #: False if a MIGRATE was running at `_required_replica_offset`. It deletes its keys in
         #: spite of the pause.
         self._is_required_offset_final = True
-        self._redirects_until_ms = self._stop_permission_deadline_ms = 0
+        self._redirect_grace_deadline_ms = self._stop_permission_deadline_ms = 0
         #: The cluster, or None if cluster mode is disabled.
         self.cluster_hooks: ClusterShutdownHooks | None = None
         self._blocked_sessions: list[Session] = []
@@ -123,7 +123,7 @@ class Shutdown:
         self._options, cluster = options, self.cluster_hooks
         timeout_ms = self._context.config.shutdown_timeout * 1000
         self._required_replica_offset = self._replication.offset
-        needs_replicas = options.with_failover or self._holds.are_keys_locked
+        needs_replicas = options.with_failover or self._request_holds.are_keys_locked
         waits = self._lagging_replicas() or (needs_replicas and self._replication.replicas)
         needs_stop_permission = cluster is not None and not cluster.may_stop()
         if (
@@ -132,7 +132,7 @@ class Shutdown:
             or not (waits or needs_stop_permission)
             or self._loading.is_active
         ):
-            return self._finish()
+            return self._save_and_stop_process()
         self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms
         self._stop_permission_deadline_ms = (
             self._context.clock.unfrozen_now_ms + _STOP_PERMISSION_TIMEOUT_MS
@@ -160,9 +160,9 @@ class Shutdown:
         if is_time_left and self._must_wait():
             return
         try:
-            self._finish()
+            self._save_and_stop_process()
         except CommandError:
-            self._cancel()
+            self._undo_and_fail_waiting_clients()
 
     def _must_wait(self) -> bool:
         cluster, now_ms = self.cluster_hooks, self._context.clock.unfrozen_now_ms
@@ -171,7 +171,7 @@ class Shutdown:
             and not self._is_required_offset_final
             and not self._replication.is_replica
         ):
-            if self._holds.are_keys_locked:
+            if self._request_holds.are_keys_locked:
                 return True
             self._pause_writes()
         if cluster is None:
@@ -185,7 +185,7 @@ class Shutdown:
             if cluster.hand_over(
                 eligible_successors(self._replication.replicas, self._required_replica_offset)
             ):
-                self._redirects_until_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
+                self._redirect_grace_deadline_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
                 self._stop_permission_deadline_ms = now_ms + _STOP_PERMISSION_TIMEOUT_MS
                 return True
         if self._are_writes_paused:
@@ -193,7 +193,7 @@ class Shutdown:
         needs_stop_permission = (
             now_ms < self._stop_permission_deadline_ms and not cluster.may_stop()
         )
-        return needs_stop_permission or now_ms < self._redirects_until_ms
+        return needs_stop_permission or now_ms < self._redirect_grace_deadline_ms
 
     def _pause_writes(self) -> None:
         """Pause writes and request the replicas' offsets."""
@@ -202,53 +202,53 @@ class Shutdown:
             # `eligible_successors()`.
             self._replication.request_acks()
         self._required_replica_offset, self._are_writes_paused = self._replication.offset, True
-        self._is_required_offset_final = not self._holds.are_keys_locked
+        self._is_required_offset_final = not self._request_holds.are_keys_locked
         self._replication.request_acks()
-        self._holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
+        self._request_holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
 
     def _resume_writes(self) -> None:
         self._are_writes_paused = False
-        self._holds.resume(_PAUSE_REASON)
+        self._request_holds.resume(_PAUSE_REASON)
 
     def abort(self) -> bool:
         """Abort the shutdown. Return False if none is in progress."""
         if self._deadline_ms is None:
             return False
         self._context.log.notice("Shutdown manually aborted.")
-        self._cancel()
+        self._undo_and_fail_waiting_clients()
         return True
 
-    def _cancel(self) -> None:
+    def _undo_and_fail_waiting_clients(self) -> None:
         self._deadline_ms = None
         self._resume_writes()
         if self.cluster_hooks is not None:
             self.cluster_hooks.set_stopping(is_stopping=False)
         for session in list(self._blocked_sessions):
-            self._clients.unpark(session, SHUTDOWN_FAILED)
+            self._clients.unpark(session, SHUTDOWN_FAILED_ERROR)
 
     def _lagging_replicas(self) -> list[ConnectedReplica]:
         return [
             replica
             for replica in self._replication.replicas
-            if replica.acked_offset < self._required_replica_offset
+            if replica.receiver_acked_offset < self._required_replica_offset
         ]
 
-    def _finish(self) -> bool:
+    def _save_and_stop_process(self) -> bool:
         options = self._options
         owns_slots = self.cluster_hooks is not None and self.cluster_hooks.owns_slots()
         if owns_slots and options.fails_if_serving_slots and not options.is_forced:
             self._context.log.warning("It is not safe to shut down: this node serves slots.")
-            raise SHUTDOWN_FAILED
+            raise SHUTDOWN_FAILED_ERROR
         self._log_replica_status()
         if not self._persistence.files.prepare_shutdown(options.save, options.is_forced):
             self._context.log.warning(
                 "Errors trying to shut down the server. Check the logs for more information."
             )
-            raise SHUTDOWN_FAILED
+            raise SHUTDOWN_FAILED_ERROR
         self._deadline_ms = None
         # The process exits shortly. Until then, neither clients nor a primary may change the data
         # that was just saved, and a replica must not appear to be a valid successor.
-        self._holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
+        self._request_holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
         self._process.stop(0)
         return True
 
@@ -263,7 +263,7 @@ class Shutdown:
             )
             log.notice(
                 f"Lagging replica {replication.replica_log_name(replica)} reported offset "
-                f"{self._required_replica_offset - replica.acked_offset} behind master, "
+                f"{self._required_replica_offset - replica.receiver_acked_offset} behind master, "
                 f"lag={lag_s}, state={replica.info_state}."
             )
         if count := len(replication.replicas):

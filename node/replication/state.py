@@ -31,7 +31,7 @@ from ..protocol_events import SyncStep
 from .backlog import Backlog
 from .cron import PING, ReplicationCron
 from .failover import Failover
-from .lineage import BranchShardInfo, Lineage, PrimaryHistoryReply
+from .lineage import Lineage, PrimaryHistoryReply, ShardAndTermProvider
 from .primary import ConnectedReplica, ReplicaState, SnapshotSender
 from .psync import ReplicationIds, can_partial_resync
 from .rejections import ReplicationChecks
@@ -68,7 +68,7 @@ class Replication:
     ) -> None:
         self._context = context
         self._persistence = persistence
-        self._snapshots = snapshots
+        self._snapshot_scheduler = snapshots
         self._blocked_clients = blocked
         self._leases = leases
         self._effects = context.keyspace.effects
@@ -81,9 +81,9 @@ class Replication:
         self.backlog: Backlog | None = None
         self.lineage = Lineage()
         #: None outside a cluster, where nodes keep no data history.
-        self.branch_shard_info: BranchShardInfo | None = None
+        self.shard_and_term_provider: ShardAndTermProvider | None = None
         #: The value of `Effects.dirty` up to which the offset accounts for writes without a stream.
-        self._dirty_counted_in_offset = 0
+        self._dirty_at_last_offset_update = 0
         self._command_encoder = CommandStream(PropagationTarget.REPLICAS)
         self.replicas: list[ConnectedReplica] = []
         self._no_replicas_since_ms = context.clock.unfrozen_now_ms
@@ -143,7 +143,7 @@ class Replication:
         return self.durable_hooks is not None
 
     @property
-    def ignores_disk_errors(self) -> bool:
+    def replicates_despite_aof_errors(self) -> bool:
         """Whether this node keeps applying its primary's writes if it can't write its AOF."""
         is_enabled = self._context.config.replica_ignore_disk_write_errors
         return is_enabled and self.is_replica and not self.is_durable_member
@@ -185,7 +185,8 @@ class Replication:
     def count_acked_replicas(self, offset: int) -> int:
         """Return the number of replicas that have acknowledged `offset`."""
         return sum(
-            replica.is_online and replica.raw_acked_offset >= offset for replica in self.replicas
+            replica.is_online and replica.acked_offset_or_minus_one >= offset
+            for replica in self.replicas
         )
 
     def count_fsynced_replicas(self, offset: int) -> int:
@@ -219,10 +220,14 @@ class Replication:
     def add_unstreamed_writes_to_offset(self) -> None:
         """Advance the offset of a cluster primary that has no stream by its number of changes."""
         context = self._context
-        if self.backlog is not None or self.branch_shard_info is None or context.clock.is_loading:
+        if (
+            self.backlog is not None
+            or self.shard_and_term_provider is None
+            or context.clock.is_loading_data
+        ):
             return
-        growth, self._dirty_counted_in_offset = (
-            self._effects.dirty - self._dirty_counted_in_offset,
+        growth, self._dirty_at_last_offset_update = (
+            self._effects.dirty - self._dirty_at_last_offset_update,
             self._effects.dirty,
         )
         if growth > 0 and not context.keyspace.is_replica:
@@ -235,7 +240,7 @@ class Replication:
 
     def history_record(self) -> HistoryRecord | None:
         """Return the history to store with the data, or None if there is no exact one."""
-        if self.branch_shard_info is None or self.is_data_ahead_of_offset:
+        if self.shard_and_term_provider is None or self.is_data_ahead_of_offset:
             return None
         self.add_unstreamed_writes_to_offset()
         return self.lineage.history_record
@@ -249,7 +254,7 @@ class Replication:
         if not (self.is_data_ahead_of_offset or self._effects.has_undelivered_commands):
             return self.stream_position(), self.history_record()
         lineage = self.lineage
-        if self.branch_shard_info is None or not lineage.shard_id:
+        if self.shard_and_term_provider is None or not lineage.shard_id:
             return None, None
         self.add_unstreamed_writes_to_offset()
         term, branch = last_tip(lineage.branch_tips)[:2], branch_id_of(self.new_replid())
@@ -259,24 +264,30 @@ class Replication:
     def begin_history_branch(self) -> None:
         """Attribute this primary's next writes to its replication ID, in its current term."""
         lineage = self.lineage
-        if self.branch_shard_info is None:
+        if self.shard_and_term_provider is None:
             return
-        if lineage.shard_id != self.branch_shard_info.shard_id():
+        if lineage.shard_id != self.shard_and_term_provider.shard_id():
             # The rank that the data had in another shard means nothing in this one.
-            lineage.replace_history(HistoryRecord(self.branch_shard_info.shard_id()))
+            lineage.replace_history(HistoryRecord(self.shard_and_term_provider.shard_id()))
             if self._context.keyspace.key_count():
                 lineage.add_writes_of_unknown_origin(1, branch_id_of(self.new_replid()))
                 self.offset = self.offset or int(self.backlog is None)
-        lineage.continue_on_branch(self.branch_shard_info.term(), branch_id_of(self.ids.replid))
+        lineage.continue_on_branch(
+            self.shard_and_term_provider.term(), branch_id_of(self.ids.replid)
+        )
         lineage.branch_start_offset = self.offset
         self._command_encoder.reset_selected_database()
 
     def move_branch_to_current_term(self) -> None:
         """Move this primary's branch to its current term, or start a new one if it has writes."""
         self.add_unstreamed_writes_to_offset()
-        if self.branch_shard_info is None or self.is_replica or self._context.clock.is_loading:
+        if (
+            self.shard_and_term_provider is None
+            or self.is_replica
+            or self._context.clock.is_loading_data
+        ):
             return
-        if self.branch_shard_info.term() <= last_tip(self.lineage.branch_tips)[:2]:
+        if self.shard_and_term_provider.term() <= last_tip(self.lineage.branch_tips)[:2]:
             return
         if self.lineage.has_current_branch_writes or self.replicas:
             self.change_replid()
@@ -302,8 +313,8 @@ class Replication:
         """Return the data's history, or None if it doesn't belong to this node's shard."""
         self.add_unstreamed_writes_to_offset()
         is_ours = (
-            self.branch_shard_info is not None
-            and self.lineage.shard_id == self.branch_shard_info.shard_id()
+            self.shard_and_term_provider is not None
+            and self.lineage.shard_id == self.shard_and_term_provider.shard_id()
         )
         return self.lineage.history if is_ours else None
 
@@ -331,7 +342,7 @@ class Replication:
         if self.backlog is not None:
             self.backlog.append(chunk)
         for replica in self.replicas:
-            replica.feed(chunk)
+            replica.send_stream_chunk(chunk)
 
     def request_acks(self) -> None:
         """Request acknowledgments from all replicas."""
@@ -358,7 +369,7 @@ class Replication:
         """Like `ensure_backlog`, but distinguish the data from all its states without a stream."""
         if self.backlog is None and not self.is_replica:
             self.add_unstreamed_writes_to_offset()
-            if self.branch_shard_info is None:
+            if self.shard_and_term_provider is None:
                 self.change_replid()
             elif self.lineage.last_write_offset:
                 # Expirations and evictions aren't counted as changes.
@@ -444,7 +455,7 @@ class Replication:
         if self._snapshot_sender is not None:
             self._snapshot_sender.request_snapshot()
 
-    def start_snapshot(
+    def on_full_sync_snapshot_started(
         self, replicas: list[ConnectedReplica], spill: SpillFunction = no_spill
     ) -> None:
         """Start a snapshot of the current data for these replicas."""
@@ -461,7 +472,7 @@ class Replication:
         """Process an acknowledgment of `offset` and, optionally, of the offset synced to disk."""
         now_ms = self._context.clock.unfrozen_now_ms
         replica.last_ack_ms = now_ms
-        replica.raw_acked_offset = max(replica.raw_acked_offset, offset)
+        replica.acked_offset_or_minus_one = max(replica.acked_offset_or_minus_one, offset)
         if synced_offset is not None:
             replica.fsynced_offset = max(replica.fsynced_offset, synced_offset)
         if replica.state is ReplicaState.WAITS_FOR_ACK:
@@ -488,7 +499,7 @@ class Replication:
             replica.session.close(after_reply=False)
 
     def _on_replica_output_backed_up(self, replica: ConnectedReplica) -> None:
-        replica.start_spooling(self._snapshots.spill_to_disk)
+        replica.start_spooling(self._snapshot_scheduler.spill_to_disk)
         if self._snapshot_sender is not None:
             self._snapshot_sender.send_spooled_stream(replica)
 
@@ -606,8 +617,8 @@ class Replication:
             self.last_primary_io_ms = now_ms
             self.was_link_ever_up = True
             self._sync_state = ReplicaDataState.IN_SYNC
-            if self.branch_shard_info is not None:
-                self.lineage.assign_to_shard(self.branch_shard_info.shard_id())
+            if self.shard_and_term_provider is not None:
+                self.lineage.assign_to_shard(self.shard_and_term_provider.shard_id())
             self._context.observers.notify(SyncStep.LINK_UP)
 
     def on_partial_resync(self, result: PartialResync) -> None:
@@ -628,8 +639,10 @@ class Replication:
                 result.primary_history.lineage,
                 written_offset,
             )
-        elif self.branch_shard_info is not None:
-            lineage.continue_on_branch(self.branch_shard_info.term(), branch_id_of(self.ids.replid))
+        elif self.shard_and_term_provider is not None:
+            lineage.continue_on_branch(
+                self.shard_and_term_provider.term(), branch_id_of(self.ids.replid)
+            )
         self.ensure_backlog()
 
     def on_stream_applied(self, chunk: bytes, written_bytes: int) -> None:
@@ -649,25 +662,27 @@ class Replication:
         self._sync_state = ReplicaDataState.SYNCING
         self.lineage.replace_history(HistoryRecord())
 
-    def sending_primary_lineage(self, resync: FullResync) -> History:
+    def full_sync_source_lineage(self, resync: FullResync) -> History:
         """Return the lineage of the primary that is sending a snapshot."""
         if resync.primary_history is not None:
             return resync.primary_history.lineage
-        term = NO_TERM if self.branch_shard_info is None else self.branch_shard_info.term()
+        term = (
+            NO_TERM if self.shard_and_term_provider is None else self.shard_and_term_provider.term()
+        )
         return with_branch((), term, branch_id_of(resync.replid))
 
-    def on_full_sync(self, resync: FullResync, database: int = 0) -> None:
+    def on_full_sync_loaded(self, resync: FullResync, database: int = 0) -> None:
         """Handle a loaded snapshot, which was taken with `database` selected in the stream."""
         self._sync_state, self.is_data_ahead_of_offset = ReplicaDataState.RESUMABLE, False
-        loaded = self._persistence.loaded_history
-        if self.branch_shard_info is not None and loaded.has_stored_history:
+        loaded = self._persistence.loaded_history_reader
+        if self.shard_and_term_provider is not None and loaded.has_stored_history:
             self.lineage.replace_history(loaded.record)
-        elif self.branch_shard_info is not None:
+        elif self.shard_and_term_provider is not None:
             # The offset of a Redis primary is 0 if its data is older than its stream.
             offset = max(resync.offset, min(1, self._context.keyspace.key_count()))
-            lineage = self.sending_primary_lineage(resync)
+            lineage = self.full_sync_source_lineage(resync)
             self.lineage.replace_history(
-                HistoryRecord(self.branch_shard_info.shard_id(), offset, lineage)
+                HistoryRecord(self.shard_and_term_provider.shard_id(), offset, lineage)
             )
         if self.durable_hooks is not None:
             self.durable_hooks.on_full_sync_loaded(resync.offset)

@@ -58,7 +58,7 @@ class AckWaits:
     def wait(self, session: Session, required_replicas: int, timeout_ms: int) -> bytes:
         """Implement WAIT: reply, now or later, with how many replicas have the client's writes."""
         ack_wait = _AckWait(session, session.last_write_offset, None, 0, required_replicas)
-        return self._begin(ack_wait, timeout_ms)
+        return self._reply_or_block(ack_wait, timeout_ms)
 
     def wait_aof(
         self, session: Session, required_local: int, required_replicas: int, timeout_ms: int
@@ -70,7 +70,7 @@ class AckWaits:
         ack_wait = _AckWait(
             session, session.last_write_offset, position, required_local, required_replicas
         )
-        return self._begin(ack_wait, timeout_ms)
+        return self._reply_or_block(ack_wait, timeout_ms)
 
     @property
     def healthy_replica_count(self) -> int:
@@ -95,16 +95,19 @@ class AckWaits:
         """
         count = max(self.healthy_replica_count, count_min)
         ack_wait = _AckWait(session, self._replication.offset, None, 0, count, build_reply)
-        return self._begin(ack_wait, timeout_ms)
+        return self._reply_or_block(ack_wait, timeout_ms)
 
-    def _begin(self, ack_wait: _AckWait, timeout_ms: int) -> bytes:
+    def _reply_or_block(self, ack_wait: _AckWait, timeout_ms: int) -> bytes:
         session = ack_wait.session
         if self._is_satisfied(ack_wait) or not session.may_block:
-            return self._reply(ack_wait)
+            return self._end_wait_and_reply(ack_wait)
         self._pending_waits.append(ack_wait)
         deadline_ms = self._context.clock.now_ms + timeout_ms if timeout_ms else None
         wait = Wait(
-            "wait", deadline_ms, lambda: self._reply(ack_wait), lambda: self._remove_wait(ack_wait)
+            "wait",
+            deadline_ms,
+            lambda: self._end_wait_and_reply(ack_wait),
+            lambda: self._remove_wait(ack_wait),
         )
         reply = self._clients.park(session, wait)
         self._replication.request_acks()
@@ -125,7 +128,7 @@ class AckWaits:
         local, replicas = self._ack_counts(ack_wait)
         return local >= ack_wait.required_local_fsyncs and replicas >= ack_wait.required_replicas
 
-    def _reply(self, ack_wait: _AckWait) -> bytes:
+    def _end_wait_and_reply(self, ack_wait: _AckWait) -> bytes:
         # Unregister first, because building the reply can have side effects that end all waits.
         self._remove_wait(ack_wait)
         if ack_wait.build_reply is not None:
@@ -146,7 +149,7 @@ class AckWaits:
             if ack_wait not in self._pending_waits:
                 continue
             if self._is_satisfied(ack_wait):
-                self._clients.unpark(ack_wait.session, self._reply(ack_wait))
+                self._clients.unpark(ack_wait.session, self._end_wait_and_reply(ack_wait))
             elif ack_wait.required_local_fsyncs and is_aof_off:
                 self._clients.unpark(ack_wait.session, NO_LOCAL_AOF_ERROR)
 

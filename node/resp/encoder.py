@@ -25,10 +25,10 @@ ONE: Final = b":1\r\n"
 EMPTY_ARRAY: Final = b"*0\r\n"
 
 #: Encodes a tuple of bytes as an array of bulk strings. Implemented in C.
-pack_bulks: Final[Callable[[tuple[bytes, ...]], bytes]] = cast("Any", pack_command)
+pack_bulk_array: Final[Callable[[tuple[bytes, ...]], bytes]] = cast("Any", pack_command)
 
-#: Strings of this size are passed to the AOF and to replicas by reference. `pack_bulks` would make
-#: three copies of them.
+#: Strings of this size are passed to the AOF and to replicas by reference. `pack_bulk_array` would
+#: make three copies of them.
 LARGE_STRING_BYTES: Final = 1 << 20
 
 _BYTES_TYPE_SET: Final = {bytes}
@@ -36,15 +36,15 @@ _SEQUENCE_TYPES: Final = (list, tuple)
 _CR, _LF = CRLF
 #: RESP integers are signed 64-bit values.
 _INT64_LIMIT: Final = 1 << 63
-_PRECOMPUTED_TABLE_SIZE = 1024
-_ENCODED_INTEGERS: Final = [b":%d\r\n" % number for number in range(_PRECOMPUTED_TABLE_SIZE)]
+_PRECOMPUTED_NUMBER_COUNT = 1024
+_ENCODED_INTEGERS: Final = [b":%d\r\n" % number for number in range(_PRECOMPUTED_NUMBER_COUNT)]
 #: Indexed by the length of a bulk string; building this prefix is the slowest part of a GET reply.
-_BULK_PREFIXES: Final = [b"$%d\r\n" % length for length in range(_PRECOMPUTED_TABLE_SIZE)]
+_BULK_PREFIXES: Final = [b"$%d\r\n" % length for length in range(_PRECOMPUTED_NUMBER_COUNT)]
 
 
 def integer(number: int) -> bytes:
     """Encode an integer."""
-    if 0 <= number < _PRECOMPUTED_TABLE_SIZE:
+    if 0 <= number < _PRECOMPUTED_NUMBER_COUNT:
         return _ENCODED_INTEGERS[number]
     return b":%d\r\n" % number
 
@@ -52,7 +52,7 @@ def integer(number: int) -> bytes:
 def bulk(data: bytes | bytearray) -> bytes:
     """Encode a bulk string."""
     length = len(data)
-    if length < _PRECOMPUTED_TABLE_SIZE:
+    if length < _PRECOMPUTED_NUMBER_COUNT:
         return _BULK_PREFIXES[length] + data + CRLF
     return b"".join((b"$%d\r\n" % length, data, CRLF))
 
@@ -66,13 +66,13 @@ def has_large_string(parts: Iterable[bytes]) -> bool:
 def bulk_array_chunks(items: Sequence[bytes]) -> list[bytes]:
     """Encode an array of bulk strings as pieces, without copying any large string."""
     if not has_large_string(items):
-        return [pack_bulks(tuple(items))]
+        return [pack_bulk_array(tuple(items))]
     chunks = [b"*%d\r\n" % len(items)]
     for item in items:
         if type(item) is bytes:
             chunks += b"$%d\r\n" % len(item), item, CRLF
         else:
-            chunks.append(pack_bulks((item,)).removeprefix(b"*1\r\n"))
+            chunks.append(pack_bulk_array((item,)).removeprefix(b"*1\r\n"))
     return chunks
 
 
@@ -114,7 +114,7 @@ def array_header(count: int) -> bytes:
 
 def bulk_array(items: Sequence[bytes]) -> bytes:
     """Encode an array of bulk strings in C, for commands like LRANGE, SMEMBERS and KEYS."""
-    return pack_bulks(tuple(items)) if items else EMPTY_ARRAY
+    return pack_bulk_array(tuple(items)) if items else EMPTY_ARRAY
 
 
 def bulks_without_array_header(items: Iterable[bytes]) -> bytes:

@@ -1,8 +1,8 @@
 """The slow request parser, which implements all of the protocol's rules and error messages.
 
 It handles inline commands, unusual framing, requests from unauthenticated clients, and anything
-that the fast parser rejects. Both parsers have the same interface: `feed` accepts bytes, and `gets`
-returns the next command, or `False` if more input is needed.
+that the fast parser rejects. Both parsers have the same interface: `feed` accepts bytes, and
+`next_request` returns the next command, or `False` if more input is needed.
 """
 
 import re
@@ -16,13 +16,13 @@ ARGUMENTS_MAX: Final = 1024 * 1024
 UNAUTHENTICATED_ARGUMENTS_MAX: Final = 10
 UNAUTHENTICATED_BULK_MAX_BYTES: Final = 16384
 
-_ESCAPES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
+_BYTE_BY_ESCAPE_LETTER: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 #: Splits a line that has no quotes. In Redis, some whitespace characters are skipped between
 #: arguments but don't terminate an argument.
 _FIND_UNQUOTED_ARGS: Final = re.compile(rb"[^ \n\r\t\v\f\0][^ \n\r\t\0]*").findall
 #: PERFORMANCE: unauthenticated clients can send lines of up to 64 KB, so splitting must run in C
 #: and in linear time. No part of this pattern can match the same bytes in more than one way.
-_FIND_ARGS: Final = re.compile(
+_FIND_INLINE_ARGS: Final = re.compile(
     rb"""
     (?! [ \n\r\t\v\f\0] | \Z )
     ( [^ \n\r\t\0"']*+ )
@@ -58,7 +58,7 @@ def split_inline(line: bytes) -> list[bytes] | None:
     if b'"' not in line and b"'" not in line:
         return _FIND_UNQUOTED_ARGS(line)
     args: list[bytes] = []
-    for found in _FIND_ARGS(line):
+    for found in _FIND_INLINE_ARGS(line):
         bare, double_quoted, single_quoted, stray = found.groups()
         if stray is not None:
             return None
@@ -72,7 +72,7 @@ def split_inline(line: bytes) -> list[bytes] | None:
 
 def _unescape(found: re.Match[bytes]) -> bytes:
     code = found[1]
-    return bytes((int(code[1:], 16),)) if len(code) == 3 else _ESCAPES.get(code, code)
+    return bytes((int(code[1:], 16),)) if len(code) == 3 else _BYTE_BY_ESCAPE_LETTER.get(code, code)
 
 
 class ExactParser:
@@ -133,7 +133,7 @@ class ExactParser:
             del self._buffer[: self._position]
             self._position = 0
 
-    def gets(self, bulk_max_bytes: int) -> list[bytes] | Literal[False]:
+    def next_request(self, bulk_max_bytes: int) -> list[bytes] | Literal[False]:
         """Return the next request, which may be an empty list, or False if it's incomplete."""
         if not self._remaining_args:
             if self._position >= len(self._buffer):

@@ -26,7 +26,7 @@ from typing import Any, Final
 import hiredis
 
 from ..errors import ProtocolError
-from .encoder import pack_bulks
+from .encoder import pack_bulk_array
 from .exact_parser import ExactParser
 
 FIND_LARGE_ARRAY_HEADER: Final = re.compile(rb"\*\d{5}").search
@@ -57,8 +57,8 @@ NOT_ENOUGH_DATA: Final = object()
 #: if it's between requests.
 _BOUNDARY_PROBE_BYTES: Final = b":7\r\n"
 _BOUNDARY_PROBE_VALUE: Final = 7
-_NO_PARSER: Final[Any] = None
-_JOIN: Final = b"".join
+_FAST_PARSER_NOT_CREATED: Final[Any] = None
+_JOIN_BYTES: Final = b"".join
 _CRLF: Final = b"\r\n"
 #: The framing overhead of a bulk string, by its length; also that of an array, by its count.
 _FRAMING_OVERHEADS: Final = [len(b"$%d\r\n\r\n" % length) for length in range(1024)]
@@ -80,9 +80,9 @@ class RequestStream:
 
     __slots__ = (
         "_bulk_max_bytes",
+        "_fast_parser_gets",
+        "_fast_parser_has_data",
         "_feed_fast_parser",
-        "_gets",
-        "_has_data",
         "exact_parser",
         "has_unparsed_input",
         "held_input",
@@ -104,7 +104,7 @@ class RequestStream:
         self.protocol_error: ProtocolError | None = None
         self.has_unparsed_input = False
         # The core does the parsing for most clients, so create the fast parser lazily.
-        self._feed_fast_parser: Callable[[bytes], None] = _NO_PARSER
+        self._feed_fast_parser: Callable[[bytes], None] = _FAST_PARSER_NOT_CREATED
         if is_unauthenticated:
             self.exact_parser = ExactParser(is_unauthenticated)
 
@@ -128,8 +128,8 @@ class RequestStream:
         """Reset the fast parser."""
         reader: Any = hiredis.Reader(notEnoughData=NOT_ENOUGH_DATA)
         self._feed_fast_parser = reader.feed
-        self._gets = reader.gets
-        self._has_data = reader.has_data
+        self._fast_parser_gets = reader.gets
+        self._fast_parser_has_data = reader.has_data
 
     def parse_requests(self, data: bytes) -> list[Request]:
         """Add input from the socket, and return the complete requests."""
@@ -144,17 +144,17 @@ class RequestStream:
             data, _HEADER_PREFIX_BYTES
         ):
             return self._read_with_exact_parser(data)
-        if self._feed_fast_parser is _NO_PARSER:
+        if self._feed_fast_parser is _FAST_PARSER_NOT_CREATED:
             self._reset_fast_parser()
         self._feed_fast_parser(data)
         try:
-            request = self._gets()
-            if not self._has_data() and data[-1] == _LF:
+            request = self._fast_parser_gets()
+            if not self._fast_parser_has_data() and data[-1] == _LF:
                 # Most clients wait for each reply, so most reads contain a single request. Its
                 # length proves that the arguments were bulk strings, since a simple string would be
                 # shorter.
                 arg_count = len(request)
-                if 6 * arg_count + 4 <= len(data) - len(_JOIN(request)) <= 10 * arg_count + 4:
+                if 6 * arg_count + 4 <= len(data) - len(_JOIN_BYTES(request)) <= 10 * arg_count + 4:
                     return [request]
         except FAST_PARSER_ERRORS:
             return self._fall_back_to_exact_parser([], data)
@@ -162,7 +162,7 @@ class RequestStream:
             return self._fall_back_to_exact_parser([], data)
         requests: list[Request] = [request]
         try:
-            requests.extend(iter(self._gets, NOT_ENOUGH_DATA))
+            requests.extend(iter(self._fast_parser_gets, NOT_ENOUGH_DATA))
         except FAST_PARSER_ERRORS:
             return self._fall_back_to_exact_parser(requests, data)
         if not self._is_at_request_boundary(data):
@@ -176,11 +176,11 @@ class RequestStream:
     def _is_at_request_boundary(self, data: bytes) -> bool:
         """Return whether the fast parser has consumed all input and is between requests."""
         # The parser also consumes a lone type byte, so check that the data ends with a line break.
-        if self._has_data() or data[-1] != _LF:
+        if self._fast_parser_has_data() or data[-1] != _LF:
             return False
         self._feed_fast_parser(_BOUNDARY_PROBE_BYTES)
         try:
-            return bool(self._gets() == _BOUNDARY_PROBE_VALUE)
+            return bool(self._fast_parser_gets() == _BOUNDARY_PROBE_VALUE)
         except FAST_PARSER_ERRORS:
             return False
 
@@ -210,7 +210,7 @@ class RequestStream:
         parser.feed(data)
         requests: list[Request] = []
         try:
-            while (request := parser.gets(self._bulk_max_bytes)) is not False:
+            while (request := parser.next_request(self._bulk_max_bytes)) is not False:
                 requests.append(request)
         except ProtocolError as failure:
             self.protocol_error = failure
@@ -225,7 +225,7 @@ class RequestStream:
         self.has_unparsed_input = False
         requests: list[Request] = []
         try:
-            while (request := parser.gets(self._bulk_max_bytes)) is not False:
+            while (request := parser.next_request(self._bulk_max_bytes)) is not False:
                 requests.append(request)
                 if self.is_unauthenticated:
                     self.has_unparsed_input = True
@@ -287,8 +287,8 @@ def _are_bulk_string_arrays(requests: list[Request], data: bytes) -> bool:
             len(requests) <= _VERIFY_BY_REENCODE_MAX_REQUESTS
             and len(data) <= _VERIFY_BY_REENCODE_MAX_BYTES
         ):
-            return _JOIN([pack_bulks(tuple(request)) for request in requests]) == data
-        _JOIN(chain.from_iterable(requests))
+            return _JOIN_BYTES([pack_bulk_array(tuple(request)) for request in requests]) == data
+        _JOIN_BYTES(chain.from_iterable(requests))
         return set(map(type, requests)) == {list}
     except TypeError:
         return False

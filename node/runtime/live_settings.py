@@ -63,15 +63,15 @@ class LiveSettings:
         #: The current addresses and port.
         self._bound_hosts_and_port = (self._config.bind, self._config.port)
         hooks: tuple[tuple[str, Callable[[], str | None]], ...] = (
-            ("port", self._rebind_port),
-            ("bind", self._rebind_addresses),
+            ("port", self._on_port_change),
+            ("bind", self._on_bind_change),
             ("maxclients", self._raise_descriptor_limit),
             ("loglevel", self._set_log_level),
         )
         for name, hook in hooks:
             self._config.on_change(name, hook)
 
-    def _rebind_port(self) -> str | None:
+    def _on_port_change(self) -> str | None:
         if self._config.cluster_enabled and self._config.port != self._bound_hosts_and_port[1]:
             return (
                 "the port of a running cluster node cannot be changed, because other nodes use it "
@@ -81,7 +81,7 @@ class LiveSettings:
             return None
         return "Unable to listen on this port. Check server logs."
 
-    def _rebind_addresses(self) -> str | None:
+    def _on_bind_change(self) -> str | None:
         return None if self._rebind() else "Failed to bind to specified addresses."
 
     def _rebind(self) -> bool:

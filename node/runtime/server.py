@@ -121,21 +121,21 @@ class Server:
         )
         clock = clock or SystemClock()
         self.machine = Machine(
-            config, log, entropy.new_generator(), clocks.monotonic_ns, clock, own_process
+            config, log, entropy.new_secure_rng(), clocks.monotonic_ns, clock, own_process
         )
         stop_on_failed_assertions(self.machine.observers)
         #: The random generator of the gossip core.
         self.gossip_rng: RandomGenerator = self.machine.rng
         credentials = load_credential_files(self.machine)
         self.plane = DataPlane(self.machine)
-        self._reloaders = [
+        self._credential_reloaders = [
             CredentialReloader(each, self.machine, self.plane.flush_woken_clients)
             for each in credentials
         ]
         YoungGenerationCollector(self.machine.chores, self.machine.keyspace.effects)
         self._compression_training_thread = WorkerThreadPool(self.plane, "compression", 1)
         self.machine.parts[NodeContext].compression.set_job_runner(
-            self._compression_training_thread.begin
+            self._compression_training_thread.submit
         )
         own_process.set_callbacks(self.plane.serve_during_long_command, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
@@ -155,9 +155,9 @@ class Server:
         # A program that embeds this node may have declared sources that aren't in the node's
         # configuration.
         has_sources = DECLARED_SOURCES and any(
-            name == "extension" for name, _ in config.unhandled_lines
+            name == "extension" for name, _ in config.lines_without_handler
         )
-        self.source_process = (
+        self.source_worker_supervisor = (
             SourceWorkerSupervisor(self.plane, log, directory) if has_sources else None
         )
         self.key_sender = KeySender(self.machine, self.plane, self.tls.maybe_bus_contexts)
@@ -338,7 +338,7 @@ class Server:
             self.plane.set_io_threads(self.config.io_threads)
             nursery.start_soon(self.plane.run)
             nursery.start_soon(self.tls.run)
-            for reloader in self._reloaders:
+            for reloader in self._credential_reloaders:
                 nursery.start_soon(reloader.run)
             if self.http is not None:
                 nursery.start_soon(self.http.run)
@@ -346,8 +346,8 @@ class Server:
             nursery.start_soon(self.extension_job_runner.run)
             if self.forwarder is not None:
                 nursery.start_soon(self.forwarder.tasks.run)
-            if self.source_process is not None:
-                nursery.start_soon(self.source_process.run)
+            if self.source_worker_supervisor is not None:
+                nursery.start_soon(self.source_worker_supervisor.run)
             if self.slot_sender is not None:
                 nursery.start_soon(self.slot_sender.run)
             if self.bus is not None:

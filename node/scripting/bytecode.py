@@ -31,11 +31,28 @@ _FUNCTION_HEADER_BYTES: Final = 2 * _INT_BYTES + 4
 _REGISTERS_MAX: Final = 250
 #: The stack always has room for this many copied parameters.
 _STACK_SAFE_PARAMETERS_MAX: Final = 3
-_MOVE, _LOAD_CONSTANT, _GET_UPVALUE, _GET_GLOBAL, _GET_TABLE = 0, 1, 4, 5, 6
-_SELF, _CALL, _TAIL_CALL, _RETURN, _SET_LIST, _CLOSURE, _VARARG = 11, 28, 29, 30, 34, 36, 37
+_OP_MOVE, _OP_LOAD_CONSTANT, _OP_GET_UPVALUE, _OP_GET_GLOBAL, _OP_GET_TABLE = 0, 1, 4, 5, 6
+_OP_SELF, _OP_CALL, _OP_TAIL_CALL, _OP_RETURN, _OP_SET_LIST, _OP_CLOSURE, _OP_VARARG = (
+    11,
+    28,
+    29,
+    30,
+    34,
+    36,
+    37,
+)
 #: Instructions that can load a callable value into a register.
-_REGISTER_LOAD_OPCODES: Final = frozenset(
-    {_MOVE, _LOAD_CONSTANT, _GET_UPVALUE, _GET_GLOBAL, _GET_TABLE, _SELF, _CALL, _CLOSURE}
+_CALLEE_LOADING_OPCODES: Final = frozenset(
+    {
+        _OP_MOVE,
+        _OP_LOAD_CONSTANT,
+        _OP_GET_UPVALUE,
+        _OP_GET_GLOBAL,
+        _OP_GET_TABLE,
+        _OP_SELF,
+        _OP_CALL,
+        _OP_CLOSURE,
+    }
 )
 
 
@@ -96,11 +113,11 @@ class _ChunkPatcher:
             self._is_patchable = False
             return
         code = [
-            _CLOSURE,
-            *(_GET_UPVALUE | number << 23 for number in range(upvalues)),
-            _VARARG | 1 << 6,
-            _TAIL_CALL,
-            _RETURN,
+            _OP_CLOSURE,
+            *(_OP_GET_UPVALUE | number << 23 for number in range(upvalues)),
+            _OP_VARARG | 1 << 6,
+            _OP_TAIL_CALL,
+            _OP_RETURN,
         ]
         numbers = [len(code), *code, 0, 1]
         name_end = self._skip_string(start)
@@ -135,11 +152,11 @@ class _ChunkPatcher:
             operation = self.data[offset] & 0x3F
             if is_number:
                 is_number = False
-            elif operation == _SET_LIST:
+            elif operation == _OP_SET_LIST:
                 # For a very long list, the next word holds the position rather than an instruction.
                 is_number = self._read_int(offset, _INT_BYTES) >> 14 & 0x1FF == 0
-            elif operation == _TAIL_CALL and (is_outermost or self._calls_global(start, offset)):
-                self.data[offset] = self.data[offset] & 0xC0 | _CALL
+            elif operation == _OP_TAIL_CALL and (is_outermost or self._calls_global(start, offset)):
+                self.data[offset] = self.data[offset] & 0xC0 | _OP_CALL
 
     def _calls_global(self, start: int, call_offset: int) -> bool:
         """Return whether the callee is derived from a global, possibly via fields and calls."""
@@ -147,9 +164,11 @@ class _ChunkPatcher:
         for offset in range(call_offset - _INT_BYTES, start - 1, -_INT_BYTES):
             instruction = self._read_int(offset, _INT_BYTES)
             operation = instruction & 0x3F
-            if operation not in _REGISTER_LOAD_OPCODES or instruction >> 6 & 0xFF != register:
+            if operation not in _CALLEE_LOADING_OPCODES or instruction >> 6 & 0xFF != register:
                 continue
-            if operation == _CALL or (operation == _GET_TABLE and instruction >> 23 == register):
+            if operation == _OP_CALL or (
+                operation == _OP_GET_TABLE and instruction >> 23 == register
+            ):
                 continue
-            return operation == _GET_GLOBAL
+            return operation == _OP_GET_GLOBAL
         return False

@@ -73,17 +73,19 @@ _WRITE_FLAGS: Final = Flag.WRITE | Flag.MAY_REPLICATE
 #: context.
 _FORBIDDEN_COMMAND_GROUPS: Final = frozenset({"scripting", "transactions", "connection", "pubsub"})
 _EXACT_INTEGER_MAX: Final = 1 << 53
-_BULK, _INTEGER, _STATUS, _ARRAY, _MINUS = (*b"$:+*-",)
+_RESP_BULK_BYTE, _RESP_INTEGER_BYTE, _RESP_STATUS_BYTE, _RESP_ARRAY_BYTE, _MINUS_SIGN_BYTE = (
+    *b"$:+*-",
+)
 #: Arrays of at least this many bytes are parsed here rather than in Lua, unless they have so many
 #: elements that they could overflow its stack.
-_FLAT_ARRAY_PARSE_MIN_BYTES: Final = 64
+_PARSE_ARRAY_IN_PYTHON_MIN_BYTES: Final = 64
 _FLAT_ARRAY_ITEMS_MAX: Final = 1000
 _FLAT_ARRAY_ITEM_TYPES: Final = frozenset({bytes, int, bool})
 #: On the fast path, commands that take less time than this are never recorded in the slow log.
 _SLOWLOG_MIN_NS: Final = 1_000_000
 
 
-class ScriptCalls:
+class ScriptCommandRunner:
     """Runs the commands of scripts."""
 
     def __init__(
@@ -181,17 +183,21 @@ class ScriptCalls:
 
     def _to_lua_result(self, raw: bytes) -> LuaResult:
         kind = raw[0]
-        if kind == _BULK:
-            if raw[1] == _MINUS:
+        if kind == _RESP_BULK_BYTE:
+            if raw[1] == _MINUS_SIGN_BYTE:
                 return False
             return raw[raw.index(b"\n") + 1 : -2]
-        if kind == _INTEGER:
+        if kind == _RESP_INTEGER_BYTE:
             return int(raw[1:-2])
-        if kind == _STATUS:
+        if kind == _RESP_STATUS_BYTE:
             return None, raw[1:-2], True
         session = self._running_script.session
         assert session is not None
-        if kind == _ARRAY and len(raw) >= _FLAT_ARRAY_PARSE_MIN_BYTES and session.encoder is RESP2:
+        if (
+            kind == _RESP_ARRAY_BYTE
+            and len(raw) >= _PARSE_ARRAY_IN_PYTHON_MIN_BYTES
+            and session.encoder is RESP2
+        ):
             items = self._maybe_parse_flat_array(raw)
             if items is not None:
                 return None, None, *items
@@ -240,7 +246,7 @@ class ScriptCalls:
             not self._debug_switches.allow_noscript_commands
             or (
                 command.spec.group in _FORBIDDEN_COMMAND_GROUPS
-                and Trait.ALLOWED_IN_DEBUG_SCRIPTS not in command.traits
+                and Trait.SCRIPTABLE_WITH_DEBUG_SWITCH not in command.traits
             )
         ):
             raise CommandError(b"ERR This Redis command is not allowed from script")
@@ -259,7 +265,7 @@ class ScriptCalls:
         flags = command.flags
         if Flag.STALE not in flags and gate.replication_rules.stale_data_error() is not None:
             raise CommandError(b"ERR Can not execute the command on a stale replica")
-        if gate.authorize is not None:
+        if gate.acl_check is not None:
             self._accounts.authorize_in_script(session, command, args)
         if may_write and running.command_rules.read_only:
             raise _READ_ONLY_SCRIPT_ERROR
@@ -275,12 +281,12 @@ class ScriptCalls:
         if is_write:
             running.has_written = True
             self._context.compression.compress_if_over_limit()
-        if gate.route is not None and session.kind is not ClientKind.MASTER:
+        if gate.routing_check is not None and session.kind is not ClientKind.MASTER:
             self._check_route(session, command, args)
 
     def _check_route(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Check that this node serves the keys; a script with flags must also stay in one slot."""
-        running, route, keys_of = self._running_script, self._gate.route, command.key_finder
+        running, route, keys_of = self._running_script, self._gate.routing_check, command.key_finder
         if keys_of is None or route is None:
             return
         session.asking = running.is_asking

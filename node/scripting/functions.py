@@ -41,13 +41,13 @@ class Function:
 
     name: bytes
     #: The name of its library.
-    library: bytes
+    library_name: bytes
     callback: object
     description: bytes | None
     declared_flags: DeclaredScriptFlags
     permissions: ScriptPermissions
     #: The rules for FCALL_RO.
-    read_only_permissions: ScriptPermissions
+    fcall_ro_permissions: ScriptPermissions
 
 
 @frozen
@@ -76,11 +76,11 @@ class Functions:
         self._lua_states = lua_states
         self._interpreter = interpreter
         self.libraries: dict[bytes, Library] = {}
-        self._by_name: dict[bytes, Function] = {}
+        self._function_by_name: dict[bytes, Function] = {}
 
     def __len__(self) -> int:
         """Return the number of functions."""
-        return len(self._by_name)
+        return len(self._function_by_name)
 
     @property
     def interpreter(self) -> "Interpreter":
@@ -105,7 +105,7 @@ class Functions:
         )
 
     def maybe_find(self, name: bytes) -> Function | None:
-        return self._by_name.get(name) or self._by_name.get(name.lower())
+        return self._function_by_name.get(name) or self._function_by_name.get(name.lower())
 
     def library_sources(self) -> list[bytes]:
         """Return the source code of all libraries, for snapshots."""
@@ -174,22 +174,22 @@ class Functions:
         """Check that no other library has functions with the same names."""
         for library in new_libraries:
             for function in library.functions:
-                known = self._by_name.get(function.lower())
-                if known is not None and known.library not in ignored_libraries:
+                known = self._function_by_name.get(function.lower())
+                if known is not None and known.library_name not in ignored_libraries:
                     raise CommandError(b"ERR Function %b already exists" % function)
 
     def _register_library(self, library: Library) -> None:
         self.libraries[library.name] = library
         for name, function in library.functions.items():
-            self._by_name.setdefault(name.lower(), function)
+            self._function_by_name.setdefault(name.lower(), function)
 
     def _unregister_library(self, name: bytes) -> None:
         library = self.libraries.pop(name, None)
         if library is not None:
             for function in library.functions:
-                self._by_name.pop(function.lower(), None)
+                self._function_by_name.pop(function.lower(), None)
 
-    def delete(self, name: bytes) -> bool:
+    def delete_library(self, name: bytes) -> bool:
         """Delete a library and return whether it existed."""
         is_known = name in self.libraries
         self._unregister_library(name)
@@ -198,7 +198,7 @@ class Functions:
     def clear(self) -> None:
         """Delete all libraries and the Lua state."""
         self.libraries.clear()
-        self._by_name.clear()
+        self._function_by_name.clear()
         if self._lua_states.running_script.session is None:
             self._interpreter = None
 
@@ -212,7 +212,7 @@ class Functions:
         """Replace all libraries with those of another set."""
         self._interpreter = other._interpreter
         self.libraries = dict(other.libraries)
-        self._by_name = dict(other._by_name)
+        self._function_by_name = dict(other._function_by_name)
 
     def merge_libraries(self, other: "Functions", *, replace: bool) -> None:
         """Add the libraries of another set. If this raises CommandError, nothing changes."""

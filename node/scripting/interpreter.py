@@ -27,10 +27,10 @@ from ..errors import CommandError, CountedScriptCallError
 from ..resp.encoder import RESP2, RESP3, bulk
 from ..version import REDIS_VERSION
 from .bytecode import patch_bytecode
-from .calls import LuaResult, ScriptCalls
+from .calls import LuaResult, ScriptCommandRunner
+from .lua_files import lua_source
 from .names import INVALID_NAME_ERROR, LoadTimeoutError, is_valid_name
 from .running import RunningScript
-from .sources import lua_source
 
 #: The memory limit of each Lua state. Scripts and functions have separate limits.
 MEMORY_MAX_BYTES: Final = 256 * 1024 * 1024
@@ -65,19 +65,19 @@ class Interpreter(LuaState):
         context: NodeContext,
         running: RunningScript,
         loop: Loop,
-        calls: Callable[[Callable[[int], bool]], ScriptCalls],
+        calls: Callable[[Callable[[int], bool]], ScriptCommandRunner],
         *,
         for_functions: bool,
     ) -> None:
         self._context, self._effects = context, context.keyspace.effects
-        self.script_state = self._running = running
+        self.script_state = self._running_script = running
         self.encoder, self.runs_library_functions = RESP2, for_functions
         #: The name of a script's source in Lua's error messages.
-        self._source_name = b"user_function" if for_functions else b"user_script"
+        self._chunk_name = b"user_function" if for_functions else b"user_script"
         proxy = weakref.proxy(self)
         self._script_calls = calls(partial(Interpreter.has_memory_for, proxy))
         #: Command arguments that Lua passes in batches because there are too many for one call.
-        self._batched_args: list[bytes | float] = []
+        self._accumulated_call_args: list[bytes | float] = []
         #: The functions that the current library has registered so far.
         self._registered_functions: dict[bytes, RegisteredFunction] = {}
         self._load_deadline_ns: int | None = None
@@ -89,7 +89,7 @@ class Interpreter(LuaState):
             attribute_filter=_deny_attribute_access,
             max_memory=MEMORY_MAX_BYTES + _MEMORY_HEADROOM_BYTES,
         )
-        self.script_caller = loop.script_caller(running, self._script_calls, proxy)
+        self.script_caller = loop.make_script_caller(running, self._script_calls, proxy)
         self.script_caller.enable_below_memory_limit(MEMORY_MAX_BYTES // 1024)
         self._get_memory_used = self._lua.get_memory_used
         major, minor, patch = (int(part) for part in REDIS_VERSION.split("."))
@@ -97,8 +97,8 @@ class Interpreter(LuaState):
         (
             self._lua_compile,
             self._lua_delete_script,
-            self._run,
-            self._load_library,
+            self._lua_run,
+            self._lua_load_library,
             self._lua_add_args,
             self._lua_run_with_added_args,
         ) = self._lua.execute(
@@ -108,7 +108,7 @@ class Interpreter(LuaState):
             running.serve_other_clients_if_slow,
             REDIS_VERSION.encode(),
             major << 16 | minor << 8 | patch,
-            self._source_name,
+            self._chunk_name,
             partial(Interpreter._register_function, proxy),
             partial(Interpreter._is_load_timed_out, proxy),
             MEMORY_MAX_BYTES // 1024,
@@ -168,7 +168,7 @@ class Interpreter(LuaState):
             raise _NO_MEMORY_ERROR
         try:
             if len(args) <= _ARGS_PER_CALL_MAX:
-                ok, reply, line, is_counted = self._run(chunk, protocol, keys, *args)
+                ok, reply, line, is_counted = self._lua_run(chunk, protocol, keys, *args)
             else:
                 for start in range(0, len(args), _ARGS_PER_CALL_MAX):
                     self._lua_add_args(start, *args[start : start + _ARGS_PER_CALL_MAX])
@@ -189,12 +189,12 @@ class Interpreter(LuaState):
         if line is not None:
             text = b"%b script: %b, on @%b:%d." % (
                 text,
-                self._running.name,
-                self._source_name,
+                self._running_script.name,
+                self._chunk_name,
                 line,
             )
         failure = CountedScriptCallError(text) if is_counted else CommandError(text)
-        session = self._running.session
+        session = self._running_script.session
         # In a transaction, the error is nested in the reply and can't be mistaken for a redirect.
         if (
             session is not None
@@ -219,13 +219,13 @@ class Interpreter(LuaState):
         self, request_name: bytes, *args: bytes | float
     ) -> LuaResult | None:
         if request_name == b"hold":
-            self._batched_args += args
+            self._accumulated_call_args += args
             return None
         if request_name == b"call":
-            held, self._batched_args = self._batched_args, []
+            held, self._accumulated_call_args = self._accumulated_call_args, []
             return self._script_calls.call(*held)
         if request_name == b"may_send":
-            return self._check_output_limit(int(args[0]))
+            return self._enforce_output_limit(int(args[0]))
         if request_name == b"acl_check_cmd":
             return self._script_calls.acl_check_cmd(args)
         if request_name == b"sha1hex":
@@ -242,7 +242,7 @@ class Interpreter(LuaState):
                 return False
             return code if self.has_memory_for(len(code)) else None
         if request_name == b"setresp":
-            session = self._running.session
+            session = self._running_script.session
             if session is not None:
                 session.encoder = RESP3 if args[0] == 3 else RESP2
             return None
@@ -256,9 +256,9 @@ class Interpreter(LuaState):
         log_function(_lua_value_to_bytes(args[1]).decode("latin-1"))
         return None
 
-    def _check_output_limit(self, size_bytes: int) -> bool:
+    def _enforce_output_limit(self, size_bytes: int) -> bool:
         """Return whether a reply fits the client's output limit, and disconnect it if not."""
-        session = self._running.session
+        session = self._running_script.session
         assert session is not None
         free_bytes = session.output_free_bytes
         if not free_bytes or size_bytes <= free_bytes:
@@ -277,7 +277,7 @@ class Interpreter(LuaState):
         if limit_ms is not None:
             self._load_deadline_ns = self._context.timer_ns() + limit_ms * 1_000_000
         try:
-            error_message = self._load_library(text)
+            error_message = self._lua_load_library(text)
         except LuaError as failure:
             error_message = b"Error registering functions: ERR " + _lua_error_message(failure)
         registered, self._registered_functions = self._registered_functions, {}

@@ -12,7 +12,7 @@ from ..features.eviction import Eviction
 from .running import RunningScript
 
 if TYPE_CHECKING:
-    from .calls import ScriptCalls
+    from .calls import ScriptCommandRunner
     from .interpreter import Interpreter
 
 
@@ -31,28 +31,32 @@ class LuaStateFactory:
     ) -> None:
         self.running_script = running
         self._context = context
-        self.loop = loop
+        self.request_loop = loop
         self._script_call_dependencies = (context, gate, accounts, switches, memory, running)
-        self._script_calls: ScriptCalls | None = None
+        self._script_calls: ScriptCommandRunner | None = None
 
     def make(self, *, for_functions: bool) -> "Interpreter":
         """Create a Lua state."""
         # Import lazily, since loading Lua would slow down startup for nodes that don't use scripts.
-        from .calls import ScriptCalls
+        from .calls import ScriptCommandRunner
         from .interpreter import Interpreter
 
-        calls = partial(ScriptCalls, *self._script_call_dependencies)
+        calls = partial(ScriptCommandRunner, *self._script_call_dependencies)
         return Interpreter(
-            self._context, self.running_script, self.loop, calls, for_functions=for_functions
+            self._context,
+            self.running_script,
+            self.request_loop,
+            calls,
+            for_functions=for_functions,
         )
 
     @property
-    def script_calls(self) -> "ScriptCalls":
+    def python_function_calls(self) -> "ScriptCommandRunner":
         """The command runner for functions that are written in Python."""
         if self._script_calls is None:
-            from .calls import ScriptCalls
+            from .calls import ScriptCommandRunner
 
-            self._script_calls = ScriptCalls(
+            self._script_calls = ScriptCommandRunner(
                 *self._script_call_dependencies, lambda size_bytes: True
             )
         return self._script_calls

@@ -30,8 +30,8 @@ _UNKILLABLE: Final = CommandError(
 class RunningScript(ScriptState):
     """The running script or function, and its client."""
 
-    _context: NodeContext
-    _gate: Gate
+    _node_context: NodeContext
+    _command_gate: Gate
 
     def __init__(self, context: NodeContext, gate: Gate, process: Process) -> None:
         super().__init__(context, gate)
@@ -43,15 +43,15 @@ class RunningScript(ScriptState):
         """Leave the busy state, and discard the effects of an abandoned script."""
         if self.is_over_time_limit:
             self.is_over_time_limit = False
-            self._gate.set_check(CheckStep.BUSY, None)
+            self._command_gate.set_check(CheckStep.BUSY, None)
         if self.is_stopped_by_shutdown:
-            self._context.keyspace.effects.take_batch()
+            self._node_context.keyspace.effects.take_batch()
 
     @property
     def elapsed_ms(self) -> int:
         """The script's run time, measured from the first check."""
-        self.started_ns = self.started_ns or self._context.timer_ns()
-        return (self._context.timer_ns() - self.started_ns) // 1_000_000
+        self.started_ns = self.started_ns or self._node_context.timer_ns()
+        return (self._node_context.timer_ns() - self.started_ns) // 1_000_000
 
     @property
     def busy_error(self) -> CommandError:
@@ -69,21 +69,21 @@ class RunningScript(ScriptState):
         try:
             for listener in self.elapsed_time_callbacks:
                 listener(self.elapsed_ms)
-            threshold_ms = self._context.config.busy_reply_threshold
+            threshold_ms = self._node_context.config.busy_reply_threshold
             if threshold_ms <= 0 or self.elapsed_ms < threshold_ms:
                 return self.must_stop
             if not self.is_over_time_limit:
-                self.is_over_time_limit, session.script_time_us = True, -1
-                self._context.log.warning(
+                self.is_over_time_limit, session.script_clock_us = True, -1
+                self._node_context.log.warning(
                     f"Slow script detected: still in execution after {self.elapsed_ms} "
                     "milliseconds. You can try killing the script using the "
                     f"{'FUNCTION' if self.is_function else 'SCRIPT'} KILL command. Script name "
                     f"is: {self.name.decode('latin-1')}."
                 )
-                self._gate.set_check(CheckStep.BUSY, self._reject_while_busy)
+                self._command_gate.set_check(CheckStep.BUSY, self._reject_while_busy)
             self._process.serve_other_clients(session)
         except Exception as failure:
-            self._context.log.exception("Serving others during a script failed", failure)
+            self._node_context.log.exception("Serving others during a script failed", failure)
             return True
         return self.must_stop
 

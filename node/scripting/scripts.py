@@ -24,20 +24,20 @@ if TYPE_CHECKING:
 _SCRIPT_OVERHEAD_BYTES = 120
 #: Limits on the number of scripts from EVAL (as in Redis 7.4) and on their total source size. A
 #: compiled script uses up to ten times as much memory as its source.
-EVAL_SCRIPTS_MAX: Final = 500
-_EVAL_SOURCES_MAX_BYTES: Final = 8 * 1024 * 1024
+CACHED_EVAL_SCRIPTS_MAX: Final = 500
+_CACHED_EVAL_SOURCES_MAX_BYTES: Final = 8 * 1024 * 1024
 
 
 class Script(CachedScript):
     """A compiled script."""
 
     def __init__(self, text: bytes, lua: "Interpreter") -> None:
-        self.declaration, body = parse_script_shebang(text)
-        self.text, self.lua, self.index_in_lua_state = text, lua, lua.compile(body)
+        self.declared_flags, body = parse_script_shebang(text)
+        self.text, self.interpreter, self.index_in_lua_state = text, lua, lua.compile(body)
         self.sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
-        self.command_rules = self.declaration.to_permissions(read_only=False)
-        self.read_only_permissions = self.declaration.to_permissions(read_only=True)
-        self.has_no_flags, self.is_recently_used = self.declaration.flags is None, False
+        self.permissions = self.declared_flags.to_permissions(read_only=False)
+        self.read_only_command_rules = self.declared_flags.to_permissions(read_only=True)
+        self.has_no_flags, self.is_recently_used = self.declared_flags.flags is None, False
 
 
 class ScriptCache:
@@ -84,9 +84,9 @@ class ScriptCache:
         return self._by_sha.get(sha) or self._by_sha.get(sha.lower())
 
     def make_eval_handler(self, *, takes_digests: bool) -> EvalCommand:
-        """Return a handler for EVAL or, if `takes_digests` is true, for EVALSHA."""
+        """Return a handler for EVAL or, if `is_evalsha` is true, for EVALSHA."""
         command = EvalCommand()
-        command.takes_digests = takes_digests
+        command.is_evalsha = takes_digests
         command.cached_scripts = self._by_sha if takes_digests else self._by_source
         command.find_uncached_script = (
             self._find_for_evalsha if takes_digests else self._compile_for_eval
@@ -105,8 +105,8 @@ class ScriptCache:
         """Compile a new script for EVAL and add it to the cache as evictable."""
         script = self._compile(text)
         while self._evictable and (
-            len(self._evictable) >= EVAL_SCRIPTS_MAX
-            or self._evictable_bytes + len(text) > _EVAL_SOURCES_MAX_BYTES
+            len(self._evictable) >= CACHED_EVAL_SCRIPTS_MAX
+            or self._evictable_bytes + len(text) > _CACHED_EVAL_SOURCES_MAX_BYTES
         ):
             self._evict_one()
         self._evictable[script.sha] = script
@@ -165,7 +165,7 @@ class ScriptCache:
         else:
             return None
         if script is not None:
-            return script.declaration
+            return script.declared_flags
         try:
             return parse_script_shebang(args[1])[0]
         except CommandError:

@@ -3,7 +3,7 @@
 from ..errors import CommandError, as_c_string
 from .rules import FLAG_NAMES, NO_DECLARED_FLAGS, DeclaredScriptFlags
 
-_FLAGS = frozenset(FLAG_NAMES)
+_VALID_SCRIPT_FLAGS = frozenset(FLAG_NAMES)
 
 
 def parse_script_shebang(text: bytes) -> tuple[DeclaredScriptFlags, bytes]:
@@ -24,7 +24,7 @@ def parse_script_shebang(text: bytes) -> tuple[DeclaredScriptFlags, bytes]:
             raise CommandError(b"ERR Unknown lua shebang option: " + as_c_string(option))
         value = option[6:]
         for flag in value.split(b",") if value else ():
-            if flag not in _FLAGS:
+            if flag not in _VALID_SCRIPT_FLAGS:
                 raise CommandError(b"ERR Unexpected flag in script shebang: " + as_c_string(flag))
             flags.add(flag)
     return DeclaredScriptFlags(frozenset(flags)), b"\n" + rest

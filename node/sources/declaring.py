@@ -15,7 +15,7 @@ from inspect import iscoroutinefunction, signature
 from string import Formatter
 from typing import Any, Final, Generic, ParamSpec, TypeVar, get_type_hints
 
-from .durations import Duration, duration_to_ms, ttl_function
+from .durations import Duration, duration_to_ms, make_ttl_ms_getter
 from .patterns import KeyPattern
 
 P = ParamSpec("P")
@@ -59,9 +59,9 @@ class SourceFunction(Generic[P, T]):
         self._function = function
         #: The writer function, if any.
         self.writer_function: Callable[..., object] | None = None
-        self.write_delay_ms = self.batch = self.save_timeout_ms = 0
+        self.write_delay_ms = self.write_batch_size = self.save_timeout_ms = 0
         self._writer_takes_version = False
-        self._ttl_ms_of = ttl_function(ttl)
+        self._ttl_ms_of = make_ttl_ms_getter(ttl)
         types = get_type_hints(function)
         self._placeholder_types = [(name, types.get(name, str)) for name in names]
         self._key_template = template
@@ -89,7 +89,7 @@ class SourceFunction(Generic[P, T]):
         """
 
         def declare(function: Callable[..., W]) -> Callable[..., W]:
-            self.writer_function, self.batch = function, batch_size
+            self.writer_function, self.write_batch_size = function, batch_size
             self.save_timeout_ms = duration_to_ms(wait)
             self.write_delay_ms = 0 if self.save_timeout_ms else duration_to_ms(behind)
             self.is_async = self.is_async or iscoroutinefunction(function)

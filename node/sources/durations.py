@@ -26,10 +26,10 @@ _DURATION_PART_PATTERN: Final = re.compile(r"(\d+(?:\.\d+)?)(ms|[smhdw])")
 
 def duration_to_ms(duration: Duration) -> int:
     """Convert a duration to milliseconds. Raise ValueError if it is invalid."""
-    return _validate_ms(_total_ms(duration), duration)
+    return _validate_ms(_parse_to_ms_unchecked(duration), duration)
 
 
-def _total_ms(duration: Duration) -> float:
+def _parse_to_ms_unchecked(duration: Duration) -> float:
     if isinstance(duration, str):
         parts = _DURATION_PART_PATTERN.findall(duration)
         if not parts or "".join(count + unit for count, unit in parts) != duration:
@@ -46,7 +46,7 @@ def _validate_ms(total_ms: float, duration: Duration) -> int:
     return round(total_ms)
 
 
-def ttl_function(ttl: Duration | Callable[[Any], Duration]) -> Callable[[Any], int]:
+def make_ttl_ms_getter(ttl: Duration | Callable[[Any], Duration]) -> Callable[[Any], int]:
     """Convert a fixed or callable TTL to a function from a value to milliseconds."""
     if not callable(ttl):
         fixed_ms = duration_to_ms(ttl)
@@ -55,6 +55,6 @@ def ttl_function(ttl: Duration | Callable[[Any], Duration]) -> Callable[[Any], i
     def of(value: object) -> int:
         found = ttl(value)
         # "expires_at - now" is negative if the value has already expired.
-        return _validate_ms(max(_total_ms(found), 0), found)
+        return _validate_ms(max(_parse_to_ms_unchecked(found), 0), found)
 
     return of

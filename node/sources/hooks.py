@@ -12,7 +12,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import Command, Trait
 from ..dispatch.session import Session
 from .loads import SourceLoads
-from .reading import ReadThrough
+from .read_through import ReadThrough
 from .write_behind import WriteBehindQueue
 from .write_through import SaveConfirmations
 
@@ -29,7 +29,7 @@ class SourceHooks:
         confirming: SaveConfirmations,
     ) -> None:
         self._gate = gate
-        self._loads = loads
+        self._source_loads = loads
         self._read_through = reading
         self._write_behind_queue = unsaved
         self._save_confirmations = confirming
@@ -43,16 +43,16 @@ class SourceHooks:
         for command in self._gate.commands_by_original_name.values():
             if targets and Trait.WRITES_TO_SOURCE in command.traits:
                 command.core_implementation = None
-            elif self._loads.sources and Trait.LOADS_MISSING_FROM_SOURCE in command.traits:
+            elif self._source_loads.sources and Trait.LOADS_MISSING_FROM_SOURCE in command.traits:
                 command.core_implementation = (
-                    command.core_implementation and command.spec.cache_hit_fast_path
+                    command.core_implementation and command.spec.source_cache_hit_fast_path
                 )
             elif not (clients_wait and _may_run_other_commands(command)):
                 continue
             if command.full_name not in self._hooked_command_names:
                 self._hooked_command_names.add(command.full_name)
                 command.function = self._make_hooked_handler(command)
-        self._gate.on_tables_changed()
+        self._gate.on_loop_tables_changed()
 
     def _make_hooked_handler(self, command: Command) -> Callable[[Session, list[bytes]], bytes]:
         function, unsaved = command.function, self._write_behind_queue
@@ -69,7 +69,9 @@ class SourceHooks:
 
         def run(session: Session, args: list[bytes]) -> bytes:
             keys = unsaved.keys_to_save(session, keys_of(args)) if changes_string else []
-            wait_ms = unsaved.validate_and_get_timeout(keys, is_deleting=is_deleting) if keys else 0
+            wait_ms = (
+                unsaved.validate_and_get_save_timeout(keys, is_deleting=is_deleting) if keys else 0
+            )
             if needs_value and self._read_through.park_if_loading(session, command, args):
                 return b""
             if runs_commands:

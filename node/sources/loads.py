@@ -25,7 +25,7 @@ from .patterns import KeyPattern, combine_patterns
 #: The timeout for a load. A worker that takes longer has probably lost track of the key.
 LOAD_TIMEOUT_MS: Final = 30_000
 #: Above this many leases and cached outcomes, new outcomes are cached for at most a second.
-_CACHED_LOAD_FAILURES_MAX: Final = 20_000
+_LEASES_AND_CACHED_MISSES_MAX: Final = 20_000
 _SOURCES_MAX: Final = 1_000
 
 
@@ -37,7 +37,7 @@ class Source:
     #: How long clients wait for a value.
     client_timeout_ms: int
     #: The keys not yet assigned to a worker, and their lease tokens.
-    pending_keys: dict[bytes, bytes] = field(factory=dict)
+    unassigned_keys: dict[bytes, bytes] = field(factory=dict)
     #: The number of keys that were assigned to workers, not found, and failed to load.
     load_count: int = 0
     not_found_count: int = 0
@@ -47,14 +47,14 @@ class Source:
 class SourceWorkerState(ClientFeature):
     """The state of a worker. Workers never wait for loads, since that could deadlock."""
 
-    __slots__ = ("_forget", "sources")
+    __slots__ = ("_unregister_worker", "sources")
 
     def __init__(self, sources: Sequence[Source], forget: Callable[[Session], None]) -> None:
-        self.sources, self._forget = sources, forget
+        self.sources, self._unregister_worker = sources, forget
 
     def on_stop(self, session: Session) -> None:
         """Stop assigning keys to the worker. Its leases are released automatically."""
-        self._forget(session)
+        self._unregister_worker(session)
 
 
 class SourceLoads:
@@ -78,7 +78,7 @@ class SourceLoads:
 
     # --- sources ---------------------------------------------------------------------------------
 
-    def declare(self, text: str, wait_ms: int | None = None) -> Source:
+    def declare_source(self, text: str, wait_ms: int | None = None) -> Source:
         """Add a source or update its timeout. Raise ValueError if it can't be added."""
         source = self.sources.get(text)
         if source is None:
@@ -112,7 +112,7 @@ class SourceLoads:
         lease_key = (0, key)
         token = b"%016x" % self._context.rng.getrandbits(64)
         self._leases.acquire(None, lease_key, token, LOAD_TIMEOUT_MS)
-        source.pending_keys[key] = token
+        source.unassigned_keys[key] = token
         for worker in self._idle_workers:
             if source in self._workers[worker].sources:
                 self.rerun_request(worker, self._idle_workers.pop(worker))
@@ -126,9 +126,11 @@ class SourceLoads:
         """Return the cached reason why the last load produced no value, if any. See `Lease`."""
         return self._leases.no_value_reason((0, key))
 
-    def finish_without_value(self, key: bytes, token: bytes, outcome: bytes, ttl_ms: int) -> bool:
+    def finish_load_without_value(
+        self, key: bytes, token: bytes, outcome: bytes, ttl_ms: int
+    ) -> bool:
         """Record that a load produced no value. Return False if its lease is no longer valid."""
-        if len(self._leases) > _CACHED_LOAD_FAILURES_MAX:
+        if len(self._leases) > _LEASES_AND_CACHED_MISSES_MAX:
             ttl_ms = min(ttl_ms, 1_000)
         if not self._leases.cache_no_value_reason((0, key), token, outcome, ttl_ms):
             return False
@@ -140,7 +142,7 @@ class SourceLoads:
 
     # --- workers ---------------------------------------------------------------------------------
 
-    def assign_keys(
+    def assign_keys_to_worker(
         self, worker: Session, sources: Sequence[Source], count: int
     ) -> Collection[tuple[bytes, bytes]]:
         """Assign keys to a worker and return them with their lease tokens."""
@@ -149,9 +151,9 @@ class SourceLoads:
         self.before_assigning_keys()
         work: dict[bytes, bytes] = {}
         for source in sources:
-            while source.pending_keys and len(work) < count:
-                key = next(iter(source.pending_keys))
-                token, lease_key = source.pending_keys.pop(key), (0, key)
+            while source.unassigned_keys and len(work) < count:
+                key = next(iter(source.unassigned_keys))
+                token, lease_key = source.unassigned_keys.pop(key), (0, key)
                 # The key may have been modified, or the load abandoned.
                 if self._leases.renew(lease_key, token, LOAD_TIMEOUT_MS):
                     self._leases.acquire(worker, lease_key, token, LOAD_TIMEOUT_MS)
@@ -179,18 +181,18 @@ class SourceLoads:
 
     def rerun_request(self, session: Session, args: list[bytes]) -> None:
         """Rerun a parked request through all checks, counting it only once in the statistics."""
-        wait = session.wait
+        wait = session.current_wait
         assert wait is not None
         if wait.waiting_request is None and session.last_command is not None:
             session.last_command.statistics.record_calls(0, -1)
         wait.waiting_request = None
-        session.backlog.insert(0, args)
+        session.request_backlog.insert(0, args)
         self._clients.unpark(session, b"")
 
 
 def declare_source_from_client(loads: SourceLoads, text: bytes, wait_ms: int | None) -> Source:
     """Return the source for a client-supplied pattern, declaring it if necessary."""
     try:
-        return loads.declare(text.decode(), wait_ms)
+        return loads.declare_source(text.decode(), wait_ms)
     except ValueError as failure:
         raise CommandError(b"ERR " + str(failure).encode()) from None

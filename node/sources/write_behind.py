@@ -51,7 +51,7 @@ _QUEUE_SCAN_INTERVAL_MS: Final = 10_000
 _RESTORED_VALUE_TTL_MS: Final = 60_000
 
 #: A queued value starts with its version in microseconds and the originating node's mark.
-_VERSION_END, _MARK_END = 16, 24
+_VERSION_END_OFFSET, _NODE_TAG_END_OFFSET = 16, 24
 
 
 def _accept_every_key(key: bytes) -> bool:
@@ -88,8 +88,8 @@ class WriteBehindQueue:
     ) -> None:
         self._context = context
         self._gate = gate
-        self._loads = loads
-        self._confirmations = confirmations
+        self._source_loads = loads
+        self._save_confirmations = confirmations
         self.targets: dict[str, WriteBehindTarget] = {}
         self._combined_pattern = combine_patterns(())
         self._reply_parser = hiredis.Reader()
@@ -98,15 +98,15 @@ class WriteBehindQueue:
         #: The reason why the database rejected a change, by key.
         self._rejection_reasons: dict[bytes, bytes] = {}
         #: The last change's version, and the mark that identifies changes made on this node.
-        self._version, self._node_mark = 0, b""
+        self._last_change_version, self._own_node_tag = 0, b""
         #: Keys for which a worker holds another node's change, and whether they changed since.
-        self._inherited_key_was_changed: dict[bytes, bool] = {}
+        self._changed_since_inherited_by_key: dict[bytes, bool] = {}
         #: The slots with changes, longest-waiting first, and the time of the next scan for queues
         #: inherited from other nodes.
         self._slots_with_changes: dict[int, None] = {}
         self._next_scan_at_ms = 0
 
-    def declare(
+    def declare_target(
         self,
         text: str,
         wait_ms: int | None = None,
@@ -121,8 +121,8 @@ class WriteBehindQueue:
         if target is None:
             if not self.targets:
                 _queue_keys_by_slot()
-                self._node_mark = b"%08x" % self._context.rng.getrandbits(32)
-                self._loads.restore_unsaved_value = self._restore_unsaved_value
+                self._own_node_tag = b"%08x" % self._context.rng.getrandbits(32)
+                self._source_loads.restore_unsaved_value = self._restore_unsaved_value
             target = self.targets[text] = WriteBehindTarget(KeyPattern(text), can_map_to_row)
             self._combined_pattern = combine_patterns(
                 each.pattern for each in self.targets.values()
@@ -130,7 +130,7 @@ class WriteBehindQueue:
         if wait_ms is not None:
             target.save_timeout_ms = wait_ms
         if needs_hooks:
-            self._loads.on_sources_changed()
+            self._source_loads.on_sources_changed()
         return target
 
     def keys_to_save(self, session: Session, keys: Iterable[bytes]) -> list[bytes]:
@@ -138,7 +138,7 @@ class WriteBehindQueue:
         found = [key for key in keys if self._combined_pattern.fullmatch(key) is not None]
         return found if found and _is_regular_client(session) else []
 
-    def validate_and_get_timeout(self, keys: list[bytes], *, is_deleting: bool) -> int:
+    def validate_and_get_save_timeout(self, keys: list[bytes], *, is_deleting: bool) -> int:
         """Reject changes that can never be saved, and return how long the client should wait.
 
         Keys that don't require a database write are removed from `keys`.
@@ -182,12 +182,12 @@ class WriteBehindQueue:
             session, b"ZADD", queue, b"LT", b"%d" % now_ms, key
         )
         # Clock skew within a shard is smaller than a failover takes, so versions keep increasing.
-        self._version = max(self._version + 1, now_ms * 1000)
-        entry = b"%016d%b%b" % (self._version, self._node_mark, payload)
+        self._last_change_version = max(self._last_change_version + 1, now_ms * 1000)
+        entry = b"%016d%b%b" % (self._last_change_version, self._own_node_tag, payload)
         self._run_and_propagate(session, b"HSET", values, key, entry)
-        if key in self._inherited_key_was_changed:
-            self._inherited_key_was_changed[key] = True
-        self._confirmations.wake_workers(key)
+        if key in self._changed_since_inherited_by_key:
+            self._changed_since_inherited_by_key[key] = True
+        self._save_confirmations.wake_workers(key)
         return payload
 
     def _run_command(self, session: Session, *args: bytes) -> Any:
@@ -201,7 +201,7 @@ class WriteBehindQueue:
             # A client stored another type under this name, which would block all writes.
             session.db.delete(args[1])
             session.db.record_change(args[1], "g", b"del")
-            self._context.keyspace.effects.propagate_before(0, (b"DEL", args[1]))
+            self._context.keyspace.effects.propagate_before_current(0, (b"DEL", args[1]))
             reply = function(session, [*args])
         self._reply_parser.feed(reply)
         return self._reply_parser.gets()
@@ -209,13 +209,13 @@ class WriteBehindQueue:
     def _run_and_propagate(self, session: Session, *args: bytes) -> int:
         """Run a command that modifies a queue, and propagate it to replicas and the AOF."""
         reply = int(self._run_command(session, *args))
-        self._context.keyspace.effects.propagate_before(0, args)
+        self._context.keyspace.effects.propagate_before_current(0, args)
         return reply
 
     def _unsaved_payload(self, session: Session, key: bytes) -> bytes | None:
         """Return the payload of a key's unsaved change, or None if there is none."""
         entry = self._run_command(session, b"HGET", _queue_keys_by_slot()[key_slot(key)][1], key)
-        return None if entry is None else bytes(entry[_MARK_END:])
+        return None if entry is None else bytes(entry[_NODE_TAG_END_OFFSET:])
 
     def _restore_unsaved_value(self, session: Session, key: bytes) -> bool:
         """Return whether a missing key has an unsaved change, restoring any value it has."""
@@ -228,7 +228,7 @@ class WriteBehindQueue:
             session.db.expire_at(key, expire_at_ms)
             session.db.record_change(key, "$", b"loaded")
             args = (b"SET", key, payload[1:], b"PXAT", b"%d" % expire_at_ms)
-            self._context.keyspace.effects.propagate_before(0, args)
+            self._context.keyspace.effects.propagate_before_current(0, args)
         return payload is not None
 
     # --- for workers -----------------------------------------------------------------------------
@@ -245,17 +245,17 @@ class WriteBehindQueue:
             entries = self._run_command(session, b"HMGET", values, *keys) if keys else ()
             for key, entry in zip(keys, entries, strict=True):
                 if entry is not None and (
-                    not found or _origin_node_tag_of(entry) == _origin_node_tag_of(found[0][1])
+                    not found or _node_tag_of_change(entry) == _node_tag_of_change(found[0][1])
                 ):
                     found.append((key, entry))
-                    self._inherited_key_was_changed.pop(key, None)
-                    if _origin_node_tag_of(entry) != self._node_mark:
-                        self._inherited_key_was_changed[key] = False
+                    self._changed_since_inherited_by_key.pop(key, None)
+                    if _node_tag_of_change(entry) != self._own_node_tag:
+                        self._changed_since_inherited_by_key[key] = False
                     self._slots_with_changes[slot] = self._slots_with_changes.pop(slot)
             if len(found) == count:
                 break
         version = max((_change_version_of(entry) for _, entry in found), default=0)
-        return version, [(key, entry[_MARK_END:]) for key, entry in found]
+        return version, [(key, entry[_NODE_TAG_END_OFFSET:]) for key, entry in found]
 
     def _non_empty_queues(self, database: Database) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield this node's slots that have unsaved changes, with their queue keys."""
@@ -286,11 +286,11 @@ class WriteBehindQueue:
         """Dequeue saved changes and set the given TTLs on their keys."""
         database = session.db
         for key, payload, ttl_ms in changes:
-            if self._inherited_key_was_changed.pop(key, False):
+            if self._changed_since_inherited_by_key.pop(key, False):
                 # Even if the new value is equal, the database may have rejected the old version.
                 continue
             is_last = self._unsaved_payload(session, key) == payload
-            self._confirmations.on_saved(key, payload, is_last=is_last)
+            self._save_confirmations.on_saved(key, payload, is_last=is_last)
             if not is_last:
                 continue
             self._dequeue(session, key)
@@ -302,7 +302,7 @@ class WriteBehindQueue:
         """Remove a change from its queue and return whether it was there."""
         queue, values = _queue_keys_by_slot()[key_slot(key)]
         self._rejection_reasons.pop(key, None)
-        self._inherited_key_was_changed.pop(key, None)
+        self._changed_since_inherited_by_key.pop(key, None)
         self._run_and_propagate(session, b"HDEL", values, key)
         was_there = self._run_and_propagate(session, b"ZREM", queue, key)
         self._queued_change_count = max(0, self._queued_change_count - was_there)
@@ -322,7 +322,7 @@ class WriteBehindQueue:
                 or key in self._rejection_reasons
             ):
                 self._rejection_reasons[key] = reason
-            self._confirmations.fail_waiting_clients(
+            self._save_confirmations.fail_waiting_clients(
                 key, b"the database rejected the change: " + reason + WILL_RETRY_ERROR_SUFFIX
             )
 
@@ -349,7 +349,7 @@ class WriteBehindQueue:
         """Discard unsaved changes and return how many there were."""
         discarded = 0
         for key in keys:
-            self._confirmations.fail_waiting_clients(key, b"the change was discarded")
+            self._save_confirmations.fail_waiting_clients(key, b"the change was discarded")
             discarded += self._dequeue(session, key)
         return discarded
 
@@ -369,12 +369,12 @@ class WriteBehindQueue:
 
 def _change_version_of(entry: bytes) -> int:
     """Return a change's version, or 0 if a client wrote something else to the queue."""
-    digits = entry[:_VERSION_END]
+    digits = entry[:_VERSION_END_OFFSET]
     return int(digits) if digits.isdigit() else 0
 
 
-def _origin_node_tag_of(entry: bytes) -> bytes:
-    return entry[_VERSION_END:_MARK_END]
+def _node_tag_of_change(entry: bytes) -> bytes:
+    return entry[_VERSION_END_OFFSET:_NODE_TAG_END_OFFSET]
 
 
 def _count_not_postponed(now_ms: int, queue: ZSetValue) -> int:

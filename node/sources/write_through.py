@@ -26,7 +26,7 @@ CommandHandler = Callable[[Session, list[bytes]], bytes]
 
 
 @define(eq=False)
-class _PendingChanges(ClientFeature):
+class _TransactionChanges(ClientFeature):
     """The changes made so far by a client's running transaction or script."""
 
     changes: dict[bytes, bytes] = field(factory=dict)
@@ -48,7 +48,7 @@ class SaveConfirmations:
     def __init__(self, context: NodeContext, clients: Clients, loads: SourceLoads) -> None:
         self._context = context
         self._clients = clients
-        self._loads = loads
+        self._source_loads = loads
         #: The held replies for each key, in order, with the payload that each is waiting for.
         self._held_replies: dict[bytes, dict[_HeldReply, bytes]] = {}
         #: Idle workers and their blocked requests.
@@ -63,8 +63,8 @@ class SaveConfirmations:
         try:
             reply = function(session, args)
         finally:
-            pending = session.features.pop(_PendingChanges, None) if session.may_block else None
-        if isinstance(pending, _PendingChanges) and session.wait is None:
+            pending = session.features.pop(_TransactionChanges, None) if session.may_block else None
+        if isinstance(pending, _TransactionChanges) and session.current_wait is None:
             return self.hold_reply(session, pending.changes, reply, pending.save_timeout_ms)
         return reply
 
@@ -73,8 +73,8 @@ class SaveConfirmations:
     ) -> bytes:
         """Hold a reply until the changes are saved, or send an error after `wait_ms`."""
         if not session.may_block:
-            pending = session.features.setdefault(_PendingChanges, _PendingChanges())
-            assert isinstance(pending, _PendingChanges)
+            pending = session.features.setdefault(_TransactionChanges, _TransactionChanges())
+            assert isinstance(pending, _TransactionChanges)
             pending.changes.update(changes)
             pending.save_timeout_ms = max(pending.save_timeout_ms, wait_ms)
             return reply
@@ -136,4 +136,4 @@ class SaveConfirmations:
         """Rerun the requests of workers that are waiting for changes to this key."""
         for worker, (pattern, args) in [*self._idle_workers.items()]:
             if pattern.match_wildcards(key):
-                self._loads.rerun_request(worker, args)
+                self._source_loads.rerun_request(worker, args)

@@ -101,7 +101,7 @@ _BITOP_FUNCTIONS: Final[dict[bytes, Callable[[Sequence[int]], int]]] = {
     b"ANDOR": lambda numbers: numbers[0] & reduce(or_, numbers[1:]),
 }
 #: Operations that combine the first string with at least one other string.
-BITOPS_NEEDING_TWO_KEYS: Final = frozenset({b"DIFF", b"DIFF1", b"ANDOR"})
+BITOPS_NEEDING_TWO_SOURCES: Final = frozenset({b"DIFF", b"DIFF1", b"ANDOR"})
 BITOP_OPERATIONS: Final = frozenset({b"NOT", *_BITOP_FUNCTIONS})
 
 

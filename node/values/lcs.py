@@ -51,7 +51,7 @@ class CommonSubsequence:
         return [match for match in self.matches if match.length >= minimum]
 
 
-def table_fits_memory_limit(left_size: int, right_size: int, proto_max_bulk_len: int) -> bool:
+def lcs_table_fits_max_bulk_len(left_size: int, right_size: int, proto_max_bulk_len: int) -> bool:
     """Return whether Redis would allocate the table for strings of these sizes."""
     return (left_size + 1) * (right_size + 1) * _TABLE_CELL_BYTES <= proto_max_bulk_len
 

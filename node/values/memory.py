@@ -7,8 +7,8 @@ machines, and were validated against the growth of a process filled with a milli
 from typing import Any, Final, Protocol
 
 #: A bytes object is a 33-byte header plus its contents, rounded up to a multiple of 16.
-_BYTES_HEADER: Final = 33
-_BYTEARRAY_HEADER: Final = 57
+_BYTES_OBJECT_HEADER_SIZE: Final = 33
+_BYTEARRAY_HEADER_SIZE: Final = 57
 _ALLOCATION_ALIGNMENT: Final = 16
 #: The size of a dict entry: its index, hash, two pointers, and share of the dict's free space.
 DICT_ENTRY_BYTES: Final = 48
@@ -26,7 +26,7 @@ class SupportsEstimateBytes(Protocol):
 
 def bytes_object_size(length: int) -> int:
     """Return the memory used by a bytes object of this length."""
-    return -(-(_BYTES_HEADER + length) // _ALLOCATION_ALIGNMENT) * _ALLOCATION_ALIGNMENT
+    return -(-(_BYTES_OBJECT_HEADER_SIZE + length) // _ALLOCATION_ALIGNMENT) * _ALLOCATION_ALIGNMENT
 
 
 def value_size(value: Any, samples: int = DEFAULT_SAMPLE_COUNT) -> int:
@@ -34,6 +34,6 @@ def value_size(value: Any, samples: int = DEFAULT_SAMPLE_COUNT) -> int:
     if isinstance(value, bytes):
         return bytes_object_size(len(value))
     if isinstance(value, bytearray):
-        return _BYTEARRAY_HEADER + value.__alloc__()
+        return _BYTEARRAY_HEADER_SIZE + value.__alloc__()
     collection: SupportsEstimateBytes = value
     return collection.estimate_bytes(samples)

@@ -59,9 +59,9 @@ _HEX_FLOAT = re.compile(
 _INFINITE_FLOAT = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE)
 _STRTOULL_PATTERN = re.compile(rb"[ \t\n\v\f\r]*+([+-]?)([0-9]++)", re.DOTALL)
 
-_MANTISSA_BITS = 64
-_LOWEST_EXPONENT = -16445
-_HIGHEST_EXPONENT = 16320
+_LONG_DOUBLE_MANTISSA_BITS = 64
+_LONG_DOUBLE_EXPONENT_MIN = -16445
+_LONG_DOUBLE_EXPONENT_MAX = 16320
 _EXACT_LONG_DOUBLE_MAX_DIGITS = 19
 _LONG_DOUBLE_MAX_CHARS = 5 * 1024 - 1
 _FORMATTED_DECIMALS_MAX = 17
@@ -242,7 +242,9 @@ class LongDouble:
 
 
 LONG_DOUBLE_ZERO: Final = LongDouble(0, 0)
-LONG_DOUBLE_MAXIMUM: Final = LongDouble((1 << _MANTISSA_BITS) - 1, _HIGHEST_EXPONENT)
+LONG_DOUBLE_MAXIMUM: Final = LongDouble(
+    (1 << _LONG_DOUBLE_MANTISSA_BITS) - 1, _LONG_DOUBLE_EXPONENT_MAX
+)
 
 
 def parse_long_double(data: bytes) -> LongDouble | None:
@@ -253,7 +255,7 @@ def parse_long_double(data: bytes) -> LongDouble | None:
         sign, whole, fraction, lone_fraction, exponent = matched.groups()
         fraction = fraction or lone_fraction or b""
         digits = ((whole or b"") + fraction).lstrip(b"0")
-        return _from_decimal(
+        return _long_double_from_decimal(
             sign == b"-", digits, _parse_clamped_exponent(exponent) - len(fraction)
         )
     if matched := _INFINITE_FLOAT.fullmatch(data):
@@ -265,7 +267,7 @@ def parse_long_double(data: bytes) -> LongDouble | None:
         binary_exponent = _parse_clamped_exponent(exponent) - 4 * len(fraction)
         # Larger exponents are out of range for any text of reasonable length.
         binary_exponent = max(-(10**5), min(10**5, binary_exponent))
-        return _from_binary_parts(sign == b"-", mantissa, binary_exponent)
+        return _long_double_from_binary(sign == b"-", mantissa, binary_exponent)
     return None
 
 
@@ -327,7 +329,7 @@ def _parse_clamped_exponent(text: bytes | None) -> int:
     return sign * (int(digits or b"0") if len(digits) <= 9 else 10**9)
 
 
-def _from_decimal(negative: bool, digits: bytes, exponent: int) -> LongDouble | None:
+def _long_double_from_decimal(negative: bool, digits: bytes, exponent: int) -> LongDouble | None:
     if not digits:
         return LONG_DOUBLE_ZERO
     if exponent == 0 and len(digits) <= _EXACT_LONG_DOUBLE_MAX_DIGITS:
@@ -344,7 +346,7 @@ def _from_decimal(negative: bool, digits: bytes, exponent: int) -> LongDouble | 
     return _round_to_long_double(negative, mantissa, 10**-exponent, 0)
 
 
-def _from_binary_parts(negative: bool, mantissa: int, exponent: int) -> LongDouble | None:
+def _long_double_from_binary(negative: bool, mantissa: int, exponent: int) -> LongDouble | None:
     if mantissa == 0:
         return LONG_DOUBLE_ZERO
     return _round_to_long_double(negative, mantissa, 1, exponent)
@@ -356,19 +358,21 @@ def _round_to_long_double(
     """Round numerator / denominator * 2**exponent. Return None on overflow or underflow."""
     # After dropping this many bits, the quotient has 64 or 65 bits; in the latter case, drop
     # another.
-    shift = numerator.bit_length() - denominator.bit_length() - _MANTISSA_BITS
-    if (numerator >> shift if shift >= 0 else numerator << -shift) >= denominator << _MANTISSA_BITS:
+    shift = numerator.bit_length() - denominator.bit_length() - _LONG_DOUBLE_MANTISSA_BITS
+    if (
+        numerator >> shift if shift >= 0 else numerator << -shift
+    ) >= denominator << _LONG_DOUBLE_MANTISSA_BITS:
         shift += 1
-    shift = max(shift, _LOWEST_EXPONENT - exponent)
+    shift = max(shift, _LONG_DOUBLE_EXPONENT_MIN - exponent)
     if shift >= 0:
         mantissa = _divide_round_half_even(numerator, denominator << shift)
     else:
         mantissa = _divide_round_half_even(numerator << -shift, denominator)
     exponent += shift
-    if mantissa == 1 << _MANTISSA_BITS:
+    if mantissa == 1 << _LONG_DOUBLE_MANTISSA_BITS:
         mantissa >>= 1
         exponent += 1
-    if mantissa == 0 or exponent > _HIGHEST_EXPONENT:
+    if mantissa == 0 or exponent > _LONG_DOUBLE_EXPONENT_MAX:
         return None
     return LongDouble(-mantissa if negative else mantissa, exponent)
 

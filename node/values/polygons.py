@@ -18,9 +18,9 @@ Position = tuple[float, float]
 _Edge = tuple[float, float, float, float, float, float, float]
 
 #: The number of positions in a band.
-POSITIONS_PER_BAND: Final = 256
+POSITIONS_PER_LATITUDE_BAND: Final = 256
 #: The number of edges in a group.
-_EDGES_PER_GROUP: Final = 512
+_EDGES_PER_SLOPE_GROUP: Final = 512
 #: Clamp slopes, which could be infinite for nearly horizontal edges.
 _SLOPE_MAXIMUM: Final = 1e9
 #: An upper bound on the rounding error when projecting a position along a slope of 1.
@@ -38,8 +38,8 @@ class PolygonEdges:
             if start[1] != end[1]
         )
         self._edge_groups = [
-            edges[first : first + _EDGES_PER_GROUP]
-            for first in range(0, len(edges), _EDGES_PER_GROUP)
+            edges[first : first + _EDGES_PER_SLOPE_GROUP]
+            for first in range(0, len(edges), _EDGES_PER_SLOPE_GROUP)
         ]
         self.count = len(edges)
 
@@ -47,8 +47,8 @@ class PolygonEdges:
         """Return one byte per position: 1 if it's inside the polygon, otherwise 0."""
         are_inside = bytearray(len(positions))
         by_latitude = sorted(range(len(positions)), key=lambda index: positions[index][1])
-        for first in range(0, len(positions), POSITIONS_PER_BAND):
-            band = by_latitude[first : first + POSITIONS_PER_BAND]
+        for first in range(0, len(positions), POSITIONS_PER_LATITUDE_BAND):
+            band = by_latitude[first : first + POSITIONS_PER_LATITUDE_BAND]
             for edges in self._edge_groups:
                 parities = _crossing_parities([positions[index] for index in band], edges)
                 for index, parity in zip(band, parities, strict=True):

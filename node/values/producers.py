@@ -29,7 +29,7 @@ class IdempotentProducers:
         "__weakref__",
         "added_count",
         "duplicate_count",
-        "entries_by_producer",
+        "entry_ids_by_producer",
         "ids_per_producer_max",
         "retention_s",
         "used_bytes",
@@ -40,7 +40,7 @@ class IdempotentProducers:
         self.retention_s = duration_s
         self.ids_per_producer_max = names_max
         #: Producer -> name -> ID, the oldest first.
-        self.entries_by_producer: dict[bytes, dict[bytes, StreamId]] = {}
+        self.entry_ids_by_producer: dict[bytes, dict[bytes, StreamId]] = {}
         #: The total number of names added, and of duplicate requests.
         self.added_count = 0
         self.duplicate_count = 0
@@ -50,11 +50,11 @@ class IdempotentProducers:
     def maybe_find(self, producer: bytes, name: bytes, now_ms: int) -> StreamId | None:
         """Return the ID of the entry with this name, or None."""
         self.remove_expired(producer, now_ms)
-        return self.entries_by_producer.get(producer, {}).get(name)
+        return self.entry_ids_by_producer.get(producer, {}).get(name)
 
     def remove_expired(self, producer: bytes, now_ms: int) -> None:
         """Remove a producer's expired names."""
-        names = self.entries_by_producer.get(producer)
+        names = self.entry_ids_by_producer.get(producer)
         if names is None:
             return
         oldest_ms = now_ms - self.retention_s * 1000
@@ -63,7 +63,7 @@ class IdempotentProducers:
         ):
             self._remove_oldest(names)
         if not names:
-            del self.entries_by_producer[producer]
+            del self.entry_ids_by_producer[producer]
             self.used_bytes -= _PRODUCER_OVERHEAD_BYTES + len(producer)
 
     def _remove_oldest(self, names: dict[bytes, StreamId]) -> None:
@@ -71,20 +71,20 @@ class IdempotentProducers:
         del names[name]
         self.used_bytes -= _IDEMPOTENT_ID_OVERHEAD_BYTES + len(name)
 
-    def store_entry(self, producer: bytes, name: bytes, entry_id: StreamId) -> None:
+    def store_ignoring_limits(self, producer: bytes, name: bytes, entry_id: StreamId) -> None:
         """Store a name, regardless of the limits."""
-        if producer not in self.entries_by_producer:
-            self.entries_by_producer[producer] = {}
+        if producer not in self.entry_ids_by_producer:
+            self.entry_ids_by_producer[producer] = {}
             self.used_bytes += _PRODUCER_OVERHEAD_BYTES + len(producer)
-        if name not in self.entries_by_producer[producer]:
+        if name not in self.entry_ids_by_producer[producer]:
             self.used_bytes += _IDEMPOTENT_ID_OVERHEAD_BYTES + len(name)
-        self.entries_by_producer[producer][name] = entry_id
+        self.entry_ids_by_producer[producer][name] = entry_id
 
     def add(self, producer: bytes, name: bytes, entry_id: StreamId) -> None:
         """Record a new entry, dropping the oldest name if the producer has too many."""
-        self.store_entry(producer, name, entry_id)
+        self.store_ignoring_limits(producer, name, entry_id)
         self.added_count += 1
-        if len(names := self.entries_by_producer[producer]) > self.ids_per_producer_max:
+        if len(names := self.entry_ids_by_producer[producer]) > self.ids_per_producer_max:
             self._remove_oldest(names)
 
     def find_duplicate_entry_id(
@@ -113,19 +113,19 @@ class IdempotentProducers:
         limits = duration_s or self.retention_s, names_max or self.ids_per_producer_max
         if limits != (self.retention_s, self.ids_per_producer_max):
             self.retention_s, self.ids_per_producer_max = limits
-            self.entries_by_producer.clear()
+            self.entry_ids_by_producer.clear()
             self.used_bytes = 0
 
     @property
     def idempotent_id_count(self) -> int:
         """The number of stored names."""
-        return sum(map(len, self.entries_by_producer.values()))
+        return sum(map(len, self.entry_ids_by_producer.values()))
 
     def copy(self) -> "IdempotentProducers":
         """Return an independent copy."""
         other = IdempotentProducers(self.retention_s, self.ids_per_producer_max)
-        other.entries_by_producer = {
-            producer: dict(names) for producer, names in self.entries_by_producer.items()
+        other.entry_ids_by_producer = {
+            producer: dict(names) for producer, names in self.entry_ids_by_producer.items()
         }
         other.added_count, other.duplicate_count = self.added_count, self.duplicate_count
         other.used_bytes = self.used_bytes
@@ -150,7 +150,7 @@ class ProducerExpiryCycle:
     def _all_producers(self) -> Iterator[tuple[IdempotentProducers, bytes]]:
         for stream in [*self._streams]:
             # Count a stream without producers as a step too. No real producer has an empty name.
-            for producer in [*stream.entries_by_producer] or [b""]:
+            for producer in [*stream.entry_ids_by_producer] or [b""]:
                 yield stream, producer
 
 

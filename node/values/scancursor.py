@@ -27,7 +27,7 @@ LINEAR_PICK_MAX_SIZE: Final = 256
 #: Shrink the index if buckets have fewer members than this on average.
 _MIN_AVERAGE_BUCKET_SIZE: Final = 8
 #: Tolerance that keeps a few changes from dropping the index of a small collection.
-_INDEX_DROP_MIN_CHANGES: Final = 64
+_MIN_CHANGES_TO_DROP_INDEX: Final = 64
 
 
 class ScanIndex:
@@ -129,7 +129,7 @@ def _append_members_from_cursor(
 SHRINK_CHECK_MASK: Final = 255
 #: A container is sparse if it uses more bytes per member than this. Right after growing, it uses
 #: half as many.
-_SPARSE_BYTES_PER_MEMBER: Final = 256
+_SHRINK_ABOVE_BYTES_PER_MEMBER: Final = 256
 _SHRINK_SLACK_BYTES: Final = 4096
 #: The approximate size of an index entry, for estimates.
 INDEX_ENTRY_BYTES: Final = 18
@@ -168,7 +168,7 @@ class ScannableCollection:
 
     def _shrink_if_sparse(self) -> None:
         """Shrink a sparse container. Python doesn't, and iteration visits every free slot."""
-        if self.__sizeof__() > _SPARSE_BYTES_PER_MEMBER * len(self) + _SHRINK_SLACK_BYTES:
+        if self.__sizeof__() > _SHRINK_ABOVE_BYTES_PER_MEMBER * len(self) + _SHRINK_SLACK_BYTES:
             self._shrink_table()
 
     def _update_or_drop_index(self, member: bytes, added: bool) -> None:
@@ -176,7 +176,7 @@ class ScannableCollection:
         index = self._scan_index
         if index is None:
             return
-        if index.changes_since_lookup > (len(self) + _INDEX_DROP_MIN_CHANGES) // 2:
+        if index.changes_since_lookup > (len(self) + _MIN_CHANGES_TO_DROP_INDEX) // 2:
             self._scan_index = None
         elif added:
             index.add(member)

@@ -10,14 +10,16 @@ A node whose disk has no room for a full sync or a set-aside file also needs an 
 
 from .layout import Layout, Shard
 from .shape import Member, Plan, PlanState, StepKind
-from .steps import CandidatePlans, format_node_names, plan_step
+from .steps import CandidatePlans, format_node_names, plan_with_step
 
 
 def plan_disk_failovers(layout: Layout) -> CandidatePlans:
     """Yield the failovers that replace primaries with failing disks, then the reason to wait."""
-    failing = [node for node in layout.present_nodes if node.is_up and node.report.has_disk_error]
+    failing = [
+        node for node in layout.nodes_not_gone if node.is_up and node.self_report.has_disk_error
+    ]
     if not failing:
-        yield from _plans_for_sync_disk_errors(layout)
+        yield from _plan_full_sync_disk_errors(layout)
         return
     shards = [shard for shard in layout.shards.values() if shard.primary.slots]
     affected = [shard for shard in shards if shard.primary in failing]
@@ -31,40 +33,44 @@ def plan_disk_failovers(layout: Layout) -> CandidatePlans:
     yield Plan(PlanState.BLOCKED, f"{text}; free some space or replace the disk")
 
 
-def _plans_for_sync_disk_errors(layout: Layout) -> CandidatePlans:
-    for node in layout.present_nodes:
-        if node.is_up and (error := node.report.sync_disk_error):
-            text = f"{node.label} cannot write a snapshot or a set-aside file ({error})"
+def _plan_full_sync_disk_errors(layout: Layout) -> CandidatePlans:
+    for node in layout.nodes_not_gone:
+        if node.is_up and (error := node.self_report.full_sync_disk_error):
+            text = f"{node.display_name} cannot write a snapshot or a set-aside file ({error})"
             advice = "free some space in its data directory, or enlarge or repair its disk"
             yield Plan(PlanState.BLOCKED, f"{text}; {advice}, and it retries within a minute")
 
 
-def _is_healthy(node: Member) -> bool:
-    return node.is_up and not node.report.has_disk_error
+def _is_up_without_disk_error(node: Member) -> bool:
+    return node.is_up and not node.self_report.has_disk_error
 
 
 def _promotable_replicas(shard: Shard) -> list[Member]:
     return [
         node
         for node in shard.members
-        if _is_healthy(node) and node.report.may_be_promoted and shard.is_in_sync_member(node)
+        if _is_up_without_disk_error(node)
+        and node.self_report.may_be_promoted
+        and shard.is_in_sync_member(node)
     ]
 
 
 def _has_healthy_majority(layout: Layout, shard: Shard) -> bool:
     """Return whether a replica of the shard can be elected by nodes that can save their votes."""
     voter_ids = {node.node_id for node in layout.voters}
-    if not layout.rules.elects_on_bus:
-        voter_ids = set(shard.primary.report.membership.voter_ids)
-    healthy_ids = {node.node_id for node in layout.present_nodes if _is_healthy(node)}
+    if not layout.shard_rules.elects_on_bus:
+        voter_ids = set(shard.primary.self_report.durable_membership.voter_ids)
+    healthy_ids = {
+        node.node_id for node in layout.nodes_not_gone if _is_up_without_disk_error(node)
+    }
     return 2 * len(voter_ids & healthy_ids) > len(voter_ids)
 
 
 def _plan_primary_replacement(shard: Shard) -> Plan:
     primary, successors = shard.primary, _promotable_replicas(shard)
-    if busy := [node for node in successors if node.report.is_changing_slots_or_role]:
+    if busy := [node for node in successors if node.self_report.is_changing_slots_or_role]:
         return Plan(PlanState.WAITING, f"slots or roles are changing on {format_node_names(busy)}")
-    reason = f"takes over from {primary.label}, which cannot save to disk"
-    return plan_step(
+    reason = f"takes over from {primary.display_name}, which cannot save to disk"
+    return plan_with_step(
         StepKind.FAILOVER, successors[0], reason, primary, needs_consent_from=[primary]
     )

@@ -7,25 +7,31 @@ would an operator's.
 
 from .layout import Layout, Shard
 from .shape import Member, NodeAvailability, Plan, PlanState, Step, StepKind, placement_penalty
-from .steps import CandidatePlans, format_node_names, plan_move_node_to_shard, plan_step
+from .steps import CandidatePlans, format_node_names, plan_move_node_to_shard, plan_with_step
 
 elects_on_bus = False
 has_member_lists = True
 
 
-def _plan_without_majority(layout: Layout, text: str, nodes: list[Member]) -> Plan:
+def _blocked_plan_advising_takeover(layout: Layout, text: str, nodes: list[Member]) -> Plan:
     """Return a blocked plan that advises a takeover on a member of the shard.
 
     A takeover on a node that has only just joined would replace the data with an empty data set.
     A voter that is down may have the newest log or the missing vote, so restarting it comes first.
     """
-    candidates = [node for node in nodes if node.node_id in node.report.membership.member_ids]
-    voter_ids = {each for node in candidates for each in node.report.membership.voter_ids}
-    absent = [node for node in layout.present_nodes if node.node_id in voter_ids and not node.is_up]
+    candidates = [
+        node for node in nodes if node.node_id in node.self_report.durable_membership.member_ids
+    ]
+    voter_ids = {
+        each for node in candidates for each in node.self_report.durable_membership.voter_ids
+    }
+    absent = [
+        node for node in layout.nodes_not_gone if node.node_id in voter_ids and not node.is_up
+    ]
     newest = "the member with the newest log, which 'clustrio cluster check' names"
     if absent:
         newest = "the member with the highest durable_log_term and durable_log_offset"
-    where = candidates[0].label if len(candidates) == 1 else newest
+    where = candidates[0].display_name if len(candidates) == 1 else newest
     advice = f"an operator must accept the loss of writes (CLUSTER FAILOVER TAKEOVER on {where})"
     if absent:
         text += f"; restart the missing nodes: {format_node_names(absent)}"
@@ -47,7 +53,10 @@ def _has_left_shard(layout: Layout, node_id: str, other: Member) -> bool:
         return True
     if not node.is_up or layout.shard_of(node) is layout.shard_of(other):
         return False
-    return node.report.membership.shard_id != other.report.membership.shard_id
+    return (
+        node.self_report.durable_membership.shard_id
+        != other.self_report.durable_membership.shard_id
+    )
 
 
 def _may_vote(layout: Layout, voter_id: str, other: Member) -> bool:
@@ -57,51 +66,63 @@ def _may_vote(layout: Layout, voter_id: str, other: Member) -> bool:
         or layout.nodes_by_id[voter_id].availability >= NodeAvailability.LONG_UNRESPONSIVE
     ):
         return False
-    if voter_id == other.report.membership.witness_id:
+    if voter_id == other.self_report.durable_membership.witness_id:
         return True
     # An incomplete member can only catch up with a primary.
-    membership = layout.nodes_by_id[voter_id].report.membership
+    membership = layout.nodes_by_id[voter_id].self_report.durable_membership
     return not (
         _has_left_shard(layout, voter_id, other)
         or (membership.is_log_incomplete and membership.is_leaderless)
     )
 
 
-def _is_missing_quorum(layout: Layout, node: Member) -> bool:
+def _has_shard_lost_quorum(layout: Layout, node: Member) -> bool:
     """Return whether too few of the voters in a node's shard record remain for a quorum."""
-    votes = [_may_vote(layout, each, node) for each in node.report.membership.voter_ids]
+    votes = [
+        _may_vote(layout, each, node) for each in node.self_report.durable_membership.voter_ids
+    ]
     return bool(votes) and 2 * sum(votes) <= len(votes)
 
 
 def outage_plan(layout: Layout, shard: Shard) -> Plan | None:
     """Return a plan for a shard with slots if none of its running members has a primary."""
-    nodes = [node for node in shard.members if node.is_up and node.report.membership.member_ids]
-    is_leaderless = bool(nodes) and all(node.report.membership.is_leaderless for node in nodes)
+    nodes = [
+        node
+        for node in shard.members
+        if node.is_up and node.self_report.durable_membership.member_ids
+    ]
+    is_leaderless = bool(nodes) and all(
+        node.self_report.durable_membership.is_leaderless for node in nodes
+    )
     if not (shard.primary.slots and is_leaderless):
         return None
-    text = f"the durable shard of {shard.primary.label} has no primary"
-    if not all(_is_missing_quorum(layout, node) for node in nodes):
+    text = f"the durable shard of {shard.primary.display_name} has no primary"
+    if not all(_has_shard_lost_quorum(layout, node) for node in nodes):
         return Plan(PlanState.WAITING, f"{text} yet")
-    if incomplete := [node for node in nodes if node.report.membership.is_log_incomplete]:
+    if incomplete := [
+        node for node in nodes if node.self_report.durable_membership.is_log_incomplete
+    ]:
         text += f", and {format_node_names(incomplete)} may have lost writes and cannot vote"
-    return _plan_without_majority(layout, text, shard.members)
+    return _blocked_plan_advising_takeover(layout, text, shard.members)
 
 
 def plan_succession(layout: Layout, shard: Shard) -> Plan:
     """Return the plan for a shard whose primary is gone."""
     lost = shard.primary
     if not shard.members:
-        text = f"{lost.label} is gone, and no other node of its durable shard is known"
+        text = f"{lost.display_name} is gone, and no other node of its durable shard is known"
         advice = "start one, or accept the loss with 'clustrio cluster forget' and 'fix'"
         return Plan(PlanState.BLOCKED, f"{text}; {advice}")
-    can_elect = not all(_is_missing_quorum(layout, node) for node in shard.members)
+    can_elect = not all(_has_shard_lost_quorum(layout, node) for node in shard.members)
     if can_elect and lost.availability is NodeAvailability.UNRESPONSIVE:
-        return Plan(PlanState.WAITING, f"the replicas of {lost.label} are holding an election")
-    text = f"{lost.label} is gone, and its durable shard has not elected a new primary"
-    return _plan_without_majority(layout, text, shard.members)
+        return Plan(
+            PlanState.WAITING, f"the replicas of {lost.display_name} are holding an election"
+        )
+    text = f"{lost.display_name} is gone, and its durable shard has not elected a new primary"
+    return _blocked_plan_advising_takeover(layout, text, shard.members)
 
 
-def may_abandon_shard(layout: Layout, node: Member) -> bool:
+def are_slots_served_without_node(layout: Layout, node: Member) -> bool:
     """Return whether every slot is served by a shard that doesn't have the node as a member.
 
     The node's own shard record can't answer that. It may still list slots that the shard gave away
@@ -109,9 +130,9 @@ def may_abandon_shard(layout: Layout, node: Member) -> bool:
     """
     return all(
         owner.is_in_sync
-        and not owner.report.is_changing_slots_or_role
-        and owner.report.membership.slot_count == len(owner.slots)
-        and node.node_id not in owner.report.membership.member_ids
+        and not owner.self_report.is_changing_slots_or_role
+        and owner.self_report.durable_membership.slot_count == len(owner.slots)
+        and node.node_id not in owner.self_report.durable_membership.member_ids
         for owner in layout.nodes_by_id.values()
         if owner.slots
     )
@@ -124,31 +145,38 @@ def repair(layout: Layout) -> CandidatePlans:
     its nodes abandon it, and the other rules build a new one. A shard with slots releases members
     that are gone, which takes a quorum.
     """
-    for node in layout.present_nodes:
-        if node.is_up and node.report.membership.is_leaderless and may_abandon_shard(layout, node):
+    for node in layout.nodes_not_gone:
+        if (
+            node.is_up
+            and node.self_report.durable_membership.is_leaderless
+            and are_slots_served_without_node(layout, node)
+        ):
             # The owners' consent confirms that none of them has started a handover in the meantime.
-            owners = [each for each in layout.present_nodes if each.slots]
+            owners = [each for each in layout.nodes_not_gone if each.slots]
             reason = "leaves a durable shard that has neither a primary nor slots"
-            yield plan_step(
+            yield plan_with_step(
                 StepKind.LEAVE_LEADERLESS_SHARD, node, reason, needs_consent_from=owners
             )
     for shard in layout.shards.values():
         primary = shard.primary
-        member_ids = primary.report.membership.member_ids
+        member_ids = primary.self_report.durable_membership.member_ids
         former_ids = [each for each in member_ids if _has_left_shard(layout, each, primary)]
-        if not former_ids or primary.report.is_changing_slots_or_role or not primary.is_up:
+        if not former_ids or primary.self_report.is_changing_slots_or_role or not primary.is_up:
             continue
         if primary.is_in_sync:
             former = layout.nodes_by_id.get(former_ids[0])
-            label = former_ids[0][:8] if former is None else former.label
+            label = former_ids[0][:8] if former is None else former.display_name
             step = Step(StepKind.RELEASE_MEMBER, primary.node_id, (former_ids[0],))
-            yield Plan(PlanState.WORKING, f"{primary.label} releases the former {label}", step)
-        elif primary.slots and _is_missing_quorum(layout, primary):
-            text = f"the durable shard of {primary.label} has lost too many nodes"
-            yield _plan_without_majority(layout, text, shard.members)
+            yield Plan(
+                PlanState.WORKING, f"{primary.display_name} releases the former {label}", step
+            )
+        elif primary.slots and _has_shard_lost_quorum(layout, primary):
+            text = f"the durable shard of {primary.display_name} has lost too many nodes"
+            yield _blocked_plan_advising_takeover(layout, text, shard.members)
         else:
             yield Plan(
-                PlanState.WAITING, f"the durable shard of {primary.label} cannot commit writes yet"
+                PlanState.WAITING,
+                f"the durable shard of {primary.display_name} cannot commit writes yet",
             )
 
 
@@ -167,17 +195,23 @@ def plan_leave_shard(
     current_shard = layout.shard_of(node)
     assert current_shard is not None
     old, must_request_release = current_shard.primary, needs_release_by_primary(layout, node)
-    if node.is_primary and node.report.membership.member_ids and not node.is_in_sync:
+    if node.is_primary and node.self_report.durable_membership.member_ids and not node.is_in_sync:
         # The node is a primary only on the bus. Its shard may need its vote to elect a real one.
-        return Plan(PlanState.WAITING, f"the durable shard of {node.label} has no primary yet")
-    if must_request_release and not current_shard.has_released_member(node):
-        if old.report.is_changing_slots_or_role or not old.is_up:
-            return Plan(PlanState.WAITING, f"waiting for {old.label} to release {node.label}")
-        return plan_step(
-            StepKind.RELEASE_MEMBER, old, f"releases {node.label}, which {reason}", node
+        return Plan(
+            PlanState.WAITING, f"the durable shard of {node.display_name} has no primary yet"
         )
-    if must_request_release and node.node_id in node.report.membership.member_ids:
-        return Plan(PlanState.WAITING, f"waiting for {node.label} to see that it was released")
+    if must_request_release and not current_shard.is_released_by_primary(node):
+        if old.self_report.is_changing_slots_or_role or not old.is_up:
+            return Plan(
+                PlanState.WAITING, f"waiting for {old.display_name} to release {node.display_name}"
+            )
+        return plan_with_step(
+            StepKind.RELEASE_MEMBER, old, f"releases {node.display_name}, which {reason}", node
+        )
+    if must_request_release and node.node_id in node.self_report.durable_membership.member_ids:
+        return Plan(
+            PlanState.WAITING, f"waiting for {node.display_name} to see that it was released"
+        )
     return plan_move_node_to_shard(
         node, reason, new_primary, [old] if old.slots or must_request_release else []
     )
@@ -189,9 +223,9 @@ def _witness_sort_key(layout: Layout, shard: Shard, node: Member) -> tuple[int, 
     A spare may be removed at any time, a retired node is about to be, and a witness in a member's
     zone can fail along with that member.
     """
-    locations = (each.report.location for each in shard.members)
+    locations = (each.self_report.location for each in shard.members)
     return (not layout.is_needed_by_shape(node)) + layout.is_retired(node), placement_penalty(
-        node.report.location, locations
+        node.self_report.location, locations
     )
 
 
@@ -200,7 +234,7 @@ def _two_member_shards(layout: Layout) -> list[tuple[Shard, Member | None]]:
     return [
         (shard, layout.nodes_by_id.get(membership.witness_id))
         for shard in layout.shards_to_keep
-        if len((membership := shard.primary.report.membership).member_ids) == 2
+        if len((membership := shard.primary.self_report.durable_membership).member_ids) == 2
     ]
 
 
@@ -215,15 +249,15 @@ def plan_witness_appointments(layout: Layout) -> CandidatePlans:
             continue
         candidates = [
             (_witness_sort_key(layout, shard, node), node)
-            for node in layout.present_nodes
-            if node.is_up and node.report.may_witness and layout.shard_of(node) is not shard
+            for node in layout.nodes_not_gone
+            if node.is_up and node.self_report.may_witness and layout.shard_of(node) is not shard
         ]
         best = min(candidates, key=lambda pair: pair[0], default=None)
         if best is not None and (cost is None or best[0] < cost):
-            yield plan_step(
+            yield plan_with_step(
                 StepKind.APPOINT_WITNESS,
                 shard.primary,
-                f"makes {best[1].label} its witness",
+                f"makes {best[1].display_name} its witness",
                 best[1],
             )
 

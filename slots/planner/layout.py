@@ -32,7 +32,9 @@ class Shard:
         others = (
             each for each in self.non_spare_members if each is not node and each is not without
         )
-        return placement_penalty(node.report.location, (each.report.location for each in others))
+        return placement_penalty(
+            node.self_report.location, (each.self_report.location for each in others)
+        )
 
     def in_sync_count(self, without: Member) -> int:
         """Return the number of in-sync members, excluding the given node and any spares."""
@@ -45,19 +47,19 @@ class Shard:
 
         For durable shards, this uses the primary's member list, which is updated first.
         """
-        facts = self.primary.report
-        is_member = not facts.is_durable or node.node_id in facts.membership.member_ids
+        facts = self.primary.self_report
+        is_member = not facts.is_durable or node.node_id in facts.durable_membership.member_ids
         return node.is_in_sync and is_member
 
-    def has_released_member(self, node: Member) -> bool:
-        return node.node_id in self.primary.report.membership.non_member_replica_ids
+    def is_released_by_primary(self, node: Member) -> bool:
+        return node.node_id in self.primary.self_report.durable_membership.non_member_replica_ids
 
 
 def is_unresponsive(node: Member) -> bool:
     return node.availability >= NodeAvailability.UNRESPONSIVE
 
 
-def is_superseded_by_name(node: Member, names_up: set[str]) -> bool:
+def is_name_taken_by_live_node(node: Member, names_up: set[str]) -> bool:
     """Return whether a node is provably gone because another node is up under its name."""
     return is_unresponsive(node) and node.name in names_up
 
@@ -103,7 +105,7 @@ class Layout:
         rules: ShardRules,
     ) -> None:
         self.shape = shape
-        self.rules = rules
+        self.shard_rules = rules
         self._retired_names = frozenset(retired_names)
         nodes = sorted(members, key=lambda node: (natural_sort_key(node.name), node.node_id))
         self.nodes_by_id = {node.node_id: node for node in nodes}
@@ -111,22 +113,24 @@ class Layout:
         #: Whether enough voters are reachable for an election. Without this check, a partitioned
         #: primary could forget the other voters and resume serving alongside its successor.
         responsive_count = sum(not is_unresponsive(node) for node in self.voters)
-        self.has_majority = 2 * responsive_count > len(self.voters)
+        self.is_voter_majority_responsive = 2 * responsive_count > len(self.voters)
         names_up = {node.name for node in nodes if node.is_up}
-        self.superseded_node_ids = {
-            node.node_id for node in nodes if is_superseded_by_name(node, names_up)
+        self.name_superseded_node_ids = {
+            node.node_id for node in nodes if is_name_taken_by_live_node(node, names_up)
         }
         overdue_ids = {
-            node.node_id for node in nodes if is_overdue_for_replacement(node, self.has_majority)
+            node.node_id
+            for node in nodes
+            if is_overdue_for_replacement(node, self.is_voter_majority_responsive)
         }
-        self.gone_node_ids = self.superseded_node_ids | overdue_ids
-        self.present_nodes = [node for node in nodes if node.node_id not in self.gone_node_ids]
-        usable = (node for node in self.present_nodes if node.name and not self.is_retired(node))
+        self.gone_node_ids = self.name_superseded_node_ids | overdue_ids
+        self.nodes_not_gone = [node for node in nodes if node.node_id not in self.gone_node_ids]
+        usable = (node for node in self.nodes_not_gone if node.name and not self.is_retired(node))
         names = list(dict.fromkeys(node.name for node in usable))
-        self.non_spare_names = set(names[: shape.node_count])
+        self.node_names_needed_by_shape = set(names[: shape.node_count])
         self.shards = {node.node_id: Shard(node) for node in nodes if node.is_primary}
         self._shard_of: dict[str, Shard] = {}
-        for node in self.present_nodes:
+        for node in self.nodes_not_gone:
             self._add_to_shard(node)
         self.shards_to_keep = self._choose_shards_to_keep()
 
@@ -158,7 +162,7 @@ class Layout:
         return candidates[: self.shape.shards]
 
     def is_needed_by_shape(self, node: Member) -> bool:
-        return node.name in self.non_spare_names
+        return node.name in self.node_names_needed_by_shape
 
     def is_retired(self, node: Member) -> bool:
         return node.name in self._retired_names
@@ -183,10 +187,10 @@ class Layout:
         if (
             not self.shape.replicas
             or 1 not in counts
-            or len(self.non_spare_names) < self.shape.node_count
+            or len(self.node_names_needed_by_shape) < self.shape.node_count
         ):
             return False
-        active = filter(self.is_needed_by_shape, self.present_nodes)
+        active = filter(self.is_needed_by_shape, self.nodes_not_gone)
         return all(node.is_up and self.is_in_shard_with_slots(node) for node in active)
 
     def is_degraded(self) -> bool:
@@ -196,7 +200,7 @@ class Layout:
         forgotten, so stopping more nodes could cost the cluster its majority.
         """
         return any(
-            not (node.is_up or self.is_idle_spare(node)) for node in self.present_nodes
+            not (node.is_up or self.is_idle_spare(node)) for node in self.nodes_not_gone
         ) or any(
             sum(map(shard.is_in_sync_member, shard.members)) < self.shape.nodes_per_shard
             for shard in self.shards.values()
@@ -211,10 +215,10 @@ class Layout:
 
 
 def is_provably_gone(layout: Layout, node: Member) -> bool:
-    return node.node_id in layout.superseded_node_ids
+    return node.node_id in layout.name_superseded_node_ids
 
 
 def may_return_with_data(layout: Layout, lost: Member) -> bool:
     return not is_provably_gone(layout, lost) and any(
-        node.report.has_aof for node in layout.present_nodes
+        node.self_report.has_aof for node in layout.nodes_not_gone
     )

@@ -14,12 +14,12 @@ from .steps import format_node_names
 def maybe_node_with_newest_data(nodes: Iterable[Member]) -> Member | None:
     """Return the running node with the newest data of its shard, or None if none has any."""
     holders = [node for node in nodes if node.is_up and _has_shard_data(node)]
-    has_ranks = all(node.report.history is not None for node in holders)
+    has_ranks = all(node.self_report.data_history is not None for node in holders)
 
     def merit(node: Member) -> tuple[object, ...]:
-        history = node.report.history if has_ranks else None
+        history = node.self_report.data_history if has_ranks else None
         return (
-            node.report.may_be_promoted,
+            node.self_report.may_be_promoted,
             promotion_rank(history or ()),
             node.is_in_sync,
             node.replication_offset,
@@ -29,19 +29,19 @@ def maybe_node_with_newest_data(nodes: Iterable[Member]) -> Member | None:
 
 
 def _has_shard_data(node: Member) -> bool:
-    history = node.report.history
-    return node.is_in_sync or (node.report.has_keys if history is None else bool(history))
+    history = node.self_report.data_history
+    return node.is_in_sync or (node.self_report.has_keys if history is None else bool(history))
 
 
 def awaits_all_shard_nodes(layout: Layout, shard: Shard) -> bool:
     """Return whether `cluster-give-up never` keeps a shard down until all its nodes are back."""
-    if not (layout.rules.elects_on_bus and shard.primary.slots):
+    if not (layout.shard_rules.elects_on_bus and shard.primary.slots):
         return False
-    is_strict = not all(node.report.may_give_up_lost_data for node in shard.members)
+    is_strict = not all(node.self_report.may_accept_data_loss for node in shard.members)
     return is_strict and not any(node.is_in_sync for node in shard.members)
 
 
-def maybe_missing_nodes_block_plan(layout: Layout, shard: Shard) -> Plan | None:
+def maybe_blocked_by_missing_nodes(layout: Layout, shard: Shard) -> Plan | None:
     """Return a blocked plan if a shard is waiting for silent nodes that may have newer data."""
     if not awaits_all_shard_nodes(layout, shard):
         return None
@@ -53,13 +53,13 @@ def maybe_missing_nodes_block_plan(layout: Layout, shard: Shard) -> Plan | None:
     if primary.is_up:
         best, remedy = primary, "'clustrio cluster forget' for each"
     elif best is not None and is_unresponsive(primary):
-        remedy = f"CLUSTER FAILOVER TAKEOVER on {best.label}"
+        remedy = f"CLUSTER FAILOVER TAKEOVER on {best.display_name}"
     else:
         return None
     if not missing:
         return None
     text = (
-        f"{format_node_names(missing)} may have newer data than {best.label}, "
+        f"{format_node_names(missing)} may have newer data than {best.display_name}, "
         "and cluster-give-up is never"
     )
     return Plan(
@@ -67,17 +67,19 @@ def maybe_missing_nodes_block_plan(layout: Layout, shard: Shard) -> Plan | None:
     )
 
 
-def maybe_restarted_primary_wait_plan(shard: Shard) -> Plan | None:
+def maybe_wait_for_restarted_primary(shard: Shard) -> Plan | None:
     """Return a waiting plan if a shard's primary has restarted, and may not serve yet."""
     primary = shard.primary
     if not (primary.slots and primary.is_up) or primary.is_in_sync:
         return None
     best = maybe_node_with_newest_data(node for node in shard.members if node is not primary)
     # The last tip of the primary's lineage is the branch that it hasn't started yet.
-    own_rank = promotion_rank((primary.report.history or ())[:-1])
-    if best is None or promotion_rank(best.report.history or ()) <= own_rank:
-        return Plan(PlanState.WAITING, f"{primary.label} is comparing its data with its replicas")
-    text = f"{best.label} has newer data than the restarted {primary.label}"
+    own_rank = promotion_rank((primary.self_report.data_history or ())[:-1])
+    if best is None or promotion_rank(best.self_report.data_history or ()) <= own_rank:
+        return Plan(
+            PlanState.WAITING, f"{primary.display_name} is comparing its data with its replicas"
+        )
+    text = f"{best.display_name} has newer data than the restarted {primary.display_name}"
     return Plan(
         PlanState.WAITING, f"{text}; unless it is elected, use CLUSTER FAILOVER TAKEOVER on it"
     )

@@ -2,17 +2,17 @@
 
 from .layout import Layout, Shard, is_provably_gone, may_return_with_data
 from .newest_data import (
-    maybe_missing_nodes_block_plan,
+    maybe_blocked_by_missing_nodes,
     maybe_node_with_newest_data,
-    maybe_restarted_primary_wait_plan,
+    maybe_wait_for_restarted_primary,
 )
 from .shape import Member, NodeAvailability, Plan, PlanState, StepKind
 from .steps import (
-    NO_FAILOVER_TEXT,
+    HAS_NO_FAILOVER_SETTING_TEXT,
     CandidatePlans,
     format_node_names,
     plan_move_node_to_shard,
-    plan_step,
+    plan_with_step,
 )
 
 elects_on_bus = True
@@ -25,34 +25,39 @@ def plan_succession(layout: Layout, shard: Shard) -> Plan:
     has_connected = any(node.is_in_sync for node in shard.members)
     if not has_connected and (absent := [node for node in shard.members if not node.is_up]):
         waiting = Plan(
-            PlanState.WAITING, f"{format_node_names(absent)} may have the data of {lost.label}"
+            PlanState.WAITING,
+            f"{format_node_names(absent)} may have the data of {lost.display_name}",
         )
-        return maybe_missing_nodes_block_plan(layout, shard) or waiting
+        return maybe_blocked_by_missing_nodes(layout, shard) or waiting
     successor = maybe_node_with_newest_data(shard.members)
     if successor is None:
-        return _plan_slot_reassignment(layout, shard)
-    if (blocked := maybe_missing_nodes_block_plan(layout, shard)) is not None:
+        return _plan_reassigning_lost_slots(layout, shard)
+    if (blocked := maybe_blocked_by_missing_nodes(layout, shard)) is not None:
         return blocked
-    if not successor.report.may_be_promoted:
-        text = f"{lost.label} is gone, and {successor.label} {NO_FAILOVER_TEXT}"
+    if not successor.self_report.may_be_promoted:
+        text = f"{lost.display_name} is gone, and {successor.display_name} {HAS_NO_FAILOVER_SETTING_TEXT}"
         return Plan(PlanState.BLOCKED, f"{text}; unset it, or use CLUSTER FAILOVER TAKEOVER")
-    may_be_elected = successor.is_in_sync or successor.report.history
+    may_be_elected = successor.is_in_sync or successor.self_report.data_history
     if (
         may_be_elected
-        and layout.has_majority
+        and layout.is_voter_majority_responsive
         and lost.availability is NodeAvailability.UNRESPONSIVE
     ):
-        return Plan(PlanState.WAITING, f"the replicas of {lost.label} are holding an election")
+        return Plan(
+            PlanState.WAITING, f"the replicas of {lost.display_name} are holding an election"
+        )
     if not is_provably_gone(layout, lost):
-        text = f"{lost.label} is unreachable, and {successor.label} has not been elected"
+        text = (
+            f"{lost.display_name} is unreachable, and {successor.display_name} has not been elected"
+        )
         return Plan(PlanState.BLOCKED, f"{text}; restart it, or use CLUSTER FAILOVER TAKEOVER")
-    reason = f"takes over from {lost.label}, which is gone"
+    reason = f"takes over from {lost.display_name}, which is gone"
     if not has_connected:
         reason += "; no replica is known to be in sync, so the latest writes may be lost"
-    return plan_step(StepKind.TAKE_OVER, successor, reason, lost)
+    return plan_with_step(StepKind.TAKE_OVER, successor, reason, lost)
 
 
-def possible_data_holders(layout: Layout) -> list[Member]:
+def silent_nodes_that_may_have_data(layout: Layout) -> list[Member]:
     """Return the nodes that may hold data but can't currently report it.
 
     For example, primary A crashes, and B is elected and then loses its disk. A now appears to
@@ -61,40 +66,40 @@ def possible_data_holders(layout: Layout) -> list[Member]:
     return [
         node
         for node in layout.nodes_by_id.values()
-        if (not node.is_up or node.report.is_changing_slots_or_role)
+        if (not node.is_up or node.self_report.is_changing_slots_or_role)
         and not is_provably_gone(layout, node)
         if node.availability is not NodeAvailability.DUE_FOR_REPLACEMENT
         or (not node.slots and may_return_with_data(layout, node))
     ]
 
 
-def _plan_slot_reassignment(layout: Layout, shard: Shard) -> Plan:
+def _plan_reassigning_lost_slots(layout: Layout, shard: Shard) -> Plan:
     """Return the plan for a shard when none of its known members has any of its data."""
     lost = shard.primary
     if may_return_with_data(layout, lost):
         return Plan(
             PlanState.BLOCKED,
-            f"only the AOF of {lost.label} has the data of its shard; restart that node, "
+            f"only the AOF of {lost.display_name} has the data of its shard; restart that node, "
             "or accept the loss by starting an empty node with the same name",
         )
-    if holders := possible_data_holders(layout):
-        text = f"{format_node_names(holders)} may have the data of {lost.label}"
+    if holders := silent_nodes_that_may_have_data(layout):
+        text = f"{format_node_names(holders)} may have the data of {lost.display_name}"
         if all(node.availability is NodeAvailability.DUE_FOR_REPLACEMENT for node in holders):
             return Plan(PlanState.BLOCKED, f"{text}; start them, or use 'clustrio cluster forget'")
         return Plan(PlanState.WAITING, text)
-    idle = [node for node in layout.present_nodes if not layout.is_in_shard_with_slots(node)]
-    if idle_nodes_with_keys := [node for node in idle if node.report.has_keys]:
+    idle = [node for node in layout.nodes_not_gone if not layout.is_in_shard_with_slots(node)]
+    if idle_nodes_with_keys := [node for node in idle if node.self_report.has_keys]:
         return Plan(
             PlanState.BLOCKED,
-            f"{format_node_names(idle_nodes_with_keys)} may have the data of {lost.label}",
+            f"{format_node_names(idle_nodes_with_keys)} may have the data of {lost.display_name}",
         )
     if objectors := [
-        node for node in layout.present_nodes if not node.report.may_give_up_lost_data
+        node for node in layout.nodes_not_gone if not node.self_report.may_accept_data_loss
     ]:
         return Plan(
             PlanState.BLOCKED,
-            f"no running node has the data of {lost.label}; start a node of its shard with its "
-            "disk, or accept the loss by setting cluster-give-up to auto on "
+            f"no running node has the data of {lost.display_name}; start a node of its shard with "
+            "its disk, or accept the loss by setting cluster-give-up to auto on "
             f"{format_node_names(objectors)}",
         )
     idle = [node for node in idle if not layout.is_retired(node)]
@@ -102,19 +107,23 @@ def _plan_slot_reassignment(layout: Layout, shard: Shard) -> Plan:
         node for node in idle if not node.is_primary or layout.is_lone_empty_primary(node)
     ]
     if not candidates:
-        return Plan(PlanState.NEEDS_NODES, f"no node is free to take the slots of {lost.label}")
-    successor = max(candidates, key=lambda node: node.report.may_be_promoted)
-    if not successor.report.may_be_promoted:
         return Plan(
-            PlanState.BLOCKED, f"{lost.label} is gone, and {successor.label} {NO_FAILOVER_TEXT}"
+            PlanState.NEEDS_NODES, f"no node is free to take the slots of {lost.display_name}"
         )
-    reason = f"takes the slots of {lost.label} without their keys, because no copy is left"
-    return plan_step(StepKind.REASSIGN_SLOTS, successor, reason, lost)
+    successor = max(candidates, key=lambda node: node.self_report.may_be_promoted)
+    if not successor.self_report.may_be_promoted:
+        return Plan(
+            PlanState.BLOCKED,
+            f"{lost.display_name} is gone, and {successor.display_name} "
+            f"{HAS_NO_FAILOVER_SETTING_TEXT}",
+        )
+    reason = f"takes the slots of {lost.display_name} without their keys, because no copy is left"
+    return plan_with_step(StepKind.REASSIGN_SLOTS, successor, reason, lost)
 
 
 def outage_plan(layout: Layout, shard: Shard) -> Plan | None:
     """Return a plan if a shard is down because another copy may have newer data."""
-    return maybe_missing_nodes_block_plan(layout, shard) or maybe_restarted_primary_wait_plan(shard)
+    return maybe_blocked_by_missing_nodes(layout, shard) or maybe_wait_for_restarted_primary(shard)
 
 
 def repair(layout: Layout) -> CandidatePlans:

@@ -7,10 +7,10 @@ from itertools import combinations
 from .durable import witness_warnings
 from .layout import Layout, Shard, is_unresponsive
 from .shape import MIN_VOTERS, Member, Plan, StepKind
-from .steps import CandidatePlans, format_node_names, plan_step
+from .steps import CandidatePlans, format_node_names, plan_with_step
 
 
-def can_spare_replica(shard: Shard, node: Member) -> bool:
+def has_redundancy_without_replica(shard: Shard, node: Member) -> bool:
     """Return whether a shard would still have two in-sync copies without this replica."""
     others = [each for each in shard.members if each is not node and shard.is_in_sync_member(each)]
     return not shard.primary.slots or len(others) >= 2
@@ -27,7 +27,7 @@ def _beneficial_replica_swaps(layout: Layout) -> Iterator[tuple[Shard, Member, S
     for current_shard, node in replicas:
         penalty = current_shard.placement_penalty(node)
         for shard, other in replicas if penalty else ():
-            if shard is current_shard or other.report.location == node.report.location:
+            if shard is current_shard or other.self_report.location == node.self_report.location:
                 continue
             after = shard.placement_penalty(node, without=other) + current_shard.placement_penalty(
                 other, without=node
@@ -45,25 +45,27 @@ def plan_replica_swaps(layout: Layout) -> CandidatePlans:
     """
     stuck = None
     for current_shard, node, shard, other in _beneficial_replica_swaps(layout):
-        if can_spare_replica(current_shard, node):
+        if has_redundancy_without_replica(current_shard, node):
             yield _plan_replica_move(layout, node, shard)
-        elif can_spare_replica(shard, other):
+        elif has_redundancy_without_replica(shard, other):
             yield _plan_replica_move(layout, other, current_shard)
         else:
             stuck = stuck or current_shard
     if stuck is not None:
-        reason = f"becomes a replica of {stuck.primary.label}, so that another replica can move"
+        reason = (
+            f"becomes a replica of {stuck.primary.display_name}, so that another replica can move"
+        )
         for spare in _available_spares(layout):
-            yield layout.rules.plan_leave_shard(layout, spare, reason, stuck.primary)
+            yield layout.shard_rules.plan_leave_shard(layout, spare, reason, stuck.primary)
 
 
 def _available_spares(layout: Layout) -> list[Member]:
     """Return the spares that can temporarily hold an extra copy of a shard."""
     return [
         node
-        for node in filter(layout.is_idle_spare, layout.present_nodes)
+        for node in filter(layout.is_idle_spare, layout.nodes_not_gone)
         if node.is_up and not layout.is_retired(node)
-        if node.report.may_be_promoted and not node.report.has_keys
+        if node.self_report.may_be_promoted and not node.self_report.has_keys
     ]
 
 
@@ -76,27 +78,33 @@ def plan_temporary_replicas(layout: Layout) -> CandidatePlans:
     """
     shards = [shard for shard in layout.shards.values() if shard.primary.slots]
     has_silent_node = any(
-        is_unresponsive(n) and not layout.is_idle_spare(n) for n in layout.present_nodes
+        is_unresponsive(n) and not layout.is_idle_spare(n) for n in layout.nodes_not_gone
     )
-    is_needed = has_silent_node and layout.shape.replicas > 0 and not layout.rules.has_member_lists
-    if not (is_needed and layout.has_majority and all(s.primary.is_in_sync for s in shards)):
+    is_needed = (
+        has_silent_node and layout.shape.replicas > 0 and not layout.shard_rules.has_member_lists
+    )
+    if not (
+        is_needed
+        and layout.is_voter_majority_responsive
+        and all(s.primary.is_in_sync for s in shards)
+    ):
         return
     for shard in shards:
         if sum(not is_unresponsive(node) for node in shard.members) == 1:
             primary = shard.primary
-            reason = f"becomes a replica of {primary.label}, which has the only running copy"
+            reason = f"becomes a replica of {primary.display_name}, which has the only running copy"
             for spare in sorted(_available_spares(layout), key=shard.placement_penalty):
-                yield layout.rules.plan_leave_shard(layout, spare, reason, primary)
+                yield layout.shard_rules.plan_leave_shard(layout, spare, reason, primary)
 
 
 def _plan_replica_move(layout: Layout, node: Member, shard: Shard) -> Plan:
-    reason = f"becomes a replica of {shard.primary.label} to spread the shard across zones or hosts"
-    return layout.rules.plan_leave_shard(layout, node, reason, shard.primary)
+    reason = f"becomes a replica of {shard.primary.display_name} to spread the shard across zones or hosts"
+    return layout.shard_rules.plan_leave_shard(layout, node, reason, shard.primary)
 
 
 def _failure_domain(node: Member) -> str:
     """Return the node's failure domain: its zone if known, otherwise its host."""
-    return node.report.location.zone or node.report.location.machine
+    return node.self_report.location.zone or node.self_report.location.machine
 
 
 def plan_primary_spread(layout: Layout) -> CandidatePlans:
@@ -114,20 +122,22 @@ def plan_primary_spread(layout: Layout) -> CandidatePlans:
                 each for each in layout.shards_to_keep if _failure_domain(each.primary) == domain
             ]:
                 candidates = [
-                    each for each in shard.non_spare_members if each.report.may_be_promoted
+                    each for each in shard.non_spare_members if each.self_report.may_be_promoted
                 ]
                 for node in [each for each in candidates if _failure_domain(each) not in reached]:
                     if counts[_failure_domain(node)] <= primary_count - 2:
                         primary = shard.primary
-                        reason = f"swaps roles with {primary.label} to spread out the primaries"
-                        yield plan_step(
+                        reason = (
+                            f"swaps roles with {primary.display_name} to spread out the primaries"
+                        )
+                        yield plan_with_step(
                             StepKind.FAILOVER, node, reason, primary, needs_consent_from=[primary]
                         )
                     else:
                         reached.append(_failure_domain(node))
 
 
-def _election_warnings(layout: Layout) -> Iterator[str]:
+def _majority_loss_warnings(layout: Layout) -> Iterator[str]:
     """Yield a warning if the failure of one node, zone or machine would leave no majority."""
     voters = layout.voters
     if len(voters) < MIN_VOTERS:
@@ -159,8 +169,8 @@ def placement_warnings(layout: Layout) -> tuple[str, ...]:
             "all nodes of these shards are in one zone or on one host: "
             f"{format_node_names(exposed)}"
         )
-    if layout.rules.elects_on_bus:
-        found += _election_warnings(layout)
+    if layout.shard_rules.elects_on_bus:
+        found += _majority_loss_warnings(layout)
     if any(_beneficial_replica_swaps(layout)):
         found.append("replica placement is not optimal: add a spare node so that replicas can swap")
     return (*found, *witness_warnings(layout))

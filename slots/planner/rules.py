@@ -51,7 +51,7 @@ from .shape import (
     Step,
     StepKind,
 )
-from .steps import NO_FAILOVER_TEXT, CandidatePlans, format_node_names, plan_step
+from .steps import HAS_NO_FAILOVER_SETTING_TEXT, CandidatePlans, format_node_names, plan_with_step
 
 #: Keeps steps short, so a new shape takes effect quickly. Nodes with few keys ignore this limit.
 SLOTS_PER_STEP: Final = 256
@@ -66,16 +66,18 @@ class PlannerInput(NamedTuple):
     #: Whether no node has been missing for two node timeouts.
     is_membership_stable: bool = True
     slots_per_step: int = SLOTS_PER_STEP
-    retired_names: tuple[str, ...] = ()
+    retired_node_names: tuple[str, ...] = ()
 
 
 def next_step(view: PlannerInput) -> Plan:
     """Return the most urgent possible step or, if there is none, the first reason to wait."""
-    layout = Layout(view.members, view.shape, view.retired_names, _shard_rules(view))
+    layout = Layout(view.members, view.shape, view.retired_node_names, _shard_rules(view))
     chosen = None
     for option in _candidate_plans(layout, view):
         step = option.step
-        failed_step = None if step is None else layout.nodes_by_id[step.actor_id].report.failed_step
+        failed_step = (
+            None if step is None else layout.nodes_by_id[step.actor_id].self_report.failed_step
+        )
         if step is not None and (failed_step is None or failed_step.kind is not step.kind):
             chosen = option
             break
@@ -85,17 +87,17 @@ def next_step(view: PlannerInput) -> Plan:
     if chosen is None:
         chosen = _plan_when_no_steps_remain(layout)
     spare_ids = frozenset(
-        node.node_id for node in layout.present_nodes if layout.is_idle_spare(node)
+        node.node_id for node in layout.nodes_not_gone if layout.is_idle_spare(node)
     )
-    needed = [node for node in layout.present_nodes if node.node_id not in spare_ids]
+    needed = [node for node in layout.nodes_not_gone if node.node_id not in spare_ids]
     # Idle spares don't count, because any number of them may be removed at the same time. A primary
     # that is gone without proof does count, because it may only be partitioned.
     lost = [shard.primary for shard in _shards_without_primary(layout)]
     voters = needed + [node for node in lost if not is_provably_gone(layout, node)]
     return chosen._replace(
         voter_ids=frozenset(node.node_id for node in needed),
-        quorum=len({node.label for node in voters}) // 2 + 1,
-        spare_ids=spare_ids,
+        quorum=len({node.display_name for node in voters}) // 2 + 1,
+        idle_spare_ids=spare_ids,
         is_missing_replica=layout.is_missing_replica(),
         is_degraded=layout.is_degraded(),
         down_node_ids=frozenset(node.node_id for node in needed if not node.is_up),
@@ -104,22 +106,24 @@ def next_step(view: PlannerInput) -> Plan:
 
 
 def _shard_rules(view: PlannerInput) -> ShardRules:
-    if any(node.report.is_durable for node in view.members):
+    if any(node.self_report.is_durable for node in view.members):
         return durable
     return non_durable
 
 
 def _set_aside_warnings(layout: Layout) -> Iterator[str]:
-    for node in layout.present_nodes:
-        if count := node.report.set_aside_count:
-            files = node.report.set_aside_path + (f" and {count - 1} more" if count > 1 else "")
-            yield f"{node.label} {SET_ASIDE_WARNING} {files}"
+    for node in layout.nodes_not_gone:
+        if count := node.self_report.set_aside_file_count:
+            files = node.self_report.newest_set_aside_path + (
+                f" and {count - 1} more" if count > 1 else ""
+            )
+            yield f"{node.display_name} {SET_ASIDE_WARNING} {files}"
 
 
 def _plan_when_no_steps_remain(layout: Layout) -> Plan:
     """Return the plan when no steps remain. It is only done once all nodes serve clients."""
     if closed := [
-        node for node in layout.present_nodes if node.is_up and not node.report.is_serving
+        node for node in layout.nodes_not_gone if node.is_up and not node.self_report.is_serving
     ]:
         return Plan(
             PlanState.WAITING, f"clients still get CLUSTERDOWN from {format_node_names(closed)}"
@@ -136,31 +140,31 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
         yield unknown
         return
     orphaned = _shards_without_primary(layout)
-    successions = [layout.rules.plan_succession(layout, shard) for shard in orphaned]
+    successions = [layout.shard_rules.plan_succession(layout, shard) for shard in orphaned]
     yield from successions
-    outages = (layout.rules.outage_plan(layout, shard) for shard in layout.shards.values())
+    outages = (layout.shard_rules.outage_plan(layout, shard) for shard in layout.shards.values())
     yield from filter(None, outages)
     if view.unassigned_slots:
         text = f"{len(view.unassigned_slots)} slots have no known owner"
         yield Plan(PlanState.BLOCKED, f"{text}; if this persists, run 'clustrio cluster fix'")
         return
-    yield from layout.rules.repair(layout)
+    yield from layout.shard_rules.repair(layout)
     yield from _plan_forget_nodes(layout)
     # A shard with no members left gets priority for free nodes.
     pairs = zip(orphaned, successions, strict=True)
     if all(shard.members or plan.state is PlanState.BLOCKED for shard, plan in pairs):
-        yield from _plan_missing_replicas(layout)
+        yield from _plan_adding_missing_replicas(layout)
     if orphaned:
         return
     yield from plan_temporary_replicas(layout)
     if relief := list(plan_disk_failovers(layout)):
         yield from relief
         return
-    if (waiting := maybe_waiting_plan(layout, view)) is not None:
+    if (waiting := maybe_wait_before_reshaping(layout, view)) is not None:
         yield waiting
         return
     released = [
-        node for s in layout.shards.values() for node in s.members if s.has_released_member(node)
+        node for s in layout.shards.values() for node in s.members if s.is_released_by_primary(node)
     ]
     if not released:
         yield from _plan_reshape(layout, view)
@@ -181,7 +185,7 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
 
 def _plan_reshape(layout: Layout, view: PlannerInput) -> CandidatePlans:
     yield from _plan_shrink(layout, view)
-    if (missing := missing_nodes_plan(layout)) is not None:
+    if (missing := plan_for_incomplete_shards(layout)) is not None:
         yield missing
         return
     yield from plan_replica_swaps(layout)
@@ -194,15 +198,15 @@ def _plan_wait_for_unknown_members(layout: Layout) -> Plan | None:
     """Return a waiting plan if the set of nodes is still uncertain, otherwise None."""
     unknown = [
         node
-        for node in layout.present_nodes
-        if node.availability is NodeAvailability.STATUS_UNKNOWN
+        for node in layout.nodes_not_gone
+        if node.availability is NodeAvailability.UP_WITHOUT_REPORT
         or (node.availability is NodeAvailability.BRIEFLY_UNAVAILABLE and not node.name)
     ]
     if unknown:
         text = f"no status from {format_node_names(unknown)}"
         return Plan(PlanState.WAITING, f"{text}; check that cluster-join is set on every node")
-    counts = Counter(node.name for node in layout.present_nodes)
-    duplicates = [node for node in layout.present_nodes if node.is_up and counts[node.name] > 1]
+    counts = Counter(node.name for node in layout.nodes_not_gone)
+    duplicates = [node for node in layout.nodes_not_gone if node.is_up and counts[node.name] > 1]
     if duplicates:
         return Plan(PlanState.WAITING, f"two nodes have the name {duplicates[0].name}")
     return None
@@ -219,9 +223,11 @@ def _shards_without_primary(layout: Layout) -> list[Shard]:
 
 def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
     member_ids = {
-        each for node in layout.present_nodes for each in node.report.membership.member_ids
+        each
+        for node in layout.nodes_not_gone
+        for each in node.self_report.durable_membership.member_ids
     }
-    needed = member_ids | {node.primary_id for node in layout.present_nodes}
+    needed = member_ids | {node.primary_id for node in layout.nodes_not_gone}
     gone = [
         node
         for node_id, node in layout.nodes_by_id.items()
@@ -233,10 +239,10 @@ def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
     if not all(shard.primary.is_up for shard in serving):
         # If a primary that is down returns without its disk, these nodes may have the last copy.
         gone = [node for node in gone if not may_return_with_data(layout, node)]
-    elif layout.has_majority:
+    elif layout.is_voter_majority_responsive:
         silent = [
             node
-            for node in layout.present_nodes
+            for node in layout.nodes_not_gone
             if node.availability >= NodeAvailability.LONG_UNRESPONSIVE
         ]
         spares = filter(layout.is_idle_spare, silent)
@@ -247,9 +253,9 @@ def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
             if node.node_id not in member_ids
             and all(is_surplus_node(layout, shard, node) for shard in serving)
         ]
-    first = next((node for node in layout.present_nodes if node.is_up), None)
+    first = next((node for node in layout.nodes_not_gone if node.is_up), None)
     if gone and first is not None:
-        yield plan_step(
+        yield plan_with_step(
             StepKind.FORGET, first, f"forgets the former {format_node_names(gone)}", *gone
         )
 
@@ -262,20 +268,20 @@ def is_surplus_node(layout: Layout, shard: Shard, node: Member) -> bool:
     )
 
 
-def _can_be_reassigned(layout: Layout, node: Member, *, is_urgent: bool) -> bool:
+def _can_move_to_another_shard(layout: Layout, node: Member, *, is_urgent: bool) -> bool:
     """Return whether a node can be reassigned, even from a new shard if `is_urgent`."""
     shard = layout.shard_of(node)
-    if shard is None or not node.is_up or node.report.is_changing_slots_or_role:
+    if shard is None or not node.is_up or node.self_report.is_changing_slots_or_role:
         return False
     if node.is_primary:
-        return layout.is_lone_empty_primary(node) and not node.report.has_keys
+        return layout.is_lone_empty_primary(node) and not node.self_report.has_keys
     if shard.primary.slots:
         # A replica that is still syncing has only just arrived as part of a swap.
-        has_arrived = node.is_in_sync or shard.has_released_member(node)
+        has_arrived = node.is_in_sync or shard.is_released_by_primary(node)
         return (
             has_arrived and shard in layout.shards_to_keep and is_surplus_node(layout, shard, node)
         )
-    if node.report.has_keys and _shards_without_primary(layout):
+    if node.self_report.has_keys and _shards_without_primary(layout):
         return False
     return (
         is_urgent
@@ -284,7 +290,7 @@ def _can_be_reassigned(layout: Layout, node: Member, *, is_urgent: bool) -> bool
     )
 
 
-def _plan_missing_replicas(layout: Layout) -> CandidatePlans:
+def _plan_adding_missing_replicas(layout: Layout) -> CandidatePlans:
     incomplete_shards = [
         shard
         for shard in layout.shards_to_keep
@@ -302,14 +308,16 @@ def _plan_missing_replicas(layout: Layout) -> CandidatePlans:
         if not primary.is_up:
             continue
         if is_urgent not in free:
-            active = filter(layout.is_needed_by_shape, layout.present_nodes)
+            active = filter(layout.is_needed_by_shape, layout.nodes_not_gone)
             free[is_urgent] = [
-                each for each in active if _can_be_reassigned(layout, each, is_urgent=is_urgent)
+                each
+                for each in active
+                if _can_move_to_another_shard(layout, each, is_urgent=is_urgent)
             ]
         candidates = [node for node in free[is_urgent] if node.primary_id != primary.node_id]
         for node in _sort_by_placement(layout, shard, candidates):
-            option = layout.rules.plan_leave_shard(
-                layout, node, f"becomes a replica of {primary.label}", primary
+            option = layout.shard_rules.plan_leave_shard(
+                layout, node, f"becomes a replica of {primary.display_name}", primary
             )
             yield option
             if option.step is None:
@@ -321,11 +329,11 @@ def _sort_by_placement(layout: Layout, shard: Shard, nodes: list[Member]) -> lis
 
     Ties go to the most common location, since its nodes would be the hardest to place later.
     """
-    zones = Counter(node.report.location.zone for node in nodes)
-    machines = Counter(node.report.location.machine for node in nodes)
+    zones = Counter(node.self_report.location.zone for node in nodes)
+    machines = Counter(node.self_report.location.machine for node in nodes)
 
     def cost(node: Member) -> tuple[int, int, int]:
-        current_shard, location = layout.shard_of(node), node.report.location
+        current_shard, location = layout.shard_of(node), node.self_report.location
         relief = (
             current_shard.placement_penalty(node)
             if current_shard in layout.shards_to_keep and current_shard is not None
@@ -349,9 +357,9 @@ def _must_wait_for_sync(layout: Layout, node: Member) -> bool:
     This includes new durable shards, which need all their members before they get any slots.
     """
     shard = layout.shard_of(node)
-    if shard is None or shard.is_in_sync_member(node) or shard.has_released_member(node):
+    if shard is None or shard.is_in_sync_member(node) or shard.is_released_by_primary(node):
         return False
-    is_new = layout.rules.has_member_lists and shard.primary.is_up and len(shard.members) > 1
+    is_new = layout.shard_rules.has_member_lists and shard.primary.is_up and len(shard.members) > 1
     return is_new or bool(shard.primary.slots)
 
 
@@ -360,7 +368,7 @@ def _maybe_no_majority_plan(layout: Layout) -> Plan | None:
     lost = [
         node for node in layout.voters if node.availability >= NodeAvailability.LONG_UNRESPONSIVE
     ]
-    if not layout.rules.elects_on_bus or not lost or 2 * len(lost) < len(layout.voters):
+    if not layout.shard_rules.elects_on_bus or not lost or 2 * len(lost) < len(layout.voters):
         return None
     text = (
         f"cannot reach {format_node_names(lost)}, so there is no majority of voters for a failover"
@@ -374,37 +382,37 @@ def _maybe_no_majority_plan(layout: Layout) -> Plan | None:
     )
 
 
-def maybe_waiting_plan(layout: Layout, view: PlannerInput) -> Plan | None:
+def maybe_wait_before_reshaping(layout: Layout, view: PlannerInput) -> Plan | None:
     """Return a plan explaining why only repairs are allowed right now, or None."""
-    nodes = [node for node in layout.present_nodes if node.is_up or not layout.is_idle_spare(node)]
+    nodes = [node for node in layout.nodes_not_gone if node.is_up or not layout.is_idle_spare(node)]
     if found := [node for node in nodes if not node.is_up]:
         return _maybe_no_majority_plan(layout) or Plan(
             PlanState.WAITING, f"waiting for {format_node_names(found)} to come up"
         )
-    if found := [node for node in nodes if node.report.has_open_slots]:
+    if found := [node for node in nodes if node.self_report.has_open_slots]:
         text = f"slots are marked as migrating or importing on {format_node_names(found)}"
         return Plan(PlanState.BLOCKED, f"{text}; if this persists, run 'clustrio cluster fix'")
     if found := [
         node
         for node in nodes
-        if node.report.is_changing_slots_or_role or layout.shard_of(node) is None
+        if node.self_report.is_changing_slots_or_role or layout.shard_of(node) is None
     ]:
         return Plan(PlanState.WAITING, f"slots or roles are changing on {format_node_names(found)}")
     if found := [node for node in nodes if _must_wait_for_sync(layout, node)]:
-        may_be_member = found[0].report.may_be_promoted or found[0].is_primary
-        if layout.rules.has_member_lists and not may_be_member:
+        may_be_member = found[0].self_report.may_be_promoted or found[0].is_primary
+        if layout.shard_rules.has_member_lists and not may_be_member:
             text = (
-                f"{found[0].label} {NO_FAILOVER_TEXT}, "
+                f"{found[0].display_name} {HAS_NO_FAILOVER_SETTING_TEXT}, "
                 "so it cannot be a member of its durable shard"
             )
             return Plan(PlanState.BLOCKED, text)
         return Plan(
             PlanState.WAITING, f"waiting for the full sync of {format_node_names(found)} to finish"
         )
-    if found := [node for node in nodes if node.report.has_recent_manual_change]:
+    if found := [node for node in nodes if node.self_report.has_recent_manual_change]:
         text = f"paused for ten minutes after a manual change on {format_node_names(found)}"
         return Plan(PlanState.WAITING, f"{text}; set the shape again to resume now")
-    if not view.is_membership_stable and any(node.report.has_keys for node in nodes):
+    if not view.is_membership_stable and any(node.self_report.has_keys for node in nodes):
         return Plan(PlanState.WAITING, "waiting for the cluster to stabilize after a node was down")
     return None
 
@@ -412,24 +420,22 @@ def maybe_waiting_plan(layout: Layout, view: PlannerInput) -> Plan | None:
 def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
     for kept in layout.shards_to_keep:
         for node in () if layout.is_needed_by_shape(kept.primary) else kept.non_spare_members:
-            reason = f"takes over as primary from {kept.primary.label}, which is a spare"
-            option = plan_step(
+            reason = f"takes over as primary from {kept.primary.display_name}, which is a spare"
+            option = plan_with_step(
                 StepKind.FAILOVER, node, reason, kept.primary, needs_consent_from=[kept.primary]
             )
-            text = (
-                f"{kept.primary.label} is a spare, but its replica {node.label} {NO_FAILOVER_TEXT}"
-            )
-            yield option if node.report.may_be_promoted else Plan(PlanState.BLOCKED, text)
+            text = f"{kept.primary.display_name} is a spare, but its replica {node.display_name} {HAS_NO_FAILOVER_SETTING_TEXT}"
+            yield option if node.self_report.may_be_promoted else Plan(PlanState.BLOCKED, text)
     surplus = _surplus_shards(layout)
     if surplus:
         yield _plan_shard_drain(layout, view, surplus[0])
     elif _do_all_shards_match_shape(layout):
         # Spares stay for as long as they stand in for replicas that change shards.
         yield from plan_replica_swaps(layout)
-    for node in reversed(layout.present_nodes):
+    for node in reversed(layout.nodes_not_gone):
         shard = layout.shard_of(node)
-        if layout.is_idle_spare(node) and node.report.membership.member_ids:
-            yield layout.rules.plan_leave_shard(
+        if layout.is_idle_spare(node) and node.self_report.durable_membership.member_ids:
+            yield layout.shard_rules.plan_leave_shard(
                 layout, node, "is a spare and dissolves its empty durable shard"
             )
         if node.is_primary or shard is None or shard in surplus:
@@ -438,13 +444,13 @@ def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
             continue
         if not layout.is_needed_by_shape(node):
             reason = "is a spare and leaves its shard"
-        elif len(layout.shards_to_keep) < layout.shape.shards and _can_be_reassigned(
+        elif len(layout.shards_to_keep) < layout.shape.shards and _can_move_to_another_shard(
             layout, node, is_urgent=False
         ):
             reason = "leaves its shard to start a new one"
         else:
             continue
-        yield layout.rules.plan_leave_shard(layout, node, reason)
+        yield layout.shard_rules.plan_leave_shard(layout, node, reason)
 
 
 def _do_all_shards_match_shape(layout: Layout) -> bool:
@@ -463,8 +469,8 @@ def _surplus_shards(layout: Layout) -> list[Shard]:
 
 
 def _plan_shard_drain(layout: Layout, view: PlannerInput, shard: Shard) -> Plan:
-    limits = [each.primary.report.memory_limit_bytes for each in layout.shards_to_keep]
-    used = sum(node.report.used_bytes for node in layout.present_nodes if node.slots)
+    limits = [each.primary.self_report.memory_limit_bytes for each in layout.shards_to_keep]
+    used = sum(node.self_report.used_bytes for node in layout.nodes_not_gone if node.slots)
     known_limits = [limit for limit in limits if limit]
     if known_limits and used > min(known_limits) * len(limits):
         subject = "one shard has" if len(limits) == 1 else f"{len(limits)} shards have"
@@ -476,10 +482,10 @@ def _plan_shard_drain(layout: Layout, view: PlannerInput, shard: Shard) -> Plan:
     return _plan_slot_move(layout, view, moves, "because its shard is being removed")
 
 
-def missing_nodes_plan(layout: Layout) -> Plan | None:
+def plan_for_incomplete_shards(layout: Layout) -> Plan | None:
     """Return a plan explaining why the shards don't have the right nodes, or None."""
     shape = layout.shape
-    misplaced = [node for node in layout.present_nodes if not layout.is_needed_by_shape(node)]
+    misplaced = [node for node in layout.nodes_not_gone if not layout.is_needed_by_shape(node)]
     misplaced = [node for node in misplaced if not layout.is_idle_spare(node)]
     misplaced += [shard.primary for shard in _surplus_shards(layout)]
     misplaced += [
@@ -487,12 +493,12 @@ def missing_nodes_plan(layout: Layout) -> Plan | None:
         for shard in layout.shards_to_keep
         if len(shard.non_spare_members) > shape.nodes_per_shard
     ]
-    if (missing_count := shape.node_count - len(layout.non_spare_names)) > 0:
+    if (missing_count := shape.node_count - len(layout.node_names_needed_by_shape)) > 0:
         text = (
             f"{shape.node_count} nodes are needed for {shape.description}; "
             f"found {shape.node_count - missing_count}"
         )
-        if retired := list(filter(layout.is_retired, layout.present_nodes)):
+        if retired := list(filter(layout.is_retired, layout.nodes_not_gone)):
             text += f", not counting the retired {format_node_names(retired)}"
         return Plan(PlanState.NEEDS_NODES, text)
     misplaced += [
@@ -503,8 +509,8 @@ def missing_nodes_plan(layout: Layout) -> Plan | None:
     if misplaced or len(layout.shards_to_keep) < shape.shards:
         slotless_nodes_with_keys = [
             node
-            for node in layout.present_nodes
-            if layout.is_lone_empty_primary(node) and node.report.has_keys
+            for node in layout.nodes_not_gone
+            if layout.is_lone_empty_primary(node) and node.self_report.has_keys
         ]
         if slotless_nodes_with_keys:
             return Plan(
@@ -537,9 +543,9 @@ def _plan_slot_move(
     pair = source.node_id, target.node_id
     pair_slots = (move.slot for move in moves if (move.source_id, move.target_id) == pair)
     slots = SlotSet.of(
-        islice(pair_slots, view.slots_per_step if source.report.has_many_keys else None)
+        islice(pair_slots, view.slots_per_step if source.self_report.has_many_keys else None)
     )
     step = Step(StepKind.MOVE_SLOTS, source.node_id, pair[1:], slots, pair[1:])
     count = "a slot" if len(slots) == 1 else f"{len(slots)} slots"
-    reason = f"{source.label} moves {count} to {target.label} {why}"
+    reason = f"{source.display_name} moves {count} to {target.display_name} {why}"
     return Plan(PlanState.WORKING, reason, step)

@@ -85,7 +85,7 @@ class NodeAvailability(IntEnum):
 
     UP = 0
     #: Reachable, but hasn't sent its status. It may be running without `cluster-join`.
-    STATUS_UNKNOWN = 1
+    UP_WITHOUT_REPORT = 1
     #: Loading, stopping, or unreachable for less than the node timeout.
     BRIEFLY_UNAVAILABLE = 2
     #: Unresponsive for the node timeout.
@@ -165,7 +165,7 @@ class NodeReport(NamedTuple):
     #: Whether it refuses writes because it cannot save its AOF or its snapshot.
     has_disk_error: bool = False
     is_durable: bool = False
-    membership: DurableMembership = DurableMembership()
+    durable_membership: DurableMembership = DurableMembership()
     #: The approximate size of its data without compression, and how much of such data would fit.
     #: The limit is 0 if it is unknown. Both are 0 on a node that evicts keys or has no limit.
     used_bytes: int = 0
@@ -175,18 +175,18 @@ class NodeReport(NamedTuple):
     may_witness: bool = True
     may_be_promoted: bool = True
     #: False with `cluster-give-up never`.
-    may_give_up_lost_data: bool = True
+    may_accept_data_loss: bool = True
     #: Always empty. Fields are sent by position, and older versions used this one.
     unused_legacy_field: str = ""
     #: The newest file in which it has set keys aside, and the number of such files.
-    set_aside_path: str = ""
-    set_aside_count: int = 0
+    newest_set_aside_path: str = ""
+    set_aside_file_count: int = 0
     #: False while it answers clients with CLUSTERDOWN.
     is_serving: bool = True
     #: A primary's lineage, or a replica's newest tip in its shard. None from older versions.
-    history: History | None = None
+    data_history: History | None = None
     #: The disk error that keeps it from receiving a snapshot or from setting keys aside.
-    sync_disk_error: str = ""
+    full_sync_disk_error: str = ""
 
 
 class Member(NamedTuple):
@@ -199,7 +199,7 @@ class Member(NamedTuple):
     primary_id: str
     slots: SlotSet
     availability: NodeAvailability
-    report: NodeReport = NodeReport()
+    self_report: NodeReport = NodeReport()
     #: The replication offset, while its primary is silent.
     replication_offset: int = 0
     #: Whether it votes in elections although it owns no slots (`cluster-replicas-vote`).
@@ -216,10 +216,10 @@ class Member(NamedTuple):
     @property
     def is_in_sync(self) -> bool:
         """Whether the node is up and has all of its shard's data."""
-        return self.availability is NodeAvailability.UP and self.report.is_in_sync
+        return self.availability is NodeAvailability.UP and self.self_report.is_in_sync
 
     @property
-    def label(self) -> str:
+    def display_name(self) -> str:
         """The name to show in messages."""
         return self.name or self.node_id[:8]
 
@@ -233,7 +233,7 @@ class Step(NamedTuple):
     target_node_ids: tuple[str, ...] = ()
     slots: SlotSet = SlotSet()
     #: The nodes whose consent is required in addition to a majority.
-    required_consent_ids: tuple[str, ...] = ()
+    must_consent_node_ids: tuple[str, ...] = ()
 
 
 class PlanState(Enum):
@@ -261,7 +261,7 @@ class Plan(NamedTuple):
     voter_ids: frozenset[str] = frozenset()
     quorum: int = 0
     #: Idle spares: nodes that the shape doesn't need and that hold no data, so they can be removed.
-    spare_ids: frozenset[str] = frozenset()
+    idle_spare_ids: frozenset[str] = frozenset()
     #: The nodes that aren't up, excluding idle spares and nodes that are gone.
     down_node_ids: frozenset[str] = frozenset()
     #: Whether a shard has no replica, although all active nodes are up and belong to shards.

@@ -69,7 +69,7 @@ def test_dashboard_scrolls_to_keep_selected_node_visible() -> None:
 def test_dashboard_kill_key_targets_selected_node() -> None:
     view = board(can_act=True)
     assert view.handle_key("k") is None
-    assert "select a node" in view.message
+    assert "select a node" in view.footer_message
     view.handle_key("down")
     view.handle_key("down")
     order = view.handle_key("k")
@@ -83,7 +83,7 @@ def test_read_only_dashboard_rejects_kill_key() -> None:
     view = board()
     view.handle_key("down")
     assert view.handle_key("k") is None
-    assert "clustrio up" in view.message
+    assert "clustrio up" in view.footer_message
 
 
 def test_dashboard_filter_applies_until_cleared_with_escape() -> None:

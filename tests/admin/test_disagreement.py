@@ -82,14 +82,14 @@ def test_wait_for_agreement_reannounces_slot_that_target_does_not_claim(
             wait_for_agreement(
                 cluster, 60.0, screen, make_owner_reannouncer(cluster, moves, screen)
             )
-            assert slot in cluster.by_id(target.node_id).nodes_line.slots
+            assert slot in cluster.member_by_id(target.node_id).nodes_line.slots
     assert re.search(r"re-announcing to \S+ the owner of 1 slot", capsys.readouterr().err)
 
 
 def test_non_tty_output_prints_one_line_per_short_wait(capsys: pytest.CaptureFixture[str]) -> None:
     screen = CommandOutput(is_json=False)
     for reason in ("one", "two", "", "three"):
-        screen.show_waiting(reason)
+        screen.show_waiting_status(reason)
     assert capsys.readouterr().err == "  waiting: one\n  waiting: three\n"
 
 
@@ -100,5 +100,5 @@ def test_non_tty_output_prints_updated_reason_during_long_wait(
     for now_s, reason in ((0, "one"), (1, "two"), (4, "three"), (60, "three")):
         clock = SimpleNamespace(monotonic=lambda now_s=now_s: now_s)
         monkeypatch.setattr("clustrio.tools.admin.screen.time", clock)
-        screen.show_waiting(reason)
+        screen.show_waiting_status(reason)
     assert capsys.readouterr().err == "  waiting: one\n  waiting: three\n"

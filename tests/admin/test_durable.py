@@ -108,7 +108,7 @@ def test_durable_shard_lists_nonmember_replicas_unless_they_never_fail_over() ->
         "n3",
     ]
     assert not make_shard(
-        make_primary(1, members=1), evolve(copying, never_fails_over=True)
+        make_primary(1, members=1), evolve(copying, has_no_failover_setting=True)
     ).non_members
 
 

@@ -19,7 +19,7 @@ from clustrio.tools.admin import cli
 from clustrio.tools.admin.connection import Connection, ConnectionOptions
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.admin.moving import SlotMover
-from clustrio.tools.admin.options import command_line_with_options, parse_connection_options
+from clustrio.tools.admin.options import command_line_with_overrides, parse_connection_options
 from clustrio.tools.cli.cli import make_parser
 from clustrio.tools.common.tls import TlsSettings
 from clustrio.tools.local.cluster import LocalCluster
@@ -135,7 +135,7 @@ def test_hint_commands_keep_host_and_options_but_omit_password(options: list[str
     access = parse_connection_options(given)
     for line in (
         access.hint_command_line("check", Address("::2", 7000)),
-        command_line_with_options(given),
+        command_line_with_overrides(given),
     ):
         assert "secret" not in line
         parsed = cli.make_subcommand_parser("check").parse_args(shell.split(line)[3:])
@@ -314,7 +314,7 @@ def test_hint_of_interrupted_reshard_moves_only_remaining_slots(
     before = len(target.myself().slots)
 
     def move_three(mover: SlotMover, *arguments: object) -> None:
-        if mover.stats.slots == 3:
+        if mover.stats.moved_slot_count == 3:
             raise failure
         move_slot(mover, *arguments)  # type: ignore[arg-type]
 

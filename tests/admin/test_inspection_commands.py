@@ -12,7 +12,7 @@ import trustme
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import REDIS, ServerProcess
+from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess
 
 from ..support.admin_commands import CLUSTER_KINDS, call_once, new_cluster, run_admin, write_keys
 from ..support.waiting import LONG_NODE_TIMEOUT_MS
@@ -157,7 +157,7 @@ def test_admin_cli_reads_password_from_environment_or_arguments(kind: str) -> No
 
 
 def test_check_reports_server_with_cluster_mode_disabled() -> None:
-    with ServerProcess(REDIS) as server:
+    with ServerProcess(REDIS_SERVER_COMMAND) as server:
         refused = run_admin("check", f"127.0.0.1:{server.port}").assert_exit_code(1)
         assert "cluster support disabled" in refused.err
         assert "cluster-enabled yes" in refused.err
@@ -180,7 +180,7 @@ def test_admin_cli_connects_over_tls_and_verifies_certificates(tmp_path: Path) -
     }
     args = [arg for name, value in options.items() for arg in (f"--{name}", value)]
     try:
-        with ServerProcess(REDIS, args) as server:
+        with ServerProcess(REDIS_SERVER_COMMAND, args) as server:
             call_once(server.port, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
             address = f"127.0.0.1:{reserved.port}"
             trusted = ("--tls", "--cacert", tmp_path / "ca.pem")

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.server_process import REDIS, ServerProcess
+from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess
 
 from ..support.admin_commands import (
     CLUSTER_KINDS,
@@ -181,7 +181,7 @@ def test_set_timeout_changes_node_timeout_on_all_nodes(cluster: LocalCluster) ->
 
 
 def test_import_copies_or_moves_keys_from_standalone_server(flushed_cluster: LocalCluster) -> None:
-    with ServerProcess(REDIS) as server:
+    with ServerProcess(REDIS_SERVER_COMMAND) as server:
         written = {f"key:{number}": f"value {number}" for number in range(500)}
         for key, value in written.items():
             call_once(server.port, "SET", key, value)

@@ -26,7 +26,7 @@ def test_prune_counts_only_complete_backups_and_keeps_unrelated_files(tmp_path: 
         file = tmp_path / name / ("nodes.json" if is_complete else "nodes.json.partial")
         file.write_text(manifest(1))
     (tmp_path / BACKUP_NAMES[1] / "notes.txt").touch()
-    assert prune_backups(Directory(tmp_path), 2, BACKUP_NAMES[4]).deleted == [
+    assert prune_backups(Directory(tmp_path), 2, BACKUP_NAMES[4]).deleted_backups == [
         BACKUP_NAMES[1],
         BACKUP_NAMES[0],
     ]

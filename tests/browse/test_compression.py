@@ -16,7 +16,7 @@ from clustrio.tools.browse.cli import BrowseServer, main
 from clustrio.tools.browse.packed_forms import encode_inline
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.dev.browser import CHROMIUM, Browser
+from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
 
 from ..support.servers import start_clustrio, start_redis
 from ..support.waiting import wait_for
@@ -173,7 +173,7 @@ def test_compression_estimate_matches_actual_saving(capsys: pytest.CaptureFixtur
         assert "compression: saves" in printed("--print")
 
 
-@pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium (apt-get install chromium)")
+@pytest.mark.skipif(CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)")
 @pytest.mark.timeout(300)
 def test_data_browser_reads_values_for_compression_estimate_only_on_click(
     view: DataView, client: LocalConnection

@@ -12,7 +12,7 @@ from clustrio.slots.address import Address
 from clustrio.tools.browse.cli import BrowseServer
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.dev.browser import CHROMIUM, Browser
+from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
 from clustrio.tools.dev.docs.check import ACCESSIBILITY_CHECK_SCRIPT, AXE_PACKAGE
 from clustrio.tools.dev.docs.simulator.build import fetch_npm_package
 from clustrio.tools.laboratory.control.port import ControlPort
@@ -24,7 +24,9 @@ from .conftest import CONNECTION_OPTIONS, XSS_PAYLOAD
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium (apt-get install chromium)"),
+    pytest.mark.skipif(
+        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
+    ),
     pytest.mark.timeout(300),
 ]
 

@@ -122,14 +122,14 @@ class BreakableNetwork:
     is_cut = False
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        receive = MemoryServer.receive
+        receive = MemoryServer.handle_client_data
 
         def pass_on(server: MemoryServer, session: Session, data: bytes) -> None:
             if self.is_cut:
                 raise ConnectionResetError
             receive(server, session, data)
 
-        monkeypatch.setattr(MemoryServer, "receive", pass_on)
+        monkeypatch.setattr(MemoryServer, "handle_client_data", pass_on)
 
 
 @pytest.mark.parametrize("reads_at_once", [False, True])

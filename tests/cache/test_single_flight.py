@@ -35,7 +35,7 @@ def test_waiting_process_takes_over_load_when_loading_process_is_killed(url: str
     )
     with running_client_processes(loader, others):
         loader.start_requests()
-        assert loader.line() == "loading"
+        assert loader.read_output_line() == "loading"
         others.start_requests()
         loader.process.kill()
         killed_at = time.perf_counter()

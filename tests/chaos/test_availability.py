@@ -10,8 +10,8 @@ from clustrio.tools.laboratory.chaos.checkers.availability import (
     count_owner_changes,
     find_failovers,
     find_gaps,
+    find_late_isolated_writes,
     find_split_brains,
-    late_minority_writes,
     total_duration_s,
 )
 from clustrio.tools.laboratory.chaos.checkers.convergence import check_convergence
@@ -130,19 +130,19 @@ def test_late_write_acknowledged_by_isolated_primary_is_violation() -> None:
     cut = [fault_span("isolate", 1000, 9000)]
     early = write_op("k", 1, 2500)
     late = write_op("k", 2, 4000)
-    assert late_minority_writes(make_history([early], faults=cut)) == []
-    (finding,) = late_minority_writes(make_history([early, late], faults=cut))
+    assert find_late_isolated_writes(make_history([early], faults=cut)) == []
+    (finding,) = find_late_isolated_writes(make_history([early, late], faults=cut))
     assert finding.is_violation
     after = write_op("k", 3, 9500)
-    assert late_minority_writes(make_history([after], faults=cut)) == []
+    assert find_late_isolated_writes(make_history([after], faults=cut)) == []
 
 
 def test_isolated_writes_limit_applies_only_if_primary_was_replaced() -> None:
     run_history = make_history([write_op("k", 1, 2000)], faults=[fault_span("isolate", 1000, 9000)])
     run_history.plan = evolve(run_history.plan, promises=Promises(isolated_writes_s=0.5))
-    assert late_minority_writes(run_history) == []
+    assert find_late_isolated_writes(run_history) == []
     run_history.operations.append(evolve(write_op("k", 2, 3000), node=3))
-    (finding,) = late_minority_writes(run_history)
+    (finding,) = find_late_isolated_writes(run_history)
     assert "took 1 writes after 1.50 s" in finding.text
 
 

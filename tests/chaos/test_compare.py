@@ -19,7 +19,7 @@ from clustrio.tools.laboratory.chaos.compare import (
     compare,
     comparison_rows,
     describe_worse_metrics,
-    estimate_s,
+    estimate_comparison_s,
     format_markdown_table,
     shorten_for_quick_run,
     summarize_runs,
@@ -163,7 +163,7 @@ def test_quick_chaos_plan_is_shorter_but_keeps_fault_durations() -> None:
     )
     assert shorten_for_quick_run(PLAN) == PLAN
     plans = [shorten_for_quick_run(each) for each in builtin_plans().values()]
-    assert estimate_s(plans, ["clustrio", "redis-server"], 1) < 14 * 60
+    assert estimate_comparison_s(plans, ["clustrio", "redis-server"], 1) < 14 * 60
 
 
 @pytest.mark.slow

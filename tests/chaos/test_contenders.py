@@ -9,10 +9,10 @@ from typing import Final
 import pytest
 from attrs import evolve
 
-from clustrio.tools.laboratory.chaos import contenders
+from clustrio.tools.laboratory.chaos import durability_comparison
 from clustrio.tools.laboratory.chaos.cli import load_plan, main
 from clustrio.tools.laboratory.chaos.compare import RunOutcome
-from clustrio.tools.laboratory.chaos.contenders import (
+from clustrio.tools.laboratory.chaos.durability_comparison import (
     PLAN_NAME,
     TABLE_HEADER,
     comparison_rows,
@@ -63,7 +63,7 @@ def test_data_loss_plan_keeps_replica_partitioned_while_primary_is_killed() -> N
 
 
 def test_slowed_chaos_plan_scales_duration_and_fault_times() -> None:
-    plan = contenders.scale_plan_times(load_plan(PLAN_NAME), 2)
+    plan = durability_comparison.scale_plan_times(load_plan(PLAN_NAME), 2)
     assert (plan.duration_s, plan.faults[0].at_s, plan.faults[0].for_s) == (60, 6, 11.6)
 
 
@@ -93,7 +93,7 @@ def test_chaos_compare_table_in_docs_matches_command_output(
     assert found is not None
     plan = tmp_path / "short.toml"
     plan.write_text(SHORT_PLAN)
-    monkeypatch.setattr(contenders, "PLAN_NAME", str(plan))
+    monkeypatch.setattr(durability_comparison, "PLAN_NAME", str(plan))
     assert main([found[1]]) == 0
     printed = capsys.readouterr().out.splitlines()
     assert normalized_cells(printed) == normalized_cells(found[2].splitlines())

@@ -98,7 +98,7 @@ def start_fault(cluster: FakeCluster) -> Callable[..., Undo]:
     runner = FaultRunner(plan, cluster, recorder, list)
 
     def begin(kind: str, *targets: str, towards: tuple[str, ...] = (), **settings: float) -> Undo:
-        undo = runner.begin(FaultPlan(kind, 0.0, 1.0, targets, towards, settings))
+        undo = runner.start_fault(FaultPlan(kind, 0.0, 1.0, targets, towards, settings))
         assert undo is not None
         return undo
 
@@ -163,6 +163,6 @@ def test_migrate_fault_from_paused_node_is_recorded_as_abandoned(cluster: FakeCl
     recorder = HistoryRecorder(History(Plan("x")), [])
     runner = FaultRunner(Plan("x"), cluster, recorder, list)
     cluster.nodes[0].is_paused = True
-    runner.begin(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
+    runner.start_fault(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
     wait_for(lambda: recorder.history.faults)
     assert recorder.history.faults[0].note.startswith("given up: ")

@@ -111,7 +111,7 @@ def test_linearizability_check_ignores_failed_and_unobserved_writes() -> None:
         read_op("k", 3, 8, workload="register"),
     ]
     calls = to_timed_calls(operations, "register")
-    assert [(call.value, call.has_taken_effect) for call in calls] == [
+    assert [(call.value, call.has_definitely_taken_effect) for call in calls] == [
         (1, True),
         (3, False),
         (3, True),

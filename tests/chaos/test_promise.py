@@ -10,16 +10,16 @@ from attrs import evolve
 
 from clustrio.tools.laboratory.chaos.cli import main
 from clustrio.tools.laboratory.chaos.compare import RunOutcome
-from clustrio.tools.laboratory.chaos.history import plan_to_dict
-from clustrio.tools.laboratory.chaos.plan import parse_plan_untrusted
-from clustrio.tools.laboratory.chaos.promise import (
+from clustrio.tools.laboratory.chaos.durable_guarantee import (
     FAULT_SCENARIOS,
-    RANDOM_PLANS_NAME,
+    RANDOM_SCENARIO_NAME,
     as_json,
     plan_for_scenario,
     random_plan,
     totals_by_scenario,
 )
+from clustrio.tools.laboratory.chaos.history import plan_to_dict
+from clustrio.tools.laboratory.chaos.plan import parse_plan_untrusted
 from clustrio.tools.laboratory.chaos.verdict import judge
 
 from .histories import final_read, make_history, write_op
@@ -43,7 +43,7 @@ def test_chaos_promise_fails_on_single_lost_write() -> None:
     assert (killed.name, killed.runs, killed.acknowledged, killed.lost) == ("killed", 2, 4, 1)
     assert not killed.has_passed
     assert killed.violations[0].startswith("killed, round 2: ")
-    assert (drawn.name, drawn.has_passed) == (RANDOM_PLANS_NAME, True)
+    assert (drawn.name, drawn.has_passed) == (RANDOM_SCENARIO_NAME, True)
     assert json.loads(as_json([killed, drawn]))["has_passed"] is False
 
 
@@ -55,9 +55,9 @@ def test_chaos_promise_fails_if_run_did_not_start() -> None:
     )
 
 
-@pytest.mark.parametrize("name", [*FAULT_SCENARIOS, RANDOM_PLANS_NAME])
+@pytest.mark.parametrize("name", [*FAULT_SCENARIOS, RANDOM_SCENARIO_NAME])
 def test_chaos_promise_plans_are_durable_and_round_trip_through_json(name: str) -> None:
-    plan = random_plan(3) if name == RANDOM_PLANS_NAME else plan_for_scenario(name)
+    plan = random_plan(3) if name == RANDOM_SCENARIO_NAME else plan_for_scenario(name)
     assert plan.options["cluster-durable"] == "yes"
     parsed = parse_plan_untrusted(json.dumps(plan_to_dict(plan)), is_json=True)
     assert evolve(parsed, faults=plan.faults) == plan

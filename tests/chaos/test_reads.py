@@ -24,7 +24,7 @@ def run_read_checker(run_history: History) -> ReadCheckResult:
 
 def stale_and_dirty_counts(run_history: History) -> tuple[int, int, int]:
     found = run_read_checker(run_history)
-    return found.stale_count, found.stale_unexplained, found.dirty_count
+    return found.stale_count, found.unexplained_stale_count, found.dirty_count
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from clustrio.tools.laboratory.chaos.history import (
     parse_history_untrusted,
 )
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan, Promises, WorkloadPlan
-from clustrio.tools.laboratory.chaos.run import run_on_addresses, run_plan
+from clustrio.tools.laboratory.chaos.run import run_load_on_existing_cluster, run_plan
 from clustrio.tools.laboratory.chaos.verdict import judge
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
@@ -105,7 +105,9 @@ def test_chaos_run_detects_lost_writes_when_all_nodes_crash() -> None:
 def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> None:
     plan = evolve(load_plan("calm"), duration_s=1.0, workloads=(WorkloadPlan("append"),))
     with LocalCluster(3, 0, node_timeout_ms=2000, seed=1, _internal=NO_RELAY_OPTIONS) as cluster:
-        history = run_on_addresses(plan, Address(cluster.nodes[1].host, cluster.nodes[1].port))
+        history = run_load_on_existing_cluster(
+            plan, Address(cluster.nodes[1].host, cluster.nodes[1].port)
+        )
     assert history.node_count == 3
     assert sorted(history.addresses) == sorted(cluster.addresses)
     assert sum(each.action == ACTION_WRITE for each in history.operations) > 10

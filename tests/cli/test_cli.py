@@ -25,7 +25,7 @@ from clustrio.tools.cli.connection import ClusterConnection
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ..support.waiting import LONG_NODE_TIMEOUT_MS
 
@@ -242,10 +242,10 @@ def test_cli_waits_for_dead_node_and_retries_command(cluster: LocalCluster) -> N
             second.restart()
 
     client = ClusterConnection(Address(first.host, first.port), ConnectionOptions(), notify=say)
-    assert client.call_internal("SET", FIRST_SHARD_KEY, "1").text == b"OK"
+    assert client.call_on_own_behalf("SET", FIRST_SHARD_KEY, "1").text == b"OK"
     second.kill()
     try:
-        assert client.call_internal("SET", SECOND_SHARD_KEY, "1").text == b"OK"
+        assert client.call_on_own_behalf("SET", SECOND_SHARD_KEY, "1").text == b"OK"
     finally:
         if not second.is_running:
             second.restart()
@@ -257,9 +257,9 @@ def test_cli_waits_for_dead_node_and_retries_command(cluster: LocalCluster) -> N
 def test_cli_restores_resp3_after_reconnecting(cluster: LocalCluster) -> None:
     node = cluster.nodes[0]
     client = ClusterConnection(Address(node.host, node.port), ConnectionOptions())
-    assert client.call_internal("HELLO", 3).type_byte == b"%"
+    assert client.call_on_own_behalf("HELLO", 3).type_byte == b"%"
     client.close()
-    assert client.call_internal("CONFIG", "GET", "port").type_byte == b"%"
+    assert client.call_on_own_behalf("CONFIG", "GET", "port").type_byte == b"%"
     client.close()
 
 
@@ -298,7 +298,7 @@ def test_cli_supports_tls_and_acl_authentication(
     args = [arg for name, value in options.items() for arg in (f"--{name}", value)]
     trusted = ["-p", port, "--tls", "--cacert", files["ca"]]
     try:
-        with ServerProcess(CLUSTRIO, args):
+        with ServerProcess(CLUSTRIO_SERVER_COMMAND, args):
             assert main([*trusted, "ACL", "SETUSER", "ann", "on", ">secret", "+@all", "~*"]) == 0
             assert main([*trusted, "--user", "ann", "-a", "secret", "ACL", "WHOAMI"]) == 0
             assert capfd.readouterr().out == "OK\nann\n"
@@ -313,7 +313,7 @@ def test_cli_supports_tls_and_acl_authentication(
 def test_cli_shutdown_succeeds_when_node_closes_connection(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    with ServerProcess(CLUSTRIO, []) as server:
+    with ServerProcess(CLUSTRIO_SERVER_COMMAND, []) as server:
         shutdown = ["-p", str(server.port), "SHUTDOWN"]
         assert main([*shutdown, "NONSENSE"]) == 1
         capfd.readouterr()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.tools.cli.declarations import completions, help_text, remaining_syntax_hint
+from clustrio.tools.cli.command_syntax import completions, help_text, remaining_syntax_hint
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from clustrio.tools.dev.workloads.checked import CheckedWorkload, SharedLists
+from clustrio.tools.dev.workloads.checked import CheckedWorkload, SharedListsModel
 from clustrio.tools.dev.workloads.clients import NonRetryingClient
 from clustrio.tools.local.node import Node
 
@@ -17,5 +17,5 @@ def list_append_workload(
     """Return a workload whose requests may fail, but whose acknowledged writes must survive."""
     connect = partial(NonRetryingClient, nodes, _TIMEOUT_S)
     return CheckedWorkload(
-        SharedLists(key_count), connect, threads=threads, allows_failed_requests=True
+        SharedListsModel(key_count), connect, threads=threads, allows_failed_requests=True
     )

@@ -3,7 +3,11 @@
 import pytest
 
 from clustrio.node.client.nodes import parse_nodes
-from clustrio.tools.local.bootstrap import running_nodes, wait_for_agreement, wait_until_ready
+from clustrio.tools.local.bootstrap import (
+    running_node_processes,
+    wait_for_agreement,
+    wait_until_ready,
+)
 from clustrio.tools.local.node import Node
 
 from ..support.redis_cli import redis_cli, reshard
@@ -31,7 +35,7 @@ def assert_cluster_check_passes(nodes: list[Node]) -> None:
 
 
 def test_redis_cli_creates_checks_and_reshards_six_primaries() -> None:
-    with running_nodes(clustrio=6, formed=False) as nodes:
+    with running_node_processes(clustrio=6, formed=False) as nodes:
         assert "All 16384 slots covered" in create_with_redis_cli(nodes, replicas=0)
         assert_cluster_check_passes(nodes)
         assert redis_cli("--cluster", "info", nodes[3].address).count("slots | 0 slaves") == 6
@@ -43,7 +47,7 @@ def test_redis_cli_creates_checks_and_reshards_six_primaries() -> None:
 
 
 def test_redis_cli_creates_and_checks_three_shards_with_replicas() -> None:
-    with running_nodes(clustrio=6, formed=False) as nodes:
+    with running_node_processes(clustrio=6, formed=False) as nodes:
         # The final check of `create_with_redis_cli` only shows one node's view, which may not have
         # converged yet.
         assert "additional replica(s)" in create_with_redis_cli(nodes, replicas=1)
@@ -64,6 +68,6 @@ def test_redis_cli_creates_and_checks_three_shards_with_replicas() -> None:
 
 
 def test_cluster_meet_accepts_hostname() -> None:
-    with running_nodes(clustrio=2, formed=False) as nodes:
+    with running_node_processes(clustrio=2, formed=False) as nodes:
         assert nodes[0].call("CLUSTER", "MEET", "localhost", nodes[1].port) == b"OK"
         wait_for_agreement(nodes)

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from clustrio.node.client.nodes import FAIL, PFAIL
-from clustrio.tools.local.bootstrap import running_nodes, wait_until_ready
+from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
@@ -21,7 +21,7 @@ PING = 0
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Node]]:
     """Three primaries with the DEBUG command enabled."""
     counts = (3, 0) if request.param == "clustrio" else (0, 3)
-    with running_nodes(*counts) as nodes:
+    with running_node_processes(*counts) as nodes:
         yield nodes
 
 

@@ -61,24 +61,24 @@ def test_durable_shard_loses_no_writes_on_primary_crash_pause_or_partition(
     cluster: LocalCluster,
 ) -> None:
     with list_append_workload(cluster.nodes) as clients:
-        clients.wait_for_more(200)
+        clients.wait_for_more_steps(200)
         first = primary_of(cluster).kill()
         cluster.wait_for_failover(first)
-        clients.wait_for_more(200)
+        clients.wait_for_more_steps(200)
         first.undo()
         wait_for_members_in_sync(cluster, 3)
         second = primary_of(cluster).pause()
         cluster.wait_for_failover(second)
-        clients.wait_for_more(200)
+        clients.wait_for_more_steps(200)
         second.undo()
         wait_for_members_in_sync(cluster, 3)
         third = primary_of(cluster)
         # Its clients still reach it, and write to it.
         cluster.isolate(third)
         cluster.wait_for_failover(third)
-        clients.wait_for_more(200)
+        clients.wait_for_more_steps(200)
         cluster.heal()
-        clients.wait_for_more(200)
+        clients.wait_for_more_steps(200)
     assert clients.verify() > 300
 
 

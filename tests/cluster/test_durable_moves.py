@@ -52,7 +52,7 @@ def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) 
         first, second, third = cluster.nodes[:3]
         replica = next(each for each in cluster.nodes if each.myself().primary_id == first.node_id)
         with list_append_workload(cluster.nodes, threads=4) as clients:
-            clients.wait_for_more(200)
+            clients.wait_for_more_steps(200)
             with pytest.raises(CallError, match="durable shard that has slots"):
                 replica.call("CLUSTER", "RESET")
             for node in (replica, third):
@@ -71,5 +71,5 @@ def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) 
                 node.kill()
             for node in cluster.nodes:
                 node.restart()
-            clients.wait_for_more(200)
+            clients.wait_for_more_steps(200)
         clients.verify()

@@ -108,7 +108,7 @@ def test_request_on_per_user_link_is_redirected_instead_of_forwarded() -> None:
 def test_local_cluster_relay_identifies_signed_bus_links() -> None:
     options = {"cluster-secret": SECRET}
     with LocalCluster(2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options) as cluster:
-        packets = cluster.relay.recent_packets
+        packets = cluster.relay.recent_bus_packet_endpoints
         wait_for(lambda: {(0, 1), (1, 0)} <= set(packets.copy()))
         assert set(packets.copy()) <= {(0, 1), (1, 0)}
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from clustrio.tools.local.bootstrap import running_nodes, wait_until_ready
+from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
@@ -38,7 +38,7 @@ def test_cluster_link_is_closed_when_sendbuf_limit_is_exceeded(kind: str) -> Non
     limit = {"cluster-link-sendbuf-limit": str(LIMIT_BYTES)}
     counts = (3, 0) if kind == "clustrio" else (0, 3)
     # The node timeout is so long that no link is reconnected for being idle.
-    with running_nodes(*counts, timeout_ms=60_000, options=limit) as nodes:
+    with running_node_processes(*counts, timeout_ms=60_000, options=limit) as nodes:
         publisher, paused = nodes[0], nodes[2]
         assert limit_exceeded_count(publisher) == 0
         paused.pause()

@@ -10,7 +10,7 @@ import pytest
 
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import running_nodes, wait_until_ready
+from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 
 from .threads import WorkerThreads
@@ -70,7 +70,7 @@ class LargeReplyReaders(WorkerThreads):
 
 
 def test_no_node_is_suspected_under_saturating_client_load() -> None:
-    with running_nodes(clustrio=3, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio=3, timeout_ms=TIMEOUT_MS) as nodes:
         tags = [hash_tag_for_slot(next(iter(node.myself().slots))).decode() for node in nodes]
         suspicions: list[str] = []
         poll_count = 0

@@ -10,7 +10,7 @@ import pytest
 from clustrio.tools.dev.workloads.redis_py import connect, redis_py_workload
 from clustrio.tools.local.bootstrap import (
     meet,
-    running_nodes,
+    running_node_processes,
     start_slot_migration,
     wait_for_agreement,
     wait_until_ready,
@@ -43,25 +43,28 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
 
 @pytest.mark.nightly
 def test_redis_cli_reshard_under_load_causes_no_client_errors() -> None:
-    with running_nodes(clustrio=3) as nodes:
+    with running_node_processes(clustrio=3) as nodes:
         with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[1], nodes[0], nodes[2], 600)
             reshard(nodes[1], nodes[2], nodes[0], 200)
-        assert load.count > 1000
+        assert load.completed_step_count > 1000
         assert_settled(nodes, load.verify())
 
 
 def test_redis_cli_reshards_to_and_from_redis_node_under_load() -> None:
-    with running_nodes(clustrio=2, redis=1) as nodes:
+    with running_node_processes(clustrio=2, redis=1) as nodes:
         with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[0], nodes[0], nodes[2], 300)
             reshard(nodes[0], nodes[2], nodes[1], 300)
-        assert load.count > 500
+        assert load.completed_step_count > 500
         assert_settled(nodes, load.verify())
 
 
 def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
-    with running_nodes(clustrio=3) as nodes, running_nodes(clustrio=1, formed=False) as (fresh,):
+    with (
+        running_node_processes(clustrio=3) as nodes,
+        running_node_processes(clustrio=1, formed=False) as (fresh,),
+    ):
         redis_cli_cluster("add-node", fresh, f"127.0.0.1:{nodes[0].port}")
         four = [*nodes, fresh]
         wait_until_ready(four)
@@ -76,7 +79,10 @@ def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
 def test_load_client_follows_ask_to_node_without_slots() -> None:
     # During a rebalance, this state only lasts a few milliseconds, so the tests above rarely cover
     # it.
-    with running_nodes(clustrio=2) as nodes, running_nodes(clustrio=1, formed=False) as (fresh,):
+    with (
+        running_node_processes(clustrio=2) as nodes,
+        running_node_processes(clustrio=1, formed=False) as (fresh,),
+    ):
         three = [*nodes, fresh]
         meet(nodes[0], [fresh])
         wait_until_ready(three)
@@ -91,7 +97,7 @@ def test_load_client_follows_ask_to_node_without_slots() -> None:
 
 
 def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
-    with running_nodes(clustrio=3) as nodes:
+    with running_node_processes(clustrio=3) as nodes:
         for name in range(40):
             key = f"{{x}}{name}"
             slot = nodes[0].call_int("CLUSTER", "KEYSLOT", key)
@@ -109,7 +115,10 @@ def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
 
 
 def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: Path) -> None:
-    with running_nodes(clustrio=3) as nodes, running_nodes(clustrio=1, formed=False) as (fresh,):
+    with (
+        running_node_processes(clustrio=3) as nodes,
+        running_node_processes(clustrio=1, formed=False) as (fresh,),
+    ):
         client = connect(nodes[0].port)
         for number in range(100):
             client.set(f"key{number}", number)
@@ -142,7 +151,7 @@ def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: P
 
 @pytest.mark.parametrize("start", [start_redis, start_clustrio])
 def test_redis_cli_cluster_import_moves_keys_from_standalone_server(start: type) -> None:
-    with running_nodes(clustrio=3) as nodes, start() as standalone:
+    with running_node_processes(clustrio=3) as nodes, start() as standalone:
         with client_of(standalone) as client:
             for number in range(200):
                 client.call("SET", f"key{number}", number)
@@ -151,7 +160,7 @@ def test_redis_cli_cluster_import_moves_keys_from_standalone_server(start: type)
 
 
 def test_key_is_never_on_both_nodes_during_migrate() -> None:
-    with running_nodes(clustrio=2) as nodes:
+    with running_node_processes(clustrio=2) as nodes:
         slot = nodes[0].call_int("CLUSTER", "KEYSLOT", "{x}")
         next(each for each in nodes if each.serves(slot)).call("SET", "{x}large", b"v" * 5_000_000)
         source, target = start_slot_migration(nodes, slot)

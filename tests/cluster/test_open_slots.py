@@ -8,7 +8,11 @@ from functools import partial
 import pytest
 
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.bootstrap import running_nodes, wait_for_agreement, wait_until_ready
+from clustrio.tools.local.bootstrap import (
+    running_node_processes,
+    wait_for_agreement,
+    wait_until_ready,
+)
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
@@ -22,7 +26,7 @@ KEYS = [f"{{b}}{number}" for number in range(40)]
 @pytest.fixture
 def nodes() -> Iterator[list[Node]]:
     """Three primaries and their replicas."""
-    with running_nodes(clustrio=6, replicas=1, timeout_ms=1500) as nodes:
+    with running_node_processes(clustrio=6, replicas=1, timeout_ms=1500) as nodes:
         yield nodes
 
 

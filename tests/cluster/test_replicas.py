@@ -15,7 +15,7 @@ from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.bootstrap import (
     form_cluster,
-    running_nodes,
+    running_node_processes,
     wait_for_agreement,
     wait_until_ready,
 )
@@ -62,7 +62,7 @@ def running_shard(
     primaries as voters.
     """
     count = {kind: kinds.count(kind) for kind in ("clustrio", "redis")}
-    with running_nodes(
+    with running_node_processes(
         clustrio=count["clustrio"] + 1,
         redis=count["redis"] + 1,
         timeout_ms=TIMEOUT_MS,
@@ -326,7 +326,7 @@ def test_cluster_primary_and_replica_restore_data_from_aof_and_rdb() -> None:
 
 
 def test_node_claims_unassigned_slots_of_loaded_keys_at_startup() -> None:
-    with running_nodes(clustrio=1, timeout_ms=TIMEOUT_MS) as (node,):
+    with running_node_processes(clustrio=1, timeout_ms=TIMEOUT_MS) as (node,):
         for key in ("a", "b"):
             node.call("SET", key, "x")
         node.call("SAVE")

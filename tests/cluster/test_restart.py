@@ -8,11 +8,11 @@ from typing import Final
 import pytest
 from attrs import evolve
 
-from clustrio.node.client.nodes import comparable_view
-from clustrio.tools.local.bootstrap import running_nodes, wait_until_ready
+from clustrio.node.client.nodes import fields_nodes_must_agree_on
+from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.shape import slot_ranges
 
 from ..support.servers import start_clustrio
@@ -26,7 +26,15 @@ def run_node_until_exit(directory: Path) -> tuple[int, str]:
     reserved = reserve_port()
     try:
         done = subprocess.run(
-            [*CLUSTRIO, "--port", str(reserved.port), "--cluster-enabled", "yes", "--save", ""],
+            [
+                *CLUSTRIO_SERVER_COMMAND,
+                "--port",
+                str(reserved.port),
+                "--cluster-enabled",
+                "yes",
+                "--save",
+                "",
+            ],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -46,7 +54,7 @@ def epochs(node: Node) -> tuple[str, str]:
 
 @pytest.fixture(scope="module")
 def shared_nodes() -> Iterator[list[Node]]:
-    with running_nodes(clustrio=3, timeout_ms=1000) as nodes:
+    with running_node_processes(clustrio=3, timeout_ms=1000) as nodes:
         yield nodes
 
 
@@ -65,7 +73,7 @@ def test_killed_node_restarts_with_same_id_epochs_and_slots(nodes: list[Node]) -
     slot = slot_ranges(3)[1][0]
     nodes[1].call("CLUSTER", "SETSLOT", slot, "MIGRATING", nodes[2].node_id)
     wait_until_ready(nodes)
-    before, before_epochs = comparable_view(nodes[1].cluster_nodes()), epochs(nodes[1])
+    before, before_epochs = fields_nodes_must_agree_on(nodes[1].cluster_nodes()), epochs(nodes[1])
     own_line = nodes[1].myself()
     assert own_line.migrating == {slot: nodes[2].node_id}
     nodes[1].kill()
@@ -75,18 +83,18 @@ def test_killed_node_restarts_with_same_id_epochs_and_slots(nodes: list[Node]) -
     assert after == evolve(own_line, pong_received_ms=after.pong_received_ms)
     assert epochs(nodes[1]) == before_epochs
     wait_until_ready(nodes)
-    assert comparable_view(nodes[1].cluster_nodes()) == before
+    assert fields_nodes_must_agree_on(nodes[1].cluster_nodes()) == before
     nodes[1].call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 
 def test_cluster_keeps_topology_after_all_nodes_are_killed(nodes: list[Node]) -> None:
-    before = comparable_view(nodes[0].cluster_nodes())
+    before = fields_nodes_must_agree_on(nodes[0].cluster_nodes())
     for node in nodes:
         node.kill()
     for node in nodes:
         node.restart()
     wait_until_ready(nodes)
-    assert comparable_view(nodes[0].cluster_nodes()) == before
+    assert fields_nodes_must_agree_on(nodes[0].cluster_nodes()) == before
 
 
 def test_peers_update_address_of_node_restarted_on_another_port(nodes: list[Node]) -> None:
@@ -97,7 +105,7 @@ def test_peers_update_address_of_node_restarted_on_another_port(nodes: list[Node
 
 
 def test_second_process_using_same_nodes_conf_refuses_to_start() -> None:
-    with running_nodes(clustrio=1, formed=False) as (node,):
+    with running_node_processes(clustrio=1, formed=False) as (node,):
         code, text = run_node_until_exit(node.directory)
         assert code == 1
         assert (
@@ -122,7 +130,7 @@ CORRUPTIONS: Final[dict[str, tuple[Callable[[str], str], str]]] = {
 
 
 def test_corrupt_nodes_conf_is_reported_and_left_unchanged() -> None:
-    with running_nodes(clustrio=1, formed=False) as (node,):
+    with running_node_processes(clustrio=1, formed=False) as (node,):
         node.call("CLUSTER", "ADDSLOTSRANGE", 0, 100)
         node.kill()
         path = node.directory / "nodes.conf"

@@ -64,7 +64,7 @@ def call(client: RespConnection, *args: str) -> Reply:
 @contextmanager
 def application_client(address: Address, access: ConnectionOptions) -> Iterator[RespConnection]:
     """Connect as a client that neither reconnects nor follows redirects."""
-    with closing(RespConnection(access.open(address))) as client:
+    with closing(RespConnection(access.open_socket(address))) as client:
         call(client, *access.login_commands()[0])
         yield client
 

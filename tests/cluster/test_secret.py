@@ -13,7 +13,7 @@ from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigFileError
 from clustrio.node.runtime.cluster.bus_secret import BusAuthenticator
 from clustrio.node.runtime.system.log import RedisLog
-from clustrio.tools.local.bootstrap import running_nodes
+from clustrio.tools.local.bootstrap import running_node_processes
 from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
@@ -107,7 +107,7 @@ def test_node_with_wrong_or_missing_cluster_secret_cannot_join(
     secret: str | None, reason: str
 ) -> None:
     redis = int(secret is None)
-    with running_nodes(
+    with running_node_processes(
         clustrio=2 - redis, redis=redis, formed=False, timeout_ms=LONG_NODE_TIMEOUT_MS
     ) as nodes:
         member, outsider = nodes

@@ -9,7 +9,11 @@ import pytest
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
-from clustrio.tools.local.bootstrap import running_nodes, wait_for_agreement, wait_until_ready
+from clustrio.tools.local.bootstrap import (
+    running_node_processes,
+    wait_for_agreement,
+    wait_until_ready,
+)
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
@@ -41,7 +45,7 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
 
 @pytest.fixture(scope="module")
 def shared_nodes() -> Iterator[list[Node]]:
-    with running_nodes(clustrio=3) as nodes:
+    with running_node_processes(clustrio=3) as nodes:
         yield nodes
 
 
@@ -62,7 +66,7 @@ def test_atomic_migration_under_load_causes_no_client_errors(nodes: list[Node]) 
     fill_with_keys(nodes[0], 10_000)
     with redis_py_workload(nodes[1].port) as load:
         for source, target in ((nodes[0], nodes[2]), (nodes[2], nodes[0])):
-            load.wait_for_more()
+            load.wait_for_more_steps()
             job = migrate_slot_range(source, target, 0, 1999)
             assert job["slot_ranges"] == "0-1999"
             assert job["source_node"] == source.node_id
@@ -73,7 +77,7 @@ def test_atomic_migration_under_load_causes_no_client_errors(nodes: list[Node]) 
             assert there["state"] == "success"
             assert target.serves(0)
             assert target.serves(1999)
-    assert load.count > 50
+    assert load.completed_step_count > 50
     check_filled_keys(nodes[0], 10_000)
     assert_settled(nodes, 10_000 + load.verify())
 
@@ -179,7 +183,7 @@ def test_migrateslots_with_two_targets_runs_two_jobs(nodes: list[Node]) -> None:
 
 
 def test_atomic_migration_is_replicated_on_source_and_target() -> None:
-    with running_nodes(clustrio=4, replicas=1, timeout_ms=1000) as nodes:
+    with running_node_processes(clustrio=4, replicas=1, timeout_ms=1000) as nodes:
         source, target = nodes[:2]
         fill_with_keys(source, 5000)
         migrate_slot_range(source, target, 0, 4999)
@@ -195,7 +199,7 @@ def test_atomic_migration_is_replicated_on_source_and_target() -> None:
 
 
 def test_atomic_migration_handover_waits_for_replica_of_target() -> None:
-    with running_nodes(clustrio=4, replicas=1) as nodes:
+    with running_node_processes(clustrio=4, replicas=1) as nodes:
         source, target, _, replica = nodes
         fill_with_keys(source, 1000)
         key_count = source.call_int("DBSIZE") + target.call_int("DBSIZE")

@@ -14,7 +14,7 @@ import pytest
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.local.bootstrap import (
     form_cluster,
-    running_nodes,
+    running_node_processes,
     wait_for_agreement,
     wait_until_ready,
 )
@@ -50,11 +50,11 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
     # With `no`, each write reaches the file before its reply, so it survives a crash. With
     # `everysec`, the reply may be sent first.
     options = {"appendonly": "yes", "appendfsync": "no"}
-    with running_nodes(clustrio=3, timeout_ms=1000, options=options) as nodes:
+    with running_node_processes(clustrio=3, timeout_ms=1000, options=options) as nodes:
         source, target = nodes[0], nodes[2]
         fill_with_keys(source, 5000)
         with list_append_workload(nodes, threads=1, key_count=2000) as workload:
-            workload.wait_for_more(100)
+            workload.wait_for_more_steps(100)
             start_slot_migration(source, target, 0, 1999)
             # Kill the node at a random point of the migration.
             time.sleep(Random(f"{victim}{seed}").uniform(0.0, 0.25))
@@ -66,7 +66,7 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
             )
             killed.restart()
             wait_until_ready(nodes)
-            workload.wait_for_more(100)
+            workload.wait_for_more_steps(100)
         check_filled_keys(nodes[1], 5000)
         assert workload.verify() > 50
         wait_until(
@@ -142,7 +142,9 @@ def nodes_with_cutting_proxy() -> Iterator[tuple[Node, Node, HandoverCuttingProx
     """Yield a source, a target that other nodes can only reach through the proxy, and the proxy."""
     cutter = HandoverCuttingProxy()
     options = {"appendonly": "yes"}
-    with running_nodes(clustrio=3, formed=False, timeout_ms=1000, options=options) as nodes:
+    with running_node_processes(
+        clustrio=3, formed=False, timeout_ms=1000, options=options
+    ) as nodes:
         source, target, third = nodes
         target.call("CONFIG", "SET", "cluster-announce-port", cutter.port)
         cutter.target_port = target.port

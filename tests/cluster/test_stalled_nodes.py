@@ -9,7 +9,7 @@ import pytest
 
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import running_nodes, wait_until_ready
+from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
@@ -34,7 +34,7 @@ def read_first_reply(connection: socket.socket) -> bytes:
 
 
 def test_primary_replaced_while_paused_rejects_writes_after_resuming() -> None:
-    with running_nodes(clustrio=6, replicas=1, timeout_ms=1000) as nodes:
+    with running_node_processes(clustrio=6, replicas=1, timeout_ms=1000) as nodes:
         victim, successor = nodes[0], nodes[3]
         wait_until("in step", partial(out_of_sync_reason, successor, victim), nodes)
         key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
@@ -63,7 +63,7 @@ def run_endless_script(port: int, outcome: list[object]) -> None:
 
 
 def test_long_running_script_does_not_trigger_failure_detection() -> None:
-    with running_nodes(
+    with running_node_processes(
         clustrio=3, timeout_ms=3000, options={"busy-reply-threshold": "200"}
     ) as nodes:
         busy = nodes[0]

@@ -28,7 +28,7 @@ async def test_observer_marks_node_ready_that_never_reported_its_new_role(
     monkeypatch.setattr(ClusterObserver, "_query_text", ask)
     event_log = make_event_log()
     event_log.handle_report(0, "id4", "BecamePrimary", {"reason": "ELECTED", "former": "id1"})
-    event_log.record_repair(0, 1)
+    event_log.record_fault_removed(0, 1)
     assert event_log.syncing_nodes == [1]
     nodes = cast("LocalCluster", SimpleNamespace(reports=None, nodes=[], is_self_managed=False))
     observer = ClusterObserver(nodes, event_log, 0)

@@ -36,7 +36,7 @@ def rewrite_after_full_sync() -> None:
     def refuse(self: AofFiles, snapshot: str, close: object) -> str:
         raise OSError(errno.EPERM, os.strerror(errno.EPERM))
 
-    AofFiles.start_from_snapshot = refuse  # type: ignore[method-assign]
+    AofFiles.start_with_snapshot_as_base = refuse  # type: ignore[method-assign]
 
 
 BUGS: Final[Mapping[str, Callable[[], None]]] = {

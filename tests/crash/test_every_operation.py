@@ -170,7 +170,7 @@ def test_fault_during_save_leaves_either_old_or_new_snapshot(
         reply = node.call(order)
         node.call("SET", "key:1", "changed afterwards")
         await node.wait_for_background_save()
-        if type(reply) is str and not node.machine.persistence.snapshots.last_failed:
+        if type(reply) is str and not node.machine.persistence.rdb_save_stats.did_last_run_fail:
             report("2")
 
     async def first(node: Node, report: Callable[[str], None]) -> None:
@@ -228,7 +228,11 @@ async def flush_during_rewrite(node: Node, report: Callable[[str], None]) -> Non
         await node.wait_for_background_save()
         node.machine.chores.run_until(bool)
         node.tick()
-    assert (state.rewrite_stats.count, state.background_save, state.rewrite_stats.last_failed) == (
+    assert (
+        state.rewrite_stats.count,
+        state.background_save,
+        state.rewrite_stats.did_last_run_fail,
+    ) == (
         2,
         None,
         False,

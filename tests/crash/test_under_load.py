@@ -14,7 +14,7 @@ from random import Random
 
 import pytest
 
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.raw import RawClient
 from ..support.servers import ServerProcess, client_of, start_clustrio
@@ -108,14 +108,14 @@ def promote_and_kill(command: Sequence[str], policy: str, rounds: int, seed: int
 
 @pytest.mark.parametrize("policy", FSYNC_POLICIES)
 def test_kill_under_load_loses_no_acknowledged_write(policy: str, rounds: int, seed: int) -> None:
-    assert not kill_while_writing(CLUSTRIO, policy, rounds, seed)
+    assert not kill_while_writing(CLUSTRIO_SERVER_COMMAND, policy, rounds, seed)
 
 
 @pytest.mark.parametrize("policy", FSYNC_POLICIES)
 def test_kill_after_full_sync_and_promotion_loses_no_acknowledged_write(
     policy: str, rounds: int, seed: int
 ) -> None:
-    assert not promote_and_kill(CLUSTRIO, policy, rounds, seed)
+    assert not promote_and_kill(CLUSTRIO_SERVER_COMMAND, policy, rounds, seed)
 
 
 @pytest.mark.nightly

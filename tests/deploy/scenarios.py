@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.failures import AdminError
-from clustrio.tools.dev.workloads.backup import FIRST_COUNTER_KEY, SECOND_COUNTER_KEY
+from clustrio.tools.dev.workloads.backup import FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY
 
 from ..support.waiting import wait_for
 from .chart_scenarios import (
@@ -237,9 +237,9 @@ def backup(trial: ClusterUnderTest) -> None:
         nonlocal longest_s
         with trial.client(timeout_s=60) as client:
             while not stop_event.wait(trial.pause_s / 5):
-                for key in (FIRST_COUNTER_KEY, SECOND_COUNTER_KEY):
+                for key in (FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY):
                     started_at = time.monotonic()
-                    client.call(key, ["INCR", key])
+                    client.call_pipeline_until_ok(key, ["INCR", key])
                     longest_s = max(longest_s, time.monotonic() - started_at)
 
     assert deployment.reshape(4, 1) == ""
@@ -255,11 +255,13 @@ def backup(trial: ClusterUnderTest) -> None:
         other.deployment.restore()
         trial.count(
             "keys not restored",
-            other.count_missing_keys([*trial.keys, FIRST_COUNTER_KEY, SECOND_COUNTER_KEY]),
+            other.count_missing_keys(
+                [*trial.keys, FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY]
+            ),
         )
         first, second = (
             other.send_for_each_key([key], lambda key: ["INCR", key])[0]
-            for key in (FIRST_COUNTER_KEY, SECOND_COUNTER_KEY)
+            for key in (FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY)
         )
         assert isinstance(first, int)
         assert isinstance(second, int)

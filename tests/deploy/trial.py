@@ -19,7 +19,7 @@ from clustrio.tools.admin.connection import Connection
 from clustrio.tools.admin.diagnosis import maybe_read_cluster_plan
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.common.wire import Argument, Reply
-from clustrio.tools.dev.workloads.checked import CheckedWorkload, NewKeys
+from clustrio.tools.dev.workloads.checked import CheckedWorkload, NewKeyPerWriteModel
 from clustrio.tools.dev.workloads.clients import RetryingClient
 from clustrio.tools.observe.plans import ClusterPlanReply
 
@@ -240,18 +240,20 @@ class ClusterUnderTest:
         If `is_planned`, the client must get no errors and only short pauses. If `may_lose`, a
         non-durable cluster may lose the latest writes.
         """
-        keys = NewKeys(next(_WRITER_IDS))
+        keys = NewKeyPerWriteModel(next(_WRITER_IDS))
         with self.client() as client:
             with CheckedWorkload(
                 keys, lambda: client, threads=1, pause_s=self.pause_s, allows_failed_requests=True
             ):
-                wait_for(lambda: keys.acknowledged)
+                wait_for(lambda: keys.acknowledged_keys)
                 yield client
                 self.settle()
             self.count("keys lost", self.count_missing_keys(self.keys))
             limit = None if may_lose and not self.deployment.setup.is_durable else 0
-            written = f"of {len(keys.acknowledged)}"
-            self.count("writes lost", self.count_missing_keys(keys.acknowledged), limit, written)
+            written = f"of {len(keys.acknowledged_keys)}"
+            self.count(
+                "writes lost", self.count_missing_keys(keys.acknowledged_keys), limit, written
+            )
             errors, detail = client.errors.total(), str(dict(client.errors) or "")
             self.count("error replies", errors, 0 if is_planned else None, detail)
             self.time("longest pause", keys.longest_write_s, 0.5 if is_planned else None)

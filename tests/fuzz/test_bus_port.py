@@ -20,7 +20,7 @@ from clustrio.gossip.epochs import MAX_EPOCH_INCREASE
 from clustrio.gossip.state import mask_to_bitmap
 from clustrio.gossip.wire import encode
 from clustrio.node.platforms.children import resident_bytes
-from clustrio.tools.local.bootstrap import running_nodes, wait_until_ready
+from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import slot_ranges
 from clustrio.tools.local.views import wait_until
@@ -43,7 +43,7 @@ TYPE_FIELD: Final = slice(12, 14)
 
 @pytest.fixture(scope="module")
 def shared_nodes() -> Iterator[list[Node]]:
-    with running_nodes(clustrio=3, timeout_ms=TIMEOUT_MS) as started:
+    with running_node_processes(clustrio=3, timeout_ms=TIMEOUT_MS) as started:
         yield started
 
 

@@ -107,7 +107,11 @@ def test_fuzzed_requests_raise_no_exceptions_in_memory_node(
             data = data[:position] + rng.randbytes(rng.randrange(3)) + data[position + 1 :]
         client.session.reply_bytes_per_turn_max = rng.choice((50, 1 << 20))
         answered += _send_in_chunks(client, data, rng)
-        if client.session.state or client.session.wait is not None or rng.random() < 0.1:
+        if (
+            client.session.connection_state
+            or client.session.current_wait is not None
+            or rng.random() < 0.1
+        ):
             node.machine.disconnect_client(client.session)
             client = node.connect()
         node.advance(rng.randrange(100))

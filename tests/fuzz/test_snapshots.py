@@ -161,7 +161,7 @@ class _RandomWorkload:
         slots = [key_slot(self.random.choice(_TAGS))]
         for database in self.keyspace.existing_databases():
             self.machine.parts[NodeContext].lazy_free.enqueue_removed_keys(
-                database.take_slots(slots)
+                database.remove_keys_of_slots(slots)
             )
 
     def _start_or_finish_import(self) -> None:
@@ -249,14 +249,14 @@ def _take_snapshots(seed: int, families: list[str], count: int) -> Iterator[tupl
         else:
             atomic_chunks = encode_dataset_as_commands(keyspace, functions)
         expected, chunks = b"".join(atomic_chunks), list[bytes]()
-        snapshot = snapshots.begin(
+        snapshot = snapshots.start_snapshot(
             RdbLayout(RdbMetadata(), functions=functions) if is_rdb else CommandLayout(functions),
             tuple,
             large_value_bytes=random.choice((0, 500, 20_000, 1 << 30)),
         )
         snapshot.chunk_bytes = random.choice((1, 1000))
         ends_early, pace = random.random() < 0.2, random.choice((1, 5, 30))
-        while not (snapshot.is_fully_read or snapshot.is_aborted):
+        while not (snapshot.is_output_fully_taken or snapshot.is_aborted):
             workload.run_random_operation()
             for _ in range(random.randrange(2 * pace + len(chunks) // 10)):
                 snapshot.step()
@@ -265,7 +265,7 @@ def _take_snapshots(seed: int, families: list[str], count: int) -> Iterator[tupl
                 snapshot.abort()
                 workload.run_random_operation()
         assert snapshot.failure is None
-        if snapshot.is_fully_read:
+        if snapshot.is_output_fully_taken:
             count -= 1
             yield b"".join(chunks), expected
 
@@ -302,7 +302,9 @@ def test_no_command_modifies_key_before_running_snapshot_saves_it(
         for batch in draw_batches(family, random, 40):
             node.advance(1)
             expected = b"".join(encode_snapshot_chunks(keyspace, metadata, checksum=False))
-            snapshot = node.machine.snapshots.begin(RdbLayout(metadata, checksum=False), tuple)
+            snapshot = node.machine.snapshots.start_snapshot(
+                RdbLayout(metadata, checksum=False), tuple
+            )
             node.send_undecoded(batch[0])
             node.machine.chores["snapshot"].step(bool)
             file = snapshot.take_batch(1 << 30)

@@ -135,4 +135,4 @@ def test_invalid_phase_transition_fails_assertion_and_has_no_effect() -> None:
         availability.enter_phase(turn, new)
         assert any(isinstance(event, AssertionFailed) for event in turn.events) == is_rejected
         assert core.state.availability.phase is (old if is_rejected else new)
-        assert turn.changes == ([] if is_rejected else [PhaseChanged(new)])
+        assert turn.node_state_changes == ([] if is_rejected else [PhaseChanged(new)])

@@ -36,7 +36,7 @@ def update_with_unclaimed_slots() -> bool:
     sim.core.state.unclaimed_slots |= 1
     turn = sim.core._start_turn(world.now)
     claims.send_update(turn, sim.view_of("B"), sim.view_of("A"), None)
-    (send,) = turn.sends
+    (send,) = turn.packets_to_send
     assert isinstance(send.message, messages.Update)
     return bool(bitmap_to_mask(send.message.slots) & 1)
 
@@ -185,7 +185,7 @@ def wait_for_gossip_quorum() -> bool:
     sim.view_of("E").data_received_at = None
     turn = sim.core._start_turn(world.now)
     failure.on_tick(turn)
-    return not turn.sends
+    return not turn.packets_to_send
 
 
 def no_backoff() -> bool:
@@ -217,7 +217,7 @@ def vote_before_sync() -> bool:
     while not world.events(events.VoteGranted, "B"):
         world.run(1)
     voter = world.sims["B"]
-    return voter.disk.synced_content.last_vote_epoch < voter.core.state.last_vote_epoch
+    return voter.disk.synced_nodes_conf.last_vote_epoch < voter.core.state.last_vote_epoch
 
 
 def vote_twice() -> bool:

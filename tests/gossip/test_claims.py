@@ -5,7 +5,7 @@ import pytest
 from clustrio.gossip import commands
 from clustrio.gossip.claims import on_claim
 from clustrio.gossip.messages import Ping, Update
-from clustrio.gossip.outputs import DeleteKeys, SlotOwnerChanged
+from clustrio.gossip.outputs import DeleteKeysInSlots, SlotOwnerChanged
 from clustrio.gossip.state import bitmap_to_mask, mask_to_bitmap
 
 from ..support.gossip_world import SimNode, World, header, id_of
@@ -13,7 +13,11 @@ from ..support.gossip_world import SimNode, World, header, id_of
 
 def receive_claim(sim: SimNode, sender: str, mask: int, config_epoch: int, **more: object) -> None:
     """Deliver a heartbeat in which `sender` claims these slots."""
-    epoch = max(config_epoch, sim.core.state.current_epoch, sim.view_of(sender).seen_current_epoch)
+    epoch = max(
+        config_epoch,
+        sim.core.state.current_epoch,
+        sim.view_of(sender).highest_reported_current_epoch,
+    )
     fields = {
         "current_epoch": epoch,
         "config_epoch": config_epoch,
@@ -130,7 +134,7 @@ def test_primary_deletes_keys_of_slots_lost_to_newer_claim() -> None:
     sim.keys = {0: 2, 7: 1}
     receive_claim(sim, "B", sim.view_of("B").slot_mask | 0b10000001, 50)
     assert sim.keys == {}
-    assert [bitmap_to_mask(c.slots) for c in sim.changes if isinstance(c, DeleteKeys)] == [
+    assert [bitmap_to_mask(c.slots) for c in sim.changes if isinstance(c, DeleteKeysInSlots)] == [
         0b10000001
     ]
     moved = [c for c in sim.changes if isinstance(c, SlotOwnerChanged)][-1]

@@ -61,7 +61,10 @@ def test_addslots_is_rejected_on_replica() -> None:
 def test_set_config_epoch_succeeds_only_once_on_new_node() -> None:
     (sim,) = World().add("A")
     assert sim.run_command(commands.SetConfigEpoch(7)) == commands.Done()
-    assert (sim.disk.synced_content.current_epoch, sim.disk.synced_content.myself.config_epoch) == (
+    assert (
+        sim.disk.synced_nodes_conf.current_epoch,
+        sim.disk.synced_nodes_conf.myself.config_epoch,
+    ) == (
         7,
         7,
     )
@@ -97,8 +100,8 @@ def test_setslot_reports_and_saves_migrating_and_importing_slots() -> None:
     sim.run_command_ok(commands.SetSlotImporting(9_000, B))
     marks = [c for c in sim.changes if isinstance(c, OpenSlotsChanged)][-1]
     assert marks == OpenSlotsChanged(((4, B),), ((9_000, B),))
-    assert sim.disk.synced_content.migrating_to == ((4, B),)
-    assert sim.disk.synced_content.importing_from == ((9_000, B),)
+    assert sim.disk.synced_nodes_conf.migrating_to == ((4, B),)
+    assert sim.disk.synced_nodes_conf.importing_from == ((9_000, B),)
     sim.run_command_ok(commands.SetSlotStable(4))
     sim.run_command_ok(commands.SetSlotStable(9_000))
     marks = [c for c in sim.changes if isinstance(c, OpenSlotsChanged)][-1]

@@ -107,7 +107,7 @@ def test_peer_that_never_answers_is_suspected_if_its_pings_report_cluster_down(
     world = World().cluster(3, node_timeout_ms=NODE_TIMEOUT_MS)
     sim, deaf = world.sims["C"], world.sims["A"]
     head = attrs.evolve(
-        deaf.core._start_turn(world.now).header(MessageFlag.EXT_DATA),
+        deaf.core._start_turn(world.now).build_header(MessageFlag.EXT_DATA),
         cluster_ok=finds_the_cluster_ok,
     )
     world.freeze("A")

@@ -88,7 +88,7 @@ def test_without_fast_failover_writes_stop_before_node_timeout(
         <= NODE_TIMEOUT_MS - 200
     )
     assert world.events(events.ElectionWon, "D")
-    assert not world.sims["A"].holds_writes, "after the timeout, clients get CLUSTERDOWN"
+    assert not world.sims["A"].is_write_fenced, "after the timeout, clients get CLUSTERDOWN"
 
 
 def test_pongs_from_voters_do_not_release_writes_on_replaced_primary() -> None:
@@ -103,7 +103,7 @@ def test_pongs_from_voters_do_not_release_writes_on_replaced_primary() -> None:
     world.drop = lambda sender, _, message: sender == "D" or isinstance(message, messages.Update)
     world.heal()
     healed_at = world.now
-    world.run_until(lambda: primary.view_of("B").replied_at > healed_at, NODE_TIMEOUT_MS // 2)
+    world.run_until(lambda: primary.view_of("B").replied_to_us_at > healed_at, NODE_TIMEOUT_MS // 2)
     assert measure_writable_ms(world, 300) == 0
     world.drop = lambda sender, receiver, message: False
     world.run_until(lambda: primary.myself.is_replica)

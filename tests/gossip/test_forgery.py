@@ -23,7 +23,9 @@ def restart_all_nodes(world: World) -> None:
     for name in world.sims:
         world.kill(name)
     for name, sim in world.sims.items():
-        sim.disk.synced_content = decode_nodes_conf(encode_nodes_conf(sim.disk.synced_content))
+        sim.disk.synced_nodes_conf = decode_nodes_conf(
+            encode_nodes_conf(sim.disk.synced_nodes_conf)
+        )
         world.start(name)
 
 
@@ -132,8 +134,8 @@ def test_cluster_with_huge_saved_epoch_works_after_restart() -> None:
     for name in world.sims:
         world.kill(name)
     for number, sim in enumerate(world.sims.values()):
-        sim.disk.synced_content = evolve(
-            sim.disk.synced_content, current_epoch=HUGE_EPOCH + number % 2
+        sim.disk.synced_nodes_conf = evolve(
+            sim.disk.synced_nodes_conf, current_epoch=HUGE_EPOCH + number % 2
         )
     for name in world.sims:
         world.start(name)

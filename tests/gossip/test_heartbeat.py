@@ -83,9 +83,9 @@ def test_large_cluster_spreads_pings_evenly_over_ticks() -> None:
     pinged = []
     tick_count = ping_interval_ms(turn) // TICK_MS // MEMBER_CHECKS_PER_PING_INTERVAL
     for _ in range(tick_count):
-        before = len(turn.sends)
+        before = len(turn.packets_to_send)
         on_tick(turn)
-        pinged.append(len(turn.sends) - before)
+        pinged.append(len(turn.packets_to_send) - before)
     assert len(state.awaiting_pong) == 500
     assert max(pinged) <= 500 // tick_count + 2
 

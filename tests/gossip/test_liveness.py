@@ -31,7 +31,7 @@ def make_liveness_tracker(count: int) -> Liveness:
 
 def take_fresh_entries(liveness: Liveness, count: int) -> list[GossipEntry]:
     parsed = ParsedGossipSection(liveness.bit_index)
-    liveness.add_recent_replies(parsed, count)
+    liveness.add_recent_replies_to_section(parsed, count)
     return list(build_gossip_section(parsed))
 
 
@@ -43,11 +43,13 @@ def test_parsed_gossip_section_is_reused_for_same_node_numbering() -> None:
     gossip = (suspect, make_gossip_entry(0, NOW_S), make_gossip_entry(1, NOW_S - 1), unknown_node)
     parsed = parse_gossip_section(gossip, numbers)
     assert parsed.reply_masks_by_second == {NOW_S: 0b01, NOW_S - 1: 0b10}
-    assert parsed.untrusted_entries == [suspect, unknown_node]
+    assert parsed.unhealthy_or_unknown_entries == [suspect, unknown_node]
     section = build_gossip_section(parsed)
     assert section == (gossip[1], gossip[2], suspect, unknown_node)
     assert parse_gossip_section(section, numbers) is parsed
-    assert parse_gossip_section(section, NodeBitIndex()).untrusted_entries == list(section)
+    assert parse_gossip_section(section, NodeBitIndex()).unhealthy_or_unknown_entries == list(
+        section
+    )
 
 
 def test_liveness_forwards_fresh_pong_times_once_and_stale_ones_never() -> None:

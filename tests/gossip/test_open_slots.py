@@ -25,8 +25,8 @@ def make_migrating_cluster() -> tuple[World, SimNode, SimNode, SimNode, SimNode]
     assert target_replica.myself.replica_of == id_of("B")
     target.run_command_ok(commands.SetSlotImporting(SLOT, id_of("A")))
     source.run_command_ok(commands.SetSlotMigrating(SLOT, id_of("B")))
-    source_replica.run_command_ok(commands.RecordOpenSlots(((SLOT, id_of("B")),), ()))
-    target_replica.run_command_ok(commands.RecordOpenSlots((), ((SLOT, id_of("A")),)))
+    source_replica.run_command_ok(commands.RecordPrimaryOpenSlots(((SLOT, id_of("B")),), ()))
+    target_replica.run_command_ok(commands.RecordPrimaryOpenSlots((), ((SLOT, id_of("A")),)))
     return world, source, target, source_replica, target_replica
 
 
@@ -39,10 +39,10 @@ def take_over(world: World, sim: SimNode) -> None:
 def test_replica_reports_primarys_migrating_slots_without_migrating_itself() -> None:
     world, _, _, source_replica, _ = make_migrating_cluster()
     _, outputs = source_replica.core.run_command(
-        commands.RecordOpenSlots(((SLOT, id_of("B")), (7, id_of("C"))), ()), world.now
+        commands.RecordPrimaryOpenSlots(((SLOT, id_of("B")), (7, id_of("C"))), ()), world.now
     )
     open_slot_changes = [
-        change for change in outputs.changes if isinstance(change, OpenSlotsChanged)
+        change for change in outputs.node_state_changes if isinstance(change, OpenSlotsChanged)
     ]
     assert open_slot_changes[-1] == OpenSlotsChanged(((SLOT, id_of("B")), (7, id_of("C"))), ())
     assert not source_replica.core.state.migrating_to
@@ -75,7 +75,7 @@ def test_slot_migration_continues_after_source_and_target_fail_over() -> None:
 
 def test_promoted_replica_claims_slot_that_its_primary_was_about_to_claim() -> None:
     world, _, _, _, target_replica = make_migrating_cluster()
-    target_replica.run_command_ok(commands.RecordOpenSlots((), (), (SLOT,)))
+    target_replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
     take_over(world, target_replica)
     assert world.perceived_owners(SLOT) == {"E"}
     assert not target_replica.core.state.importing_from
@@ -85,7 +85,7 @@ def test_promoted_replica_discards_invalid_migrating_and_importing_states() -> N
     world, _, _, source_replica, _ = make_migrating_cluster()
     foreign = next(s for s in range(16_384) if world.sims["C"].myself.slot_mask >> s & 1)
     marks = ((SLOT, "9" * 40), (foreign, id_of("B")))
-    source_replica.run_command_ok(commands.RecordOpenSlots(marks, ((SLOT + 1, id_of("B")),)))
+    source_replica.run_command_ok(commands.RecordPrimaryOpenSlots(marks, ((SLOT + 1, id_of("B")),)))
     take_over(world, source_replica)
     assert not source_replica.core.state.migrating_to
     assert not source_replica.core.state.importing_from

@@ -26,7 +26,7 @@ DECLARATION: Final = messages.Declaration(2, "a", "b", Shape(3, 1))
 FACTS: Final = NodeReport(
     Location("zône", "m"),
     True,
-    membership=DurableMembership("s", ("a",)),
+    durable_membership=DurableMembership("s", ("a",)),
     failed_step=FailedStep(StepKind.MOVE_SLOTS, "no"),
 )
 EXAMPLES: Final[list[messages.Message]] = [

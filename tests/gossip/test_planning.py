@@ -20,7 +20,7 @@ class EmptyDataStub:
     def replication_offset(self) -> int:
         return 0
 
-    primary_silence_ms = current_primary_silence_ms = total_key_count = replication_offset
+    primary_link_down_or_idle_ms = current_primary_silence_ms = total_key_count = replication_offset
 
     def history_tip(self) -> BranchTip:
         return NO_TIP
@@ -60,7 +60,7 @@ def send_probe_to(other: GossipCore) -> outputs.Outputs:
 
 
 def test_probe_is_delivered_to_planner_without_adding_sender_to_cluster() -> None:
-    (change,) = send_probe_to(start_gossip_core(2)).changes
+    (change,) = send_probe_to(start_gossip_core(2)).node_state_changes
     assert isinstance(change, outputs.DeliverPlanMessage)
     assert (change.is_inbound, change.ip, change.payload) == (True, "10.0.0.1", b"who?")
     assert change.sender == start_gossip_core(1).state.myself.node_id
@@ -80,7 +80,7 @@ def test_probe_does_not_replace_link_to_member_without_planner() -> None:
 
 def test_node_without_planner_ignores_probes() -> None:
     result = send_probe_to(start_gossip_core(2, has_planner=False))
-    assert (result.changes, result.packets_to_send, result.link_actions) == ((), (), ())
+    assert (result.node_state_changes, result.packets_to_send, result.link_actions) == ((), (), ())
 
 
 def test_new_node_records_name_and_slots_of_reported_unreachable_node() -> None:
@@ -146,4 +146,4 @@ def test_light_header_message_is_ignored_on_link_with_unidentified_peer() -> Non
     (order,) = core.run_command(commands.MeetNode("10.0.0.2", 7_000, 17_000), 0)[1].link_actions
     core.step(inputs.LinkEstablished(order.link_id, "10.0.0.1"), 0)
     for link_id in (-1, order.link_id):
-        assert core.step(inputs.MessageReceived(link_id, message), 0).changes == ()
+        assert core.step(inputs.MessageReceived(link_id, message), 0).node_state_changes == ()

@@ -65,7 +65,7 @@ def test_primary_waits_rejoin_delay_with_promises_from_minority() -> None:
     )
     world.heal()
     assert measure_rejoin_delay_ms(world, sim) >= NODE_TIMEOUT_MS - 200
-    assert sim.view_of("B").granted_promise_id
+    assert sim.view_of("B").promise_id_granted_to_us
 
 
 def test_primary_skips_rejoin_delay_after_its_process_was_suspended() -> None:
@@ -108,7 +108,7 @@ def test_each_partition_uses_new_promise_request_id() -> None:
         world.run_until(lambda: sim.core.state.promise_request.pending_id != 0)
         request_ids.append(sim.core.state.promise_request.pending_id)
         # Voters that have promised before have to do so again.
-        assert all(sim.view_of(name).granted_promise_id != request_ids[-1] for name in "BC")
+        assert all(sim.view_of(name).promise_id_granted_to_us != request_ids[-1] for name in "BC")
         world.run_until(lambda: sim.core.state.is_ok)
         assert sim.core.state.promise_request.pending_id == 0
         world.cut("A")
@@ -120,11 +120,11 @@ def test_promise_request_id_wraps_after_255_and_clears_old_promises() -> None:
     world, sim = isolate_primary()
     sim.core.state.promise_request.last_id = 255
     # B gave this promise more than 200 partitions ago.
-    sim.view_of("B").granted_promise_id = 1
+    sim.view_of("B").promise_id_granted_to_us = 1
     world.heal()
     world.run_until(lambda: sim.core.state.promise_request.pending_id != 0)
     assert sim.core.state.promise_request.pending_id == 1
-    assert not sim.view_of("B").granted_promise_id
+    assert not sim.view_of("B").promise_id_granted_to_us
 
 
 def test_voter_gives_primary_no_promise_after_voting_for_its_replica() -> None:
@@ -146,9 +146,9 @@ def test_voter_gives_primary_no_promise_after_voting_for_its_replica() -> None:
 def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
     world, sim = isolate_primary()
     for name in "BC":
-        stored = world.sims[name].disk.synced_content
+        stored = world.sims[name].disk.synced_nodes_conf
         world.kill(name)
-        world.sims[name].disk.synced_content = attrs.evolve(
+        world.sims[name].disk.synced_nodes_conf = attrs.evolve(
             stored, current_epoch=60, last_vote_epoch=60
         )
         world.start(name)
@@ -265,7 +265,7 @@ def test_replica_starts_no_election_after_giving_promise_to_its_primary() -> Non
     world.start("A")
     world.run_until(lambda: world.sims["A"].core.state.is_ok)
     replica = world.sims["B"]
-    assert replica.view_of("A").no_failover_promised_at is not None
+    assert replica.view_of("A").we_promised_no_failover_at is not None
     # A delayed FAIL message from before A's restart arrives now.
     replica.receive_from("C", messages.Fail(world.sims["C"].header(), id_of("A")))
     world.run(1_500)

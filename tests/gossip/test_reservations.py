@@ -132,7 +132,7 @@ def test_replaced_primary_that_is_still_serving_cannot_reserve_epoch(voters: str
     for name in "BCDE":
         turn = world.sims[name].core._start_turn(world.now)
         broadcast_pong(turn)
-        world.sims["A"].receive_from(name, turn.sends[0].message)
+        world.sims["A"].receive_from(name, turn.packets_to_send[0].message)
     assert reserve_epoch(world, "A") == epoch_reservations.NO_MAJORITY_ERROR
 
 

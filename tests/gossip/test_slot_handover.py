@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.gossip import commands, epoch_reservations
 from clustrio.gossip.messages import Pong
-from clustrio.gossip.outputs import DeleteKeys
+from clustrio.gossip.outputs import DeleteKeysInSlots
 
 from ..support.gossip_world import SimNode, World, id_of
 
@@ -26,11 +26,11 @@ def make_handover_cluster(primaries: int = 3, replicas: int = 0) -> tuple[World,
 
 
 def prepare_handover_epoch(world: World, source: SimNode, target: SimNode) -> int:
-    answer = target.run_command(commands.ProposeEpoch())
+    answer = target.run_command(commands.ProposeHandoverEpoch())
     assert isinstance(answer, commands.Done)
     assert isinstance(answer.value, int)
     reserve_epoch(world, answer.value, source, target)
-    source.run_command_ok(commands.FreezeEpoch(world.now + 5000))
+    source.run_command_ok(commands.FreezeOwnConfigEpoch(world.now + 5000))
     return answer.value
 
 
@@ -59,7 +59,7 @@ def test_slot_handover_changes_owner_on_all_nodes() -> None:
     assert target.myself.slot_mask & SLOTS_MASK == SLOTS_MASK
     source.run_command_ok(commands.GiveSlots(SLOTS, id_of("B")))
     assert not source.myself.slot_mask & SLOTS_MASK
-    assert any(isinstance(change, DeleteKeys) for change in source.changes)
+    assert any(isinstance(change, DeleteKeysInSlots) for change in source.changes)
     world.run(10)
     assert slot_owners(world) == {"B"}
 
@@ -99,7 +99,7 @@ def test_invalid_take_slots_request_is_rejected_and_changes_nothing(wrong: str) 
     elif wrong == "replica":
         target = next(sim for sim in world.sims.values() if sim.myself.is_replica)
     else:
-        target.run_command_ok(commands.FreezeEpoch(world.now + 1000))
+        target.run_command_ok(commands.FreezeOwnConfigEpoch(world.now + 1000))
     before = target.core.to_stored_cluster()
     assert isinstance(
         target.run_command(commands.TakeSlots(slots, source_id, epoch)), commands.Refused
@@ -133,7 +133,7 @@ def test_bumpepoch_on_source_after_handover_does_not_reclaim_slots() -> None:
     world, source, target = make_handover_cluster()
     take_slots(target, prepare_handover_epoch(world, source, target))
     source.run_command_ok(commands.GiveSlots(SLOTS, id_of("B")))
-    source.run_command_ok(commands.FreezeEpoch(None))
+    source.run_command_ok(commands.FreezeOwnConfigEpoch(None))
     source.run_command_ok(commands.BumpEpoch())
     assert source.myself.config_epoch >= target.myself.config_epoch
     world.run(3 * NODE_TIMEOUT_MS)
@@ -177,7 +177,7 @@ def test_source_permanently_reclaims_slots_if_target_dies_before_announcing() ->
 def test_slot_handover_is_rejected_if_proposed_epoch_has_become_stale(name: str) -> None:
     world, source, target = make_handover_cluster()
     epoch = prepare_handover_epoch(world, source, target)
-    source.run_command_ok(commands.FreezeEpoch(None))
+    source.run_command_ok(commands.FreezeOwnConfigEpoch(None))
     world.sims[name].run_command_ok(commands.BumpEpoch())
     world.run(2 * NODE_TIMEOUT_MS)
     assert isinstance(
@@ -227,7 +227,7 @@ def test_source_becomes_replica_of_target_after_handing_over_all_slots() -> None
 def test_handover_source_cannot_propose_epoch_and_non_owner_cannot_reclaim() -> None:
     world, source, target = make_handover_cluster()
     epoch = prepare_handover_epoch(world, source, target)
-    assert isinstance(source.run_command(commands.ProposeEpoch()), commands.Refused)
+    assert isinstance(source.run_command(commands.ProposeHandoverEpoch()), commands.Refused)
     refusal = target.run_command(commands.ReclaimSlots(SLOTS, epoch))
     assert refusal == commands.Refused("This node does not own all of the slots")
 
@@ -255,7 +255,7 @@ def test_delayed_heartbeats_do_not_undo_slot_handover_on_replica() -> None:
     replica = world.sims["D"]
     epoch = prepare_handover_epoch(world, source, target)
     delayed = {"B": Pong(target.header(), ()), "A": Pong(source.header(), ())}
-    replica.run_command_ok(commands.RecordGivenSlots(SLOTS_MASK, id_of("B"), epoch))
+    replica.run_command_ok(commands.RecordSlotsGivenUpByPrimary(SLOTS_MASK, id_of("B"), epoch))
     for sender, heartbeat in delayed.items():
         replica.receive_from(sender, heartbeat)
     assert not replica.view_of("A").slot_mask & SLOTS_MASK
@@ -265,7 +265,7 @@ def test_delayed_heartbeats_do_not_undo_slot_handover_on_replica() -> None:
 def test_replica_records_slot_handover_to_node_not_yet_known_as_primary(owner: str) -> None:
     world, source, _ = make_handover_cluster(replicas=1)
     replica = world.sims["D"]
-    request = commands.RecordGivenSlots(SLOTS_MASK, id_of(owner), 100)
+    request = commands.RecordSlotsGivenUpByPrimary(SLOTS_MASK, id_of(owner), 100)
     _, outputs = replica.core.run_command(request, world.now)
     assert outputs.must_fsync
     replica.receive_from("A", Pong(source.header(), ()))
@@ -276,7 +276,7 @@ def test_replica_ignores_slot_handover_report_older_than_its_primarys_claim() ->
     world, source, _ = make_handover_cluster(replicas=1)
     replica = world.sims["D"]
     replica.run_command_ok(
-        commands.RecordGivenSlots(SLOTS_MASK, id_of("X"), source.myself.config_epoch)
+        commands.RecordSlotsGivenUpByPrimary(SLOTS_MASK, id_of("X"), source.myself.config_epoch)
     )
     assert id_of("X") not in replica.core.state.nodes
     assert replica.view_of("A").slot_mask & SLOTS_MASK == SLOTS_MASK

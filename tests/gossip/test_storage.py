@@ -67,9 +67,9 @@ def test_restarted_replica_starts_replicating_once_primary_address_is_known() ->
     world.kill("C")
     hidden = [
         evolve(n, ip="", flags=n.flags | NodeFlag.NOADDR) if n.node_id == id_of("A") else n
-        for n in sim.disk.synced_content.nodes
+        for n in sim.disk.synced_nodes_conf.nodes
     ]
-    sim.disk.synced_content = evolve(sim.disk.synced_content, nodes=tuple(hidden))
+    sim.disk.synced_nodes_conf = evolve(sim.disk.synced_nodes_conf, nodes=tuple(hidden))
     sim.changes.clear()
     world.start("C")
     assert not [c for c in sim.changes if isinstance(c, BecomeReplica)]
@@ -115,9 +115,9 @@ def restart_with_saved_fail_flag(world: World, name: str, failed: str) -> SimNod
     sim = world.sims[name]
     nodes = tuple(
         evolve(node, flags=node.flags | NodeFlag.FAIL) if node.node_id == id_of(failed) else node
-        for node in sim.disk.synced_content.nodes
+        for node in sim.disk.synced_nodes_conf.nodes
     )
-    sim.disk.synced_content = evolve(sim.disk.synced_content, nodes=nodes)
+    sim.disk.synced_nodes_conf = evolve(sim.disk.synced_nodes_conf, nodes=nodes)
     sim.sent.clear()
     world.simulated.event_trace.clear()
     world.start(name)

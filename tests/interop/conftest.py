@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from clustrio.tools.local.bootstrap import running_nodes
+from clustrio.tools.local.bootstrap import running_node_processes
 from clustrio.tools.local.node import Node
 
 from ..support.servers import SERVER_COMMAND_VARIABLE, ServerProcess, start_clustrio
@@ -18,7 +18,7 @@ from ..support.servers import SERVER_COMMAND_VARIABLE, ServerProcess, start_clus
 
 def start_three_nodes(*, formed: bool = True) -> AbstractContextManager[list[Node]]:
     is_redis = bool(os.environ.get(SERVER_COMMAND_VARIABLE))
-    return running_nodes(*((0, 3) if is_redis else (3, 0)), formed=formed)
+    return running_node_processes(*((0, 3) if is_redis else (3, 0)), formed=formed)
 
 
 @pytest.fixture(scope="module")

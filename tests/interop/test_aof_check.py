@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.node.data.propagation import encode_command
 from clustrio.tools.dump.cli import FORMATS, main
-from clustrio.tools.dump.request import DumpOptions
+from clustrio.tools.dump.options import DumpOptions
 
 pytestmark = pytest.mark.redis_server
 
@@ -23,8 +23,8 @@ def check_aof(path: Path, *, fixes: bool = False) -> tuple[bool, str]:
     request = DumpOptions(
         path=path,
         out=out,
-        as_json=False,
-        only_checks=False,
+        prints_json=False,
+        only_validates=False,
         lists_keys=False,
         largest_key_count=0,
         truncates_at_error=fixes,

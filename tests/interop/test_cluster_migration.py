@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
-from clustrio.tools.local.bootstrap import running_nodes, wait_for_agreement
+from clustrio.tools.local.bootstrap import running_node_processes, wait_for_agreement
 from clustrio.tools.local.node import Node
 
 from ..support.engines import REDIS_8_8
@@ -88,7 +88,7 @@ def without_ids_and_times(reply: object) -> str:
 def test_cluster_migration_replies_match_redis() -> None:
     replies = []
     for ours, theirs in ((4, 0), (0, 4)):
-        with running_nodes(ours, theirs, replicas=1) as nodes:
+        with running_node_processes(ours, theirs, replicas=1) as nodes:
             replies.append(
                 [without_ids_and_times(reply) for reply in collect_migration_replies(nodes)]
             )
@@ -97,7 +97,7 @@ def test_cluster_migration_replies_match_redis() -> None:
 
 def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
     """Replay the commands that redis/redis#15338 describes, while clients read and write."""
-    with running_nodes(clustrio=3) as nodes:
+    with running_node_processes(clustrio=3) as nodes:
         target = nodes[2]
         fill_with_keys(target, 2000)
         for node in nodes:
@@ -105,10 +105,10 @@ def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
             assert version >= (8, 4, 0)
         with redis_py_workload(target.port) as load:
             for source, slot_bounds in ((nodes[0], (0, 499, 1000, 1499)), (nodes[1], (6000, 6999))):
-                load.wait_for_more()
+                load.wait_for_more_steps()
                 import_like_redis_cli(source, target, *slot_bounds)
                 assert all(target.serves(slot) and not source.serves(slot) for slot in slot_bounds)
-            load.wait_for_more()
+            load.wait_for_more_steps()
         wait_for_agreement(nodes)
         check_filled_keys(target, 2000)
         load.verify()
@@ -129,7 +129,7 @@ def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
 @pytest.mark.redis_model
 @pytest.mark.usefixtures("redis_8_8")
 def test_cluster_migration_import_from_redis_is_canceled_with_hint() -> None:
-    with running_nodes(clustrio=1, redis=1) as (ours, _):
+    with running_node_processes(clustrio=1, redis=1) as (ours, _):
         task_id = ours.call_str(*MIGRATION, "IMPORT", 9000, 9000)
         wait_for_task([ours], task_id, "canceled")
         assert "reported-redis-version" in str(migration_tasks(ours, "ALL")[0]["last_error"])

@@ -36,7 +36,7 @@ def read_aof_history(incr_aof: Path) -> History:
     reader = HistoryReader()
     reader.on_aof_entries(AofReader(with_annotations=True).feed(incr_aof.read_bytes()))
     assert not reader.command_bytes_after_record
-    return reader.record.history
+    return reader.record.history_to_last_write
 
 
 def shut_down(server: ServerProcess, client: RawClient) -> None:

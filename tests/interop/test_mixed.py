@@ -7,20 +7,20 @@ from functools import partial
 
 import pytest
 
-from clustrio.node.client.nodes import FAIL, comparable_view
+from clustrio.node.client.nodes import FAIL, fields_nodes_must_agree_on
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import (
     form_cluster,
     meet,
-    running_nodes,
+    running_node_processes,
     wait_for_agreement,
     wait_until_ready,
 )
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.views import wait_until
 
 from ..support.platforms import IS_LINUX
@@ -52,8 +52,8 @@ def subscribe(node: Node, kind: str = "SUBSCRIBE") -> LocalConnection:
 
 
 def test_mixed_cluster_agrees_on_failure_and_recovery_of_either_server_type() -> None:
-    with running_nodes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
-        before = comparable_view(nodes[0].cluster_nodes())
+    with running_node_processes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
+        before = fields_nodes_must_agree_on(nodes[0].cluster_nodes())
         for victim in (nodes[3], nodes[0]):
             survivors = [node for node in nodes if node is not victim]
             victim_id = victim.node_id
@@ -63,11 +63,11 @@ def test_mixed_cluster_agrees_on_failure_and_recovery_of_either_server_type() ->
             assert not any(node.is_ok() for node in survivors)
             victim.restart()
             wait_until_ready(nodes)
-        assert comparable_view(nodes[0].cluster_nodes()) == before
+        assert fields_nodes_must_agree_on(nodes[0].cluster_nodes()) == before
 
 
 def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -> None:
-    with running_nodes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
         real_listener = subscribe(nodes[2])
         for publisher in (nodes[3], nodes[2]):
             for number in range(200):
@@ -88,7 +88,7 @@ def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -
 
 
 def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
-    with running_nodes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         first, second, real, replica = nodes
         form_cluster([first, second, real], [(replica, real)])
         real_id, replica_id = real.node_id, replica.node_id
@@ -113,7 +113,7 @@ def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
 
 
 def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
-    with running_nodes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         primary, replica, *real = nodes
         form_cluster([primary, *real], [(replica, primary)])
         primary_id, replica_id = primary.node_id, replica.node_id
@@ -140,7 +140,7 @@ def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
 
 
 def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
-    with running_nodes(clustrio=2, redis=3, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio=2, redis=3, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         ours, our_replica, theirs, their_replica, other = nodes
         form_cluster([ours, theirs, other], [(our_replica, ours), (their_replica, theirs)])
         for replica, primary in ((our_replica, ours), (their_replica, theirs)):
@@ -159,7 +159,9 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
 @pytest.mark.skipif(not IS_LINUX, reason="only Linux has all of 127.0.0.0/8")
 def test_announced_ip_ports_and_hostname_propagate_in_mixed_cluster() -> None:
     options = {"bind": "127.0.0.1 127.0.0.2"}
-    with running_nodes(2, 1, formed=False, timeout_ms=TIMEOUT_MS, options=options) as nodes:
+    with running_node_processes(
+        2, 1, formed=False, timeout_ms=TIMEOUT_MS, options=options
+    ) as nodes:
         plain, ours, theirs = nodes
         announced = ((ours, 1111, "ours.example"), (theirs, 2222, "theirs.example"))
         for node, port, name in announced:
@@ -196,19 +198,19 @@ def test_clustrio_and_redis_restart_from_each_others_nodes_conf() -> None:
     ) as cluster:
         nodes = cluster.nodes
         ours, theirs, other, our_replica, their_replica, _ = nodes
-        before = comparable_view(other.cluster_nodes())
+        before = fields_nodes_must_agree_on(other.cluster_nodes())
         epochs = [node.cluster_info()["cluster_my_epoch"] for node in nodes]
         for first, second in ((ours, theirs), (our_replica, their_replica)):
             first.kill()
             second.kill()
             cluster.restart(first, server=redis)
-            cluster.restart(second, server=CLUSTRIO)
+            cluster.restart(second, server=CLUSTRIO_SERVER_COMMAND)
             assert len(first.cluster_nodes()) == len(second.cluster_nodes()) == 6
             wait_until_ready(nodes)
         servers = ["clustrio_version" in node.info("server") for node in nodes]
         assert servers == [False, True, True, False, True, True]
         # The killed primaries restarted before a failover could replace them.
-        assert comparable_view(other.cluster_nodes()).keys() == before.keys()
+        assert fields_nodes_must_agree_on(other.cluster_nodes()).keys() == before.keys()
         assert (
             len({line.config_epoch for line in other.cluster_nodes().values() if line.slots}) == 3
         )
@@ -235,7 +237,7 @@ def wait_for_pending_meets(nodes: Sequence[Node]) -> None:
 
 
 def test_reset_and_forgotten_node_leaves_mixed_cluster_and_can_rejoin() -> None:
-    with running_nodes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         *members, spare = nodes
         form_cluster(members)
         for joining in (spare, members[0]):

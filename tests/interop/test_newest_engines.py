@@ -16,9 +16,9 @@ from clustrio.node.config import Config
 from clustrio.node.config.syntax import quote_arg
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
-from clustrio.tools.local.bootstrap import form_cluster, running_nodes, wait_for_agreement
+from clustrio.tools.local.bootstrap import form_cluster, running_node_processes, wait_for_agreement
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.server_process import REDIS
+from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND
 from clustrio.tools.local.views import DEFAULT_WAIT_TIMEOUT_S, wait_until
 
 from ..support import slot_moves
@@ -224,7 +224,7 @@ def test_restore_of_newer_payload_replicates_to_older_redis_replica(engine: Engi
 
 
 def test_cluster_with_newest_engines_reshards_and_fails_over_both_ways(engine: Engine) -> None:
-    with running_nodes(clustrio=3, redis=2, formed=False, timeout_ms=1500) as nodes:
+    with running_node_processes(clustrio=3, redis=2, formed=False, timeout_ms=1500) as nodes:
         ours, our_replica, other, theirs, their_replica = nodes
         form_cluster([ours, theirs, other], [(their_replica, ours), (our_replica, theirs)])
         for number in range(300):
@@ -302,7 +302,7 @@ def test_atomic_slot_migration_works_to_and_from_valkey(engine: Engine) -> None:
     if engine is not VALKEY_9_1:
         pytest.skip("only Valkey has CLUSTER MIGRATESLOTS")
     options = {"cluster-databases": "4"}
-    with running_nodes(3, 1, formed=False, timeout_ms=1500, options=options) as nodes:
+    with running_node_processes(3, 1, formed=False, timeout_ms=1500, options=options) as nodes:
         ours, our_replica, replica_of_theirs, theirs = nodes
         form_cluster([ours, theirs], [(our_replica, ours), (replica_of_theirs, theirs)])
         wait_until("a replica is ready", partial(not_synced_reason, replica_of_theirs), nodes)
@@ -326,7 +326,7 @@ def test_atomic_slot_migration_works_to_and_from_valkey(engine: Engine) -> None:
                 assert (job["operation"], job["message"]) == ("EXPORT", "")
                 assert contents_of_slot(target) == before
                 wait_for_agreement(nodes)
-        assert load.count
+        assert load.completed_step_count
         load.verify()
         slot_moves.check_filled_keys(ours, 5000)
         for primary, replica in ((ours, our_replica), (theirs, replica_of_theirs)):
@@ -341,7 +341,7 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
         pytest.skip("only Valkey has SHUTDOWN FAILOVER")
     # The node timeout is so long that an automatic failover wouldn't finish in time.
     timeout_ms = int(DEFAULT_WAIT_TIMEOUT_S * 1000)
-    with running_nodes(clustrio=3, redis=2, formed=False, timeout_ms=timeout_ms) as nodes:
+    with running_node_processes(clustrio=3, redis=2, formed=False, timeout_ms=timeout_ms) as nodes:
         ours, our_replica, other, theirs, their_replica = nodes
         form_cluster([ours, theirs, other], [(their_replica, ours), (our_replica, theirs)])
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
@@ -370,7 +370,10 @@ def test_config_file_of_newest_redis_and_valkey_loads_with_warnings(
     """
     path = tmp_path / "redis.conf"
     path.write_text("maxmemory 100mb\n")
-    with ServerProcess((*REDIS, str(path)), OPTIONS) as server, client_of(server) as client:
+    with (
+        ServerProcess((*REDIS_SERVER_COMMAND, str(path)), OPTIONS) as server,
+        client_of(server) as client,
+    ):
         items = [reply.text.decode() for reply in client.call("CONFIG", "GET", "*").items]
         values = dict(zip(items[::2], items[1::2], strict=True))
         for name in NEWER_DIRECTIVES & values.keys():
@@ -442,8 +445,10 @@ def test_planner_does_not_change_cluster_that_contains_redis_node(engine: Engine
         return int(theirs.cluster_info()["cluster_stats_messages_pong_sent"])
 
     with (
-        running_nodes(clustrio=2, formed=False, options={"cluster-join": "127.0.0.1:1"}) as ours,
-        running_nodes(redis=1, formed=False) as (theirs,),
+        running_node_processes(
+            clustrio=2, formed=False, options={"cluster-join": "127.0.0.1:1"}
+        ) as ours,
+        running_node_processes(redis=1, formed=False) as (theirs,),
     ):
         form_cluster([*ours, theirs])
         wait_for(lambda: all(plan(node).startswith("off") for node in ours))

@@ -19,7 +19,7 @@ from redis.cluster import RedisCluster
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.bootstrap import (
     finish_slot_migration,
-    running_nodes,
+    running_node_processes,
     start_slot_migration,
 )
 from clustrio.tools.local.node import Node
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.slow
 def nodes() -> Iterator[list[Node]]:
     """Start a cluster of two Clustrio nodes and one Redis node."""
     own_count = 0 if os.environ.get(SERVER_COMMAND_VARIABLE) else 2
-    with running_nodes(clustrio=own_count, redis=3 - own_count) as started:
+    with running_node_processes(clustrio=own_count, redis=3 - own_count) as started:
         yield started
 
 

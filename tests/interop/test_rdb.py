@@ -57,7 +57,7 @@ def new_keyspace() -> Keyspace:
 def load_rdb(data: bytes) -> Keyspace:
     keyspace = new_keyspace()
     reader = SnapshotReader(
-        ReadOptions(total_bytes=len(data)),
+        ReadOptions(snapshot_size_bytes=len(data)),
         KeyspaceSink(keyspace, now_ms=NOW_MS, drop_expired=False),
     )
     for start in range(0, len(data), 10_000):

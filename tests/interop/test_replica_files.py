@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ..support.servers import client_of, start_clustrio
 from ..support.waiting import wait_for
@@ -91,7 +91,7 @@ def test_replicaof_is_read_from_config_file_and_updated_by_config_rewrite(tmp_pa
         path = tmp_path / "redis.conf"
         path.write_text(f"replicaof 127.0.0.1 {upper.port}\n")
         with (
-            ServerProcess((*CLUSTRIO, str(path)), COMMON_OPTIONS) as lower,
+            ServerProcess((*CLUSTRIO_SERVER_COMMAND, str(path)), COMMON_OPTIONS) as lower,
             client_of(lower) as replica,
         ):
             assert_in_sync(replica, primary)

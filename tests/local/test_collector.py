@@ -25,7 +25,7 @@ def _frequent_collections(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         monkeypatch.setattr(
             background_gc, "_COLLECTOR", background_gc._BackgroundGarbageCollector()
         )
-        monkeypatch.setattr(background_gc, "_INTERVAL_S", 0.001)
+        monkeypatch.setattr(background_gc, "_COLLECTION_INTERVAL_S", 0.001)
         before = gc.get_threshold()
         gc.set_threshold(*GC_THRESHOLDS)
         yield

@@ -5,7 +5,7 @@ import pytest
 from clustrio.gossip.messages import NodeFlag
 from clustrio.gossip.nodes_conf import decode_nodes_conf
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.shape import check_shape, initial_nodes_conf, node_options, slot_ranges
+from clustrio.tools.local.shape import check_shape, initial_nodes_conf, node_directives, slot_ranges
 
 from ..support.node_plans import make_node_plans
 
@@ -44,14 +44,14 @@ def test_generated_nodes_conf_files_agree_except_for_myself_flag() -> None:
 
 
 def test_node_options_without_presets_contain_only_essential_directives() -> None:
-    options = dict(node_options(make_node_plans()[0], 700, [], presets=False))
+    options = dict(node_directives(make_node_plans()[0], 700, [], presets=False))
     assert options.pop("appendonly") == "no"
     own = {name for name in options if not name.startswith("cluster-")}
     assert own == {"port", "bind", "dir", "logfile"}
 
 
 def test_user_supplied_node_options_override_presets() -> None:
-    options = node_options(make_node_plans()[0], 700, [("save", "60 1")])
+    options = node_directives(make_node_plans()[0], 700, [("save", "60 1")])
     assert dict(options)["save"] == "60 1"
     assert dict(options)["cluster-node-timeout"] == "700"
     assert dict(options)["cluster-announce-port"] == "2000"

@@ -3,7 +3,7 @@
 import pytest
 
 from clustrio.node.config import Config, ConfigError
-from clustrio.node.config.kinds import AutoSize
+from clustrio.node.config.kinds import AutoComputedSize
 from clustrio.node.runtime.clients.listeners import CannotListenError
 from clustrio.node.runtime.cluster.planning import check_bus_is_protected
 
@@ -21,7 +21,7 @@ def test_cluster_join_changes_defaults_but_not_explicit_settings() -> None:
     ]
     assert config.cluster_enabled
     assert config.shutdown_on_sigterm == {"failover"}
-    assert isinstance(config.maxmemory, AutoSize)
+    assert isinstance(config.maxmemory, AutoComputedSize)
     assert config.repl_diskless_sync_delay == 3
     assert load_config(config.rewrite("")).cluster_join == config.cluster_join
     assert not load_config('cluster-join ""').cluster_enabled

@@ -58,9 +58,9 @@ def add_replica_and_aof(node: MemoryNode) -> None:
     replica = node.connect()
     replica.send_undecoded(["REPLCONF", "listening-port", "1"])
     replica.send_undecoded(["PSYNC", "?", "-1"])
-    machine.replication.start_snapshot(machine.replication.replicas[:])
+    machine.replication.on_full_sync_snapshot_started(machine.replication.replicas[:])
     machine.replication.put_replica_online(machine.replication.replicas[0])
-    machine.clients.pop_ready_sessions()
+    machine.clients.pop_sessions_to_process()
     replica.session.outbox.clear()
 
 

@@ -3,7 +3,7 @@
 from attrs import evolve
 
 from clustrio.slots.slotset import SlotSet
-from clustrio.tools.observe.changes import ClusterSnapshot, NodeState, ViewChange, events_between
+from clustrio.tools.observe.changes import ClusterSnapshot, NodeState, ViewChange, changes_between
 
 FIRST = NodeState(
     "one:1", True, None, SlotSet.of_text("0-9999"), 1, {"b": "ok", "c": "ok"}, {}, "ok"
@@ -14,19 +14,19 @@ BEFORE: ClusterSnapshot = {"a": FIRST, "b": SECOND, "c": THIRD}
 
 
 def events_after_change(**after: NodeState) -> list[tuple[str, str]]:
-    events = events_between(BEFORE, {**BEFORE, **after})
+    events = changes_between(BEFORE, {**BEFORE, **after})
     return [(event.kind, event.text) for event in events]
 
 
 def test_identical_cluster_views_produce_no_events() -> None:
-    assert events_between(BEFORE, dict(BEFORE)) == []
+    assert changes_between(BEFORE, dict(BEFORE)) == []
 
 
 def test_added_and_removed_nodes_produce_joined_and_left_events() -> None:
-    assert events_between({"a": FIRST}, {"a": FIRST, "c": THIRD}) == [
+    assert changes_between({"a": FIRST}, {"a": FIRST, "c": THIRD}) == [
         ViewChange("joined", "three:3", "three:3 has joined")
     ]
-    assert events_between({"a": FIRST, "c": THIRD}, {"a": FIRST}) == [
+    assert changes_between({"a": FIRST, "c": THIRD}, {"a": FIRST}) == [
         ViewChange("left", "three:3", "three:3 has left")
     ]
 
@@ -60,26 +60,26 @@ def test_failover_produces_events_from_pfail_to_promotion() -> None:
 
 def test_primary_returning_as_replica_produces_reachable_and_follows_events() -> None:
     lost = {**BEFORE, "a": evolve(FIRST, is_reachable=False)}
-    events = events_between(lost, {**lost, "a": FIRST})
+    events = changes_between(lost, {**lost, "a": FIRST})
     assert [event.kind for event in events] == ["reachable"]
     replica = evolve(FIRST, primary_id="c")
     assert events_after_change(a=replica) == [("follows", "one:1 is now a replica of three:3")]
     # A primary that was replaced while unreachable may become a replica before the next poll.
-    events = events_between(lost, {**lost, "a": replica})
+    events = changes_between(lost, {**lost, "a": replica})
     assert [event.kind for event in events] == ["reachable", "follows"]
 
 
 def test_opened_moved_and_uncovered_slots_produce_events() -> None:
-    opened = evolve(FIRST, open_slots={5: "b", 6: "b"})
+    opened = evolve(FIRST, peer_by_migrating_slot={5: "b", 6: "b"})
     assert events_after_change(a=opened) == [("open", "one:1 opens 5-6")]
-    assert [event.kind for event in events_between({"a": opened}, {"a": FIRST})] == ["closed"]
+    assert [event.kind for event in changes_between({"a": opened}, {"a": FIRST})] == ["closed"]
     gone = evolve(FIRST, slots=FIRST.slots - SlotSet.of([5, 6]))
     got = evolve(SECOND, slots=SECOND.slots | SlotSet.of([5, 6]))
-    events = events_between({"a": opened, "b": SECOND}, {"a": gone, "b": got})
+    events = changes_between({"a": opened, "b": SECOND}, {"a": gone, "b": got})
     assert [event.text for event in events] == ["5-6 moved from one:1 to two:2"]
     smaller = evolve(FIRST, slots=FIRST.slots - SlotSet.of([5]))
     assert events_after_change(a=smaller) == [("uncovered", "no node owns 5 anymore")]
     bigger = evolve(SECOND, slots=SECOND.slots | SlotSet.of([5]))
     assert events_after_change(a=smaller, b=bigger) == [("moved", "5 moved from one:1 to two:2")]
     uncovered = {**BEFORE, "a": smaller}
-    assert [event.text for event in events_between(uncovered, BEFORE)] == ["5 have an owner again"]
+    assert [event.text for event in changes_between(uncovered, BEFORE)] == ["5 have an owner again"]

@@ -40,12 +40,12 @@ def test_event_log_reports_each_step_of_failover() -> None:
     # Other nodes adopting the new slot owner causes no further event.
     taken: ReportFields = {"node_id": "id4", "slots": SHARD_SLOT_RANGES[0], "config_epoch": 7}
     assert not log.handle_report(1015, "id2", "SlotsTaken", taken)
-    assert log.record_repair(3000, 1)
+    assert log.record_fault_removed(3000, 1)
     assert log.syncing_nodes == [1]
-    assert log.is_replaced(1)
+    assert log.is_unknowingly_replaced(1)
     role = log.handle_report(3050, "id1", "BecameReplica", {"primary": "id4", "reason": "X"})
     assert summarize_events(role, "n", "of", "why") == [("role", 1, 4, "replaced")]
-    assert not log.is_replaced(1)
+    assert not log.is_unknowingly_replaced(1)
     assert summarize_events(log.record_in_sync(3100, 1), "n") == [("ready", 1)]
     assert not log.syncing_nodes
 
@@ -128,7 +128,7 @@ def event_log_with_wiped_node(replicas: int) -> EventLog:
     slots.
     """
     log = make_event_log(replicas)
-    log.plan = make_node_plan("done")
+    log.cluster_plan = make_node_plan("done")
     log.record_fault(0, 1, "wipe", "you", {})
     assert summarize_events(log.record_empty_restart(1, 1, "new1")) == [("empty",)]
     return log
@@ -170,7 +170,7 @@ def test_event_for_new_replica_of_wiped_node_does_not_mention_sync() -> None:
 
 def test_event_log_ignores_plan_report_with_older_version() -> None:
     log = make_event_log()
-    log.plan = make_node_plan("done")
+    log.cluster_plan = make_node_plan("done")
     assert not log.record_plan(0, make_node_plan("done"))
     grown = log.record_plan(1, make_node_plan("waiting", 4, version=2))
     assert list(map(describe_event, grown)) == [

@@ -5,12 +5,12 @@ import contextlib
 import pytest
 
 from clustrio.node.protocol_events import PlanStepStarted
-from clustrio.tools.observe.reports import Reporter, ReportSocket
+from clustrio.tools.observe.reports import EventReporter, ReportSocket
 
 
 def test_report_reader_parses_report_fed_byte_by_byte() -> None:
     with ReportSocket() as reports:
-        with contextlib.closing(Reporter(reports.port_and_secret, "id")) as reporter:
+        with contextlib.closing(EventReporter(reports.port_and_secret, "id")) as reporter:
             reporter.report(PlanStepStarted("move", "balance"))
         with reports.socket.accept()[0] as node:
             reader = reports.new_reader()

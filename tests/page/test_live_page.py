@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.platforms import terminal
 from clustrio.tools.common.web import has_local_display
-from clustrio.tools.dev.browser import CHROMIUM, Browser
+from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
 from clustrio.tools.laboratory.control.port import ControlPort
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import InternalOptions
@@ -16,7 +16,9 @@ from .layout import check_layout, for_each_viewport, select_node_with_keyboard
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium (apt-get install chromium)"),
+    pytest.mark.skipif(
+        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
+    ),
     pytest.mark.timeout(300),
 ]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.browser import CHROMIUM, Browser, serve_directory
+from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser, serve_directory
 from clustrio.tools.dev.docs.__main__ import build_pages
 from clustrio.tools.dev.docs.check import check_in_browser, dead_links
 from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
@@ -15,7 +15,7 @@ from clustrio.tools.local.errors import LocalServerError
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 requires_browser = pytest.mark.skipif(
-    CHROMIUM is None or shutil.which("npm") is None,
+    CHROMIUM_PATH is None or shutil.which("npm") is None,
     reason="there is no chromium, or no npm (apt-get install chromium npm)",
 )
 

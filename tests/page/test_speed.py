@@ -11,11 +11,13 @@ from queue import SimpleQueue
 import pytest
 
 from clustrio.slots.hashing import SLOT_COUNT
-from clustrio.tools.dev.browser import CHROMIUM, Browser
+from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium (apt-get install chromium)"),
+    pytest.mark.skipif(
+        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
+    ),
     pytest.mark.timeout(300),
 ]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.browser import CHROMIUM, Browser, serve_directory
+from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser, serve_directory
 from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
 from clustrio.tools.local.errors import LocalServerError
 
@@ -14,7 +14,9 @@ from .layout import VIEWPORTS, check_layout, select_node_with_keyboard
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium (apt-get install chromium)"),
+    pytest.mark.skipif(
+        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
+    ),
     pytest.mark.timeout(400),
 ]
 

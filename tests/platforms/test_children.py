@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from clustrio.node.platforms import children, launching, reservations
-from clustrio.tools.local.forks import forge
+from clustrio.tools.local.forks import shared_fork_server
 from clustrio.tools.local.ports import HOST, reserve_port
 
 from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
@@ -163,5 +163,5 @@ def test_launched_module_imports_from_original_directory_after_chdir(tmp_path: P
     with pytest.MonkeyPatch.context() as patch, open(os.devnull, "r+b") as null:
         patch.setattr(launching, "USES_LINUX_FEATURES", False)
         patch.delenv("PYTHONSAFEPATH", raising=False)
-        child = forge.start("program", [], [null.fileno()] * 3, directory=tmp_path)
+        child = shared_fork_server.start("program", [], [null.fileno()] * 3, directory=tmp_path)
     assert child.wait(GENEROUS_TIMEOUT_S) == 7

@@ -6,11 +6,11 @@ from collections import Counter
 
 import pytest
 
-from clustrio.node.platforms.entropy import new_generator
+from clustrio.node.platforms.entropy import new_secure_rng
 
 
 def test_random_generator_covers_range_without_exceeding_it() -> None:
-    rng = new_generator()
+    rng = new_secure_rng()
     assert {rng.randrange(3) for _ in range(200)} == {0, 1, 2}
     assert {rng.randrange(-1, 2) for _ in range(200)} == {-1, 0, 1}
     assert {rng.randrange(0, 10, 5) for _ in range(100)} == {0, 5}
@@ -22,7 +22,7 @@ def test_random_generator_covers_range_without_exceeding_it() -> None:
 
 
 def test_randrange_is_uniformly_distributed() -> None:
-    rng = new_generator()
+    rng = new_secure_rng()
     counts = Counter(rng.randrange(10) for _ in range(20_000))
     assert len(counts) == 10
     # Six standard deviations: fails once in a hundred million runs.
@@ -32,10 +32,10 @@ def test_randrange_is_uniformly_distributed() -> None:
 @pytest.mark.parametrize("arguments", [(0,), (5, 5), (-3,)])
 def test_randrange_rejects_empty_range(arguments: tuple[int, ...]) -> None:
     with pytest.raises(ValueError, match="empty range"):
-        new_generator().randrange(*arguments)
+        new_secure_rng().randrange(*arguments)
 
 
 def test_random_generators_do_not_repeat_64_bit_values() -> None:
-    rng, other = new_generator(), new_generator()
+    rng, other = new_secure_rng(), new_secure_rng()
     drawn = [rng.getrandbits(64) for _ in range(3000)] + [other.getrandbits(64) for _ in range(99)]
     assert len(set(drawn)) == len(drawn)

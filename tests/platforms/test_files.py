@@ -54,7 +54,7 @@ def test_append_continues_at_end_of_truncated_file(tmp_path: Path) -> None:
     files.write(descriptor, b"e")
     files.sync(descriptor)
     files.sync_directory(tmp_path)
-    assert files.open_file_size(descriptor) == 3
+    assert files.size_of_open_file(descriptor) == 3
     files.close(descriptor)
     assert files.read_bytes(tmp_path / "file") == b"abe"
 
@@ -96,7 +96,7 @@ def test_unlink_and_replace_succeed_while_file_is_briefly_open_elsewhere(
 
 
 def test_file_errors_are_same_on_all_platforms(tmp_path: Path) -> None:
-    for function in (files.read_bytes, files.unlink, files.enter_directory):
+    for function in (files.read_bytes, files.unlink, files.change_directory):
         with pytest.raises(FileNotFoundError, match="No such file or directory"):
             function(tmp_path / "missing")
     with pytest.raises(IsADirectoryError):

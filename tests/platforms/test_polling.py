@@ -49,13 +49,13 @@ def test_poller_reports_only_watched_events(poller: SocketPoller, pair: SocketPa
     assert poller.poll(0) == poller.poll(0.0001) == poller.poll(0.002) == []
     theirs.send(b"x")
     assert poller.poll(GENEROUS_TIMEOUT_S) == poller.poll(0) == [(descriptor, READABLE)]
-    poller.change(descriptor, writable=True)
+    poller.change_watched_events(descriptor, writable=True)
     assert poller.poll(0) == [(descriptor, READABLE | WRITABLE)]
-    poller.change(descriptor, writable=True, readable=False)
+    poller.change_watched_events(descriptor, writable=True, readable=False)
     assert poller.poll(0) == [(descriptor, WRITABLE)]
-    poller.change(descriptor, writable=False, readable=False)
+    poller.change_watched_events(descriptor, writable=False, readable=False)
     assert poller.poll(0) == []
-    poller.change(descriptor, writable=True)
+    poller.change_watched_events(descriptor, writable=True)
     poller.forget(descriptor)
     assert poller.poll(0) == []
 
@@ -67,7 +67,7 @@ def test_poller_reports_nothing_for_half_closed_socket_with_no_interest(
     theirs.shutdown(socket.SHUT_WR)
     assert ours.recv(1) == b""
     poller.watch(ours.fileno(), writable=False)
-    poller.change(ours.fileno(), writable=False, readable=False)
+    poller.change_watched_events(ours.fileno(), writable=False, readable=False)
     assert poller.poll(0) == []
 
 
@@ -98,7 +98,7 @@ async def test_poller_wait_has_no_repeated_spurious_wakeups(
         await wait_all_tasks_blocked()
         poller.watch(other.fileno(), writable=False)
         await wait_all_tasks_blocked(0.02)
-        poller.change(ours.fileno(), writable=True)
+        poller.change_watched_events(ours.fileno(), writable=True)
     assert seen == [(ours.fileno(), WRITABLE)]
     assert len(waits) <= 2
 

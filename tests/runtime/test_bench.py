@@ -5,22 +5,22 @@ import json
 import pytest
 
 from clustrio.tools.dev.bench.__main__ import main
-from clustrio.tools.dev.bench.features import FEATURES
+from clustrio.tools.dev.bench.features import FEATURE_BENCHMARKS
 from clustrio.tools.dev.bench.measure import require_program
 from clustrio.tools.dev.bench.report import (
     Comparison,
     as_json,
-    compare,
+    compare_with_best_baseline,
     format_markdown_table,
     format_text_table,
     metric_rows,
 )
 from clustrio.tools.dev.bench.workloads import LATENCY_GOALS, STARTUP_GOAL, WORKLOADS, Goal
-from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess, StartError
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 
 GOALS = (Goal("throughput", 0.9, is_lower_bound=True), Goal("cpu_us", 1.4))
 COMPARISONS = [
-    compare(
+    compare_with_best_baseline(
         "SET",
         GOALS,
         [
@@ -55,7 +55,7 @@ def test_benchmark_text_markdown_and_json_include_every_measurement() -> None:
 
 
 def test_benchmark_workload_names_are_unique() -> None:
-    names = [each.name for each in WORKLOADS] + [each.name for each in FEATURES]
+    names = [each.name for each in WORKLOADS] + [each.name for each in FEATURE_BENCHMARKS]
     assert len(set(names)) == len(names)
 
 
@@ -79,8 +79,8 @@ def test_quick_benchmark_run_measures_both_servers(
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["EVALSHA of the token bucket", "MULTI of 10", "PUBLISH to 50"])
 def test_script_transaction_and_pubsub_benchmarks_report_all_metrics(name: str) -> None:
-    feature = next(each for each in FEATURES if each.name.startswith(name))
-    with ServerProcess(CLUSTRIO) as server:
+    feature = next(each for each in FEATURE_BENCHMARKS if each.name.startswith(name))
+    with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
         stats = feature.measure(server, 0.002)
     assert stats.keys() == {"throughput", "cpu_us", "p50_ms", "p99_ms"}
     assert stats["throughput"] > 0
@@ -92,6 +92,8 @@ def test_missing_benchmark_program_error_names_package_to_install() -> None:
 
 
 def test_benchmark_percentage_metric_shows_percent_goal_and_no_ratio() -> None:
-    goals = next(each for each in FEATURES if each.name == "GET while a client tracks").goals
+    goals = next(
+        each for each in FEATURE_BENCHMARKS if each.name == "GET while a client tracks"
+    ).goals
     lines = metric_rows([Comparison("GET", goals, {"cost_percent": 1}, {"cost_percent": 2.5})])
     assert lines[0].cells()[-3:] == ("-", "≤ 3 %", "met")

@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.tools.dev.bench.failover import (
     DETECTION_EVENTS,
-    EVENT_FAIL,
+    EVENT_FAIL_AT_ALL_NODES,
     EVENT_PFAIL,
     FAILOVER_EVENTS,
     FAULT_KILL,
@@ -23,7 +23,7 @@ SERVERS = ("redis-server", "clustrio-server")
 
 
 def test_failover_benchmark_row_shows_median_and_worst_time() -> None:
-    seen = {EVENT_PFAIL: [1.0, 1.2, 3.0], EVENT_FAIL: [1.5]}
+    seen = {EVENT_PFAIL: [1.0, 1.2, 3.0], EVENT_FAIL_AT_ALL_NODES: [1.5]}
     rows = result_rows([TrialConfig("clustrio-server", False, 1000, False, event_times_s=seen)])
     assert rows[0] == ("timeout", "nodes", "fault", "server", *DETECTION_EVENTS, *FAILOVER_EVENTS)
     assert rows[1][:4] == ("1000 ms", "3+0", "kill -9", "clustrio-server")

@@ -12,7 +12,7 @@ from clustrio.node.platforms import USES_LINUX_FEATURES
 from clustrio.node.platforms.children import Process
 from clustrio.node.platforms.launching import ForkServer
 from clustrio.tools.local.forks import FORK_SERVER_MODULE
-from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess, StartError
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 
 from ..support.forked import fork_server
 from ..support.platforms import IS_LINUX
@@ -36,7 +36,7 @@ def test_forked_server_reports_exit_code(words: list[str], code: int, tmp_path: 
 
 @pytest.mark.posix
 def test_killed_forked_server_reports_signal_as_exit_code() -> None:
-    with ServerProcess(CLUSTRIO) as server, client_of(server) as client:
+    with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server, client_of(server) as client:
         assert client.call("PING") == simple("PONG")
         assert server._process is not None
         with pytest.raises(subprocess.TimeoutExpired):
@@ -48,7 +48,7 @@ def test_killed_forked_server_reports_signal_as_exit_code() -> None:
 
 def test_server_start_error_includes_log() -> None:
     with pytest.raises(StartError, match="no-such-directive"):
-        ServerProcess(CLUSTRIO, ["--no-such-directive", "1"])
+        ServerProcess(CLUSTRIO_SERVER_COMMAND, ["--no-such-directive", "1"])
 
 
 @pytest.mark.posix
@@ -109,7 +109,7 @@ def test_process_gets_its_own_fork_server_after_os_fork(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
 def test_forked_server_has_standard_process_title() -> None:
-    with ServerProcess(CLUSTRIO) as server:
+    with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
         assert server._process is not None
         title = Path(f"/proc/{server._process.pid}/cmdline").read_bytes()
         assert title.startswith(b"clustrio-server 127.0.0.1:%d" % server.port)

@@ -21,7 +21,7 @@ def test_limit_benchmark_counts_stall_for_each_request_due_during_it() -> None:
 def test_limit_benchmark_evaluates_absolute_and_relative_goals() -> None:
     assert MetricGoal("", at_most=1.1).is_met(1.2, [2.0]) is False
     assert MetricGoal("", at_least=10).is_met(11, []) is True
-    relative = MetricGoal("", at_most=1.5, is_relative_to_best_other=True)
+    relative = MetricGoal("", at_most=1.5, is_relative_to_best_competitor=True)
     assert [relative.is_met(3, others) for others in ([2, 9], [1, 9], [])] == [True, False, None]
 
 

@@ -14,7 +14,7 @@ from clustrio.tools.dev.workloads.memory.trial import (
     TrialServer,
     peak_memory_bytes,
 )
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.platforms import IS_LINUX
 from ..support.servers import client_of, start_clustrio
@@ -30,7 +30,7 @@ pytestmark = [
 
 @pytest.mark.parametrize("row", overruns.BENCHMARKS, ids=lambda row: row.name.partition(": ")[2])
 def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkCase) -> None:
-    with TrialServer(CLUSTRIO, BenchmarkScale(limit_bytes=32 * MB)) as trial:
+    with TrialServer(CLUSTRIO_SERVER_COMMAND, BenchmarkScale(maxmemory_bytes=32 * MB)) as trial:
         (share,) = row.measure(trial)
     assert share <= 1
 
@@ -42,7 +42,7 @@ def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkCase) -
 )
 def test_large_write_needs_at_most_twice_its_size_in_extra_memory(requests: Sequence[str]) -> None:
     value = os.urandom(MB) * 24
-    with TrialServer(CLUSTRIO, BenchmarkScale()) as primary:
+    with TrialServer(CLUSTRIO_SERVER_COMMAND, BenchmarkScale()) as primary:
         primary.configure("appendonly", "yes")
         primary.configure("auto-aof-rewrite-percentage", 0)
         replica = primary.start_another_server()

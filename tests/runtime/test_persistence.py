@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.platforms import IS_LINUX, kill_process
 from ..support.raw import RawClient, error
@@ -69,7 +69,7 @@ def test_clients_get_loading_error_while_snapshot_loads(tmp_path: Path) -> None:
     port = reserve_port()
     # Loading takes a minute, unless the test removes the delay.
     args = ("--port", str(port.port), "--dir", str(tmp_path), "--key-load-delay", "60000")
-    with subprocess.Popen([*CLUSTRIO, *args], stdout=subprocess.DEVNULL) as process:
+    with subprocess.Popen([*CLUSTRIO_SERVER_COMMAND, *args], stdout=subprocess.DEVNULL) as process:
         try:
             with connect_when_listening(port.port) as client:
                 refusal = client.call("GET", "key:1")

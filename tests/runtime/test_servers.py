@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from clustrio.node.platforms import children
-from clustrio.tools.local.server_process import REDIS, ServerProcess, StartError
+from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess, StartError
 
 from ..support.raw import RawClient, array, bulk, error, integer, simple
 from ..support.servers import client_of, start_clustrio, start_redis
@@ -42,7 +42,7 @@ def test_concurrently_started_servers_get_distinct_ports() -> None:
 
 def test_redis_start_error_includes_log() -> None:
     with pytest.raises(StartError, match="no-such-directive"):
-        ServerProcess(REDIS, ["--no-such-directive", "1"])
+        ServerProcess(REDIS_SERVER_COMMAND, ["--no-such-directive", "1"])
 
 
 def test_server_process_exits_when_parent_is_killed() -> None:

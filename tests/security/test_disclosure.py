@@ -67,7 +67,7 @@ def test_admin_output_escapes_terminal_control_sequences(
     screen, hostile = CommandOutput(is_json=False), "ERR \x1b]0;title\x07\x1b[8m\x9b2J\rfine"
     screen.print_result(hostile)
     screen.print_progress(hostile)
-    screen.show_waiting(hostile)
+    screen.show_waiting_status(hostile)
     screen.print_table(["a", "b"], [[hostile, colorize_cell(hostile, "red")]])
     screen.print_error("check", ReplyError("host:1", "PING", hostile, hostile))
     output = "".join(capsys.readouterr())

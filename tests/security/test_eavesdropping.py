@@ -17,7 +17,7 @@ import trustme
 from clustrio.node.platforms import children
 from clustrio.tools.admin import cli
 from clustrio.tools.local.ports import BUS_PORT_OFFSET, reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.recording import recording_proxy
 from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
@@ -93,7 +93,7 @@ class RecordedCluster:
             (home / "node.conf").write_text("\n".join(lines))
             certificate = authority.issue_cert(name).private_key_and_cert_chain_pem
             certificate.write_to_path(home / "node.pem")
-            process = children.start([*CLUSTRIO, "node.conf"], directory=home)
+            process = children.start([*CLUSTRIO_SERVER_COMMAND, "node.conf"], directory=home)
             stack.callback(process.wait)
             stack.callback(process.kill)
             self.nodes.append(stack.enter_context(redis.Redis(name, port, **self.options)))

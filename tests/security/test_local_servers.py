@@ -115,7 +115,7 @@ def test_state_directory_owned_by_another_user_is_not_read(
     state_files.write_state(planted, state_files.RunningCluster("default", 1, str(data), [1], 0))
     assert state_files.running_clusters() == []
     for read in (state_files.stop_cluster, control_address.find_control_address):
-        with pytest.raises(state_files.StateError, match="another user"):
+        with pytest.raises(state_files.StateFileError, match="another user"):
             read("default")
     assert data.exists()
 
@@ -139,7 +139,7 @@ def test_embedded_server_defaults_to_protected_mode_and_local_debug() -> None:
 def test_up_command_warns_when_exposed_to_network_without_password(
     arguments: str, is_open: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    directives = cli._directives(cli.make_parser().parse_args(arguments.split()))
+    directives = cli._directives_from_options(cli.make_parser().parse_args(arguments.split()))
     cli._warn_if_exposed(directives)
     assert (directives.get("protected-mode") == "no") == is_open
     assert ("without a password" in capsys.readouterr().err) == is_open

@@ -113,7 +113,7 @@ def test_pool_can_open_all_connections_before_authenticating(
     port: ClientPortHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pending_logins, "LOGIN_BUFFER_BUDGET_BYTES", 40_000)
-    monkeypatch.setattr(pending_logins, "_BUFFER_BYTES_AFTER_EVICTION", 30_000)
+    monkeypatch.setattr(pending_logins, "_CLIENT_EVICTION_TARGET_BYTES", 30_000)
     pool = [port.connect() for _ in range(50)]
     assert not _is_connected(port.connect(_PARTIAL_REQUEST[:60_000]))
     assert all(map(_is_connected, pool))
@@ -212,9 +212,9 @@ def test_idle_connections_do_not_lock_out_clients_at_maxclients(
         idle.call("PING")
         wait_for(lambda: authenticated.call("CLIENT", "LIST").text.count(b"\n") == 2)
         authenticated.call("CONFIG", "SET", "maxclients", 2)
-        monkeypatch.setattr(pending_logins, "UNAUTHENTICATED_GRACE_MS", 600_000)
+        monkeypatch.setattr(pending_logins, "REPLACEABLE_AFTER_MS", 600_000)
         assert connect().read().text == b"ERR max number of clients reached"
-        monkeypatch.setattr(pending_logins, "UNAUTHENTICATED_GRACE_MS", 0)
+        monkeypatch.setattr(pending_logins, "REPLACEABLE_AFTER_MS", 0)
         assert connect().call("AUTH", "secret") == simple("OK")
         assert idle.read_to_end() == b""
         assert connect().read().text == b"ERR max number of clients reached"

@@ -39,7 +39,7 @@ class TlsPort:
 @pytest.fixture
 def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TlsPort]:
     monkeypatch.setattr(pending_logins, "_PENDING_TLS_LIMIT_MIN", _TLS_PEER_LIMIT)
-    monkeypatch.setattr(pending_logins, "_MAXMEMORY_PER_PENDING_TLS", 1 << 30)
+    monkeypatch.setattr(pending_logins, "_MAXMEMORY_BYTES_PER_TLS_PEER", 1 << 30)
     monkeypatch.setattr(pending_logins, "LOGIN_TIMEOUT_MS", 600_000)
     monkeypatch.setattr(tls_handshakes, "HANDSHAKE_TIMEOUT_S", 600)
     certificates, reserved = Certificates(tmp_path), reserve_port()

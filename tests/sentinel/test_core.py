@@ -74,11 +74,15 @@ def test_sentinel_votes_once_per_epoch() -> None:
     turn, primary = new_turn()
     vote(turn, primary, 5, OTHER_ID)
     vote(turn, primary, 5, THIRD_ID)
-    assert (primary.voted_leader_id, primary.leader_epoch, turn.must_save) == (OTHER_ID, 5, True)
+    assert (primary.we_voted_for_id, primary.leader_epoch, turn.must_save_config) == (
+        OTHER_ID,
+        5,
+        True,
+    )
     vote(turn, primary, 4, THIRD_ID)
-    assert primary.voted_leader_id == OTHER_ID
+    assert primary.we_voted_for_id == OTHER_ID
     vote(turn, primary, 6, THIRD_ID)
-    assert (primary.voted_leader_id, primary.leader_epoch) == (THIRD_ID, 6)
+    assert (primary.we_voted_for_id, primary.leader_epoch) == (THIRD_ID, 6)
 
 
 def test_sentinel_leader_needs_both_majority_and_quorum() -> None:

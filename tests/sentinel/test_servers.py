@@ -13,7 +13,7 @@ from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.sentinel import SENTINEL_COMMAND, LocalSentinel, SentinelNode
-from clustrio.tools.local.server_process import CLUSTRIO, REDIS
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
 from clustrio.tools.sentinel.cli import parse_configuration
 from clustrio.tools.sentinel.core.messages import Input
 from clustrio.tools.sentinel.server import SentinelServer
@@ -51,10 +51,12 @@ def test_clustrio_sentinels_fail_over_clustrio_nodes() -> None:
 
 
 @pytest.mark.redis_server
-@pytest.mark.parametrize("server", [REDIS, CLUSTRIO], ids=["redis", "clustrio"])
+@pytest.mark.parametrize(
+    "server", [REDIS_SERVER_COMMAND, CLUSTRIO_SERVER_COMMAND], ids=["redis", "clustrio"]
+)
 def test_quorum_of_redis_and_clustrio_sentinels_fails_over(server: Sequence[str]) -> None:
     """The quorum is three, so the Redis and Clustrio sentinels have to interoperate."""
-    kinds = [SENTINEL_COMMAND, REDIS, SENTINEL_COMMAND]
+    kinds = [SENTINEL_COMMAND, REDIS_SERVER_COMMAND, SENTINEL_COMMAND]
     # redis-sentinel first pings a new primary after a second. With a shorter down-after time, it
     # considers each new primary down, and may replace it immediately.
     with LocalSentinel(
@@ -65,12 +67,12 @@ def test_quorum_of_redis_and_clustrio_sentinels_fails_over(server: Sequence[str]
 
 @pytest.mark.redis_server
 def test_sentinel_config_file_works_with_redis_sentinel_and_back() -> None:
-    with LocalSentinel(1, 1, server=REDIS) as servers:
+    with LocalSentinel(1, 1, server=REDIS_SERVER_COMMAND) as servers:
         (ours,) = servers.sentinels
         my_id = ours.call("SENTINEL", "MYID")
         servers.kill(ours)
         config = ours.directory / "sentinel.conf"
-        for command in (REDIS, SENTINEL_COMMAND):
+        for command in (REDIS_SERVER_COMMAND, SENTINEL_COMMAND):
             args = [*command, str(config), "--sentinel"]
             node = SentinelNode("next", ours.port, ours.directory, args)
             node.start()

@@ -9,9 +9,9 @@ from clustrio.tools.sentinel.commands import fail_over
 from clustrio.tools.sentinel.sim.bugs import BUGS
 from clustrio.tools.sentinel.sim.checks import run_seed, run_until_converged
 from clustrio.tools.sentinel.sim.world import (
+    FIRST_SENTINEL_PORT,
     HOST,
     PRIMARY_NAME,
-    SENTINEL_PORT,
     FakeServer,
     SentinelWorld,
 )
@@ -69,7 +69,7 @@ def test_sentinels_promptly_replace_dead_primary_which_rejoins_as_replica(
 ) -> None:
     world.crash(world.servers[0])
     world.run_until(7_100)
-    assert world.primary_ports() <= {7001, 7002}
+    assert world.primary_ports_seen_by_sentinels() <= {7001, 7002}
     world.run_until(9_000)
     assert event_names_since(world, 5_000, last_leader_port(world)) == FAILOVER_EVENTS
     world.servers[0].restart()
@@ -82,7 +82,7 @@ def test_sentinels_keep_primary_that_restarts_within_down_after_time(world: Sent
     world.run_until(6_800)
     world.servers[0].restart()
     world.run_until(20_000)
-    assert world.primary_ports() == {7000}
+    assert world.primary_ports_seen_by_sentinels() == {7000}
     assert "+sdown" not in [event.name for _, _, event in world.events]
 
 
@@ -93,7 +93,7 @@ def test_no_replica_is_promoted_without_majority_of_sentinels(world: SentinelWor
     assert world.sentinels[2].core.state.current_epoch == 0
     world.sentinels[0].restart()
     world.run_until(65_000)
-    assert world.primary_ports() <= {7001, 7002}
+    assert world.primary_ports_seen_by_sentinels() <= {7001, 7002}
 
 
 def test_another_sentinel_completes_failover_after_leader_crashes() -> None:
@@ -109,15 +109,15 @@ def test_another_sentinel_completes_failover_after_leader_crashes() -> None:
     for sentinel in world.sentinels:
         sentinel.core.state.simulated_crash_points = frozenset()
     world.run_until(12_000)
-    assert world.primary_ports() <= {7001, 7002}
+    assert world.primary_ports_seen_by_sentinels() <= {7001, 7002}
 
 
 def test_paused_sentinel_enters_tilt_mode_and_starts_no_failover(world: SentinelWorld) -> None:
     world.freeze(world.sentinels[0], 9_000)
     world.run_until(12_000)
-    assert event_names_since(world, 5_000, SENTINEL_PORT) == ["+tilt"]
+    assert event_names_since(world, 5_000, FIRST_SENTINEL_PORT) == ["+tilt"]
     world.run_until(45_000)
-    assert event_names_since(world, 5_000, SENTINEL_PORT) == ["+tilt", "-tilt"]
+    assert event_names_since(world, 5_000, FIRST_SENTINEL_PORT) == ["+tilt", "-tilt"]
 
 
 def test_primary_that_died_while_all_sentinels_were_paused_is_replaced(
@@ -127,7 +127,7 @@ def test_primary_that_died_while_all_sentinels_were_paused_is_replaced(
     for sentinel in world.sentinels:
         world.freeze(sentinel, 9_000)
     world.run_until(45_000)
-    assert world.primary_ports() <= {7001, 7002}
+    assert world.primary_ports_seen_by_sentinels() <= {7001, 7002}
 
 
 def test_primary_that_died_while_all_sentinels_were_down_is_replaced(world: SentinelWorld) -> None:
@@ -137,7 +137,7 @@ def test_primary_that_died_while_all_sentinels_were_down_is_replaced(world: Sent
     for sentinel in world.sentinels:
         sentinel.restart()
     world.run_until(65_000)
-    assert world.primary_ports() <= {7001, 7002}
+    assert world.primary_ports_seen_by_sentinels() <= {7001, 7002}
 
 
 def test_sentinels_do_not_promote_long_disconnected_replica() -> None:
@@ -148,7 +148,7 @@ def test_sentinels_do_not_promote_long_disconnected_replica() -> None:
     world.run_until(60_000)
     world.crash(primary)
     world.run_until(90_000)
-    assert world.primary_ports() == {primary.port}
+    assert world.primary_ports_seen_by_sentinels() == {primary.port}
 
 
 def test_replica_that_missed_failover_is_soon_pointed_at_new_primary() -> None:
@@ -164,7 +164,7 @@ def test_replica_that_missed_failover_is_soon_pointed_at_new_primary() -> None:
     # The replica does a full sync from the former primary, which is now a replica.
     replica.restart()
     world.run_until(23_000)
-    assert {primary_port_of(replica)} == world.primary_ports()
+    assert {primary_port_of(replica)} == world.primary_ports_seen_by_sentinels()
 
 
 def test_sentinel_failover_command_loses_no_writes() -> None:
@@ -213,7 +213,7 @@ def test_no_leader_is_elected_while_most_sentinels_can_reach_primary() -> None:
     # If the primary really fails, a failover still follows promptly.
     world.crash(world.servers[0])
     world.run_until(34_000)
-    assert world.primary_ports() <= {7001, 7002}
+    assert world.primary_ports_seen_by_sentinels() <= {7001, 7002}
 
 
 def primary_port_of(server: FakeServer) -> int | None:
@@ -229,14 +229,15 @@ def test_partitioned_sentinel_with_stale_view_does_not_demote_new_primary() -> N
     world.crash(first)
     world.crash(third)
     world.run_until(10_000)
-    assert world.primary_ports() == {second.port}
+    assert world.primary_ports_seen_by_sentinels() == {second.port}
     first.restart()
     view = cut_off.core.state.primaries[PRIMARY_NAME]
     returned = view.replicas[f"{HOST}:{first.port}"]
     while returned.reported_role != "master":
         world.run_until(world.now + 1)
     while all(
-        peer.hello_received_at <= returned.reported_role_at for peer in view.peer_sentinels.values()
+        peer.hello_received_at <= returned.reported_role_changed_at
+        for peer in view.peer_sentinels.values()
     ):
         world.run_until(world.now + 1)
     world.isolate(cut_off)
@@ -254,7 +255,7 @@ def test_partitioned_sentinel_with_stale_view_does_not_demote_new_primary() -> N
     for server in (second, first):
         world.network.heal(cut_off.index, server.index)
         world.network.heal(server.index, cut_off.index)
-        world.network.flush_stalled()
+        world.network.retransmit_stalled_packets()
         world.run_until(world.now + 1_500)
         assert primary_port_of(first) is None
     world.network.heal_all()

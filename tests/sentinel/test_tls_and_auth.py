@@ -10,7 +10,7 @@ import trustme
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.sentinel import SENTINEL_COMMAND, SentinelNode
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.waiting import wait_for
 
@@ -51,7 +51,7 @@ def test_sentinels_monitor_and_discover_peers_with_tls_and_passwords(tmp_path: P
             return node
 
         tls_port = port()
-        start("server", CLUSTRIO, f"tls-port {tls_port}", "requirepass open-up")
+        start("server", CLUSTRIO_SERVER_COMMAND, f"tls-port {tls_port}", "requirepass open-up")
         sentinels = [
             start(
                 f"sentinel{number}",

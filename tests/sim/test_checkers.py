@@ -38,7 +38,7 @@ from clustrio.gossip.state import Link, mask_to_bitmap
 from clustrio.gossip.turn import GossipTurn
 from clustrio.tools.laboratory.sim.checkers import all_checkers
 from clustrio.tools.laboratory.sim.process import Process
-from clustrio.tools.laboratory.sim.swarm import draw
+from clustrio.tools.laboratory.sim.swarm import options_from_seed
 from clustrio.tools.laboratory.sim.verdict import Violation
 from clustrio.tools.laboratory.sim.watcher import Watcher
 from clustrio.tools.laboratory.sim.world import World
@@ -61,7 +61,7 @@ FAULT_FREE_OPTIONS = {
 
 @cache
 def pickled_formed_world() -> bytes:
-    world = World(draw(1, FAULT_FREE_OPTIONS), all_checkers)
+    world = World(options_from_seed(1, FAULT_FREE_OPTIONS), all_checkers)
     world.run(4_000)
     return pickle.dumps(world)
 
@@ -93,7 +93,7 @@ def ping_of(process: Process, **changes: object) -> Ping:
 def _header(process: Process) -> Header:
     core = process.core
     now = process.clock.monotonic(process.world.queue.now)
-    return GossipTurn(core.state, core.config, Random(1), process, now).header()
+    return GossipTurn(core.state, core.config, Random(1), process, now).build_header()
 
 
 def test_settled_cluster_passes_all_simulator_checkers(world: World) -> None:

@@ -7,15 +7,15 @@ import sys
 import pytest
 
 from clustrio.tools.laboratory.sim.run import Run
-from clustrio.tools.laboratory.sim.swarm import draw
+from clustrio.tools.laboratory.sim.swarm import options_from_seed
 
 SEED = 5
 SHORT_RUN_OPTIONS = {"fault_phase_ms": 3_000, "node_timeout_ms": 500, "kill_fraction": 0.0}
 
 
 def digest_of(seed: int, **fixed: object) -> str:
-    run = Run(draw(seed, {**SHORT_RUN_OPTIONS, **fixed}))
-    run.go()
+    run = Run(options_from_seed(seed, {**SHORT_RUN_OPTIONS, **fixed}))
+    run.run()
     assert len(run.world.event_trace) > 20
     return run.event_fingerprint()
 

@@ -7,7 +7,7 @@ from clustrio.gossip.invariants import check_all
 from clustrio.tools.laboratory.sim.crashes import crash_options
 from clustrio.tools.laboratory.sim.large_clusters import large_cluster_options
 from clustrio.tools.laboratory.sim.run import Run
-from clustrio.tools.laboratory.sim.swarm import draw
+from clustrio.tools.laboratory.sim.swarm import options_from_seed
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
 from .seeds import RegressionSeed, read_seeds
@@ -19,7 +19,7 @@ SHORT_RUN_OPTIONS = {"fault_phase_ms": 4_000}
 @pytest.mark.parametrize("first", range(0, 24, 4))
 def test_random_gossip_simulations_violate_no_invariants(first: int) -> None:
     for seed in range(first, first + 4):
-        outcome = Run(draw(seed, SHORT_RUN_OPTIONS)).go()
+        outcome = Run(options_from_seed(seed, SHORT_RUN_OPTIONS)).run()
         assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
@@ -28,7 +28,7 @@ def test_gossip_simulations_with_crashes_and_firewalls_keep_invariants() -> None
     # With the last seed, two nodes swap their addresses, and the other nodes gossip the old
     # addresses.
     for seed in (*range(40), 18483):
-        outcome = Run(crash_options(seed, {})).go()
+        outcome = Run(crash_options(seed, {})).run()
         assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
@@ -36,9 +36,9 @@ def test_gossip_simulations_with_crashes_and_firewalls_keep_invariants() -> None
 def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
     run = Run(large_cluster_options(1, 60, {"node_timeout_ms": 2_000}))
     assert all(process.core.state.has_quorum for process in run.world.processes)
-    outcome = run.go()
+    outcome = run.run()
     assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
-    assert outcome.failover_ms[0] < 5_000
+    assert outcome.failover_durations_ms[0] < 5_000
     for process in run.world.live_processes():
         check_all(process.core.state)
 
@@ -47,7 +47,7 @@ def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
 @pytest.mark.parametrize("seed", read_seeds(), ids=lambda seed: str(seed.number))
 def test_gossip_simulation_passes_regression_seeds(seed: RegressionSeed) -> None:
     # With `suspect_on_refusal`, these seeds would produce different runs from those that failed.
-    outcome = Run(draw(seed.number, {"suspect_on_refusal": False})).go()
+    outcome = Run(options_from_seed(seed.number, {"suspect_on_refusal": False})).run()
     if seed.is_unfixed and outcome.verdict is not Verdict.OK:
         pytest.xfail(outcome.summary_line)
     assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
@@ -64,8 +64,8 @@ def test_cluster_with_high_latency_settles_without_false_failures(latency_ms: in
         "faults": (),
         "kill_fraction": 0.0,
     }
-    run = Run(draw(3, starved))
-    outcome = run.go()
+    run = Run(options_from_seed(3, starved))
+    outcome = run.run()
     assert outcome.verdict is Verdict.OK, outcome.summary_line
     settled_at = run.world.queue.now
     run.world.run(10_000)
@@ -85,9 +85,9 @@ def test_replica_votes_let_cluster_with_one_or_two_shards_fail_over(
         "kill_fraction": 1.0,
     }
     for seed in range(8):
-        outcome = Run(draw(seed, {**SHORT_RUN_OPTIONS, **fixed})).go()
+        outcome = Run(options_from_seed(seed, {**SHORT_RUN_OPTIONS, **fixed})).run()
         assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
-        assert outcome.failover_ms
+        assert outcome.failover_durations_ms
 
 
 @pytest.mark.slow
@@ -95,5 +95,7 @@ def test_replica_votes_let_cluster_with_one_or_two_shards_fail_over(
 def test_simulator_detects_injected_double_vote_in_single_shard_cluster() -> None:
     """The checkers also detect an injected bug in a cluster in which the replicas vote."""
     fixed = {"primary_count": 1, "node_count": 5, "replicas_vote": True}
-    outcomes = (Run(draw(seed, {**fixed, "bug": "vote_twice"})).go() for seed in range(40))
+    outcomes = (
+        Run(options_from_seed(seed, {**fixed, "bug": "vote_twice"})).run() for seed in range(40)
+    )
     assert any(outcome.verdict is Verdict.UNSAFE for outcome in outcomes)

@@ -13,6 +13,7 @@ from clustrio.slots.hashing import SLOT_COUNT
 from clustrio.slots.plan_fix import (
     FinishMigration,
     FixPlan,
+    ForceClaimSlot,
     MoveKeys,
     NodeView,
     NoRepairReason,
@@ -21,7 +22,6 @@ from clustrio.slots.plan_fix import (
     SetSlotOwner,
     SetSlotStable,
     SlotProblem,
-    TakeSlot,
     find_ownership_disagreements,
     plan_fix,
 )
@@ -56,7 +56,7 @@ def _view(node_id: str, tokens: Iterable[str]) -> NodeView:
 
 def _describe_action(action: RepairAction) -> str:
     match action:
-        case TakeSlot(node, _):
+        case ForceClaimSlot(node, _):
             return f"{node} takes"
         case SetSlotOwner(node, _, owner, drops):
             return f"{node} {'drops and ' if drops else ''}is told {owner}"
@@ -178,7 +178,7 @@ def test_plan_fix_refuses_repair_with_unreachable_primary_unless_forced() -> Non
 
 
 def test_plan_fix_ignores_replicas() -> None:
-    copy = NodeView("r", migrating={1: "b"}, key_counts={SLOT: 3}, is_replica=True)
+    copy = NodeView("r", migrating={1: "b"}, key_count_by_slot={SLOT: 3}, is_replica=True)
     assert plan_fix([*_views(a="owns keys=3"), copy]) == FixPlan()
 
 
@@ -249,16 +249,16 @@ class _Model:
     def of(cls, views: Iterable[NodeView]) -> "_Model":
         views = list(views)
         nodes = {view.node_id: _Node(view.node_id) for view in views}
-        claimants = [view.node_id for view in views if SLOT in view.slots]
+        claimants = [view.node_id for view in views if SLOT in view.claimed_slots]
         for view in views:
             node = nodes[view.node_id]
-            if SLOT in view.slots:
+            if SLOT in view.claimed_slots:
                 node.table.assign(SLOT, view.node_id)
             elif claimants:
                 node.table.assign(SLOT, claimants[0])
             node.table.migrating.update(view.migrating)
             node.table.importing.update(view.importing)
-            node.keys = view.key_counts.get(SLOT, 0)
+            node.keys = view.key_count_by_slot.get(SLOT, 0)
         return cls(nodes)
 
     def views(self) -> list[NodeView]:
@@ -286,7 +286,7 @@ class _Model:
 
     def apply(self, action: RepairAction) -> None:
         match action:
-            case TakeSlot(node_id, _):
+            case ForceClaimSlot(node_id, _):
                 node = self.nodes[node_id]
                 node.table.assign(SLOT, node_id)
                 node.table.clear_migration_state(SLOT)

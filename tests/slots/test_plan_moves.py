@@ -9,7 +9,7 @@ from clustrio.slots.plan_moves import (
     Primary,
     SlotMove,
     index_primaries_by_id,
-    pick_slots,
+    pick_slots_proportionally,
     slots_after_moves,
 )
 from clustrio.slots.slotset import SlotSet
@@ -28,7 +28,7 @@ PRIMARY_A, PRIMARY_B, PRIMARY_C = (
 
 def _picked_slots_by_node(sources: list[Primary], count: int) -> dict[str, str]:
     found: dict[str, list[int]] = {}
-    for slot, node_id in pick_slots(sources, count):
+    for slot, node_id in pick_slots_proportionally(sources, count):
         found.setdefault(node_id, []).append(slot)
     return {node_id: SlotSet.of(slots).text() for node_id, slots in found.items()}
 
@@ -61,7 +61,7 @@ def test_pick_slots_takes_from_sources_in_proportion_to_size(
 )
 def test_pick_slots_rejects_invalid_or_unavailable_count(count: int, message: str) -> None:
     with pytest.raises(PlanError, match=message):
-        pick_slots([PRIMARY_A], count)
+        pick_slots_proportionally([PRIMARY_A], count)
 
 
 def test_by_node_id_rejects_shared_slots_and_duplicate_nodes() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.slots.plan_create import slot_ranges
 from clustrio.slots.plan_moves import PlanError, Primary, SlotMove, slots_after_moves
-from clustrio.slots.plan_reshard import plan_reshard, plan_reshard_slots
+from clustrio.slots.plan_reshard import plan_reshard, plan_reshard_specific_slots
 from clustrio.slots.slotset import SlotSet
 
 THREE_PRIMARIES = [
@@ -50,17 +50,17 @@ def test_reshard_rejects_invalid_target_sources_or_count(
 
 def test_reshard_of_specific_slots_skips_those_target_already_owns() -> None:
     requested = SlotSet.of_text("5459-5462")
-    moves = plan_reshard_slots(THREE_PRIMARIES_PLUS_EMPTY, "b", requested)
+    moves = plan_reshard_specific_slots(THREE_PRIMARIES_PLUS_EMPTY, "b", requested)
     assert moves == [SlotMove(5459, "a", "b"), SlotMove(5460, "a", "b")]
     after = [
         Primary(node_id, slots)
         for node_id, slots in slots_after_moves(THREE_PRIMARIES_PLUS_EMPTY, moves).items()
     ]
-    assert plan_reshard_slots(after, "b", requested) == []
+    assert plan_reshard_specific_slots(after, "b", requested) == []
 
 
 def test_reshard_of_specific_slots_rejects_unowned_slots_and_unknown_target() -> None:
     with pytest.raises(PlanError, match="no node owns the slots 5461-16383"):
-        plan_reshard_slots(THREE_PRIMARIES[:1], "a", SlotSet.full())
+        plan_reshard_specific_slots(THREE_PRIMARIES[:1], "a", SlotSet.full())
     with pytest.raises(PlanError, match="z is not known"):
-        plan_reshard_slots(THREE_PRIMARIES, "z", SlotSet.of([1]))
+        plan_reshard_specific_slots(THREE_PRIMARIES, "z", SlotSet.of([1]))

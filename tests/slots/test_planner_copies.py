@@ -9,7 +9,7 @@ import pytest
 from clustrio.slots.history import BranchTip, History
 from clustrio.slots.planner.layout import Layout
 from clustrio.slots.planner.newest_data import (
-    maybe_missing_nodes_block_plan,
+    maybe_blocked_by_missing_nodes,
     maybe_node_with_newest_data,
 )
 from clustrio.slots.planner.rules import PlannerInput, _shard_rules
@@ -29,7 +29,7 @@ NEWER_HISTORY = (BranchTip(2, 0, 800, "b" * 16),)
 
 
 def replica(name: str, history: History | None, offset: int = 0, **report_fields: Any) -> Member:
-    known = NodeReport(history=history, may_give_up_lost_data=False)._replace(**report_fields)
+    known = NodeReport(data_history=history, may_accept_data_loss=False)._replace(**report_fields)
     return Member(name, name, "primary", SlotSet(), NodeAvailability.UP, known, offset)
 
 
@@ -41,7 +41,7 @@ def primary(**report_fields: Any) -> Member:
 
 def silent(node: Member) -> Member:
     """Return a node as it appears once its last status no longer counts."""
-    return node._replace(availability=NodeAvailability.LONG_UNRESPONSIVE, report=NodeReport())
+    return node._replace(availability=NodeAvailability.LONG_UNRESPONSIVE, self_report=NodeReport())
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_planner_can_promote_in_sync_replica_of_never_written_shard() -> None:
 def maybe_blocked_plan(*nodes: Member) -> Plan | None:
     shape = Shape(1, len(nodes) - 1)
     layout = Layout(nodes, shape, (), _shard_rules(PlannerInput(nodes, shape)))
-    return maybe_missing_nodes_block_plan(layout, layout.shards["primary"])
+    return maybe_blocked_by_missing_nodes(layout, layout.shards["primary"])
 
 
 def blocked_reason(*nodes: Member) -> str:

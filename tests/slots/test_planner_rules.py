@@ -52,7 +52,7 @@ def plan(nodes: list[Member], shards: int = 3) -> Plan:
 
 def test_planner_picks_last_names_in_natural_order_as_spares() -> None:
     found = plan([unconfigured("n-10"), *cluster(3)])
-    assert (found.state, found.spare_ids, found.warnings) == (
+    assert (found.state, found.idle_spare_ids, found.warnings) == (
         PlanState.DONE,
         frozenset({"new n-10"}),
         (),
@@ -76,7 +76,7 @@ def test_spare_substitutes_for_silent_replica_only_if_all_primaries_are_up() -> 
     spare, silent = unconfigured("n-6"), last._replace(availability=NodeAvailability.UNRESPONSIVE)
     found = plan([first, *others, silent, spare])
     assert found.step == Step(
-        StepKind.REPLICATE, spare.node_id, ("2",), required_consent_ids=("2",)
+        StepKind.REPLICATE, spare.node_id, ("2",), must_consent_node_ids=("2",)
     )
     assert (
         plan(
@@ -175,9 +175,9 @@ def test_slots_are_not_reassigned_while_former_primary_may_return_with_aof() -> 
 def test_retired_former_primary_is_forgotten_only_once_replicas_are_in_sync() -> None:
     def with_replacement(*, is_in_sync: bool) -> Plan:
         nodes = cluster(3)
-        nodes[3] = nodes[3]._replace(name="n-6", report=NodeReport(is_in_sync=is_in_sync))
+        nodes[3] = nodes[3]._replace(name="n-6", self_report=NodeReport(is_in_sync=is_in_sync))
         members = *nodes, former_primary(NodeAvailability.LONG_UNRESPONSIVE)
-        return next_step(PlannerInput(members, Shape(3, 1), retired_names=("n-3",)))
+        return next_step(PlannerInput(members, Shape(3, 1), retired_node_names=("n-3",)))
 
     assert with_replacement(is_in_sync=False).step is None
     assert with_replacement(is_in_sync=True).reason == "n-0 forgets the former n-3"
@@ -185,7 +185,7 @@ def test_retired_former_primary_is_forgotten_only_once_replicas_are_in_sync() ->
 
 def with_disk_errors(nodes: list[Member], *numbers: int) -> list[Member]:
     return [
-        node._replace(report=node.report._replace(has_disk_error=number in numbers))
+        node._replace(self_report=node.self_report._replace(has_disk_error=number in numbers))
         for number, node in enumerate(nodes)
     ]
 
@@ -203,7 +203,7 @@ def test_primary_with_disk_error_is_replaced_only_if_enough_nodes_are_healthy() 
 
 def test_planner_takes_no_step_while_any_node_runs_without_cluster_join() -> None:
     found = plan(
-        [*cluster(4), unconfigured("")._replace(availability=NodeAvailability.STATUS_UNKNOWN)]
+        [*cluster(4), unconfigured("")._replace(availability=NodeAvailability.UP_WITHOUT_REPORT)]
     )
     assert found.step is None
     assert "cluster-join" in found.reason
@@ -222,7 +222,7 @@ def test_planner_drains_shard_in_small_steps_and_only_if_memory_suffices() -> No
 def test_planner_reassigns_failed_step_to_another_node_or_reports_reason() -> None:
     nodes = cluster(3)[:4]
     unable = unconfigured("n-4")._replace(
-        report=NodeReport(failed_step=FailedStep(StepKind.REPLICATE, "it is broken"))
+        self_report=NodeReport(failed_step=FailedStep(StepKind.REPLICATE, "it is broken"))
     )
     assert plan([*nodes, unable, unconfigured("n-5")]).reason == "n-5 becomes a replica of n-1"
     found = plan([*nodes, unable])
@@ -262,32 +262,32 @@ def test_plan_warns_if_half_of_primaries_share_one_zone() -> None:
 
 def test_planner_swaps_replicas_across_zones_only_with_spare_node() -> None:
     nodes = cluster(3)
-    nodes[3] = nodes[3]._replace(report=nodes[0].report)
+    nodes[3] = nodes[3]._replace(self_report=nodes[0].self_report)
     assert plan(nodes).state is PlanState.DONE
     assert "add a spare node" in plan(nodes).warnings[-1]
     spare = unconfigured("n-6")
     assert plan([*nodes, spare]).reason.startswith("n-6 becomes a replica of n-0")
-    spare = spare._replace(primary_id="0", report=nodes[1].report)
+    spare = spare._replace(primary_id="0", self_report=nodes[1].self_report)
     assert plan([*nodes, spare]).reason.endswith("across zones or hosts")
 
 
 def test_planner_never_promotes_replica_with_cluster_replica_no_failover() -> None:
     first, *others = cluster(3, may_be_promoted=False)
-    successor = unconfigured("n-0")._replace(primary_id="0", report=first.report)
+    successor = unconfigured("n-0")._replace(primary_id="0", self_report=first.self_report)
     gone = [first._replace(availability=NodeAvailability.LONG_UNRESPONSIVE), *others, successor]
     for found in map(plan, (gone, [first._replace(name="n-9"), *others, successor])):
         assert (found.state, found.step) == (PlanState.BLOCKED, None)
         assert "has cluster-replica-no-failover" in found.reason
-    moved = others[0]._replace(report=first.report)
+    moved = others[0]._replace(self_report=first.self_report)
     assert plan([first, moved, *others[1:]]).step is None
 
 
 def test_plan_for_durable_shard_without_majority_names_node_for_takeover() -> None:
     first, *others = cluster(3, is_durable=True)
-    report = first.report._replace(
-        is_in_sync=False, membership=DurableMembership("s", ("0", "x"), "y")
+    report = first.self_report._replace(
+        is_in_sync=False, durable_membership=DurableMembership("s", ("0", "x"), "y")
     )
-    found = plan([first._replace(report=report), *others])
+    found = plan([first._replace(self_report=report), *others])
     assert (found.state, found.step) == (PlanState.BLOCKED, None)
     assert found.reason.endswith("(CLUSTER FAILOVER TAKEOVER on n-0)")
 
@@ -298,42 +298,46 @@ def durable_cluster() -> list[Member]:
     for node in cluster(3, is_durable=True):
         ids = (node.primary_id, str(int(node.primary_id) + 3))
         known = DurableMembership(node.primary_id, ids, slot_count=len(node.slots))
-        nodes.append(node._replace(report=node.report._replace(membership=known)))
+        nodes.append(node._replace(self_report=node.self_report._replace(durable_membership=known)))
     known = DurableMembership("s", ("new n-6", "x"), "0", is_leaderless=True)
     return [
         *nodes,
-        unconfigured("n-6")._replace(report=NodeReport(is_durable=True, membership=known)),
+        unconfigured("n-6")._replace(
+            self_report=NodeReport(is_durable=True, durable_membership=known)
+        ),
     ]
 
 
 def test_planner_makes_node_abandon_durable_shard_without_primary_or_slots() -> None:
     step = plan(durable_cluster()).step
     assert step == Step(
-        StepKind.LEAVE_LEADERLESS_SHARD, "new n-6", required_consent_ids=("0", "1", "2")
+        StepKind.LEAVE_LEADERLESS_SHARD, "new n-6", must_consent_node_ids=("0", "1", "2")
     )
 
 
 def test_silent_spare_is_removed_from_durable_shard_before_it_is_forgotten() -> None:
     first, *others, spare = durable_cluster()
     others.append(
-        spare._replace(availability=NodeAvailability.LONG_UNRESPONSIVE, report=NodeReport())
+        spare._replace(availability=NodeAvailability.LONG_UNRESPONSIVE, self_report=NodeReport())
     )
-    known = first.report.membership._replace(member_ids=("0", "3", spare.node_id))
-    counting = first._replace(report=first.report._replace(membership=known))
+    known = first.self_report.durable_membership._replace(member_ids=("0", "3", spare.node_id))
+    counting = first._replace(self_report=first.self_report._replace(durable_membership=known))
     assert plan([counting, *others]).reason == "n-0 releases the former n-6"
     assert plan([first, *others]).reason == "n-0 forgets the former n-6"
 
 
 def test_durable_shard_is_not_abandoned_while_it_may_own_slots() -> None:
     first, *others = durable_cluster()
-    report, known = first.report, first.report.membership
+    report, known = first.self_report, first.self_report.durable_membership
     for doubtful in (
         report._replace(is_in_sync=False),
         report._replace(is_changing_slots_or_role=True),
-        report._replace(membership=known._replace(slot_count=known.slot_count - 1)),
-        report._replace(membership=known._replace(member_ids=(*known.member_ids, "new n-6"))),
+        report._replace(durable_membership=known._replace(slot_count=known.slot_count - 1)),
+        report._replace(
+            durable_membership=known._replace(member_ids=(*known.member_ids, "new n-6"))
+        ),
     ):
-        step = plan([first._replace(report=doubtful), *others]).step
+        step = plan([first._replace(self_report=doubtful), *others]).step
         assert step is None or step.actor_id != "new n-6", doubtful
 
 
@@ -378,7 +382,9 @@ def test_plan_warns_if_too_small_for_failover_and_blocks_after_failure() -> None
 
 def test_plan_is_not_done_until_all_nodes_are_serving() -> None:
     first, *others = cluster(3)
-    found = plan([first._replace(report=first.report._replace(is_serving=False)), *others])
+    found = plan(
+        [first._replace(self_report=first.self_report._replace(is_serving=False)), *others]
+    )
     assert (found.state, found.reason) == (
         PlanState.WAITING,
         "clients still get CLUSTERDOWN from n-0",

@@ -155,7 +155,7 @@ def test_replica_of_importing_primary_serves_asking_reads_only_if_readonly(
 
 def test_keyless_command_is_served_even_if_cluster_is_down() -> None:
     view = _view(None)
-    view.is_healthy = False
+    view.is_cluster_state_ok = False
     assert route(view, RoutingRequest(()), _fail_on_key_lookup) == ServeLocally(None)
 
 
@@ -165,7 +165,7 @@ def test_routing_reports_unassigned_slot_then_crossslot_then_clusterdown() -> No
         DownReason.SLOT_UNASSIGNED
     )
     view = _view(ME)
-    view.is_healthy = False
+    view.is_cluster_state_ok = False
     assert route(view, request, _fail_on_key_lookup) == CrossSlot()
 
 
@@ -188,15 +188,15 @@ DOWN, READS_ONLY = (
         (True, True, RoutingRequest((KEY_1,)), SERVE),
         (True, True, RoutingRequest((KEY_1,), is_write=True), READS_ONLY),
         (True, True, RoutingRequest((KEY_1,), has_queued_write=True), SERVE),
-        (False, True, RoutingRequest((KEY_1,), is_pubsub_shard=True), SERVE),
-        (True, False, RoutingRequest((KEY_1,), is_pubsub_shard=True), DOWN),
+        (False, True, RoutingRequest((KEY_1,), is_sharded_pubsub=True), SERVE),
+        (True, False, RoutingRequest((KEY_1,), is_sharded_pubsub=True), DOWN),
     ],
 )
 def test_routing_in_down_cluster_honors_allow_when_down_options(
     allow_reads: bool, allow_shard: bool, request_: RoutingRequest, expected: RoutingDecision
 ) -> None:
     view = _view(ME)
-    view.is_healthy = False
+    view.is_cluster_state_ok = False
     view.allow_reads_when_down = allow_reads
     view.allow_pubsubshard_when_down = allow_shard
     assert route(view, request_, _fail_on_key_lookup) == expected
@@ -225,7 +225,7 @@ def test_command_that_implies_asking_is_served_in_importing_slot() -> None:
 
 
 def test_shard_channels_are_served_by_source_until_slot_has_moved() -> None:
-    request = RoutingRequest((KEY_1,), is_pubsub_shard=True)
+    request = RoutingRequest((KEY_1,), is_sharded_pubsub=True)
     assert route(_view(ME, "migrating"), request, _fail_on_key_lookup) == SERVE
     assert route(_view(PEER, "importing"), request, _fail_on_key_lookup) == MOVED
     assert route(_view(PRIMARY, replica=True), request, _fail_on_key_lookup) == SERVE
@@ -260,7 +260,7 @@ def test_blocked_client_keeps_waiting_or_is_redirected_by_slot_state(
 
 def test_blocked_client_gets_clusterdown_when_cluster_goes_down() -> None:
     view = _view(ME)
-    view.is_healthy = False
+    view.is_cluster_state_ok = False
     view.allow_reads_when_down = True
     assert route_blocked_client(view, KEY_1, is_write=False, is_readonly=True) == DOWN
 

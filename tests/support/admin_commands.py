@@ -13,7 +13,7 @@ from attrs import frozen
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import running_nodes
+from clustrio.tools.local.bootstrap import running_node_processes
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
@@ -79,7 +79,7 @@ def run_admin(*args: object, extra: Mapping[str, str] | None = None, stdin: str 
 def unconfigured_nodes(kind: str, count: int) -> Iterator[list[Node]]:
     """Start nodes that haven't joined a cluster."""
     clustrio = count if kind == "clustrio" else 0
-    with running_nodes(clustrio, count - clustrio, formed=False) as nodes:
+    with running_node_processes(clustrio, count - clustrio, formed=False) as nodes:
         yield nodes
 
 

@@ -42,7 +42,7 @@ def sample_dictionary(variant: int = 0) -> bytes:
 def force_compression(codec: Codec) -> Codec:
     """Set up a codec so that it compresses every value that a store can compress."""
     assert codec.set_dictionary(sample_dictionary())
-    codec.compresses_everything, codec.decompress_below_bytes = True, 1 << 62
+    codec.compresses_everything, codec.decompress_below_used_bytes = True, 1 << 62
     return codec
 
 
@@ -85,7 +85,7 @@ class ForcedCompressionPatch:
     def _compress(self, keyspace: Keyspace) -> None:
         if keyspace.codec is not self.codec:
             return
-        unpacked = keyspace.packer._unpacked_keys
+        unpacked = keyspace.collection_packer._unpacked_keys
         while unpacked:
             (store, key), _ = unpacked.popitem(last=False)
             store.pack_value_inline(key)

@@ -20,7 +20,7 @@ def attach_replica(
     peer = node.machine.replication.replicas[-1]
     assert peer.state is ReplicaState.WAITS_FOR_SNAPSHOT
     if online:
-        node.machine.replication.start_snapshot([peer])
+        node.machine.replication.on_full_sync_snapshot_started([peer])
         peer.state = ReplicaState.WAITS_FOR_ACK
         client.send_undecoded(("REPLCONF", "ACK", 0))
         assert peer.is_online
@@ -34,6 +34,6 @@ def make_synced_replica(node: MemoryNode, offset: int) -> Replication:
     """
     replication = node.machine.replication
     replication.replicate_from("10.0.0.1", 7000)
-    replication.on_full_sync(FullResync(b"e" * 40, offset))
+    replication.on_full_sync_loaded(FullResync(b"e" * 40, offset))
     replication.on_link_state(LinkState.CONNECTED)
     return replication

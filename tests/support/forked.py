@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
 
-from clustrio.tools.local.forks import forge
+from clustrio.tools.local.forks import shared_fork_server
 from clustrio.tools.local.server_process import RunningProcess
 
 from .platforms import IS_LINUX
@@ -27,7 +27,9 @@ def _start(
 ) -> RunningProcess:
     """Run a module's `main` in a new process, with `files` as its standard streams."""
     descriptors = [file.fileno() for file in files]
-    return forge.start(module, args, descriptors, directory=directory, environment=environment)
+    return shared_fork_server.start(
+        module, args, descriptors, directory=directory, environment=environment
+    )
 
 
 def fork_server(args: Sequence[str], directory: Path, log: IO[bytes]) -> RunningProcess:

@@ -26,7 +26,7 @@ from clustrio.tools.laboratory.sim.data import DataChange, Dataset
 from clustrio.tools.laboratory.sim.disk import FakeDisk
 from clustrio.tools.laboratory.sim.network import Network, Peer
 from clustrio.tools.laboratory.sim.process import Process
-from clustrio.tools.laboratory.sim.swarm import draw
+from clustrio.tools.laboratory.sim.swarm import options_from_seed
 from clustrio.tools.laboratory.sim.world import World as Simulated
 
 FAULT_FREE_OPTIONS: Final[Mapping[str, object]] = {
@@ -78,7 +78,7 @@ class SimNode(Process):
 
     def header(self, **fields: object) -> Header:
         """Return the header that this node would send now, with some fields replaced."""
-        own = self.core._start_turn(self.world.queue.now).header()
+        own = self.core._start_turn(self.world.queue.now).build_header()
         return attrs.evolve(own, **fields)  # type: ignore[arg-type]
 
     def run_command_ok(self, request: Request) -> None:
@@ -140,7 +140,9 @@ class World:
         latency_ms: int = 1,
         assigns_distinct_epochs: bool = False,
     ) -> None:
-        self.simulated = Simulated(draw(seed, {**FAULT_FREE_OPTIONS, "latency_ms": latency_ms}))
+        self.simulated = Simulated(
+            options_from_seed(seed, {**FAULT_FREE_OPTIONS, "latency_ms": latency_ms})
+        )
         self.simulated.checks_all_invariants = True
         self.simulated.queue.now = 1_000
         self.simulated.network.transform_message = self._deliver
@@ -288,7 +290,7 @@ class World:
         """
         inwards = [(self.sims[other], self.sims[name]) for other in others]
         outwards = [(target, source) for source, target in inwards] if both else []
-        self.network.reject_all(inwards + outwards, resets=True)
+        self.network.reject_connections(inwards + outwards, resets=True)
 
     def heal(self) -> None:
         self.network.heal_all()

@@ -23,7 +23,7 @@ def handshake_with_history_reply(reply: bytes, history: History | None) -> tuple
     """Run a cluster node's handshake up to the reply to REPLCONF history. Also return its PSYNC."""
     me = ReplicaHandshakeParams(None, None, 7001, None, "e" * 40, history=history)
     handshake = Handshake(me, (OLD_REPLID, 700))
-    handshake.begin()
+    handshake.build_first_command()
     sent = handshake.on_line(b"+PONG")
     assert isinstance(sent, bytes)
     assert sent.endswith(encode_request("REPLCONF", "history", f"{OLD_REPLID.decode()}:700"))

@@ -26,7 +26,7 @@ class InMemoryShard(MemoryNode):
         self._jobs: list[tuple[ThreadJob | AllShardsRequest, DoneCallback]] = []
         self.machine.parts[SuspendedCommands].set_executor(self)
 
-    def begin(
+    def start_job(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         """Called by the node."""
@@ -62,7 +62,7 @@ class ManualJobRunner:
     def __init__(self) -> None:
         self.jobs: list[Callable[[], None]] = []
 
-    def begin(
+    def start_job(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         assert isinstance(job, ThreadJob)

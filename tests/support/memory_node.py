@@ -187,7 +187,7 @@ class MemoryNode(MemoryClient):
             effects.add_consumer(self)
         else:
             effects.remove_consumer(self)
-        self.machine.gate.set_required_for_all("test", enabled)
+        self.machine.gate.require_gate_for_all_clients("test", enabled)
 
     def advance(self, milliseconds: int) -> None:
         """Advance the clock without running background work such as active expiration."""
@@ -297,4 +297,4 @@ _DECODERS_BY_RESP_TYPE: dict[bytes, Callable[[bytes], DecodedReply]] = {
 
 
 def is_blocked(client: MemoryClient) -> bool:
-    return client.session.wait is not None
+    return client.session.current_wait is not None

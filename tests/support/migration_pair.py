@@ -35,7 +35,7 @@ class ClusteredNode(MemoryNode):
         self.requested_jobs: list[SlotMigrationJob] = []
         self.migration.set_transport(self)
 
-    def begin(self, job: SlotMigrationJob) -> None:
+    def start_job(self, job: SlotMigrationJob) -> None:
         """Record the job without running it, because the test drives the migration."""
         self.requested_jobs.append(job)
 
@@ -104,7 +104,7 @@ class MigrationPair:
             *("SLOTSRANGE", first, last),
         )
         assert reply == "OK", reply
-        self.export = self.a.migration.open_export(self.job)
+        self.export = self.a.migration.start_reading_slots(self.job)
 
     def send_chunk(self) -> bool:
         """Send one chunk of keys to the target. Return False if there was nothing to send."""

@@ -10,7 +10,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.server_process import CLUSTRIO, REDIS, ServerProcess, StartError
+from clustrio.tools.local.server_process import (
+    CLUSTRIO_SERVER_COMMAND,
+    REDIS_SERVER_COMMAND,
+    ServerProcess,
+    StartError,
+)
 
 from .raw import RawClient
 
@@ -32,13 +37,15 @@ REQUIRE_REDIS_VARIABLE: Final = "CLUSTRIO_REQUIRE_REDIS"
 
 def start_clustrio(*arguments: str) -> ServerProcess:
     """Start a Clustrio server from the current Python environment."""
-    command: Sequence[str] = shlex.split(os.environ.get(SERVER_COMMAND_VARIABLE, "")) or CLUSTRIO
+    command: Sequence[str] = (
+        shlex.split(os.environ.get(SERVER_COMMAND_VARIABLE, "")) or CLUSTRIO_SERVER_COMMAND
+    )
     return ServerProcess(command, arguments, name="clustrio-server")
 
 
 def start_redis(*arguments: str) -> ServerProcess:
     """Start a real redis-server; the test must carry the `redis_server` marker."""
-    return ServerProcess(REDIS, arguments, name="redis-server")
+    return ServerProcess(REDIS_SERVER_COMMAND, arguments, name="redis-server")
 
 
 def client_of(server: ServerProcess | Node, protocol: int = 2) -> RawClient:
@@ -51,4 +58,4 @@ def client_of(server: ServerProcess | Node, protocol: int = 2) -> RawClient:
 
 def has_redis() -> bool:
     """Whether a redis-server is installed."""
-    return shutil.which(REDIS[0]) is not None
+    return shutil.which(REDIS_SERVER_COMMAND[0]) is not None

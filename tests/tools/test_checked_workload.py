@@ -8,10 +8,10 @@ import pytest
 from clustrio.tools.common.wire import Argument, Reply
 from clustrio.tools.dev.workloads.checked import (
     CheckedWorkload,
-    Model,
-    NewKeys,
-    PrivateStrings,
-    SharedLists,
+    NewKeyPerWriteModel,
+    PerThreadStringsModel,
+    SharedListsModel,
+    WorkloadModel,
 )
 from clustrio.tools.dev.workloads.clients import RequestFailedError
 
@@ -37,17 +37,21 @@ class MemoryNodeClient:
 
 
 def run_workload(
-    model: Model, client: MemoryNodeClient, *, allows_failed_requests: bool = False
+    model: WorkloadModel, client: MemoryNodeClient, *, allows_failed_requests: bool = False
 ) -> CheckedWorkload:
     with CheckedWorkload(
         model, lambda: client, threads=1, allows_failed_requests=allows_failed_requests
     ) as workload:
-        workload.wait_for_more()
+        workload.wait_for_more_steps()
     return workload
 
 
-@pytest.mark.parametrize("make_model", [PrivateStrings, SharedLists, NewKeys])
-def test_workload_fails_verification_after_one_key_is_lost(make_model: Callable[[], Model]) -> None:
+@pytest.mark.parametrize(
+    "make_model", [PerThreadStringsModel, SharedListsModel, NewKeyPerWriteModel]
+)
+def test_workload_fails_verification_after_one_key_is_lost(
+    make_model: Callable[[], WorkloadModel],
+) -> None:
     node = MemoryNode()
     workload = run_workload(make_model(), MemoryNodeClient(node))
     assert workload.verify() > 0
@@ -60,7 +64,7 @@ def test_workload_fails_verification_after_one_key_is_lost(make_model: Callable[
 
 
 def test_workload_fails_verification_if_list_elements_are_duplicated() -> None:
-    workload = run_workload(SharedLists(), MemoryNodeClient(MemoryNode(), push_count=2))
+    workload = run_workload(SharedListsModel(), MemoryNodeClient(MemoryNode(), push_count=2))
     with pytest.raises(AssertionError, match="duplicate"):
         workload.verify()
 
@@ -68,5 +72,5 @@ def test_workload_fails_verification_if_list_elements_are_duplicated() -> None:
 @pytest.mark.parametrize("is_allowed", [False, True])
 def test_workload_records_failed_request_unless_failures_are_allowed(is_allowed: bool) -> None:
     client = MemoryNodeClient(MemoryNode(), failure_count=1)
-    workload = run_workload(SharedLists(), client, allows_failed_requests=is_allowed)
+    workload = run_workload(SharedListsModel(), client, allows_failed_requests=is_allowed)
     assert workload.failures == ([] if is_allowed else ["CLUSTERDOWN"])

@@ -11,8 +11,8 @@ import pytest
 
 from clustrio.tools.__main__ import SUBCOMMANDS, main
 from clustrio.tools.admin import cli as admin
-from clustrio.tools.common.parsing import did_you_mean
-from clustrio.tools.completion import SCRIPT_GENERATORS, build_completion_table
+from clustrio.tools.common.argument_parsing import did_you_mean
+from clustrio.tools.completion import SCRIPT_GENERATORS_BY_SHELL, build_completion_table
 from clustrio.tools.dev.release.man_page import page_text
 
 
@@ -63,7 +63,7 @@ def test_shell_completion_covers_subcommands_and_options() -> None:
     assert "--detach" in completions[" up"]
     assert "--dry-run" in completions[" cluster reshard"]
     assert "--seed" in completions[" chaos run"]
-    assert set(completions[" completion"]) >= set(SCRIPT_GENERATORS)
+    assert set(completions[" completion"]) >= set(SCRIPT_GENERATORS_BY_SHELL)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +83,7 @@ def test_shell_completion_covers_subcommands_and_options() -> None:
 def test_completion_script_works_in_bash_zsh_and_fish(shell: str, ask: str) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")
-    script = SCRIPT_GENERATORS[shell](build_completion_table())
+    script = SCRIPT_GENERATORS_BY_SHELL[shell](build_completion_table())
     if shell == "zsh":
         # These two zsh functions only exist during interactive completion, so define stubs.
         script = "compdef() { }\n_describe() { print -l -- ${(P)2} }\n" + script

@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 import clustrio
-from clustrio.tools.cli.declarations import command_title
+from clustrio.tools.cli.command_syntax import full_command_name
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.docs import classes, commands
 from clustrio.tools.dev.docs.__main__ import write_pages
@@ -72,8 +72,8 @@ def test_chaos_reference_mentions_every_setting_of_a_plan() -> None:
     names |= {
         *plan.FAULT_DEFAULTS,
         *plan.WORKLOAD_DESCRIPTIONS,
-        *plan.UNNUMBERED_TARGETS,
-        *plan.NUMBERED_TARGETS,
+        *plan.TARGET_KINDS_WITHOUT_NUMBER,
+        *plan.TARGET_KINDS_WITH_NUMBER,
     }
     assert [name for name in sorted(names) if not re.search(rf"`\[?{name}(:N|\])?`", text)] == []
 
@@ -87,7 +87,7 @@ def test_command_reference_shows_syntax_summary_and_example() -> None:
 def test_each_command_has_exactly_one_documented_example() -> None:
     """A new command needs a line in tools/dev/docs/examples.txt."""
     titles = [
-        command_title(spec) for specs in commands.commands_by_group().values() for spec in specs
+        full_command_name(spec) for specs in commands.commands_by_group().values() for spec in specs
     ]
     assert sorted(example.name for example in read_examples()) == sorted(titles)
 

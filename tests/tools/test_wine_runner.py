@@ -38,7 +38,7 @@ def test_only_listed_test_failures_are_attributed_to_wine() -> None:
         f"<suite>{report}</suite>", {"tests/a.py::test_known": "a gap"}
     )
     assert (results.passed, results.skipped) == (2, 1)
-    assert results.unexplained_failures == ["tests/a.py::test_known_too"]
+    assert results.failures_not_due_to_wine == ["tests/a.py::test_known_too"]
     assert results.wine_failures == {"a gap": 1}
 
 

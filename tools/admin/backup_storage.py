@@ -22,7 +22,7 @@ _TIMESTAMPED_NAME_PATTERN: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.
 _BACKUP_FILE_PATTERN: Final = re.compile(r"(nodes\.json|redis-node-[^/]*\.rdb)(\.partial)?")
 #: Large files are transferred in parts, because each request has a timeout. S3 allows up to 10,000
 #: parts per file.
-_TRANSFER_PART_BYTES: Final = 8 << 20
+_FILE_CHUNK_BYTES: Final = 8 << 20
 _MAX_UPLOAD_PARTS: Final = 9000
 _CREDENTIALS_HINT: Final = (
     "check the bucket and the credentials; for S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY "
@@ -52,7 +52,7 @@ class Directory:
 
     def read(self, directory: str, name: str) -> Iterator[bytes]:
         with (self.path / directory / name).open("rb") as file:
-            while part := file.read(_TRANSFER_PART_BYTES):
+            while part := file.read(_FILE_CHUNK_BYTES):
                 yield part
 
 
@@ -90,7 +90,7 @@ class Bucket:
 
     def upload(self, path: Path, directory: str) -> None:
         """Upload a file, then download it again to verify its checksum."""
-        part_bytes = max(_TRANSFER_PART_BYTES, path.stat().st_size // _MAX_UPLOAD_PARTS)
+        part_bytes = max(_FILE_CHUNK_BYTES, path.stat().st_size // _MAX_UPLOAD_PARTS)
         with self._translate_errors():
             self._store.put(
                 f"{directory}/{path.name}", path, chunk_size=part_bytes, max_concurrency=4
@@ -108,8 +108,8 @@ class Bucket:
         path = f"{directory}/{name}".lstrip("/")
         with self._translate_errors():
             total = self._store.head(path)["size"]
-            for start in range(0, total, _TRANSFER_PART_BYTES):
-                end = min(start + _TRANSFER_PART_BYTES, total)
+            for start in range(0, total, _FILE_CHUNK_BYTES):
+                end = min(start + _FILE_CHUNK_BYTES, total)
                 yield bytes(self._store.get_range(path, start=start, end=end))
 
     @contextmanager

@@ -3,7 +3,7 @@
 import argparse
 from collections.abc import Sequence
 
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from . import verify
 from .cli import run_and_report_errors
 from .options import add_connection_options, add_output_options

@@ -15,7 +15,7 @@ from attrs import frozen
 
 from ...node.platforms import terminal
 from ...slots.plan_moves import PlanError
-from ..common.parsing import Parser, did_you_mean
+from ..common.argument_parsing import Parser, did_you_mean
 from .connection import command_line
 from .failures import AdminError, UsageError
 from .options import add_connection_options, add_output_options

@@ -22,14 +22,14 @@ from ...node.client.nodes import parse_info_fields
 from ...node.config.syntax import parse_password_file
 from ...node.platforms import shell
 from ...slots.address import Address
-from ..common.parsing import program_command
+from ..common.argument_parsing import program_command
 from ..common.tls import TlsSettings
 from ..common.urls import redact_credentials
 from ..common.wire import Argument, Reply, RespConnection, connect
 from .failures import ReplyError, UnreachableError, UsageError
 
 #: Maximum number of commands to send before reading their replies, to avoid filling the buffers.
-PIPELINE_MAX: Final = 1000
+PIPELINE_COMMANDS_MAX: Final = 1000
 
 _HINTS_BY_ERROR_CODE: Final = {
     "NOAUTH": "provide the password with REDISCLI_AUTH, --pass or --askpass",
@@ -79,7 +79,7 @@ class ConnectionOptions:
             self if self.tls is None else evolve(self, tls=self.tls.with_seed_hostname(seed.host))
         )
 
-    def open(self, address: Address) -> socket.socket:
+    def open_socket(self, address: Address) -> socket.socket:
         """Open a socket, using TLS if it is configured. Raise OSError on failure."""
         opened = connect(*address, self.timeout_s)
         if self.tls is None:
@@ -108,8 +108,8 @@ class ConnectionOptions:
         values = {
             "--cacert": tls.ca_file,
             "--cacertdir": tls.ca_directory,
-            "--cert": tls.certificate,
-            "--key": tls.key,
+            "--cert": tls.certificate_file,
+            "--key": tls.key_file,
             "--sni": name if name != host and tls.context.check_hostname else tls.server_name,
         }
         args += ["--tls", *(arg for pair in values.items() if pair[1] for arg in map(str, pair))]
@@ -166,8 +166,8 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
         """Pipeline several commands and return their replies. Errors are returned, not raised."""
         found: list[Reply] = []
         with self._use_resp_connection() as wire:
-            for start in range(0, len(commands), PIPELINE_MAX):
-                batch = commands[start : start + PIPELINE_MAX]
+            for start in range(0, len(commands), PIPELINE_COMMANDS_MAX):
+                batch = commands[start : start + PIPELINE_COMMANDS_MAX]
                 wire.send(*batch)
                 found += [wire.read() for _ in batch]
         return found
@@ -230,7 +230,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
             if pause_s:
                 time.sleep(pause_s)
 
-    def supports(self, *arguments: Argument) -> bool:
+    def supports_command(self, *arguments: Argument) -> bool:
         """Return whether the node supports a command.
 
         This runs the command, so only pass arguments that have no side effects.
@@ -273,7 +273,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
     def receive_raw_bytes(self) -> bytes:
         """Return the next raw bytes, for output that isn't a regular reply."""
         with self._use_resp_connection() as wire:
-            return wire.receive()
+            return wire.receive_bytes()
 
     @contextlib.contextmanager
     def _use_resp_connection(self) -> Iterator[RespConnection]:
@@ -303,7 +303,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
             raise
 
     def _connect(self) -> RespConnection:
-        wire = RespConnection(self.connection_options.open(self.address))
+        wire = RespConnection(self.connection_options.open_socket(self.address))
         try:
             for request in self.connection_options.login_commands(self.database):
                 wire.send(request)

@@ -71,7 +71,7 @@ class SnapshotTransfer:
     """The transfer of one shard's snapshot, from either its primary or a replica."""
 
     def __init__(self, owner: Member, source: Member, timeout_s: float) -> None:
-        self.owner, self.source = owner, source
+        self.primary, self.source = owner, source
         self.connection = Connection(
             source.nodes_line.address, source.connection.connection_options.with_timeout(timeout_s)
         )
@@ -85,22 +85,22 @@ class SnapshotTransfer:
         `capa eof` is deliberately not announced, so the node skips `repl-diskless-sync-delay`.
         """
         # Request only the RDB file, because durable shards reject replicas that aren't members.
-        self.connection.supports("REPLCONF", "rdb-only", 1)
+        self.connection.supports_command("REPLCONF", "rdb-only", 1)
 
     def pause_writes(self, limit_s: float) -> None:
-        self.owner.connection.call("CLIENT", "PAUSE", round(limit_s * 1000), "WRITE")
-        self._info_at_pause = self.owner.connection.info("replication")
+        self.primary.connection.call("CLIENT", "PAUSE", round(limit_s * 1000), "WRITE")
+        self._info_at_pause = self.primary.connection.info("replication")
 
     def resume_writes(self) -> None:
         # If the node is unreachable, the pause expires on its own. The next step reports the error
         # if it still needs this node.
         with suppress(UnreachableError):
-            self.owner.connection.call("CLIENT", "UNPAUSE")
+            self.primary.connection.call("CLIENT", "UNPAUSE")
 
-    def begin(self, deadline_s: float) -> None:
+    def start_snapshot(self, deadline_s: float) -> None:
         """Start the snapshot. Raise ClusterUnstableError if it doesn't match the paused state."""
         offset, name = int(self._info_at_pause["master_repl_offset"]), self.source.name
-        while self.source is not self.owner and not self._has_caught_up(offset):
+        while self.source is not self.primary and not self._has_source_caught_up(offset):
             if time.monotonic() > deadline_s:
                 raise ClusterUnstableError(f"{name} is behind its primary", "omit --from-replicas")
             time.sleep(_CATCH_UP_POLL_S)
@@ -112,7 +112,7 @@ class SnapshotTransfer:
                 "raise --max-pause, and run only one backup at a time",
             )
 
-    def _has_caught_up(self, offset: int) -> bool:
+    def _has_source_caught_up(self, offset: int) -> bool:
         own = self.source.connection.info("replication")
         is_same_history = own["master_replid"] == self._info_at_pause["master_replid"]
         return is_same_history and int(own["master_repl_offset"]) >= offset
@@ -218,7 +218,7 @@ class SnapshotCoordinator:
         """
         earlier, self._migration_fingerprints = self._migration_fingerprints, {}
         try:
-            owners, self._migration_fingerprints = self._poll_owners()
+            owners, self._migration_fingerprints = self._read_owners_and_fingerprints()
         except ClusterUnstableError as failure:
             return failure.text
         self._transfers = [
@@ -234,7 +234,7 @@ class SnapshotCoordinator:
             else "slots or primaries have just changed"
         )
 
-    def _poll_owners(self) -> tuple[list[Member], Mapping[str, object]]:
+    def _read_owners_and_fingerprints(self) -> tuple[list[Member], Mapping[str, object]]:
         """Return the slot owners, and a fingerprint of each that changes if keys move in or out.
 
         A primary that regains a slot or its role gets a new epoch. An aborted migration doesn't
@@ -274,14 +274,16 @@ class SnapshotCoordinator:
         try:
             run_concurrently(transfers, lambda transfer: transfer.pause_writes(limit_s))
             check_deadline()
-            run_concurrently(transfers, lambda transfer: transfer.begin(started_s + limit_s))
+            run_concurrently(
+                transfers, lambda transfer: transfer.start_snapshot(started_s + limit_s)
+            )
             # Check the deadline again: a node that has never had a replica doesn't advance its
             # offset, so matching offsets wouldn't reveal an expired pause.
             check_deadline()
         finally:
             run_concurrently(transfers, SnapshotTransfer.resume_writes)
             self.pause_durations_s.append(min(time.monotonic() - started_s, limit_s))
-        if self._poll_owners()[1] != self._migration_fingerprints:
+        if self._read_owners_and_fingerprints()[1] != self._migration_fingerprints:
             raise ClusterUnstableError(
                 "slots have moved, or there was a failover or a restart",
                 "run the backup again when the cluster is stable",

@@ -185,10 +185,10 @@ class Dashboard:
     filter_text: str = ""
     is_editing_filter: bool = False
     shows_help: bool = False
-    message: str = ""
+    footer_message: str = ""
     should_quit: bool = False
     events: deque[str] = field(factory=lambda: deque(maxlen=_MAX_EVENTS))
-    _rate_history: dict[str, deque[float]] = field(factory=dict)
+    _request_rate_history: dict[str, deque[float]] = field(factory=dict)
 
     # --- input ------------------------------------------------------------------------------------
 
@@ -196,7 +196,9 @@ class Dashboard:
         """Replace the rows, and append each node's request rate to its history."""
         fresh = []
         for row in rows:
-            past = self._rate_history.setdefault(str(row["id"]), deque(maxlen=_SPARKLINE_LENGTH))
+            past = self._request_rate_history.setdefault(
+                str(row["id"]), deque(maxlen=_SPARKLINE_LENGTH)
+            )
             rate = row["ops_per_second"]
             # Discard the first rate: it is reported by the server, and includes our own requests.
             past.append(rate if isinstance(rate, int | float) and past else 0.0)
@@ -217,7 +219,7 @@ class Dashboard:
         if self.is_editing_filter:
             self._edit_filter(key)
             return None
-        self.message = ""
+        self.footer_message = ""
         if key in ("up", "down", "page up", "page down"):
             self._move_selection({"up": -1, "down": 1, "page up": -10, "page down": 10}[key])
         elif key == "/":
@@ -240,7 +242,7 @@ class Dashboard:
         self, plan: ClusterPlanReply, delta: int
     ) -> tuple[str, Row] | None:
         if not self.can_inject_faults or plan.shards is None:
-            self.message = "set the shape with 'clustrio cluster shape'"
+            self.footer_message = "set the shape with 'clustrio cluster shape'"
             return None
         return "shape", {"shards": plan.shards + delta, "replicas": plan.replicas}
 
@@ -268,11 +270,11 @@ class Dashboard:
             (row for row in self.visible_rows() if row["address"] == self.selected_address), None
         )
         if not self.can_inject_faults:
-            self.message = (
+            self.footer_message = (
                 "faults can only be injected into nodes that 'clustrio up' runs on this machine"
             )
         elif row is None:
-            self.message = "select a node first, with the arrow keys"
+            self.footer_message = "select a node first, with the arrow keys"
         else:
             return action, row
         return None
@@ -281,7 +283,11 @@ class Dashboard:
 
     def render_lines(self, width: int, height: int) -> list[str]:
         rows = self.visible_rows()
-        below = [*self.durable_risk_warnings(width), self._summary(width), *self._plan_lines(width)]
+        below = [
+            *self.durable_risk_warnings(width),
+            self._summary_line(width),
+            *self._plan_lines(width),
+        ]
         below.append(self._footer(width))
         if self.footer_notes and height > _MIN_HEIGHT_FOR_NOTES:
             below.append(colorize_cell(self._notes_that_fit(width), "dim"))
@@ -357,7 +363,7 @@ class Dashboard:
             if shard["is_at_risk"]
         ]
 
-    def _summary(self, width: int) -> str:
+    def _summary_line(self, width: int) -> str:
         if self.rows is None:
             return colorize_cell("querying the nodes ..."[:width], "dim")
         if not self.rows:
@@ -379,8 +385,8 @@ class Dashboard:
     def _footer(self, width: int) -> str:
         if self.is_editing_filter:
             return f"/{self.filter_text}█"[:width]
-        if self.message:
-            return colorize_cell(self.message[:width], "yellow")
+        if self.footer_message:
+            return colorize_cell(self.footer_message[:width], "yellow")
         keys = (
             ["↑↓ select", "k kill", "p pause", "r restart"]
             if self.can_inject_faults

@@ -19,7 +19,7 @@ from ..observe.plans import ClusterPlanReply, parse_plan
 from .connection import Connection, parse_address
 from .durable import DurableShard
 from .failures import AdminError
-from .load_samples import durable_shards_from_samples, sample_all
+from .load_samples import durable_shards_from_samples, sample_all_nodes
 from .moving import read_migration_jobs
 from .screen import format_count
 from .topology import Cluster, Member
@@ -129,7 +129,9 @@ def _slots_with_multiple_owners(cluster: Cluster) -> SlotSet:
 
 def read_durable_shards(cluster: Cluster) -> list[DurableShard]:
     """Return the cluster's durable shards."""
-    return durable_shards_from_samples(cluster.nodes, sample_all(cluster.nodes, "replication"))
+    return durable_shards_from_samples(
+        cluster.nodes, sample_all_nodes(cluster.nodes, "replication")
+    )
 
 
 def find_problems(
@@ -164,7 +166,7 @@ def find_problems(
         found.append(Problem("disputed", text, tuple(owners), disputed))
     for node in cluster.reachable_nodes:
         found += _open_slot_problems(node)
-    found += _disk_errors(cluster)
+    found += _disk_error_problems(cluster)
     found += _disagreement_problems(cluster)
     found += _health_problems(
         cluster, is_explained=any(shard.lease_holder is None for shard in shards)
@@ -204,7 +206,7 @@ def _open_slot_problems(node: Member) -> list[Problem]:
     ]
 
 
-def _disk_errors(cluster: Cluster) -> list[Problem]:
+def _disk_error_problems(cluster: Cluster) -> list[Problem]:
     """Find nodes that reject writes because they can't save. Such nodes also reject PING."""
     found = []
     for node in cluster.reachable_nodes:
@@ -230,7 +232,7 @@ def _disagreement_problems(cluster: Cluster) -> list[Problem]:
     for node_id, slots in ((node_id, slots - lost) for node_id, slots in wrong.items()):
         if not slots:
             continue
-        name = cluster.by_id(node_id).name
+        name = cluster.member_by_id(node_id).name
         text = f"{name} disagrees with the owners of these slots: {format_slot_ranges(slots)}"
         found.append(Problem("disagreement", text, (name,), slots))
     if not found and (reason := cluster.describe_disagreement()):
@@ -276,7 +278,7 @@ def _non_member_replica_problem(name: str) -> Problem:
 def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container[str]) -> Problem:
     """Describe an unreachable node, when it was last seen, and the effect on its slots."""
     assert node.query_error is not None
-    lines = (each.lines_by_node_id.get(node.node_id) for each in cluster.reachable_nodes)
+    lines = (each.cluster_view_by_node_id.get(node.node_id) for each in cluster.reachable_nodes)
     last_seen_ms = max((line.pong_received_ms for line in lines if line is not None), default=0)
     text = node.query_error.text
     if last_seen_ms:
@@ -353,8 +355,8 @@ def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
         suspecting_nodes = [
             other.name
             for other in cluster.reachable_nodes
-            if node.node_id in other.lines_by_node_id
-            and other.lines_by_node_id[node.node_id].failure_flag
+            if node.node_id in other.cluster_view_by_node_id
+            and other.cluster_view_by_node_id[node.node_id].failure_flag
         ]
         if suspecting_nodes:
             text = f"{node.name} is reachable from here, but not from {', '.join(suspecting_nodes)}"

@@ -20,7 +20,7 @@ class ObservedNode:
     primary_id: str | None
     info: Mapping[str, str]
     #: Whether the node has `cluster-replica-no-failover yes`, so isn't expected to be a member.
-    never_fails_over: bool = False
+    has_no_failover_setting: bool = False
     has_slots: bool = True
 
     def info_int(self, field: str) -> int:
@@ -171,7 +171,10 @@ def _summarize_shard(group: Sequence[ObservedNode]) -> DurableShard:
         non_members=[
             node.name
             for node in group
-            if node.info and node.primary_id and node not in voters and not node.never_fails_over
+            if node.info
+            and node.primary_id
+            and node not in voters
+            and not node.has_no_failover_setting
         ],
         takeover_candidate=max(voters, key=_log_position).name if is_stuck else None,
     )

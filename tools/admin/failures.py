@@ -4,7 +4,7 @@ Every AdminError includes a suggested next step. A UsageError only concerns the 
 
 A command in a suggestion must be safe to run as printed. Build it with
 `Cluster.hint_command_line()`, `Connection.hint_cli_command_line()` or
-`command_line_with_options()`, which add the address and the connection options, and put it at the
+`command_line_with_overrides()`, which add the address and the connection options, and put it at the
 end of a line.
 """
 

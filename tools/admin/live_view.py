@@ -18,7 +18,7 @@ from typing import Final
 
 from ..local.errors import LocalServerError
 from ..local.remote import RemoteCluster
-from ..observe.changes import ClusterSnapshot, events_between
+from ..observe.changes import ClusterSnapshot, changes_between
 from ..observe.plans import ClusterPlanReply
 from ..observe.sentences import describe_event
 from .dashboard import Dashboard, Row
@@ -57,7 +57,7 @@ class LiveView:
         self._control_client = control
         self._dashboard = Dashboard(control is not None, notes)
         self._pending_ui_callbacks: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._has_callbacks = threading.Event()
+        self._callback_pending_event = threading.Event()
         self._stopped = threading.Event()
         self.update_count = 0
 
@@ -80,7 +80,7 @@ class LiveView:
         lines = "\033[K\r\n".join(self._dashboard.render_lines(width, height))
         sys.stdout.write(f"\033[H{lines}\033[K\033[J")
         sys.stdout.flush()
-        for key in keyboard.wait_for_keys(_REDRAW_INTERVAL_S, self._has_callbacks):
+        for key in keyboard.wait_for_keys(_REDRAW_INTERVAL_S, self._callback_pending_event):
             action = self._dashboard.handle_key(key)
             if action is not None:
                 executor.submit(self._perform_action, *action)
@@ -90,7 +90,7 @@ class LiveView:
     def _schedule_callback(self, callback: Callable[[], None]) -> None:
         """Schedule a callback to run in the drawing thread."""
         self._pending_ui_callbacks.put(callback)
-        self._has_callbacks.set()
+        self._callback_pending_event.set()
 
     # --- background threads -----------------------------------------------------------------------
 
@@ -118,7 +118,7 @@ class LiveView:
     def _log_state_changes(self, before: ClusterSnapshot) -> ClusterSnapshot:
         """Report the differences since the last update."""
         after = collect_node_states(self._cluster, before)
-        for event in events_between(before, after) if before else []:
+        for event in changes_between(before, after) if before else []:
             if event.kind not in _UNLOGGED_EVENTS:
                 self._log_event(event.text)
         return after

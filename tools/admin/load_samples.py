@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from attrs import frozen
 
-from ..common.wire import INTERNAL_COMMAND_STATS
+from ..common.wire import INTERNAL_CMDSTAT_FIELDS
 from ..observe.plans import ClusterPlanReply, parse_plan
 from .durable import DurableShard, ObservedNode, durable_shards
 from .failures import AdminError
@@ -33,7 +33,7 @@ class NodeInfoSample:
         """The number of calls per command, excluding the commands that monitoring tools use."""
         found = Counter[str]()
         for name, value in self.info.items():
-            if name.startswith("cmdstat_") and not name.startswith(INTERNAL_COMMAND_STATS):
+            if name.startswith("cmdstat_") and not name.startswith(INTERNAL_CMDSTAT_FIELDS):
                 command = name.removeprefix("cmdstat_").partition("|")[0]
                 found[command] += int(value.removeprefix("calls=").partition(",")[0])
         return found
@@ -84,7 +84,7 @@ def load_between(before: NodeInfoSample | None, after: NodeInfoSample) -> NodeLo
     return NodeLoad(rate, 100 * hits / looked_up if looked_up > 0 and hits >= 0 else None)
 
 
-def sample_all(nodes: Sequence[Member], section: str) -> dict[str, NodeInfoSample | None]:
+def sample_all_nodes(nodes: Sequence[Member], section: str) -> dict[str, NodeInfoSample | None]:
     """Fetch an INFO section from all nodes concurrently. Unreachable nodes map to None."""
 
     def sample(node: Member) -> NodeInfoSample | None:
@@ -150,7 +150,7 @@ def base_node_fields(cluster: Cluster, node: Member) -> dict[str, Json]:
 def sample_node_rows(cluster: Cluster, samples: dict[str, NodeInfoSample]) -> list[dict[str, Json]]:
     """Return a row for each node, and update `samples` for the next call."""
     ordered = cluster.nodes_grouped_by_shard
-    fresh = sample_all(ordered, "everything")
+    fresh = sample_all_nodes(ordered, "everything")
     shards = {shard.nodes[0]: shard for shard in durable_shards_from_samples(ordered, fresh)}
     rows = []
     for node in ordered:

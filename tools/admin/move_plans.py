@@ -26,7 +26,7 @@ def slots_by_node_pair(moves: Sequence[SlotMove]) -> dict[tuple[str, str], SlotS
 def show_moves(cluster: Cluster, moves: Sequence[SlotMove], screen: CommandOutput) -> None:
     """Print one line for each pair of source and target."""
     for (source_id, target_id), slots in slots_by_node_pair(moves).items():
-        source, target = cluster.by_id(source_id), cluster.by_id(target_id)
+        source, target = cluster.member_by_id(source_id), cluster.member_by_id(target_id)
         screen.print_result(
             f"{source.name} -> {target.name}: {format_count(len(slots), 'slot')} ({slots.text()})"
         )
@@ -35,9 +35,9 @@ def show_moves(cluster: Cluster, moves: Sequence[SlotMove], screen: CommandOutpu
 def planned_moves_json(cluster: Cluster, moves: Sequence[SlotMove]) -> list[Json]:
     return [
         {
-            "source": cluster.by_id(source_id).name,
+            "source": cluster.member_by_id(source_id).name,
             "source_id": source_id,
-            "target": cluster.by_id(target_id).name,
+            "target": cluster.member_by_id(target_id).name,
             "target_id": target_id,
             "count": len(slots),
             "slots": slots.text(),
@@ -59,19 +59,21 @@ def execute_moves(
         cluster, options.timeout_s, screen, make_owner_reannouncer(cluster, moves, screen)
     )
     method_text = (
-        "atomically" if stats.atomically_moved_slots == stats.slots else f"with {stats.keys:,} keys"
+        "atomically"
+        if stats.atomic_slot_count == stats.moved_slot_count
+        else f"with {stats.moved_key_count:,} keys"
     )
-    per_second = stats.slots / stats.seconds if stats.seconds else 0.0
-    text = f"{format_count(stats.slots, 'slot')} moved {method_text} in {stats.seconds:.1f} s"
+    per_second = stats.moved_slot_count / stats.seconds if stats.seconds else 0.0
+    text = f"{format_count(stats.moved_slot_count, 'slot')} moved {method_text} in {stats.seconds:.1f} s"
     screen.print_result(f"{text}, {per_second:,.0f} slots/s", "green")
     return stats
 
 
 def move_stats_json(stats: MoveStatistics) -> dict[str, Json]:
     return {
-        "slots_moved": stats.slots,
-        "slots_moved_atomically": stats.atomically_moved_slots,
-        "keys_moved": stats.keys,
+        "slots_moved": stats.moved_slot_count,
+        "slots_moved_atomically": stats.atomic_slot_count,
+        "keys_moved": stats.moved_key_count,
         "seconds": round(stats.seconds, 3),
     }
 

@@ -54,9 +54,9 @@ class MoveOptions:
 class MoveStatistics:
     """Statistics of completed moves."""
 
-    slots: int = 0
-    keys: int = 0
-    atomically_moved_slots: int = 0
+    moved_slot_count: int = 0
+    moved_key_count: int = 0
+    atomic_slot_count: int = 0
     seconds: float = 0.0
 
 
@@ -81,21 +81,21 @@ class SlotMover:
     stats: MoveStatistics = field(factory=MoveStatistics)
     #: Connections with a long timeout, keyed by node ID and database.
     _migrate_connections: dict[tuple[str, int], Connection] = field(factory=dict)
-    _supports_atomic: dict[str, bool] = field(factory=dict)
+    _atomic_support_by_node: dict[str, bool] = field(factory=dict)
 
     # --- entry point ------------------------------------------------------------------------------
 
     def execute(self, moves: Sequence[SlotMove], label: str) -> MoveStatistics:
         """Move all slots. Raise AdminError on the first failure."""
         node_ids = {node_id for move in moves for node_id in (move.source_id, move.target_id)}
-        require_reachable(map(self.cluster.by_id, sorted(node_ids)), "for this move")
+        require_reachable(map(self.cluster.member_by_id, sorted(node_ids)), "for this move")
         started_s = time.monotonic()
         try:
             with self.screen.progress_bar(label, len(moves)) as advance:
                 for pair, group in groupby(
                     moves, key=lambda move: (move.source_id, move.target_id)
                 ):
-                    source, target = map(self.cluster.by_id, pair)
+                    source, target = map(self.cluster.member_by_id, pair)
                     slots = [move.slot for move in group]
                     self._move_slots_between(source, target, slots, advance)
         finally:
@@ -125,11 +125,12 @@ class SlotMover:
         if self.options.method == "keys":
             return False
         for node in (source, target):
-            if node.node_id not in self._supports_atomic:
-                is_supported = node.connection.supports("CLUSTER", "GETSLOTMIGRATIONS")
-                self._supports_atomic[node.node_id] = is_supported
+            if node.node_id not in self._atomic_support_by_node:
+                is_supported = node.connection.supports_command("CLUSTER", "GETSLOTMIGRATIONS")
+                self._atomic_support_by_node[node.node_id] = is_supported
         are_both_supported = (
-            self._supports_atomic[source.node_id] and self._supports_atomic[target.node_id]
+            self._atomic_support_by_node[source.node_id]
+            and self._atomic_support_by_node[target.node_id]
         )
         if self.options.method == "atomic" and not are_both_supported:
             raise AdminError(
@@ -180,8 +181,8 @@ class SlotMover:
     def _record_atomic_migration(
         self, slots: SlotSet, target: Member, advance: ProgressCallback
     ) -> None:
-        self.stats.slots += len(slots)
-        self.stats.atomically_moved_slots += len(slots)
+        self.stats.moved_slot_count += len(slots)
+        self.stats.atomic_slot_count += len(slots)
         advance(len(slots), f"to {target.name}")
 
     def _wait_for_job(self, source: Member, name: str) -> None:
@@ -215,7 +216,7 @@ class SlotMover:
         """Move one slot, resuming from whatever state an earlier attempt left it in."""
         try:
             if self._open_slot_migration(slot, source, target):
-                self.stats.keys += self.move_keys(slot, source, target)
+                self.stats.moved_key_count += self.move_keys(slot, source, target)
                 target.connection.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
             self._send_new_owner_to_source(slot, source, target)
         except UnreachableError as failure:
@@ -224,7 +225,7 @@ class SlotMover:
                 f"{failure.text}",
                 _RETRY_HINT,
             ) from None
-        self.stats.slots += 1
+        self.stats.moved_slot_count += 1
 
     def _open_slot_migration(self, slot: int, source: Member, target: Member) -> bool:
         """Mark the slot as open on both nodes. Return False if the target already owns it."""
@@ -275,7 +276,7 @@ class SlotMover:
                 return moved
             try:
                 # Use REPLACE when retrying, since the keys may have arrived despite the I/O error.
-                were_keys_found = self._migrate(
+                were_keys_found = self._send_migrate_command(
                     connection, target, keys, should_replace=failures > 0
                 )
             except ReplyError as failure:
@@ -301,7 +302,7 @@ class SlotMover:
                     "check the node's log, then try again",
                 )
 
-    def _migrate(
+    def _send_migrate_command(
         self, connection: Connection, target: Member, keys: Sequence[bytes], *, should_replace: bool
     ) -> bool:
         """Run MIGRATE. Return False if none of the keys existed."""
@@ -322,11 +323,11 @@ class SlotMover:
         moved = 0
         for key in keys:
             try:
-                moved += self._migrate(connection, target, [key], should_replace=False)
+                moved += self._send_migrate_command(connection, target, [key], should_replace=False)
             except ReplyError as failure:
                 if "BUSYKEY" not in failure.reply:
                     raise
-                if _dump(connection, key) != _dump(
+                if _dump_key(connection, key) != _dump_key(
                     self._connection_for_migrate(target, database), key
                 ):
                     raise AdminError(
@@ -335,7 +336,7 @@ class SlotMover:
                         f"use --replace to keep the value from {source.name}, or delete the wrong "
                         "one",
                     ) from None
-                moved += self._migrate(connection, target, [key], should_replace=True)
+                moved += self._send_migrate_command(connection, target, [key], should_replace=True)
         return moved
 
     def _connection_for_migrate(self, node: Member, database: int) -> Connection:
@@ -360,7 +361,7 @@ def non_empty_databases(connection: Connection) -> list[int]:
     return [int(name[2:]) for name in fields if name.startswith("db")]
 
 
-def _dump(connection: Connection, key: bytes) -> Reply:
+def _dump_key(connection: Connection, key: bytes) -> Reply:
     """Return the serialized value of a key, even if its slot is still being imported."""
     return connection.call_pipeline([("ASKING",), ("DUMP", key)])[1]
 

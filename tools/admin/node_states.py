@@ -38,7 +38,10 @@ def _read_node_state(node: Member, before: NodeState | None) -> NodeState:
         primary_id,
         line.slots,
         line.config_epoch,
-        {other.node_id: other.failure_flag or "ok" for other in node.lines_by_node_id.values()},
+        {
+            other.node_id: other.failure_flag or "ok"
+            for other in node.cluster_view_by_node_id.values()
+        },
         {**line.migrating, **line.importing},
         info.get("cluster_state", ""),
         int(info.get(VOTE_REQUESTS_FIELD, 0)),

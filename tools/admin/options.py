@@ -15,7 +15,7 @@ from contextlib import closing
 from typing import Final
 
 from ...slots.address import Address
-from ..common.parsing import visible_option_names
+from ..common.argument_parsing import visible_option_names
 from ..common.tls import TlsSettings
 from ..common.urls import has_tls_scheme, redact_credentials
 from ..common.wire import connect
@@ -224,7 +224,7 @@ def parse_connection_options(options: argparse.Namespace) -> ConnectionOptions:
     )
 
 
-def command_line_with_options(options: argparse.Namespace, **changes: object) -> str:
+def command_line_with_overrides(options: argparse.Namespace, **changes: object) -> str:
     """Return the user's command line with some options changed, for a hint.
 
     A password is replaced with `--askpass`.
@@ -322,11 +322,11 @@ def seed_address(args: Sequence[str], missing_message: str = _NO_CLUSTER_MESSAGE
     if url:
         return parse_address(url.rpartition("@")[2].partition("/")[0] if "@" in url else url)
     # Imported lazily, because most invocations specify an address.
-    from ..local.state_files import StateError, running_clusters
+    from ..local.state_files import StateFileError, running_clusters
 
     try:
         running = list(running_clusters())
-    except StateError as failure:
+    except StateFileError as failure:
         raise UsageError(str(failure)) from None
     if not running:
         raise UsageError(missing_message)

@@ -37,7 +37,7 @@ class RdbKey(NamedTuple):
     idle_s: int | None = None
     lfu_frequency: int | None = None
 
-    def payload(self) -> bytes:
+    def restore_payload(self) -> bytes:
         """Return the serialized value to pass to RESTORE."""
         assert self.value is not None
         if self.module_type_name and isinstance(self.value, bytes):
@@ -66,7 +66,7 @@ class RdbFile(SnapshotSink):
         self._owned_slots = slots
         self._expected_key_count = expected_count
         self._pending_keys: list[RdbKey] = []
-        self.key_count = self.unowned_key_count = self.no_eviction_count = 0
+        self.key_count = self.unowned_key_count = self.no_evict_key_count = 0
         self.functions: set[bytes] = set()
         #: Extension metadata: maps (database, name) to the command that recreates the item.
         self.extension_metadata: dict[tuple[int, bytes], list[bytes]] = {}
@@ -75,9 +75,9 @@ class RdbFile(SnapshotSink):
 
     def keys(self, advance: ProgressCallback) -> Iterator[list[RdbKey]]:
         """Read the file and yield its keys in batches. Raise AdminError if it is corrupt."""
-        self.key_count = self.unowned_key_count = self.no_eviction_count = 0
+        self.key_count = self.unowned_key_count = self.no_evict_key_count = 0
         try:
-            options = ReadOptions(total_bytes=self.path.stat().st_size, skips_modules=True)
+            options = ReadOptions(snapshot_size_bytes=self.path.stat().st_size, skips_modules=True)
             reader = SnapshotReader(options, self)
             with self.path.open("rb") as file:
                 while chunk := file.read(_CHUNK_BYTES):
@@ -112,7 +112,7 @@ class RdbFile(SnapshotSink):
             self.extension_metadata[database, item_name] = command
 
     def on_no_evict_flag(self) -> None:
-        self.no_eviction_count += 1
+        self.no_evict_key_count += 1
 
     def on_function(self, code: bytes) -> None:
         self.functions.add(code)
@@ -121,7 +121,7 @@ class RdbFile(SnapshotSink):
         if key is None:
             self.modules_with_aux_data.add(name)
 
-    def on_skipped_module_value(
+    def on_skipped_module_raw_bytes(
         self, database: int, key: bytes, name: str, body: bytes, expire_at_ms: int | None
     ) -> None:
         self._pending_keys.append(RdbKey(database, key, key_slot(key), name, body, expire_at_ms))

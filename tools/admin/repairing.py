@@ -57,7 +57,7 @@ def describe_action(action: plan_fix.RepairAction, cluster: Cluster) -> str:
         return next((node.name for node in cluster.nodes if node.node_id == node_id), node_id[:8])
 
     match action:
-        case plan_fix.TakeSlot():
+        case plan_fix.ForceClaimSlot():
             return f"assign slot {action.slot} to {name(action.node_id)}"
         case plan_fix.SetSlotOwner():
             return f"tell {name(action.node_id)} that {name(action.owner_id)} owns {action.slot}"
@@ -99,7 +99,9 @@ def summarize_repairs(
             slots = SlotSet.of(repair.slot for repair in group)
             amount, ranges = format_count(len(slots), "slot"), format_slot_ranges(slots)
             findings.append(f"{amount} without an owner or keys: {ranges}")
-            actions.append(f"assign {amount} to {cluster.by_id(new_owner_id).name}: {ranges}")
+            actions.append(
+                f"assign {amount} to {cluster.member_by_id(new_owner_id).name}: {ranges}"
+            )
     return findings, actions
 
 
@@ -126,17 +128,17 @@ class Repairer:
                     advance(1, f"slot {repair.slot}")
 
     def _drop_slot_claims(self, repair: plan_fix.SlotRepair) -> None:
-        if any(isinstance(action, plan_fix.TakeSlot) for action in repair.actions):
+        if any(isinstance(action, plan_fix.ForceClaimSlot) for action in repair.actions):
             for action in repair.actions:
                 if isinstance(action, plan_fix.SetSlotOwner) and action.needs_delslots:
                     self._node(action.node_id).connection.call("CLUSTER", "DELSLOTS", action.slot)
 
     def _node(self, node_id: str) -> Member:
-        return self.cluster.by_id(node_id)
+        return self.cluster.member_by_id(node_id)
 
     def _apply_action(self, action: plan_fix.RepairAction) -> None:
         match action:
-            case plan_fix.TakeSlot():
+            case plan_fix.ForceClaimSlot():
                 self._assign_slots(self._node(action.node_id), action.slot)
             case plan_fix.SetSlotOwner():
                 connection = self._node(action.node_id).connection
@@ -150,7 +152,9 @@ class Repairer:
                 self._node(action.node_id).connection.call(*args)
             case plan_fix.MoveKeys():
                 source, target = self._node(action.source_id), self._node(action.target_id)
-                self.mover.stats.keys += self.mover.move_keys(action.slot, source, target)
+                self.mover.stats.moved_key_count += self.mover.move_keys(
+                    action.slot, source, target
+                )
             case plan_fix.FinishMigration():
                 source, target = self._node(action.source_id), self._node(action.target_id)
                 self.mover.move_slot(action.slot, source, target)

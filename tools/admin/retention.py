@@ -38,7 +38,7 @@ class BackupSummary:
 
 
 class PruneResult(NamedTuple):
-    deleted: list[str]
+    deleted_backups: list[str]
     #: The backups that are kept in addition to the requested number, each with the reason.
     kept_backup_reasons: dict[str, str]
 
@@ -106,5 +106,5 @@ def prune_backups(storage: BackupLocation, keep: int, latest: str) -> PruneResul
             pruned.kept_backup_reasons[directory] = reasons[directory]
         else:
             storage.delete(directory, names)
-            pruned.deleted.append(directory)
+            pruned.deleted_backups.append(directory)
     return pruned

@@ -89,7 +89,7 @@ class CommandOutput:
         """Print a warning to stderr, even with `--quiet`."""
         print(colorize(f"warning: {text}", "yellow", sys.stderr), file=sys.stderr, flush=True)
 
-    def show_waiting(self, text: str) -> None:
+    def show_waiting_status(self, text: str) -> None:
         """Show what the command is waiting for on a status line. An empty string clears the line.
 
         If stderr isn't a terminal, the first message is printed immediately, and changed messages

@@ -38,7 +38,7 @@ class Member:
     connection: Connection
     nodes_line: ClusterNodesLine
     #: This node's view of all members, or empty if the node is unreachable.
-    lines_by_node_id: Mapping[str, ClusterNodesLine] = field(factory=dict)
+    cluster_view_by_node_id: Mapping[str, ClusterNodesLine] = field(factory=dict)
     query_error: AdminError | None = None
 
     @property
@@ -51,7 +51,7 @@ class Member:
 
     @property
     def is_reachable(self) -> bool:
-        return bool(self.lines_by_node_id)
+        return bool(self.cluster_view_by_node_id)
 
     @property
     def is_primary(self) -> bool:
@@ -59,13 +59,15 @@ class Member:
 
     def slots_by_owner(self) -> dict[str, SlotSet]:
         """Return the slots of each owner, according to this node."""
-        return {line.node_id: line.slots for line in self.lines_by_node_id.values() if line.slots}
+        return {
+            line.node_id: line.slots for line in self.cluster_view_by_node_id.values() if line.slots
+        }
 
     def topology_signature(self) -> TopologySignature:
         """Return the state that all nodes must agree on: members, roles and slots."""
         return tuple(
             (line.node_id, line.primary_id if line.is_replica else None, line.slots.text())
-            for line in sorted(self.lines_by_node_id.values(), key=lambda line: line.node_id)
+            for line in sorted(self.cluster_view_by_node_id.values(), key=lambda line: line.node_id)
             if not line.flags & _UNUSABLE_NODE_FLAGS
         )
 
@@ -218,13 +220,13 @@ class Cluster(AbstractContextManager["Cluster"]):
         if not node.is_reachable:
             return "down"
         states = {
-            other.lines_by_node_id[node.node_id].failure_flag
+            other.cluster_view_by_node_id[node.node_id].failure_flag
             for other in self.reachable_nodes
-            if node.node_id in other.lines_by_node_id
+            if node.node_id in other.cluster_view_by_node_id
         }
         return next((state for state in (FAIL, PFAIL) if state in states), "ok")
 
-    def by_id(self, node_id: str) -> Member:
+    def member_by_id(self, node_id: str) -> Member:
         """Return the member with the given ID, which must exist."""
         return next(node for node in self.nodes if node.node_id == node_id)
 

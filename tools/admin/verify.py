@@ -39,7 +39,7 @@ _RECHECK_DELAY_MIN_S: Final = 1.0
 class ComparedKey:
     """A key with its cached value and its database value. None means that there is no value."""
 
-    node: Connection
+    connection: Connection
     key: bytes
     cached_value: bytes | None
     database_value: bytes | None
@@ -66,7 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    sources = _load_sources(options.file)
+    sources = _load_source_functions(options.file)
     with ExitStack() as stack:
         finish = make_result_awaiter(stack, sources)
         nodes = _connect_to_primaries(options, stack)
@@ -85,7 +85,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 f"has {_format_value(each.database_value)}"
             )
             if options.repair:
-                each.node.call("SOURCE", "FORGET", each.key)
+                each.connection.call("SOURCE", "FORGET", each.key)
     outcome = "invalidated" if options.repair else "wrong"
     screen.print_result(
         f"{format_count(total, 'key')} from sources, {len(keys):,} compared, {len(wrong):,} "
@@ -102,7 +102,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             "wrong": [
                 {
                     "key": _decode(each.key),
-                    "node": str(each.node.address),
+                    "node": str(each.connection.address),
                     "cached": _decode(each.cached_value),
                     "row": _decode(each.database_value),
                 }
@@ -113,7 +113,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     )
 
 
-def _load_sources(file: str) -> Sequence[SourceFunction[..., Any]]:
+def _load_source_functions(file: str) -> Sequence[SourceFunction[..., Any]]:
     config = Config()
     try:
         config.load(f"extension {quote_arg(str(file))}")
@@ -224,7 +224,7 @@ class _Comparison:
             max(_RECHECK_DELAY_MIN_S, *(2 * each.write_delay_ms / 1000 for each in self._sources))
         )
         before = {each.key: each.cached_value for each in suspects}
-        again = self.compare_keys([(each.node, each.key) for each in suspects])
+        again = self.compare_keys([(each.connection, each.key) for each in suspects])
         return [
             each for each in again if each.is_mismatch and each.cached_value == before[each.key]
         ]

@@ -44,13 +44,13 @@ def wait_until(
             raise AdminError(text, hint)
         if elapsed_s > _SHOW_STATUS_AFTER_S and reason != shown:
             shown = reason
-            screen.show_waiting(reason)
+            screen.show_waiting_status(reason)
 
     try:
         return poll_until(check, on_pending, _POLL_INTERVAL_S)
     finally:
         if shown:
-            screen.show_waiting("")
+            screen.show_waiting_status("")
 
 
 def wait_for_agreement(

@@ -75,8 +75,8 @@ class ActivityMonitor:
         self._previous_stats: dict[Node, _NodeStats] = {}
         #: When each node's slow log was last read, and its entries (None if SLOWLOG was rejected).
         self._slow_logs: dict[Node, tuple[float, list[_SlowLogEntry] | None]] = {}
-        self._zones: dict[Node, str] = {}
-        self._first_key_positions: dict[bytes, int] = {}
+        self._zone_by_node: dict[Node, str] = {}
+        self._first_key_index_by_command: dict[bytes, int] = {}
         #: Keys that were hot or slow. These are often large, but too rare to show up in a random
         #: sample.
         self.hot_or_slow_keys: list[bytes] = []
@@ -138,10 +138,12 @@ class ActivityMonitor:
 
     def _nodes_by_zone(self, nodes: Sequence[Node]) -> Json:
         for node in nodes:
-            if node not in self._zones:
-                self._zones[node] = node.info("server").get("availability_zone", "")
+            if node not in self._zone_by_node:
+                self._zone_by_node[node] = node.info("server").get("availability_zone", "")
         # Unreachable nodes keep their last known zone.
-        zones = [(self._zones.get(node, ""), node.display_number) for node in self._nodes.members]
+        zones = [
+            (self._zone_by_node.get(node, ""), node.display_number) for node in self._nodes.members
+        ]
         names = sorted({name for name, _ in zones if name})
         return {name: [number for zone, number in zones if zone == name] for name in names}
 
@@ -206,11 +208,11 @@ class ActivityMonitor:
 
     def _first_key_position(self, node: Node, name: bytes) -> int:
         """Return the position of a command's first key, or 0 if it has none or is unknown."""
-        if name not in self._first_key_positions:
+        if name not in self._first_key_index_by_command:
             match node.call_pipeline([("COMMAND", "INFO", name)]):
                 case [[[_, _, _, int(position), *_]]]:
-                    self._first_key_positions[name] = position
-        return self._first_key_positions.setdefault(name, 0)
+                    self._first_key_index_by_command[name] = position
+        return self._first_key_index_by_command.setdefault(name, 0)
 
     def _slowest_commands(self, nodes: Sequence[Node]) -> tuple[Json, list[bytes]]:
         """Return the slowest commands, grouped by command and key pattern, and their keys."""

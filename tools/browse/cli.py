@@ -29,7 +29,7 @@ from ..admin.options import (
     seed_address,
 )
 from ..admin.screen import CommandOutput, CommandResult, Json, format_count, format_size
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from ..common.web import (
     DATA_VIEW_URL_PREFIX,
     WebServer,
@@ -197,8 +197,8 @@ def _collect_overview(view: DataView, screen: CommandOutput) -> dict[str, Json]:
     time.sleep(_RATE_SAMPLE_INTERVAL_S)
     activity = view.activity.current_activity()
     while (memory := view.sample.overview(1, view.activity.hot_or_slow_keys))["is_growing"]:
-        screen.show_waiting(f"{memory['sampled_keys']} keys sampled")
-    screen.show_waiting("")
+        screen.show_waiting_status(f"{memory['sampled_keys']} keys sampled")
+    screen.show_waiting_status("")
     notes: Any = [memory["notes"], activity["notes"]]
     return {**activity, "memory": memory, "notes": list(dict.fromkeys(notes[0] + notes[1]))}
 
@@ -211,8 +211,8 @@ def _collect_compression_report(view: DataView, screen: CommandOutput) -> dict[s
         return {"actual": actual, "estimate": None, "notes": activity["notes"]}
     estimate = CompressionEstimate(view.sample)
     while (found := estimate.continue_estimate(1))["is_growing"]:
-        screen.show_waiting(f"{found['read_keys']} values read")
-    screen.show_waiting("")
+        screen.show_waiting_status(f"{found['read_keys']} values read")
+    screen.show_waiting_status("")
     return {"actual": actual, "estimate": found, "notes": found["notes"]}
 
 

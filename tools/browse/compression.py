@@ -17,8 +17,8 @@ from attrs import frozen
 
 from ...node.core.state import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from ...node.core.store.dictionaries import (
+    COMPRESSIBLE_MIN_BYTES,
     HEADER_BYTES,
-    VALUE_MIN_BYTES,
     Dictionary,
     MissingLibraryError,
     is_compression_worthwhile,
@@ -92,8 +92,8 @@ class CompressionEstimate:
         #: The keys to read, in random order. None until the memory sample is complete.
         self._pending_keys: deque[WeightedKey] | None = None
         #: The current memory of all keys, and of those that may be stored inline.
-        self._total_bytes = self._inline_bytes = 0.0
-        self._values: list[_SampledValue] = []
+        self._all_keys_memory_bytes = self._inline_candidate_bytes = 0.0
+        self._sampled_values: list[_SampledValue] = []
         self._read_bytes = 0
         self._result: dict[str, Json] | None = None
 
@@ -110,9 +110,9 @@ class CompressionEstimate:
             if self._pending_keys is None or (
                 self._pending_keys and self._read_bytes < READ_BUDGET_BYTES
             ):
-                return {"is_growing": True, "read_keys": len(self._values)}
+                return {"is_growing": True, "read_keys": len(self._sampled_values)}
             if self._result is None:
-                self._result, self._values = self._estimate(), []
+                self._result, self._sampled_values = self._compute_estimate(), []
             return self._result
 
     def _choose_keys_to_read(self, seconds: float) -> deque[WeightedKey] | None:
@@ -128,8 +128,8 @@ class CompressionEstimate:
             )
         keys = [pair for pair in self._memory_sample.weighted_keys() if may_be_inline(pair[0])]
         self._warnings += map(str, memory["notes"])
-        self._total_bytes = memory["bytes"]
-        self._inline_bytes = sum((key.size or 0) * weight for key, weight in keys)
+        self._all_keys_memory_bytes = memory["bytes"]
+        self._inline_candidate_bytes = sum((key.memory_bytes or 0) * weight for key, weight in keys)
         return deque(random.Random(0).sample(keys, min(len(keys), KEYS_EXAMINED_PER_REQUEST)))
 
     def _read_batch(self, waiting: deque[WeightedKey]) -> None:
@@ -140,7 +140,7 @@ class CompressionEstimate:
             if len(batches[key.node]) == BATCH_KEYS:
                 break
             batches[key.node].append(waiting.popleft())
-            size_bytes += key.size or 0
+            size_bytes += key.memory_bytes or 0
         self._read_bytes += size_bytes
         read = dict(
             run_on_each_node(
@@ -148,15 +148,15 @@ class CompressionEstimate:
             )
         )
         for values in read.values():
-            self._values += values
+            self._sampled_values += values
         if failed := batches.keys() - read.keys():
             others = [pair for pair in waiting if pair[0].node not in failed]
             waiting.clear()
             waiting += others
 
-    def _estimate(self) -> dict[str, Json]:
-        values, notes = self._values, self._warnings
-        if self._inline_bytes and not values:
+    def _compute_estimate(self) -> dict[str, Json]:
+        values, notes = self._sampled_values, self._warnings
+        if self._inline_candidate_bytes and not values:
             raise AdminError("no value could be read", "use a user with the permission +@read")
         tests = values[::_HOLDOUT_SAMPLE_STRIDE]
         samples = [
@@ -164,14 +164,18 @@ class CompressionEstimate:
             for index, each in enumerate(values)
             if index % _HOLDOUT_SAMPLE_STRIDE
             and each.inline_encoded_value
-            and len(each.inline_encoded_value) >= VALUE_MIN_BYTES
+            and len(each.inline_encoded_value) >= COMPRESSIBLE_MIN_BYTES
         ]
         content = train(samples) if samples else None
         if samples and content is None:
             notes.append("There are too few values to train a compression dictionary.")
         dictionary = None if content is None else Dictionary(content)
-        scale = self._inline_bytes / max(1, sum((it.key.size or 0) * it.weight for it in tests))
-        parts = Counter(not_inline=round(self._total_bytes - self._inline_bytes))
+        scale = self._inline_candidate_bytes / max(
+            1, sum((it.key.memory_bytes or 0) * it.weight for it in tests)
+        )
+        parts = Counter(
+            not_inline=round(self._all_keys_memory_bytes - self._inline_candidate_bytes)
+        )
         for each in tests:
             for name, size_bytes in _memory_breakdown(each, dictionary).items():
                 parts[name] += round(size_bytes * each.weight * scale)
@@ -179,7 +183,7 @@ class CompressionEstimate:
         return {
             "is_growing": False,
             "read_keys": len(values),
-            "current_bytes": round(self._total_bytes),
+            "current_bytes": round(self._all_keys_memory_bytes),
             "plain_bytes": plain_bytes,
             "compressed_bytes": plain_bytes - parts["saved"],
             "ratio": round(plain_bytes / (plain_bytes - parts["saved"]), 2),
@@ -206,9 +210,9 @@ def _memory_breakdown(value: _SampledValue, dictionary: Dictionary | None) -> di
     """
     key, form = value.key, value.inline_encoded_value
     if form is None:
-        return {"not_inline": key.size or 0}
+        return {"not_inline": key.memory_bytes or 0}
     size, plain_bytes = len(form), _entry_memory_bytes(key, len(form))
-    if size < VALUE_MIN_BYTES:
+    if size < COMPRESSIBLE_MIN_BYTES:
         return {"too_short": size, "keys": plain_bytes - size}
     block = None if dictionary is None else dictionary.compress(form)
     if block is None or not is_compression_worthwhile(size, len(block)):

@@ -35,7 +35,7 @@ _FORBIDDEN_COMMANDS: Final = _command_set(
     "hello reset quit readonly readwrite asking client lcs"
 )
 #: Commands that are safe to run, although they aren't flagged as read-only.
-_SAFE_COMMANDS: Final = _command_set(
+_UNFLAGGED_READONLY_COMMANDS: Final = _command_set(
     "ping echo time info role lastsave slowlog|get slowlog|len latency|latest latency|history "
     "memory|stats cluster|info cluster|nodes cluster|shards cluster|slots cluster|keyslot "
     "cluster|countkeysinslot command|count command|info command|docs acl|whoami module|list "
@@ -56,7 +56,7 @@ _BOUNDED_COST_COMMANDS: Final = _command_set(
     "object|idletime object|refcount json.type json.objlen json.arrlen xinfo|groups"
 )
 _INDEX_RANGE_COMMANDS: Final = _command_set("lrange zrange zrevrange getrange")
-_ELEMENT_COUNT_MAX: Final = 1000
+_REQUESTED_ELEMENTS_MAX: Final = 1000
 _KEYS_PER_COMMAND_MAX: Final = 100
 
 
@@ -141,7 +141,7 @@ class Console:
             raise AdminError(f"this page never sends {first.upper()}", hint)
         name, flags = self._lookup_command_info(args)
         title = name.replace("|", " ").upper()
-        if name not in _SAFE_COMMANDS:
+        if name not in _UNFLAGGED_READONLY_COMMANDS:
             if flags & {"blocking", "admin"}:
                 raise AdminError(f"this page never sends {title}", "use 'clustrio cli'")
             is_reading = (
@@ -158,7 +158,7 @@ class Console:
         _, (found,) = self._nodes.send_to_owner(None, [("COMMAND", "GETKEYS", *args)])
         keys = [key for key in found if isinstance(key, bytes)] if isinstance(found, list) else []
         count = _requested_element_count(name, args)
-        if len(keys) > _KEYS_PER_COMMAND_MAX or (count or 0) > _ELEMENT_COUNT_MAX:
+        if len(keys) > _KEYS_PER_COMMAND_MAX or (count or 0) > _REQUESTED_ELEMENTS_MAX:
             raise AdminError(f"{title} requests too much data", "request a smaller range")
         if count is None and not _has_bounded_cost(name, flags, args):
             for key in keys:
@@ -195,13 +195,13 @@ def _concurrent_change_error() -> AdminError:
 def _requested_element_count(name: str, args: Sequence[bytes]) -> float | None:
     """Return the number of elements that a command requests, or None if it isn't specified.
 
-    Byte ranges are scaled so that PAGE_BYTES corresponds to _ELEMENT_COUNT_MAX elements.
+    Byte ranges are scaled so that PAGE_BYTES corresponds to _REQUESTED_ELEMENTS_MAX elements.
     """
     upper = [arg.upper() for arg in args]
     try:
         if name in _INDEX_RANGE_COMMANDS and not {b"BYSCORE", b"BYLEX"} & set(upper[4:]):
             start, end = int(args[2]), int(args[3])
-            unit = PAGE_BYTES / _ELEMENT_COUNT_MAX if name == "getrange" else 1
+            unit = PAGE_BYTES / _REQUESTED_ELEMENTS_MAX if name == "getrange" else 1
             return max(0, end - start) / unit if (start < 0) == (end < 0) else None
         if name.endswith("scan") or name in ("xrange", "xrevrange"):
             # COUNT can be repeated (the server uses the last one), so check every occurrence.
@@ -249,13 +249,13 @@ def _to_typed_reply(reply: Reply) -> TypedReply:
     return TypedReply(b"-", str(reply).encode(errors="replace"))
 
 
-def autocomplete_commands() -> list[Json]:
+def commands_for_autocomplete() -> list[Json]:
     """Return the commands for autocompletion, using the same table as `clustrio cli`."""
     # Imported lazily, because it loads all commands.
-    from ..cli.declarations import command_specs, command_title, usage_line
+    from ..cli.command_syntax import command_specs, full_command_name, usage_line
 
     return [
-        {"name": command_title(each), "usage": usage_line(each), "summary": each.summary}
+        {"name": full_command_name(each), "usage": usage_line(each), "summary": each.summary}
         for name, spec in sorted(command_specs().items())
         if name.lower() not in _FORBIDDEN_COMMANDS
         for each in spec.subcommands.values() or [spec]

@@ -40,9 +40,9 @@ class PatternDeletion:
         self._are_writes_allowed = is_unlocked
         self._lock = threading.Lock()
         #: The primaries that haven't been scanned completely.
-        self._cursors = dict.fromkeys(nodes.primaries, "0")
-        self._keys: set[bytes] = set()
-        self._key_name_bytes = self._scanned = self._deleted = 0
+        self._scan_cursor_by_node = dict.fromkeys(nodes.primaries, "0")
+        self._keys_to_delete: set[bytes] = set()
+        self._key_name_bytes = self._scanned_count = self._deleted_count = 0
         self._has_overlong_keys = self._is_preview_done = False
 
     def preview(self, seconds: float) -> dict[str, Json]:
@@ -50,39 +50,39 @@ class PatternDeletion:
         with self._lock:
             deadline_s = time.monotonic() + seconds
             while not self._is_preview_done:
-                self._scan(next(iter(self._cursors)))
+                self._scan(next(iter(self._scan_cursor_by_node)))
                 is_full = (
-                    len(self._keys) >= _PREVIEW_KEYS_MAX
+                    len(self._keys_to_delete) >= _PREVIEW_KEYS_MAX
                     or self._key_name_bytes >= _PREVIEW_NAME_BYTES_MAX
                 )
-                self._is_preview_done = is_full or not self._cursors
+                self._is_preview_done = is_full or not self._scan_cursor_by_node
                 if time.monotonic() > deadline_s:
                     break
             return {
                 "ticket": self.preview_id,
-                "keys": len(self._keys),
-                "looked_at": self._scanned,
+                "keys": len(self._keys_to_delete),
+                "looked_at": self._scanned_count,
                 "is_ready": self._is_preview_done,
-                "is_complete": not self._cursors,
+                "is_complete": not self._scan_cursor_by_node,
                 "notes": [OVERLONG_KEYS_NOTE] * self._has_overlong_keys,
                 **(self._group_by_pattern() if self._is_preview_done else {}),
             }
 
     def _scan(self, node: Node) -> None:
-        cursor, keys = scan_step(node, self._cursors[node], b"MATCH", self._glob)
+        cursor, keys = scan_step(node, self._scan_cursor_by_node[node], b"MATCH", self._glob)
         # Move the node to the end of the queue, so that it rests while the others are scanned.
-        del self._cursors[node]
+        del self._scan_cursor_by_node[node]
         if cursor != "0":
-            self._cursors[node] = cursor
-        self._scanned += SCAN_COUNT
+            self._scan_cursor_by_node[node] = cursor
+        self._scanned_count += SCAN_COUNT
         self._has_overlong_keys |= OVERLONG_KEY_PLACEHOLDER in keys
-        new = set(keys) - self._keys - {OVERLONG_KEY_PLACEHOLDER}
-        self._keys |= new
+        new = set(keys) - self._keys_to_delete - {OVERLONG_KEY_PLACEHOLDER}
+        self._keys_to_delete |= new
         self._key_name_bytes += sum(map(len, new))
 
     def _group_by_pattern(self) -> dict[str, Json]:
         """Group the keys as the map does, to reveal that `user:*` also matches `user:1:cart`."""
-        keys = list(self._keys)
+        keys = list(self._keys_to_delete)
         patterns = detect_patterns([split_key_segments(key) for key in keys])
         examples = dict(zip(patterns, keys, strict=True))
         largest = Counter(patterns).most_common(_PREVIEW_PATTERNS_MAX)
@@ -100,18 +100,18 @@ class PatternDeletion:
             deadline_s = time.monotonic() + seconds
             if not self._is_preview_done:
                 raise AdminError("the preview is not finished", "wait for it")
-            while self._keys:
+            while self._keys_to_delete:
                 if not self._are_writes_allowed():
                     raise ReadOnlyViewError("the page is read-only", "unlock it")
                 self._delete_batch()
                 if time.monotonic() > deadline_s:
                     break
-            return {"deleted": self._deleted, "left": len(self._keys)}
+            return {"deleted": self._deleted_count, "left": len(self._keys_to_delete)}
 
     def _delete_batch(self) -> None:
         self._nodes.refresh()
         by_node: dict[Node, list[bytes]] = {}
-        for key in islice(self._keys, SCAN_COUNT):
+        for key in islice(self._keys_to_delete, SCAN_COUNT):
             by_node.setdefault(self._nodes.owner_of(key), []).append(key)
         for node, keys in by_node.items():
             replies = dict(
@@ -123,12 +123,12 @@ class PatternDeletion:
                 if isinstance(reply, int):
                     self._record_deleted(key, reply)
             # The other keys may have moved, so try them one by one, following redirects.
-            for key in self._keys.intersection(keys):
+            for key in self._keys_to_delete.intersection(keys):
                 owner, (reply,) = self._nodes.send_to_owner(key, [("UNLINK", key)], may_retry=False)
                 if not isinstance(reply, int):
                     raise owner.reply_error(["UNLINK"], ValueError(reply))
                 self._record_deleted(key, reply)
 
     def _record_deleted(self, key: bytes, count: int) -> None:
-        self._keys.remove(key)
-        self._deleted += count
+        self._keys_to_delete.remove(key)
+        self._deleted_count += count

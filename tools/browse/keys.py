@@ -11,7 +11,7 @@ from ...node.client.channel import Command
 from ..admin.screen import Json
 from ..common.wire import Reply
 from .names import escape_bytes, pattern_to_glob
-from .nodes import Node, NodePool, ReplyTooLargeError, maybe_number, require_list, run_on_each_node
+from .nodes import Node, NodePool, ReplyTooLargeError, int_or_none, require_list, run_on_each_node
 
 #: The number of keys measured per batch, and the COUNT for each SCAN.
 BATCH_KEYS: Final = 25
@@ -40,7 +40,7 @@ class AccessMetric:
     name: str
     object_subcommand: str
     #: Keys whose statistic is in this range count as unused.
-    unused_key_range: range
+    range_counted_as_unused: range
 
 
 _READ_COUNT_METRIC: Final = AccessMetric("reads", "FREQ", range(1))
@@ -66,7 +66,7 @@ class KeyMetadata:
     key: bytes
     node: Node
     type: str
-    size: int | None
+    memory_bytes: int | None
     ttl_ms: int | None
     access_metric_value: int | None
 
@@ -75,7 +75,7 @@ class KeyMetadata:
             "key": escape_bytes(self.key),
             "node": self.node.display_number,
             "type": self.type,
-            "bytes": self.size,
+            "bytes": self.memory_bytes,
             "expires_in_ms": self.ttl_ms,
         }
 
@@ -100,7 +100,7 @@ def parse_key_metadata(key: bytes, node: Node, replies: Sequence[Reply]) -> KeyM
     if not isinstance(kind, bytes) or kind == b"none":
         return None
     left = ttl_ms if isinstance(ttl_ms, int) and ttl_ms >= 0 else None
-    return KeyMetadata(key, node, escape_bytes(kind), maybe_number(size), left, maybe_number(use))
+    return KeyMetadata(key, node, escape_bytes(kind), int_or_none(size), left, int_or_none(use))
 
 
 def fetch_key_metadata(node: Node, keys: Sequence[bytes], usage: AccessMetric) -> list[KeyMetadata]:
@@ -130,7 +130,7 @@ def scan_step(node: Node, cursor: str, *more: bytes) -> tuple[str, list[bytes]]:
         try:
             cursor, keys = _scan(node, cursor, 1, more)
         except ReplyTooLargeError as failure:
-            return failure.cursor or "0", [*found, OVERLONG_KEY_PLACEHOLDER]
+            return failure.next_scan_cursor or "0", [*found, OVERLONG_KEY_PLACEHOLDER]
         found += keys
         if cursor == "0":
             break
@@ -159,7 +159,7 @@ def _key_names(replies: Sequence[Reply]) -> list[bytes]:
 
 
 def largest_keys_json(keys: Sequence[KeyMetadata]) -> list[Json]:
-    ordered = sorted(keys, key=lambda each: (-(each.size or 0), each.key))
+    ordered = sorted(keys, key=lambda each: (-(each.memory_bytes or 0), each.key))
     return [each.as_json() for each in ordered[:LISTED_KEYS_MAX]]
 
 

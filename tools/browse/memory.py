@@ -39,7 +39,7 @@ from .nodes import Node, NodePool, as_text, run_on_each_node
 
 _SAMPLED_KEYS_MAX: Final = 10 * KEYS_EXAMINED_PER_REQUEST
 _RANDOM_KEYS_PER_BATCH: Final = 2 * BATCH_KEYS
-_PATTERNS_MAX: Final = 30
+_PATTERNS_SHOWN_MAX: Final = 30
 #: A key that uses more than this share of its node's memory isn't extrapolated.
 _OUTLIER_KEY_MEMORY_SHARE: Final = 0.01
 #: A pattern is attributed to a single node if more than this share of its memory is there.
@@ -50,7 +50,7 @@ _UNEXPLAINED_MEMORY_MIN_SHARE: Final = 0.15
 _UNEXPLAINED_MEMORY_MIN_BYTES: Final = 4_000_000
 #: Upper bounds of the histogram buckets. A final bucket holds all larger values.
 _TTL_BUCKETS_MS: Final = (3_600_000, 86_400_000, 2**63)
-_ACCESS_BUCKETS: Final = {
+_BUCKET_BOUNDS_BY_ACCESS_METRIC: Final = {
     "reads": (0, 1, 14),
     "frequency": (5, 10, 50),
     "idle_s": (60, 3600, 86_399),
@@ -65,7 +65,7 @@ class _NodeSample:
     """The sample taken from one node."""
 
     access_metric: AccessMetric
-    key_count: int
+    node_key_count: int
     #: The size of the node's data set, or 0 if it is unknown or includes other databases.
     dataset_bytes: int
     sampled_keys: dict[bytes, KeyMetadata] = field(factory=dict)
@@ -80,7 +80,7 @@ class _NodeSample:
 
     def needs_more_keys(self, share: float) -> bool:
         """Return whether the sample still covers less than the given share of the keys."""
-        quota = max(SCAN_COUNT, share * self.key_count)
+        quota = max(SCAN_COUNT, share * self.node_key_count)
         if self.can_use_randomkey and share < 1:
             return not self.covers_all_keys and self.random_draw_count < quota
         # Allow extra steps, because scanning a sparse hash table takes more steps than its key
@@ -110,14 +110,14 @@ class _NodeSample:
     def weighted_keys(self) -> list[WeightedKey]:
         if self.covers_all_keys:
             return [(each, 1) for each in self.sampled_keys.values()]
-        mean = sum(each.size or 0 for each in self.sampled_keys.values()) / max(
+        mean = sum(each.memory_bytes or 0 for each in self.sampled_keys.values()) / max(
             1, len(self.sampled_keys)
         )
-        large = _OUTLIER_KEY_MEMORY_SHARE * (self.dataset_bytes or mean * self.key_count)
+        large = _OUTLIER_KEY_MEMORY_SHARE * (self.dataset_bytes or mean * self.node_key_count)
         known = [*self.sampled_keys.values(), *filter(None, self.keys_requested_by_name.values())]
-        outliers = {each.key: each for each in known if (each.size or 0) > large}
+        outliers = {each.key: each for each in known if (each.memory_bytes or 0) > large}
         usual = [each for key, each in self.sampled_keys.items() if key not in outliers]
-        weight = max(1, (self.key_count - len(outliers)) / max(1, len(usual)))
+        weight = max(1, (self.node_key_count - len(outliers)) / max(1, len(usual)))
         return [(each, 1) for each in outliers.values()] + [(each, weight) for each in usual]
 
 
@@ -154,7 +154,7 @@ class MemorySample:
                 time.monotonic(),
             )
 
-    def raise_target_key_count(self) -> None:
+    def increase_target_key_count(self) -> None:
         """Raise the target sample size by KEYS_EXAMINED_PER_REQUEST, up to the maximum."""
         self._target_key_count = min(
             self._target_key_count + KEYS_EXAMINED_PER_REQUEST, _SAMPLED_KEYS_MAX
@@ -176,7 +176,7 @@ class MemorySample:
                     primaries, lambda it: known.get(it) or _start_node_sample(it), notes
                 )
             )
-            key_count = sum(part.key_count for part in self._node_samples.values())
+            key_count = sum(part.node_key_count for part in self._node_samples.values())
             # Scanning all keys is cheaper than drawing more than half of them at random.
             share = (
                 self._target_key_count / key_count
@@ -201,9 +201,9 @@ class MemorySample:
 
             self._node_samples = dict(run_on_each_node(list(self._node_samples), grow, notes))
             is_growing = any(part.needs_more_keys(share) for part in self._node_samples.values())
-            return {**self._estimate(notes), "is_growing": is_growing}
+            return {**self._compute_estimate(notes), "is_growing": is_growing}
 
-    def _estimate(self, notes: list[str]) -> dict[str, Json]:
+    def _compute_estimate(self, notes: list[str]) -> dict[str, Json]:
         parts = list(self._node_samples.values())
         self.access_metric = parts[0].access_metric if parts else self.access_metric
         keys = [pair for part in parts for pair in part.weighted_keys()]
@@ -230,7 +230,8 @@ class MemorySample:
         if keys and not found:
             notes.append("The server refuses MEMORY USAGE, so the map is sized by key count.")
         if any(
-            part.covers_all_keys and len(part.sampled_keys) < part.key_count / 2 for part in parts
+            part.covers_all_keys and len(part.sampled_keys) < part.node_key_count / 2
+            for part in parts
         ):
             notes.append(
                 "Many keys are omitted: they no longer exist, or this user isn't allowed to read "
@@ -241,18 +242,20 @@ class MemorySample:
         is_exact = all(part.covers_all_keys for part in parts)
         return {
             "is_estimate": not is_exact,
-            "keys": len(keys) if is_exact else sum(part.key_count for part in parts),
+            "keys": len(keys) if is_exact else sum(part.node_key_count for part in parts),
             "sampled_keys": len(keys),
             "can_extend": not is_exact and self._target_key_count < _SAMPLED_KEYS_MAX,
             "age_s": round(time.monotonic() - self._started_s),
             "bytes": found + unseen,
             "unseen_bytes": unseen,
-            "other_bytes": sum(_weighted_bytes(groups[name]) for name in ordered[_PATTERNS_MAX:]),
-            "other_patterns": len(ordered[_PATTERNS_MAX:]),
+            "other_bytes": sum(
+                _weighted_bytes(groups[name]) for name in ordered[_PATTERNS_SHOWN_MAX:]
+            ),
+            "other_patterns": len(ordered[_PATTERNS_SHOWN_MAX:]),
             "usage": self.access_metric.name,
             "patterns": [
                 self._pattern_summary(name, groups[name], found + unseen)
-                for name in ordered[:_PATTERNS_MAX]
+                for name in ordered[:_PATTERNS_SHOWN_MAX]
             ],
             "largest": largest_keys_json([each for each, _ in keys]),
             "notes": notes,
@@ -266,7 +269,7 @@ class MemorySample:
         unused = [
             pair
             for pair in unused
-            if pair[0].access_metric_value in self.access_metric.unused_key_range
+            if pair[0].access_metric_value in self.access_metric.range_counted_as_unused
         ]
         by_node = Counter[Node]()
         for pair in keys:
@@ -312,18 +315,18 @@ class MemorySample:
         if keys is None:
             every = {pair[0].key: pair for pair in self.weighted_keys()}
             keys = [every[key] for key in matching_keys(pattern, every)]
-        sizes = sorted(each.size or 0 for each, _ in keys)
+        sizes = sorted(each.memory_bytes or 0 for each, _ in keys)
         typical = sizes[len(sizes) // 2] if sizes else 0
         step = max(2, round(typical, 0 - int(math.log10(max(1, typical)))))
         bounds = (step // 2, step, step * 2)
-        uses = _ACCESS_BUCKETS[self.access_metric.name]
+        uses = _BUCKET_BOUNDS_BY_ACCESS_METRIC[self.access_metric.name]
         owners = [node.display_number for node in self._nodes.primaries]
         return {
             "pattern": pattern,
             "keys": largest_keys_json([each for each, _ in keys]),
             "typical_bytes": typical,
             "size_bounds": bounds,
-            "sizes": _histogram_shares(keys, bounds, lambda each: each.size),
+            "sizes": _histogram_shares(keys, bounds, lambda each: each.memory_bytes),
             "ttls": _histogram_shares(
                 keys, _TTL_BUCKETS_MS, lambda it: math.inf if it.ttl_ms is None else it.ttl_ms
             ),
@@ -339,7 +342,7 @@ class MemorySample:
 
 
 def _weighted_bytes(keys: Iterable[WeightedKey]) -> int:
-    return round(sum((each.size or 0) * weight for each, weight in keys))
+    return round(sum((each.memory_bytes or 0) * weight for each, weight in keys))
 
 
 def _histogram_shares(

@@ -11,7 +11,7 @@ from typing import Final
 
 _HEX_ESCAPE_PATTERN: Final = re.compile(rb"\\x([0-9a-f]{2})")
 _AMBIGUOUS_BACKSLASH_PATTERN: Final = re.compile(r"\\(?=x[0-9a-f]{2})")
-_SEPARATOR: Final = re.compile(r"([:/.|])")
+_SEGMENT_SEPARATOR_PATTERN: Final = re.compile(r"([:/.|])")
 #: Matches UUIDs, hexadecimal numbers, and decimal numbers that aren't part of a word like `v2`.
 _ID_PATTERN: Final = re.compile(
     r"(?<![a-z0-9])(?:[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{8,}|[0-9]+)(?![a-z0-9])",
@@ -24,7 +24,7 @@ _DISTINCT_SEGMENTS_MAX: Final = 20
 _DISTINCT_FIRST_SEGMENTS_MAX: Final = 200
 _SEGMENTS_MAX: Final = 8
 #: Only this many bytes of a key are analyzed. The remainder is treated as an ID.
-_ANALYZED_KEY_BYTES: Final = 256
+_ANALYZED_KEY_BYTES_MAX: Final = 256
 
 
 def escape_bytes(data: bytes, unescaped_chars: str = "") -> str:
@@ -75,7 +75,7 @@ def _literal_parts(pattern: str) -> list[bytes]:
 def split_key_segments(key: bytes) -> tuple[str, ...]:
     """Split a key into segments, keeping leading separators and replacing IDs with `*`."""
     text = escape_bytes(
-        key if len(key) <= _ANALYZED_KEY_BYTES else key[:_ANALYZED_KEY_BYTES] + b"\0"
+        key if len(key) <= _ANALYZED_KEY_BYTES_MAX else key[:_ANALYZED_KEY_BYTES_MAX] + b"\0"
     )
     head, escape, _ = text.partition("\\x")
     head = head.replace("*", "\0")
@@ -84,7 +84,7 @@ def split_key_segments(key: bytes) -> tuple[str, ...]:
         # happen to contain separators.
         head = head[: max(map(head.rfind, ":/|")) + 1] + "*"
     head = _REPEATED_WILDCARDS.sub("*", _ID_PATTERN.sub("*", head)).replace("\0", "\\x2a")
-    first, *rest = _SEPARATOR.split(head, _SEGMENTS_MAX)
+    first, *rest = _SEGMENT_SEPARATOR_PATTERN.split(head, _SEGMENTS_MAX)
     return (first, *map(str.__add__, rest[::2], rest[1::2]))
 
 

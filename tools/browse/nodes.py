@@ -37,7 +37,7 @@ _SCAN_CURSOR_PATTERN: Final = re.compile(rb"(?:\+\w+\r\n)*\*2\r\n\$\d+\r\n(\d+)\
 _BATCH_DELAY_FACTOR: Final = 20
 _BATCH_DELAY_MAX_S: Final = 1.0
 #: The first batches use a shorter delay, because the initial estimate needs a few thousand keys.
-_INITIAL_FAST_BATCHES: Final = 60
+_INITIAL_SHORT_DELAY_BATCHES: Final = 60
 _SHORT_BATCH_DELAY_FACTOR: Final = 1
 #: Idle nodes also use the shorter delay. These are the interval between idle checks, and the number
 #: of commands from other clients (such as replicas) that still counts as idle.
@@ -60,24 +60,24 @@ class ReplyTooLargeError(AdminError):
         super().__init__(text, "use 'clustrio cli'")
         found = _SCAN_CURSOR_PATTERN.match(head)
         #: The cursor to continue from, if this was a reply to SCAN or a similar command.
-        self.cursor = None if found is None else found[1].decode()
+        self.next_scan_cursor = None if found is None else found[1].decode()
 
 
 class _SizeLimitedConnection(RespConnection):
     """A Wire that aborts replies that exceed the size limit."""
 
-    remaining_bytes, head = _REPLY_BYTES_MAX, b""
+    remaining_bytes, reply_prefix = _REPLY_BYTES_MAX, b""
 
     def send(self, *commands: Command) -> None:
-        self.remaining_bytes, self.head = _REPLY_BYTES_MAX, b""
+        self.remaining_bytes, self.reply_prefix = _REPLY_BYTES_MAX, b""
         super().send(*commands)
 
-    def receive(self) -> bytes:
-        data = super().receive()
-        self.head += data[: _OVERSIZED_REPLY_HEAD_BYTES - len(self.head)]
+    def receive_bytes(self) -> bytes:
+        data = super().receive_bytes()
+        self.reply_prefix += data[: _OVERSIZED_REPLY_HEAD_BYTES - len(self.reply_prefix)]
         self.remaining_bytes -= len(data)
         if self.remaining_bytes < 0:
-            raise ReplyTooLargeError(self.head)
+            raise ReplyTooLargeError(self.reply_prefix)
         return data
 
 
@@ -142,7 +142,9 @@ class Node(Connection):
             # by the node.
             duration_s = sorted(self._batch_durations_s)[len(self._batch_durations_s) // 2]
             self._batch_count += 1
-            is_short = self._check_idle(ended_s) or self._batch_count <= _INITIAL_FAST_BATCHES
+            is_short = (
+                self._check_idle(ended_s) or self._batch_count <= _INITIAL_SHORT_DELAY_BATCHES
+            )
             factor = _SHORT_BATCH_DELAY_FACTOR if is_short else _BATCH_DELAY_FACTOR
             self._next_batch_at_s = ended_s + min(factor * duration_s, _BATCH_DELAY_MAX_S)
             return found
@@ -346,7 +348,7 @@ def as_text(argument: object) -> str:
     return argument.decode(errors="replace") if isinstance(argument, bytes) else str(argument)
 
 
-def maybe_number(reply: Reply) -> int | None:
+def int_or_none(reply: Reply) -> int | None:
     return reply if isinstance(reply, int) else None
 
 

@@ -11,15 +11,15 @@ from itertools import accumulate
 from typing import Final
 
 from ...node.client.channel import Command
-from ...node.core.store.dictionaries import VALUE_MAX_BYTES
+from ...node.core.store.dictionaries import COMPRESSIBLE_MAX_BYTES
 from ..common.wire import Reply
 from .keys import KeyMetadata
 
 #: A key that uses more memory than this can't be stored inline, so its value isn't read. The
 #: margins allow for servers whose encodings are less compact.
 _INLINE_MEMORY_MAX_BY_TYPE: Final = {
-    "string": 2 * VALUE_MAX_BYTES,
-    "ReJSON-RL": 4 * VALUE_MAX_BYTES,
+    "string": 2 * COMPRESSIBLE_MAX_BYTES,
+    "ReJSON-RL": 4 * COMPRESSIBLE_MAX_BYTES,
     **dict.fromkeys(("hash", "set", "zset", "list"), 32_000),
 }
 #: The limits of the listpack encoding. Beyond them, a hash or set is only packed if it has few
@@ -29,22 +29,24 @@ _LISTPACK_VALUE_MAX_BYTES: Final = 64
 _ENTRIES_MAX_WITH_LONG_VALUES: Final = 16
 _PACKED_ELEMENT_MAX_BYTES: Final = 1024
 _PACKED_HASH_OR_SET_MAX_BYTES: Final = 4096
-_LIST_MAX_BYTES: Final = 1024
+_PACKED_LIST_MAX_BYTES: Final = 1024
 _INTSET_MEMBERS_MAX: Final = 512
 #: A longer text needs two more bytes for its length.
-_THREE_BYTE_LENGTH_MIN: Final = 240
+_THREE_BYTE_PREFIX_MIN_LENGTH: Final = 240
 
 
 def may_be_inline(key: KeyMetadata) -> bool:
     """Return whether a key's type and size make it worth reading its value."""
-    return key.size is not None and key.size <= _INLINE_MEMORY_MAX_BY_TYPE.get(key.type, -1)
+    return key.memory_bytes is not None and key.memory_bytes <= _INLINE_MEMORY_MAX_BY_TYPE.get(
+        key.type, -1
+    )
 
 
 def value_read_command(key: KeyMetadata) -> Command:
     """Return a command that reads enough of a value for `encode_inline`."""
     match key.type:
         case "string":
-            return ("GETRANGE", key.key, 0, VALUE_MAX_BYTES)
+            return ("GETRANGE", key.key, 0, COMPRESSIBLE_MAX_BYTES)
         case "hash":
             return ("HSCAN", key.key, 0, "COUNT", _LISTPACK_ENTRIES_MAX)
         case "set":
@@ -52,7 +54,7 @@ def value_read_command(key: KeyMetadata) -> Command:
         case "zset":
             return ("ZRANGE", key.key, 0, _LISTPACK_ENTRIES_MAX, "WITHSCORES")
         case "list":
-            return ("LRANGE", key.key, 0, _LIST_MAX_BYTES // 2)
+            return ("LRANGE", key.key, 0, _PACKED_LIST_MAX_BYTES // 2)
     return ("JSON.GET", key.key)
 
 
@@ -63,7 +65,7 @@ def encode_inline(type_name: str, reply: Reply) -> bytes | None:
     """
     match type_name, reply:
         case "string" | "ReJSON-RL", bytes(text) if text:
-            return text if len(text) <= VALUE_MAX_BYTES else None
+            return text if len(text) <= COMPRESSIBLE_MAX_BYTES else None
         case "hash" | "set", [cursor, [_, *_] as items]:
             return (
                 _encode_hash_or_set(_require_strings(items), type_name == "hash")
@@ -74,7 +76,7 @@ def encode_inline(type_name: str, reply: Reply) -> bytes | None:
             return _encode_sorted_set(_require_strings(items))
         case "list", [_, *_] as items:
             form = b"".join(map(_length_prefixed, _require_strings(items)))
-            return bytes(2) + form if len(form) <= _LIST_MAX_BYTES else None
+            return bytes(2) + form if len(form) <= _PACKED_LIST_MAX_BYTES else None
     raise ValueError(f"the reply isn't a {type_name}")
 
 
@@ -89,8 +91,8 @@ def _length_prefixed(text: bytes) -> bytes:
     size = len(text)
     return (
         bytes([size])
-        if size < _THREE_BYTE_LENGTH_MIN
-        else struct.pack("<BH", _THREE_BYTE_LENGTH_MIN, size & 0xFFFF)
+        if size < _THREE_BYTE_PREFIX_MIN_LENGTH
+        else struct.pack("<BH", _THREE_BYTE_PREFIX_MIN_LENGTH, size & 0xFFFF)
     ) + text
 
 

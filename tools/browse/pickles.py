@@ -25,7 +25,7 @@ _PICKLE_START_OFFSETS: Final = (0, 1, 16)
 _ZLIB_SIGNATURES: Final = (b"x\x01", b"x^", b"x\x9c", b"x\xda")
 _OPCODES_MAX: Final = 100_000
 _LISTED_OPCODES_MAX: Final = 2000
-_DEPTH_MAX: Final = 40
+_NESTING_DEPTH_MAX: Final = 40
 _NAME_CHARS_MAX: Final = 200
 _INTEGER_BITS_MAX: Final = 1000
 #: What a value counts toward the size of the output, in addition to its text.
@@ -50,7 +50,7 @@ class _Placeholder:
     constructor_info: dict[str, object] = field(factory=dict)
     items: list[object] = field(factory=list)
     #: The entries of a mapping. A dict would hash the keys, which an attacker can make slow.
-    pairs: list[tuple[object, object]] = field(factory=list)
+    key_value_pairs: list[tuple[object, object]] = field(factory=list)
     is_dict: bool = False
 
 
@@ -96,7 +96,7 @@ def pickle_outline(data: bytes, chars_max: int) -> Json:
         if count >= min(_OPCODES_MAX, chars_max):
             raise ValueError(f"it has more than {count:,} opcodes")
         try:
-            machine.step(opcode.name, argument)
+            machine.apply_opcode(opcode.name, argument)
         except (LookupError, ValueError):
             raise ValueError(f"{opcode.name} at byte {position} is invalid") from None
     return _Renderer(chars_max).render(machine.result, ())
@@ -112,7 +112,7 @@ class _PickleMachine:
         self._metastack: list[list[object]] = []
         self._memo: dict[str, object] = {}
 
-    def step(self, name: str, argument: Any) -> None:
+    def apply_opcode(self, name: str, argument: Any) -> None:
         """Apply an opcode. Raise LookupError or ValueError if it doesn't fit the stack."""
         match name:
             case "PROTO" | "FRAME" | "READONLY_BUFFER":
@@ -134,7 +134,7 @@ class _PickleMachine:
                 self._top_container().items += items
             case "SETITEM" | "SETITEMS":
                 pairs = _to_pairs(self._pop_many(2) if name == "SETITEM" else self._pop_to_mark())
-                self._top_container().pairs += pairs
+                self._top_container().key_value_pairs += pairs
             case "BUILD":
                 state = self._stack.pop()
                 self._top_container().constructor_info["state"] = state
@@ -160,7 +160,7 @@ class _PickleMachine:
             case "LIST" | "TUPLE" | "FROZENSET":
                 return _Placeholder(items=self._pop_to_mark())
             case "DICT":
-                return _Placeholder(pairs=_to_pairs(self._pop_to_mark()), is_dict=True)
+                return _Placeholder(key_value_pairs=_to_pairs(self._pop_to_mark()), is_dict=True)
             case "GLOBAL":
                 return argument.replace(" ", ".")
             case "STACK_GLOBAL":
@@ -233,7 +233,7 @@ class _Renderer:
             return self._render_scalar(value)
         if value in parents:
             return "(circular reference)"
-        if len(parents) >= _DEPTH_MAX:
+        if len(parents) >= _NESTING_DEPTH_MAX:
             return "(nested too deeply)"
         parents = (*parents, value)
         if not value.constructor_info:
@@ -261,7 +261,7 @@ class _Renderer:
 
     def _render_dict(self, value: _Placeholder, parents: tuple[_Placeholder, ...]) -> Json:
         found: dict[str, Json] = {}
-        for key, each in value.pairs:
+        for key, each in value.key_value_pairs:
             if self._remaining_chars <= 0:
                 return {**found, "…": "…"}
             name = self.render(key, parents)

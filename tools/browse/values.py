@@ -28,7 +28,7 @@ from .keys import (
     parse_key_metadata,
 )
 from .names import escape_bytes
-from .nodes import NodePool, ReplyTooLargeError, as_text, maybe_number
+from .nodes import NodePool, ReplyTooLargeError, as_text, int_or_none
 from .pickles import disassemble, extract_pickle, may_be_pickle, pickle_outline
 
 PAGE_BYTES: Final = 64 * 1024
@@ -37,7 +37,7 @@ _PAGE_ELEMENTS: Final = 100
 _ELEMENT_BYTES_MAX: Final = 2000
 #: Binary data uses smaller pages, because a hex dump takes up much more space than text.
 _BINARY_PAGE_BYTES: Final = 4096
-_DEPTH_MAX: Final = 40
+_NESTING_DEPTH_MAX: Final = 40
 _JSON_TYPE: Final = "ReJSON-RL"
 _UNESCAPED_WHITESPACE: Final = "\n\t"
 _HYPERLOGLOG_SIGNATURES: Final = (b"HYLL\0", b"HYLL\1")
@@ -111,13 +111,13 @@ class _ValueReader:
         return reply
 
     def read_page(self, cursor: str) -> dict[str, Json]:
-        kind, size = self._metadata.type, self._metadata.size or 0
+        kind, size = self._metadata.type, self._metadata.memory_bytes or 0
         if kind == _JSON_TYPE and size > DECODED_BYTES_MAX:
             return {"note": "The document is too large to display: try JSON.GET with a path."}
         if kind == _JSON_TYPE:
             data = _as_bytes(self._call("JSON.GET"))
             return {
-                **_text_and_version_json(data, is_complete=len(data) <= PAGE_BYTES),
+                **_text_and_content_hash_json(data, is_complete=len(data) <= PAGE_BYTES),
                 **_decode_json(data),
             }
         if kind in _MODULE_INFO_COMMANDS:
@@ -136,7 +136,7 @@ class _ValueReader:
 
     def _read_collection_page(self, cursor: str, length: int) -> dict[str, Json]:
         kind = self._metadata.type
-        mean = max(1, (self._metadata.size or 0) // max(1, length))
+        mean = max(1, (self._metadata.memory_bytes or 0) // max(1, length))
         if mean > DECODED_BYTES_MAX:
             return {"length": length, "note": "Its elements are too large to display."}
         count = max(1, min(_PAGE_ELEMENTS, PAGE_BYTES // mean))
@@ -144,7 +144,7 @@ class _ValueReader:
             rows, next_cursor = self._read_elements(cursor, count, length)
         except ReplyTooLargeError as failure:
             # Skip past this page, so that one huge element doesn't hide the rest of the value.
-            next_cursor = None if failure.cursor == "0" else failure.cursor
+            next_cursor = None if failure.next_scan_cursor == "0" else failure.next_scan_cursor
             if kind in ("list", "zset") and _parse_offset_cursor(cursor) + count < length:
                 next_cursor = str(_parse_offset_cursor(cursor) + count)
             note = f"This part of the value is not shown: {failure.text}."
@@ -170,7 +170,7 @@ class _ValueReader:
             data = data[:_BINARY_PAGE_BYTES]
         end = start + len(data)
         return {
-            **_text_and_version_json(
+            **_text_and_content_hash_json(
                 data, is_complete=not start and end >= length and not is_entry(data)
             ),
             "is_binary": not is_text,
@@ -249,7 +249,7 @@ class _ValueReader:
         kind = self._metadata.type
         name, length_field = _MODULE_INFO_COMMANDS[kind]
         info = _as_map(self._call(name))
-        length = maybe_number(info.get(length_field)) or 0
+        length = int_or_none(info.get(length_field)) or 0
         properties = [(_format_cell(field), _format_cell(each)) for field, each in info.items()]
         found: dict[str, Json] = {"length": length, "properties": properties}
         next_cursor = None
@@ -258,7 +258,7 @@ class _ValueReader:
                 rows, next_cursor = self._read_time_series_page(cursor)
             elif kind == "vectorset":
                 rows, next_cursor = self._read_vector_set_page(cursor)
-            elif kind == "TopK-TYPE" and (self._metadata.size or 0) <= DECODED_BYTES_MAX:
+            elif kind == "TopK-TYPE" and (self._metadata.memory_bytes or 0) <= DECODED_BYTES_MAX:
                 ranking = list(_as_map(self._call("TOPK.LIST", "WITHCOUNT")).items())
                 found["length"] = len(ranking)
                 rows = [(item, as_text(n).encode()) for item, n in ranking[:_PAGE_ELEMENTS]]
@@ -322,9 +322,7 @@ def _format_cell(reply: Reply) -> Json:
         ]
         return ", ".join(parts)[:_ELEMENT_BYTES_MAX]
     return (
-        escape_bytes(reply[:_ELEMENT_BYTES_MAX])
-        if isinstance(reply, bytes)
-        else maybe_number(reply)
+        escape_bytes(reply[:_ELEMENT_BYTES_MAX]) if isinstance(reply, bytes) else int_or_none(reply)
     )
 
 
@@ -382,7 +380,7 @@ def _pickle_summary(data: bytes) -> str | None:
         return None
 
 
-def _text_and_version_json(data: bytes, *, is_complete: bool) -> dict[str, Json]:
+def _text_and_content_hash_json(data: bytes, *, is_complete: bool) -> dict[str, Json]:
     text = escape_bytes(data[:PAGE_BYTES], _UNESCAPED_WHITESPACE)
     return {"text": text, "version": content_hash(data) if is_complete else None}
 
@@ -455,7 +453,7 @@ def _decode_cache_entry(data: bytes, ttl_ms: int | None) -> dict[str, Json]:
 def _to_json_compatible(value: object, depth: int = 0) -> Json:
     """Convert a decoded value to JSON-compatible types."""
     match value:
-        case dict() | list() | tuple() if depth > _DEPTH_MAX:
+        case dict() | list() | tuple() if depth > _NESTING_DEPTH_MAX:
             return "(nested too deeply)"
         case dict():
             return {

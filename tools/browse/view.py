@@ -18,7 +18,7 @@ from ..admin.screen import Json
 from ..common.web import json_response
 from .activity import ActivityMonitor
 from .compression import CompressionEstimate
-from .console import Console, ReadOnlyViewError, autocomplete_commands
+from .console import Console, ReadOnlyViewError, commands_for_autocomplete
 from .deletion import PatternDeletion
 from .keys import search_keys
 from .memory import MemorySample
@@ -32,7 +32,7 @@ _WRITE_UNLOCK_DURATION_S: Final = 15 * 60
 #: How long to sample per request. The page keeps polling, which gradually refines the estimate.
 _SAMPLING_TIME_PER_REQUEST_S: Final = 0.8
 
-_Body = Mapping[str, object]
+_RequestBody = Mapping[str, object]
 
 
 class DataView:
@@ -75,7 +75,7 @@ class DataView:
         # Use the wall clock, because the monotonic clock stops while a laptop is asleep.
         return max(0.0, self._unlocked_until_s - time.time())
 
-    def handle_request(self, name: str, body: _Body) -> Response:
+    def handle_request(self, name: str, body: _RequestBody) -> Response:
         """Handle `POST /data/NAME`. Raise HttpError if the request is malformed."""
         try:
             return json_response(200, self._dispatch(name, body))
@@ -86,19 +86,19 @@ class DataView:
             error = {"error": failure.text, "next": failure.hint, "is_locked": is_locked}
             return json_response(200, error)
 
-    def _dispatch(self, name: str, body: _Body) -> Json:
+    def _dispatch(self, name: str, body: _RequestBody) -> Json:
         match name, body:
             case "activity", _:
                 return {
                     **self.activity.current_activity(),
-                    **self._write_lock_json(),
+                    **self._read_only_state_json(),
                     "has_ring": self._serves_cluster_ring_page,
                 }
             case "memory", _:
                 if body.get("again"):
                     self.sample.restart()
                 if body.get("more"):
-                    self.sample.raise_target_key_count()
+                    self.sample.increase_target_key_count()
                 return self.sample.overview(
                     _SAMPLING_TIME_PER_REQUEST_S, self.activity.hot_or_slow_keys
                 )
@@ -116,7 +116,7 @@ class DataView:
             case "key", {"key": str(key), "cursor": str(cursor)} if cursor.isascii():
                 return read_key(self.nodes, unescape_bytes(key), self.sample.access_metric, cursor)
             case "commands", _:
-                return autocomplete_commands()
+                return commands_for_autocomplete()
             case "console", {"line": str(line)}:
                 return self._console.run(line)
             case "change", {"command": [_, _, *_] as args, "if": [*read], "version": str(version)}:
@@ -137,7 +137,7 @@ class DataView:
                 self._unlocked_until_s = (
                     time.time() + _WRITE_UNLOCK_DURATION_S if is_unlocking else 0
                 )
-                return self._write_lock_json()
+                return self._read_only_state_json()
             case "database", {"number": int(number)} if number >= 0:
                 old, new = (
                     self.nodes,
@@ -157,7 +157,7 @@ class DataView:
             raise AdminError("this preview is out of date", "close it and start again")
         return deletion
 
-    def _write_lock_json(self) -> dict[str, Json]:
+    def _read_only_state_json(self) -> dict[str, Json]:
         return {
             "unlocked_s": round(self._remaining_unlocked_s()),
             "may_unlock": self._may_unlock_writes,

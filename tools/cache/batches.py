@@ -10,8 +10,8 @@ from attrs import define, field
 from .entries import ABSENT
 from .errors import CacheError
 from .outages import is_outage
-from .outcome import SharedResult
 from .overload_protection import wait_without_permit
+from .shared_result import SharedResult
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -19,7 +19,7 @@ T = TypeVar("T")
 _BATCH_WAIT_S: Final = 0.005
 _BATCH_WAIT_ROUNDS_MAX: Final = 20
 #: Signals that the caller making the shared request was cancelled, so a waiter must take over.
-_CALLER_CANCELLED: Final = CacheError("the caller was cancelled")
+_CALLER_CANCELLED_ERROR: Final = CacheError("the caller was cancelled")
 
 
 async def map_concurrently(items: Iterable[K], find: Callable[[K], Awaitable[T]]) -> dict[K, T]:
@@ -61,33 +61,33 @@ class LoadBatcher:
         is_down: Callable[[Exception], bool] = is_outage,
     ) -> None:
         self._load_many = load
-        self._is_outage = is_down
-        self._open_batch: _Batch | None = None
+        self._is_outage_error = is_down
+        self._collecting_batch: _Batch | None = None
         #: Arguments that are being looked up in the cache and may still join the batch.
-        self._expected_arguments: set[object] = set()
+        self._arguments_being_looked_up: set[object] = set()
 
     async def look_up_while_batch_waits(
         self, argument: object, find: Callable[[object], Awaitable[T]]
     ) -> T:
         """Call `find(argument)`, making the current batch wait in case the value must be loaded."""
-        self._expected_arguments.add(argument)
+        self._arguments_being_looked_up.add(argument)
         try:
             return await find(argument)
         finally:
-            self._expected_arguments.discard(argument)
+            self._arguments_being_looked_up.discard(argument)
 
     async def load(self, argument: object) -> object:
         """Load one value as part of a batch. Return ABSENT if the loader omits it."""
-        self._expected_arguments.discard(argument)
-        batch = self._open_batch
+        self._arguments_being_looked_up.discard(argument)
+        batch = self._collecting_batch
         if batch is not None:
             batch.arguments.append(argument)
             await batch.done.wait()
         else:
-            batch = self._open_batch = _Batch(arguments=[argument])
+            batch = self._collecting_batch = _Batch(arguments=[argument])
             await self._run(batch)
         error = batch.error
-        if error is None or isinstance(error, CacheError) or self._is_outage(error):
+        if error is None or isinstance(error, CacheError) or self._is_outage_error(error):
             return batch.get().get(argument, ABSENT)
         # Another argument in the batch may have caused the error, so retry this one alone.
         found = await self._load_many([argument]) if len(batch.arguments) > 1 else batch.get()
@@ -98,10 +98,10 @@ class LoadBatcher:
             try:
                 for _ in range(_BATCH_WAIT_ROUNDS_MAX):
                     await anyio.sleep(_BATCH_WAIT_S)
-                    if not self._expected_arguments:
+                    if not self._arguments_being_looked_up:
                         break
             finally:
-                self._open_batch = None
+                self._collecting_batch = None
             batch.succeed(await self._load_many(batch.arguments))
         except Exception as failure:
             batch.fail(failure)
@@ -119,25 +119,25 @@ class RequestCoalescer(Generic[T]):
         """`on_share` is called for each caller that receives another caller's result."""
         self._on_result_shared = on_share
         #: An outcome is only created once a second caller joins, which makes most hits cheaper.
-        self._pending: dict[bytes, SharedResult[T] | None] = {}
+        self._pending_result_by_key: dict[bytes, SharedResult[T] | None] = {}
 
     async def call_or_join(self, key: bytes, function: Callable[[], Awaitable[T]]) -> T:
         """Call the function, or share the result of a call that is about to start."""
-        while key in self._pending:
-            shared = self._pending[key] or SharedResult(error=_CALLER_CANCELLED)
-            self._pending[key] = shared
+        while key in self._pending_result_by_key:
+            shared = self._pending_result_by_key[key] or SharedResult(error=_CALLER_CANCELLED_ERROR)
+            self._pending_result_by_key[key] = shared
             await wait_without_permit(shared.done.wait)
-            if shared.error is not _CALLER_CANCELLED:
+            if shared.error is not _CALLER_CANCELLED_ERROR:
                 self._on_result_shared()
                 return shared.get()
-        self._pending[key] = None
+        self._pending_result_by_key[key] = None
         try:
             await anyio.lowlevel.checkpoint()
         except BaseException:
-            if (joined := self._pending.pop(key)) is not None:
+            if (joined := self._pending_result_by_key.pop(key)) is not None:
                 joined.done.set()
             raise
-        if (joined := self._pending.pop(key)) is None:
+        if (joined := self._pending_result_by_key.pop(key)) is None:
             return await function()
         return await self._call_and_share(joined, function)
 

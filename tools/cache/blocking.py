@@ -42,8 +42,8 @@ from .callers import CallingThread, wrap_sync_function
 from .commit_hooks import OutboxFetcher, invalidate_on_model_commit
 from .entries import ABSENT
 from .errors import LOG, CacheError
-from .event_loops import RealClock, call_soon
-from .function import Cached, copy_function_metadata, reduce_by_name, shallow_copy
+from .event_loops import RealClock, call_soon_threadsafe
+from .function import Cached, copy_function_metadata, reduce_for_pickle, shallow_copy
 from .policy import Stats
 from .rate_limits import RateLimitResult
 from .reads import LookupResult, record_in_span
@@ -59,7 +59,7 @@ W = TypeVar("W", bound=Callable[[Any], None])
 X = TypeVar("X", bound=OutboxFetcher)
 
 
-class AsyncCache(Protocol):
+class AsyncCacheProtocol(Protocol):
     """The part of the `Cache` interface that `BlockingCache` uses."""
 
     @property
@@ -170,7 +170,7 @@ class BackgroundLoop:
         start = functools.partial(
             running.start_call_task, caller, functools.partial(function, *args)
         )
-        return cast("T", caller.call(running.trio_token, start))
+        return cast("T", caller.start_call_and_run_jobs(running.trio_token, start))
 
     def call_in_transaction(self, function: Callable[..., Awaitable[T]], *args: object) -> T:
         """Like `call`, but in a Django transaction, store loaded values only after the commit."""
@@ -182,13 +182,15 @@ class BackgroundLoop:
             # The commit has already succeeded, so closing the cache must not raise an error here.
             with suppress(CacheError):
                 if self._handles is running:
-                    self.call(transaction.commit)
+                    self.call(transaction.handle_commit)
 
         try:
             return self.call(function, *args, transaction=transaction)
         finally:
             if transaction.loads_awaiting_commit:
-                roll_back = functools.partial(call_soon, running.trio_token, transaction.roll_back)
+                roll_back = functools.partial(
+                    call_soon_threadsafe, running.trio_token, transaction.handle_rollback
+                )
                 after_commit(connections, commit, roll_back)
 
     def _start(self) -> _LoopHandles:
@@ -233,7 +235,7 @@ class BackgroundLoop:
             running, thread = self._handles, self._thread
             if running is not None and thread is not None:
                 # The portal's own methods refuse to be called from the task of another event loop.
-                call_soon(running.trio_token, running.stop)
+                call_soon_threadsafe(running.trio_token, running.stop)
                 thread.join()
 
     def discard_after_fork(self) -> None:
@@ -267,7 +269,7 @@ class BlockingCached(Generic[P, R]):
         #: runs or discards them.
         self._uncommitted_changes = WeakValueDictionary[tuple[int, str], Callable[[], object]]()
         #: Whether `_uncommitted_changes` is in use. This is faster to check.
-        self._tracks_changes = False
+        self._tracks_uncommitted_changes = False
         copy_function_metadata(self, function)
 
     @overload
@@ -289,7 +291,7 @@ class BlockingCached(Generic[P, R]):
         return bound
 
     def __reduce__(self) -> str | tuple[object, ...]:
-        return reduce_by_name(self, self._async_cached_function._bound_instance_args)
+        return reduce_for_pickle(self, self._async_cached_function._bound_instance_args)
 
     @property
     def __signature__(self) -> inspect.Signature:
@@ -299,7 +301,7 @@ class BlockingCached(Generic[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the cached value for these arguments, loading it if necessary."""
         if (copy := self._async_cached_function.local_copy(args, kwargs)) is not None and not (
-            self._tracks_changes and self._is_changed_in_transaction(args, kwargs)
+            self._tracks_uncommitted_changes and self._is_changed_in_transaction(args, kwargs)
         ):
             value: R = copy.value
             return value
@@ -325,14 +327,14 @@ class BlockingCached(Generic[P, R]):
         """Return whether this thread's transaction has changed the value for these arguments."""
         if not self._uncommitted_changes:
             return False
-        key = self._async_cached_function._make_call(args, kwargs).key.decode()
+        key = self._async_cached_function._build_key_and_args(args, kwargs).key.decode()
         return (threading.get_ident(), key) in self._uncommitted_changes and bool(
             connections_in_transaction()
         )
 
-    def _record_change(self, argument: object, hook: Callable[[], object]) -> None:
-        key = self._async_cached_function._make_call((argument,), {}).key.decode()
-        self._tracks_changes = True
+    def _record_uncommitted_change(self, argument: object, hook: Callable[[], object]) -> None:
+        key = self._async_cached_function._build_key_and_args((argument,), {}).key.decode()
+        self._tracks_uncommitted_changes = True
         # An earlier hook outlives a later one, which a savepoint may discard.
         self._uncommitted_changes.setdefault((threading.get_ident(), key), hook)
 
@@ -408,13 +410,13 @@ class BlockingCached(Generic[P, R]):
         self, model: type[Any], id_of: Callable[[Any], object] = attrgetter("id")
     ) -> None:
         """Invalidate a value after each SQLAlchemy or Django commit that changes its row."""
-        invalidate_on_model_commit(model, self.invalidate, id_of, self._record_change)
+        invalidate_on_model_commit(model, self.invalidate, id_of, self._record_uncommitted_change)
 
     def set(self, argument: object, value: R) -> None:
         """Store a new value for all processes; see `Cached.set`."""
         cached = self._async_cached_function
         if (
-            cached._write_function is None
+            cached._database_writer is None
             or cached._write_behind is not None
             or not (connections := connections_in_transaction())
         ):
@@ -428,8 +430,8 @@ class BlockingCached(Generic[P, R]):
             except CacheError as failure:
                 LOG.warning("invalidation after a write failed: %s", failure)
 
-        self._loop.call(cached._write_function, {argument: None if value is ABSENT else value})
-        self._record_change(argument, invalidate)
+        self._loop.call(cached._database_writer, {argument: None if value is ABSENT else value})
+        self._record_uncommitted_change(argument, invalidate)
         # Django doesn't report the commit of a transaction that is managed manually.
         invalidate()
         after_commit(connections, invalidate, lambda: None)
@@ -461,7 +463,7 @@ class BlockingProxy:
 class BlockingCache:
     """The synchronous versions of the async methods of `Cache`, available as `cache.blocking`."""
 
-    def __init__(self, cache: AsyncCache, loop: BackgroundLoop) -> None:
+    def __init__(self, cache: AsyncCacheProtocol, loop: BackgroundLoop) -> None:
         self._cache = cache
         self._loop = loop
 

@@ -144,11 +144,11 @@ class Cache:
         Every call then runs its function, and `get` finds nothing. Invalidations and `set` still
         reach the servers, since other processes may be using them.
         """
-        return self._cache_state.options.shared_state.is_cache_enabled
+        return self._cache_state.options.cross_loop_state.is_cache_enabled
 
     @enabled.setter
     def enabled(self, value: bool) -> None:
-        self._cache_state.options.shared_state.is_cache_enabled = value
+        self._cache_state.options.cross_loop_state.is_cache_enabled = value
 
     def __enter__(self) -> "Cache":
         return self
@@ -159,7 +159,7 @@ class Cache:
     def close(self) -> None:
         """Flush and close the connections of synchronous calls. The next call reopens them."""
         self._loop.stop()
-        self._cache_state.options.shared_state.discard_memory_server()
+        self._cache_state.options.cross_loop_state.discard_memory_server()
 
     async def __aenter__(self) -> "Cache":
         await self._cache_state.__aenter__()
@@ -177,7 +177,7 @@ class Cache:
             if self._loop.is_running:
                 with anyio.CancelScope(shield=True):
                     await anyio.to_thread.run_sync(self._loop.stop)
-            self._cache_state.options.shared_state.discard_memory_server()
+            self._cache_state.options.cross_loop_state.discard_memory_server()
 
     @overload
     def of(  # type: ignore[overload-overlap]

@@ -19,9 +19,9 @@ from .errors import LOG, CacheError
 from .event_loops import (
     DeferredTaskSpawner,
     EventLoop,
-    call_soon,
+    call_soon_threadsafe,
     current_loop,
-    is_closed,
+    is_loop_closed,
     start_detached_task,
 )
 from .single_flight import InFlightLoads
@@ -44,8 +44,8 @@ class BackgroundService(Protocol):
 class _LoopState:
     """The state of a cache in one event loop."""
 
-    connection_tasks: DeferredTaskSpawner
-    tasks: DeferredTaskSpawner
+    connection_task_spawner: DeferredTaskSpawner
+    background_task_spawner: DeferredTaskSpawner
     store: Store
     in_flight_loads: InFlightLoads
     #: Whether the cache was opened with `async with`.
@@ -64,8 +64,8 @@ class _LoopState:
         # These tasks stop before the connections, which they may still need to release a lock.
         tasks = await self.exit_stack.enter_async_context(anyio.create_task_group())
         self.exit_stack.callback(tasks.cancel_scope.cancel)
-        self.connection_tasks.attach(connections)
-        self.tasks.attach(tasks)
+        self.connection_task_spawner.attach(connections)
+        self.background_task_spawner.attach(tasks)
 
 
 class CacheState:
@@ -90,7 +90,7 @@ class CacheState:
         )
 
     def _create_loop_state(self, loop: EventLoop, *, is_scoped: bool) -> _LoopState:
-        for ended in filter(is_closed, list(self._loop_states)):
+        for ended in filter(is_loop_closed, list(self._loop_states)):
             if (left := self._loop_states.pop(ended, None)) is not None:
                 left.store.discard_after_loop_end()
         connections, tasks = DeferredTaskSpawner(), DeferredTaskSpawner()
@@ -122,9 +122,9 @@ class CacheState:
             if isinstance(error, anyio.get_cancelled_exc_class()):
                 raise error
             if error is None:
-                await self._flush()
+                await self._flush_services()
 
-    async def _flush(self) -> None:
+    async def _flush_services(self) -> None:
         for service in self._services:
             try:
                 await service.flush()
@@ -135,13 +135,13 @@ class CacheState:
         """Register a service to run whenever the cache is open."""
         self._services.append(service)
         for loop, state in list(self._loop_states.items()):
-            call_soon(loop, partial(self._start_service, loop, state, service))
+            call_soon_threadsafe(loop, partial(self._start_service, loop, state, service))
 
     def _start_service(
         self, loop: EventLoop, state: _LoopState, service: BackgroundService
     ) -> None:
         if self._loop_states.get(loop) is state:
-            state.tasks.start_soon(service.run)
+            state.background_task_spawner.start_soon(service.run)
 
     def _remove_loop_state(self, loop: EventLoop, before: _LoopState | None) -> None:
         self._loop_states.pop(loop, None)
@@ -167,7 +167,7 @@ class CacheState:
         self, function: Callable[[], Coroutine[object, object, None]]
     ) -> None:
         """Run a function in a background task. The function must not raise."""
-        self._get_or_create_loop_state().tasks.start_soon(function)
+        self._get_or_create_loop_state().background_task_spawner.start_soon(function)
 
     def _get_or_create_loop_state(self) -> _LoopState:
         loop = current_loop()

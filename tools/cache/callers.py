@@ -21,8 +21,8 @@ from trio import RunFinishedError
 from trio.lowlevel import TrioToken
 
 from .errors import CacheError
-from .event_loops import EventLoop, call_soon, current_loop
-from .outcome import SharedResult
+from .event_loops import EventLoop, call_soon_threadsafe, current_loop
+from .shared_result import SharedResult
 from .transactions import Transaction
 
 P = ParamSpec("P")
@@ -51,7 +51,7 @@ class _Job(SharedResult[object]):
             self.fail(failure)
         finally:
             _WAITING_TASK_CONTEXT.reset(before)
-            call_soon(self._loop, self.done.set)
+            call_soon_threadsafe(self._loop, self.done.set)
 
     def run_in_worker(self) -> None:
         # Django keeps the language and time zone in asgiref's context variables, which other
@@ -111,7 +111,7 @@ class CallingThread:
         """Drop a finished job, whose context refers to this object and would keep it alive."""
         self._unfinished_jobs.discard(job)
 
-    def call(self, loop: TrioToken, start: Callable[[], None]) -> Any:
+    def start_call_and_run_jobs(self, loop: TrioToken, start: Callable[[], None]) -> Any:
         """Start the call in the loop, run its jobs in this thread, and return its result."""
         try:
             try:
@@ -122,7 +122,7 @@ class CallingThread:
                 job.run()
         except BaseException:
             # A signal handler can raise anywhere. The load must not wait for this thread forever.
-            call_soon(loop, self._stop_waiting)
+            call_soon_threadsafe(loop, self._stop_waiting)
             raise
         if self._error is not None:
             raise self._error

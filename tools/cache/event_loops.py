@@ -70,18 +70,18 @@ def current_loop() -> EventLoop:
     return asyncio.get_running_loop()
 
 
-def maybe_proactor() -> Proactor | None:
+def current_loop_if_proactor() -> Proactor | None:
     """Return the running event loop if it is a `Proactor`."""
     loop = current_loop()
     return loop if isinstance(loop, Proactor) else None
 
 
-def is_closed(loop: EventLoop) -> bool:
+def is_loop_closed(loop: EventLoop) -> bool:
     """Return whether a loop was closed. Unlike asyncio, trio always ends its tasks before that."""
     return isinstance(loop, asyncio.AbstractEventLoop) and loop.is_closed()
 
 
-def call_soon(loop: EventLoop, function: Callable[[], object]) -> None:
+def call_soon_threadsafe(loop: EventLoop, function: Callable[[], object]) -> None:
     """Call a function in a loop, from any thread. Do nothing if the loop has ended."""
     with suppress(RuntimeError):
         if isinstance(loop, asyncio.AbstractEventLoop):
@@ -94,7 +94,7 @@ def start_detached_task(function: Callable[[], Coroutine[Any, Any, None]]) -> No
     """Start a task that is cancelled when the running loop ends. The function must not raise."""
     loop = current_loop()
     if isinstance(loop, asyncio.AbstractEventLoop):
-        for ended in filter(is_closed, list(_DETACHED_TASKS)):
+        for ended in filter(is_loop_closed, list(_DETACHED_TASKS)):
             _DETACHED_TASKS.pop(ended, None)
         _DETACHED_TASKS.setdefault(loop, set()).add(loop.create_task(function(), context=Context()))
     else:

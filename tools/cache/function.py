@@ -20,7 +20,7 @@ import msgspec
 from attrs import evolve
 
 from ...node.platforms.clocks import monotonic
-from ...node.sources.durations import Duration, duration_to_ms, ttl_function
+from ...node.sources.durations import Duration, duration_to_ms, make_ttl_ms_getter
 from .batches import RequestCoalescer, map_concurrently
 from .cache_state import CacheState, LoopLocal
 from .callers import current_caller, current_transaction, use_worker_threads
@@ -30,7 +30,7 @@ from .errors import LOG, CacheError, LoadFailedError, LoadTimeoutError, Unavaila
 from .id_filter import IdFilter, make_filter_loader
 from .keys import ArgumentBinder, KeyTemplate, default_template, escape_glob
 from .leases import Lease
-from .loaders import Call, Loader
+from .loaders import CallKeyAndArgs, Loader
 from .overload_protection import wait_without_permit
 from .policy import CachePolicy, Stats
 from .reads import LookupResult, ReadState, describe_hit, record_in_span
@@ -71,7 +71,7 @@ def shallow_copy(wrapper: S) -> S:
     return copy
 
 
-def reduce_by_name(wrapper: Any, instance: tuple[object, ...]) -> str | tuple[object, ...]:
+def reduce_for_pickle(wrapper: Any, instance: tuple[object, ...]) -> str | tuple[object, ...]:
     """Return the result of `__reduce__` that pickles a wrapper like a function or a method."""
     return (getattr, (*instance, wrapper.__name__)) if instance else str(wrapper.__qualname__)
 
@@ -102,7 +102,7 @@ class Cached(Generic[P, R]):
             default_template(function, names) if template is None else KeyTemplate(template, names)
         )
         template = self._key_template.text
-        self._shared_state = open_cache.options.shared_state
+        self._cross_loop_state = open_cache.options.cross_loop_state
         unused = names.keys() - self._key_template.argument_names
         #: The instance that a method is bound to. Instances share values unless the key uses
         #: `self`.
@@ -134,7 +134,7 @@ class Cached(Generic[P, R]):
         self._coalescer = LoopLocal(
             open_cache, lambda: RequestCoalescer[LookupResult](self._count_coalesced_call)
         )
-        self._write_function: DatabaseWriter | None = None
+        self._database_writer: DatabaseWriter | None = None
         self._write_behind: WriteBehindQueue | None = None
         self._id_filter: IdFilter | None = None
         copy_function_metadata(self, function)
@@ -159,7 +159,7 @@ class Cached(Generic[P, R]):
         return bound
 
     def __reduce__(self) -> str | tuple[object, ...]:
-        return reduce_by_name(self, self._bound_instance_args)
+        return reduce_for_pickle(self, self._bound_instance_args)
 
     # --- public API -------------------------------------------------------------------------------
 
@@ -206,7 +206,7 @@ class Cached(Generic[P, R]):
         Calls that start after this method returns never receive the old value, even if a load is
         currently in progress.
         """
-        call = self._make_call(args, kwargs)
+        call = self._build_key_and_args(args, kwargs)
         if self._id_filter is not None:
             await self._id_filter.add(*call.args_by_name.values())
         await self._cache_state.store.invalidate(call.key)
@@ -236,7 +236,7 @@ class Cached(Generic[P, R]):
         The function takes a list of arguments and returns a mapping of arguments to values.
         Arguments that it omits are treated as `ABSENT`.
         """
-        self._check_one_argument("load_many")
+        self._require_single_parameter("load_many")
         self._loader.load_many = function
         return function
 
@@ -249,7 +249,7 @@ class Cached(Generic[P, R]):
         function once per `every` to rebuild the filter. Call `invalidate` when you create a row, so
         that its ID is accepted in the meantime.
         """
-        self._check_one_argument("valid_ids")
+        self._require_single_parameter("valid_ids")
 
         def decorate(load: Callable[[], Awaitable[Iterable[object]]]) -> IdFilter:
             name, every_ms = (
@@ -258,8 +258,8 @@ class Cached(Generic[P, R]):
             )
             policy = evolve(
                 self._policy,
-                ttl_ms_of=ttl_function(every),
-                stale_ms=every_ms,
+                ttl_ms_for_value=make_ttl_ms_getter(every),
+                stale_window_ms=every_ms,
                 hard_timeout_ms=every_ms,
                 is_not_found_error=lambda error: False,
             )
@@ -292,10 +292,10 @@ class Cached(Generic[P, R]):
         replicas: the number of replicas that must acknowledge a change before `set` returns.
             Defaults to the number that the cache's `write_quorum` requires.
         """
-        self._check_one_argument("writer")
+        self._require_single_parameter("writer")
 
         def decorate(function: W) -> W:
-            self._write_function = function
+            self._database_writer = function
             if behind is not None:
                 (id_type,) = self._argument_binder.types_by_parameter.values()
                 self._write_behind = WriteBehindQueue(
@@ -323,7 +323,7 @@ class Cached(Generic[P, R]):
         `set` after the commit. If the same row may be changed concurrently, use `invalidate`
         instead.
         """
-        call = self._make_call((argument,), {})
+        call = self._build_key_and_args((argument,), {})
         if self._id_filter is not None:
             await self._id_filter.add(argument)
         if self._write_behind is not None:
@@ -345,7 +345,7 @@ class Cached(Generic[P, R]):
         if self._write_behind is not None:
             await self._write_behind.flush()
 
-    def _check_one_argument(self, feature: str) -> None:
+    def _require_single_parameter(self, feature: str) -> None:
         if self._argument_binder.is_method:
             raise TypeError(f"{self.__name__} is a method: {feature} requires a plain function")
         if len(self._argument_binder.types_by_parameter) != 1:
@@ -353,7 +353,7 @@ class Cached(Generic[P, R]):
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Return the cache key for these arguments."""
-        return self._make_call(args, kwargs).key.decode()
+        return self._build_key_and_args(args, kwargs).key.decode()
 
     # --- read path --------------------------------------------------------------------------------
 
@@ -361,21 +361,21 @@ class Cached(Generic[P, R]):
         self, args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> LocalCopy | None:
         """Return the local copy if there is a valid one. Safe to call from any thread."""
-        if self._local_copies is None or kwargs or not self._shared_state.is_cache_enabled:
+        if self._local_copies is None or kwargs or not self._cross_loop_state.is_cache_enabled:
             return None
         try:
             copy = self._local_copies.find(
-                self._make_call(args, {}).key if self._argument_binder.is_method else args
+                self._build_key_and_args(args, {}).key if self._argument_binder.is_method else args
             )
         except TypeError:
-            copy = self._local_copies.find(self._make_call(args, {}).key)
+            copy = self._local_copies.find(self._build_key_and_args(args, {}).key)
         if copy is None and any(map(_is_hashed_by_identity, args)):
-            copy = self._local_copies.find(self._make_call(args, {}).key)
+            copy = self._local_copies.find(self._build_key_and_args(args, {}).key)
         if copy is not None:
             self.stats.local_hits += 1
         return copy
 
-    def _local_copy_key(self, call: Call) -> Hashable:
+    def _local_copy_key(self, call: CallKeyAndArgs) -> Hashable:
         """Return the lookup key of a local copy.
 
         Methods use the cache key, because their instance may be mutable or unhashable. So do
@@ -388,7 +388,9 @@ class Cached(Generic[P, R]):
         is_mutable = self._argument_binder.is_method or any(map(_is_hashed_by_identity, call.args))
         return call.key if is_mutable else call.args
 
-    def _make_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Call:
+    def _build_key_and_args(
+        self, args: tuple[object, ...], kwargs: Mapping[str, object]
+    ) -> CallKeyAndArgs:
         args = (*self._bound_instance_args, *args)
         values = self._argument_binder.bind(args, kwargs)
         name = self._key_template.render(values)
@@ -398,7 +400,7 @@ class Cached(Generic[P, R]):
             if self._write_behind is None
             else self._write_behind.key_in_queue_slot(name)
         )
-        return Call(key, args, kwargs, values)
+        return CallKeyAndArgs(key, args, kwargs, values)
 
     def _count_coalesced_call(self) -> None:
         self.stats.coalesced += 1
@@ -406,9 +408,9 @@ class Cached(Generic[P, R]):
     async def _get_or_load(
         self, args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> LookupResult:
-        if not self._shared_state.is_cache_enabled:
+        if not self._cross_loop_state.is_cache_enabled:
             return await self._load_without_cache(args, kwargs)
-        call = self._make_call(args, kwargs)
+        call = self._build_key_and_args(args, kwargs)
         reject_recursive_load(call.key)
         if current_caller() is not None:
             # Each thread has its own transaction and timeout.
@@ -423,12 +425,12 @@ class Cached(Generic[P, R]):
     ) -> LookupResult:
         """Call the loader directly, without even building a key."""
         args = (*self._bound_instance_args, *args)
-        call = Call(b"", args, kwargs, self._argument_binder.bind(args, kwargs))
+        call = CallKeyAndArgs(b"", args, kwargs, self._argument_binder.bind(args, kwargs))
         return LookupResult(
             await self._loader.load_value(call), "loaded without the cache, which is disabled"
         )
 
-    async def _read_or_load_with_timeout(self, call: Call) -> LookupResult:
+    async def _read_or_load_with_timeout(self, call: CallKeyAndArgs) -> LookupResult:
         with anyio.move_on_after(self._policy.hard_timeout_ms / 1000) as timeout:
             if (caller := current_caller()) is not None:
                 caller.timeout_scopes.append(timeout)
@@ -445,7 +447,7 @@ class Cached(Generic[P, R]):
                 load = partial(
                     self._cache_state.in_flight_loads.load_without_lease,
                     call.key,
-                    self._make_load_function(call),
+                    self._make_load_callbacks(call),
                 )
                 flight = await wait_without_permit(load)
                 return LookupResult(flight.get(), "loaded without the cache, which is unavailable")
@@ -455,10 +457,10 @@ class Cached(Generic[P, R]):
 
     async def _get_if_cached(self, argument: object) -> LookupResult | None:
         """Return the value for a one-argument call if it doesn't have to be loaded."""
-        call = self._make_call((argument,), {})
+        call = self._build_key_and_args((argument,), {})
         if (copy := self.local_copy((argument,), {})) is not None:
             return LookupResult(copy.value, "local copy", is_hit=True)
-        if self._shared_state.is_cache_enabled and self._local_copies is None:
+        if self._cross_loop_state.is_cache_enabled and self._local_copies is None:
             with suppress(UnavailableError):
                 store = self._cache_state.store
                 entry = await store.quorum_read(call.key) or await store.read(call.key)
@@ -468,7 +470,7 @@ class Cached(Generic[P, R]):
                     )
         return None
 
-    async def _read_or_load(self, call: Call) -> LookupResult:
+    async def _read_or_load(self, call: CallKeyAndArgs) -> LookupResult:
         """Read the key until the server returns a usable value or grants a lease to load it."""
         store = self._cache_state.store
         may_cache_locally = self._local_copies is not None and not call.kwargs
@@ -481,7 +483,7 @@ class Cached(Generic[P, R]):
             reading = ReadState(entry is None and may_cache_locally and is_hot)
             if entry is None:
                 if reading.may_cache_locally:
-                    reading.watches.append(store.key_watches.watch_key(call.key))
+                    reading.key_watches.append(store.key_watches.watch_key(call.key))
                 entry = await store.read(call.key, is_tracked=reading.may_cache_locally)
                 if entry is not None and entry.is_hot and may_cache_locally and not is_hot:
                     # Read the key again with tracking, so that the server reports changes to it.
@@ -518,12 +520,12 @@ class Cached(Generic[P, R]):
             entry = None
 
     async def _maybe_serve_entry(
-        self, call: Call, entry: Entry, reading: ReadState
+        self, call: CallKeyAndArgs, entry: Entry, reading: ReadState
     ) -> LookupResult | None:
         """Return the entry's value, or None if its tags were invalidated or it can't be decoded."""
         for tag, generation in entry.body.tags.items():
             if reading.may_cache_locally:
-                reading.watches.append(
+                reading.key_watches.append(
                     self._cache_state.store.key_watches.watch_key(
                         self._cache_state.options.tag_key(tag)
                     )
@@ -554,7 +556,7 @@ class Cached(Generic[P, R]):
         )
 
     async def _serve_fresh(
-        self, call: Call, entry: Entry, value: object, reading: ReadState
+        self, call: CallKeyAndArgs, entry: Entry, value: object, reading: ReadState
     ) -> LookupResult:
         self.stats.hits += 1
         state = "refresh in progress" if entry.is_leased else ""
@@ -565,11 +567,13 @@ class Cached(Generic[P, R]):
             self._cache_state.start_background_task(partial(self._refresh, call, entry))
         if self._local_copies is not None and reading.may_cache_locally:
             fresh_s = entry.remaining_fresh_ms / 1000
-            self._local_copies.store(self._local_copy_key(call), value, fresh_s, reading.watches)
+            self._local_copies.store(
+                self._local_copy_key(call), value, fresh_s, reading.key_watches
+            )
         return LookupResult(value, describe_hit("fresh", entry, state), is_hit=True)
 
     async def _serve_stale(
-        self, call: Call, entry: Entry, value: object, reading: ReadState
+        self, call: CallKeyAndArgs, entry: Entry, value: object, reading: ReadState
     ) -> LookupResult:
         state = "refresh in progress"
         with use_worker_threads():
@@ -588,7 +592,9 @@ class Cached(Generic[P, R]):
         if self._local_copies is not None and reading.may_cache_locally:
             # A successful refresh invalidates this copy. A failed one is retried after the pause.
             pause_s = self._policy.retry_delay_ms / 1000
-            self._local_copies.store(self._local_copy_key(call), value, pause_s, reading.watches)
+            self._local_copies.store(
+                self._local_copy_key(call), value, pause_s, reading.key_watches
+            )
         self.stats.stale_hits += 1
         oldest_s = max(self.stats.oldest_stale_s, entry.age_ms / 1000)
         self.stats.oldest_stale_s = oldest_s
@@ -596,7 +602,7 @@ class Cached(Generic[P, R]):
 
     # --- loading ------------------------------------------------------------------------------
 
-    async def _refresh(self, call: Call, entry: Entry | None) -> None:
+    async def _refresh(self, call: CallKeyAndArgs, entry: Entry | None) -> None:
         try:
             with use_worker_threads():
                 await self._try_start_load(call, entry, is_refresh=entry is not None)
@@ -604,7 +610,7 @@ class Cached(Generic[P, R]):
             LOG.warning("failed to refresh %s: %s", call.key.decode(), failure)
 
     async def _load_in_transaction(
-        self, transaction: Transaction, call: Call, lease: Lease | None
+        self, transaction: Transaction, call: CallKeyAndArgs, lease: Lease | None
     ) -> LookupResult:
         context = copy_context()
 
@@ -617,19 +623,19 @@ class Cached(Generic[P, R]):
 
         flights = self._cache_state.in_flight_loads
         flight = await flights.load_in_transaction(
-            lease, call.key, self._make_load_function(call), transaction, repeat
+            lease, call.key, self._make_load_callbacks(call), transaction, repeat
         )
         return LookupResult(flight.get(), "loaded in a transaction")
 
-    async def _write_through(self, call: Call, argument: object, value: object) -> None:
+    async def _write_through(self, call: CallKeyAndArgs, argument: object, value: object) -> None:
         """Write to the database, then update the cache.
 
         If another caller holds the lease or changes the key, invalidate it instead.
         """
 
         async def write() -> object:
-            if self._write_function is not None:
-                await self._write_function({argument: None if value is ABSENT else value})
+            if self._database_writer is not None:
+                await self._database_writer({argument: None if value is ABSENT else value})
             return value
 
         store = self._cache_state.store
@@ -637,7 +643,7 @@ class Cached(Generic[P, R]):
         try:
             entry = await store.read(call.key)
             if entry is None or not entry.is_leased:
-                load = self._loader.make_load_function(call, write)
+                load = self._loader.make_load_callbacks(call, write)
                 flight = await self._try_start_load(
                     call, entry, is_refresh=entry is not None, load=load
                 )
@@ -654,7 +660,7 @@ class Cached(Generic[P, R]):
 
     async def _try_start_load(
         self,
-        call: Call,
+        call: CallKeyAndArgs,
         entry: Entry | None,
         *,
         is_refresh: bool,
@@ -666,12 +672,12 @@ class Cached(Generic[P, R]):
             None
             if lease is None
             else self._cache_state.in_flight_loads.start(
-                lease, load or self._make_load_function(call)
+                lease, load or self._make_load_callbacks(call)
             )
         )
 
     async def _try_acquire_lease(
-        self, call: Call, entry: Entry | None, *, is_refresh: bool
+        self, call: CallKeyAndArgs, entry: Entry | None, *, is_refresh: bool
     ) -> Lease | None:
         store = self._cache_state.store
         leases = store.lease_commands
@@ -690,9 +696,9 @@ class Cached(Generic[P, R]):
                 raise
         return lease if leases.is_success_reply(reply) else None
 
-    def _make_load_function(self, call: Call) -> LoadCallbacks:
+    def _make_load_callbacks(self, call: CallKeyAndArgs) -> LoadCallbacks:
         run: Callable[[], Awaitable[object]] = partial(self._loader.load_value, call)
         if self._write_behind is not None:
             (argument,) = call.args_by_name.values()
             run = partial(self._write_behind.queued_value_or_load, call.key, argument, run)
-        return self._loader.make_load_function(call, run)
+        return self._loader.make_load_callbacks(call, run)

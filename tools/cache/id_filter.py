@@ -67,7 +67,7 @@ class IdFilter:
 
     cache_state: CacheState
     #: A cached function that returns the time at which the build started, and the filter.
-    load_filter: Callable[[], Awaitable[tuple[float, bytes]]]
+    filter_loader: Callable[[], Awaitable[tuple[float, bytes]]]
     #: The key of the sorted set of recently added IDs.
     recent_ids_key: bytes
     #: How often the filter is rebuilt.
@@ -89,7 +89,7 @@ class IdFilter:
         """Refresh the filter periodically while the cache is open."""
         while True:
             try:
-                self._build_started_at, self._bits = await self.load_filter()
+                self._build_started_at, self._bits = await self.filter_loader()
                 # The new filter contains most of the recent IDs.
                 self._recent_ids_watch, self._recent_ids, self._recent_ids_valid_until = (
                     None,

@@ -20,27 +20,27 @@ _FIRST_MONDAY_MS: Final = 4 * 86_400_000
 class Counter:
     """A distributed counter, as returned by `cache.counter("views", parts=16)`."""
 
-    _open_cache: CacheState
+    _cache_state: CacheState
     name: str
     parts: int
 
     async def add(self, item: object = "", count: int = 1) -> None:
         """Add `count` to an item's counter."""
         key = self._key(item, random.randrange(self.parts))
-        await self._open_cache.store.call(key, NonIdempotentCommand(["INCRBY", key, count]))
+        await self._cache_state.store.call(key, NonIdempotentCommand(["INCRBY", key, count]))
 
     async def get(self, item: object = "") -> int:
         """Return an item's count, summed over all parts."""
 
         async def ask(part: int) -> int:
             key = self._key(item, part)
-            reply = await self._open_cache.store.call(key, ["GET", key])
+            reply = await self._cache_state.store.call(key, ["GET", key])
             return int(reply) if isinstance(reply, bytes) else 0
 
         return sum((await map_concurrently(range(self.parts), ask)).values())
 
     def _key(self, item: object, part: int) -> bytes:
-        return self._open_cache.options.key(f"counter:{self.name}:{part}:{item}")
+        return self._cache_state.options.key(f"counter:{self.name}:{part}:{item}")
 
 
 @frozen
@@ -56,17 +56,17 @@ class LeaderboardEntry:
 class Leaderboard:
     """A leaderboard, as returned by `cache.leaderboard("chess", reset_every="1w")`."""
 
-    _open_cache: CacheState
+    _cache_state: CacheState
     name: str
     period_ms: int | None
 
     async def set(self, member: object, score: float) -> None:
         """Set a member's score."""
-        await self._write_and_expire(["ZADD", self._key(), repr(float(score)), str(member)])
+        await self._write_and_set_expiry(["ZADD", self._key(), repr(float(score)), str(member)])
 
     async def add(self, member: object, points: float = 1) -> None:
         """Add points to a member's score."""
-        await self._write_and_expire(
+        await self._write_and_set_expiry(
             NonIdempotentCommand(["ZINCRBY", self._key(), repr(float(points)), str(member)])
         )
 
@@ -107,19 +107,19 @@ class Leaderboard:
             entries.append(LeaderboardEntry(rank, member, score))
         return entries
 
-    async def _write_and_expire(self, command: Command) -> None:
+    async def _write_and_set_expiry(self, command: Command) -> None:
         await self._call(command)
         if self.period_ms is not None:
             # Keep the leaderboard for a while after its period ends, to allow announcing winners.
             await self._call(["PEXPIRE", command[1], 2 * self.period_ms])
 
     async def _call(self, command: Command) -> Reply:
-        return await self._open_cache.store.call(self._key(), command)
+        return await self._cache_state.store.call(self._key(), command)
 
     def _key(self) -> bytes:
         if self.period_ms is None:
-            return self._open_cache.options.key(f"board:{self.name}")
+            return self._cache_state.options.key(f"board:{self.name}")
         if not self.period_ms:
             raise CacheError("the period of a leaderboard (`every`) must be greater than 0")
         number = (round(time.time() * 1000) - _FIRST_MONDAY_MS) // self.period_ms
-        return self._open_cache.options.key(f"board:{self.name}:{number}")
+        return self._cache_state.options.key(f"board:{self.name}:{number}")

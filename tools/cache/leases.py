@@ -50,17 +50,17 @@ class Lease:
     expected_value_prefix: bytes
     duration_ms: int
     #: The entry that is being refreshed; None if there was none.
-    refreshed_entry: Entry | None
+    entry_being_refreshed: Entry | None
 
 
 class LeaseCommandBuilder(Protocol):
     """Builds the commands that acquire, renew and release leases."""
 
-    def read_commands(self, key: bytes) -> Sequence[Command]:
+    def read_entry_commands(self, key: bytes) -> Sequence[Command]:
         """Return the commands that read a key."""
 
     def parse_entry_untrusted(self, replies: Sequence[Reply]) -> Entry | None:
-        """Parse the replies to `read_commands`, returning None if the key doesn't exist.
+        """Parse the replies to `read_entry_commands`, returning None if the key doesn't exist.
 
         Raise ValueError if the value wasn't written by this library.
         """
@@ -92,7 +92,7 @@ class LeaseCommandBuilder(Protocol):
 class NativeLeaseCommands:
     """Native leases, using Clustrio's LEASE command."""
 
-    def read_commands(self, key: bytes) -> Sequence[Command]:
+    def read_entry_commands(self, key: bytes) -> Sequence[Command]:
         """Return the command that reads a key and its current lease."""
         return [["LEASE", "GET", key]]
 
@@ -135,7 +135,7 @@ class NativeLeaseCommands:
         self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
     ) -> Command:
         """Return the command that records a failed load and blocks new loads for `pause_ms`."""
-        if lease.refreshed_entry is None:
+        if lease.entry_being_refreshed is None:
             return self.store_value_command(lease, value, pause_ms)
         return ["LEASE", "KEEP", lease.key, lease.token, pause_ms]
 
@@ -147,7 +147,7 @@ class NativeLeaseCommands:
 class ScriptLeaseCommands:
     """Leases for other servers, implemented with SET NX and a Lua script."""
 
-    def read_commands(self, key: bytes) -> Sequence[Command]:
+    def read_entry_commands(self, key: bytes) -> Sequence[Command]:
         """Return the commands that read a key and its TTL."""
         return [["GET", key], ["PTTL", key]]
 
@@ -178,11 +178,11 @@ class ScriptLeaseCommands:
 
     def renew_command(self, lease: Lease, elapsed_ms: int) -> Command:
         """Return the command that renews a lease granted `elapsed_ms` ago."""
-        if lease.refreshed_entry is None:
+        if lease.entry_being_refreshed is None:
             return run_if_unchanged_command(
                 lease.key, lease.expected_value_prefix, "PEXPIRE", lease.duration_ms
             )
-        return self._extend_refresh_lease(lease, elapsed_ms, lease.duration_ms)
+        return self._extend_refresh_lease_command(lease, elapsed_ms, lease.duration_ms)
 
     def store_value_command(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
         """Return the command that stores the value and releases the lease."""
@@ -194,20 +194,22 @@ class ScriptLeaseCommands:
         self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
     ) -> Command:
         """Return the command that records a failed load and blocks new loads for `pause_ms`."""
-        if lease.refreshed_entry is None:
+        if lease.entry_being_refreshed is None:
             return run_if_unchanged_command(
                 lease.key, lease.expected_value_prefix, "SET", value, "PX", pause_ms
             )
-        return self._extend_refresh_lease(lease, elapsed_ms, pause_ms)
+        return self._extend_refresh_lease_command(lease, elapsed_ms, pause_ms)
 
     def is_success_reply(self, reply: Reply) -> bool:
         """Return whether a command succeeded."""
         return reply in (1, b"OK")
 
-    def _extend_refresh_lease(self, lease: Lease, elapsed_ms: int, duration_ms: int) -> Command:
-        assert lease.refreshed_entry is not None
-        until = lease.refreshed_entry.remaining_ttl_ms - elapsed_ms - duration_ms
-        changed = pack_header(lease.refreshed_entry.kind, lease.token, until)
+    def _extend_refresh_lease_command(
+        self, lease: Lease, elapsed_ms: int, duration_ms: int
+    ) -> Command:
+        assert lease.entry_being_refreshed is not None
+        until = lease.entry_being_refreshed.remaining_ttl_ms - elapsed_ms - duration_ms
+        changed = pack_header(lease.entry_being_refreshed.kind, lease.token, until)
         return run_if_unchanged_command(
             lease.key, lease.expected_value_prefix, "SETRANGE", 0, changed
         )

@@ -90,16 +90,16 @@ class ServerLink:
         self._key_watches = watches
         self._max_ping_checks = max_ping_checks
         self._resp_parser = Channel()
-        self._requests: dict[int, _Request] = {}
+        self._pending_requests: dict[int, _Request] = {}
         #: Requests to send as one batch, once the other tasks have had a chance to run.
-        self._unsent: list[bytes] = []
+        self._unsent_requests: list[bytes] = []
         self._has_unsent = anyio.Event()
         self._has_received_since_ping = False
         self.is_open = True
         #: Held during a WAIT, which blocks the connection.
         self.wait_command_lock = anyio.Lock()
         #: Whether the connection was closed because of a ping timeout. The server may just be slow.
-        self.has_timed_out = False
+        self.has_ping_timed_out = False
 
     @classmethod
     async def connect(
@@ -137,14 +137,14 @@ class ServerLink:
         if not self.is_open:
             raise LinkLostError
         ticket, data = self._resp_parser.encode_pipeline(*commands)
-        if self._requests:
-            self._unsent.append(data)
+        if self._pending_requests:
+            self._unsent_requests.append(data)
             self._has_unsent.set()
         else:
             self._send(data)
             if not self.is_open:
                 raise LinkLostError
-        request = self._requests[ticket] = _Request(anyio.Event())
+        request = self._pending_requests[ticket] = _Request(anyio.Event())
         await request.done.wait()
         if request.replies is None:
             raise LinkLostError
@@ -160,7 +160,7 @@ class ServerLink:
         while True:
             await self._has_unsent.wait()
             self._has_unsent = anyio.Event()
-            data, self._unsent = b"".join(self._unsent), []
+            data, self._unsent_requests = b"".join(self._unsent_requests), []
             self._send(data)
 
     async def _drain(self) -> None:
@@ -190,7 +190,7 @@ class ServerLink:
         """Close the connection and stop `run`. Pending calls raise LinkLostError."""
         self.is_open = False
         self._transport.close()
-        requests, self._requests = self._requests, {}
+        requests, self._pending_requests = self._pending_requests, {}
         for request in requests.values():
             request.done.set()
 
@@ -204,7 +204,7 @@ class ServerLink:
                 self._has_received_since_ping = True
                 for event in self._resp_parser.receive(data):
                     if isinstance(event, PipelineReplies):
-                        request = self._requests.pop(event.pipeline_id)
+                        request = self._pending_requests.pop(event.pipeline_id)
                         request.replies = event.replies
                         request.done.set()
                     else:
@@ -241,7 +241,7 @@ class ServerLink:
                     # Drop local copies now, since invalidations may already have been missed.
                     self._key_watches.notify_changed(None)
             else:
-                self.has_timed_out = True
+                self.has_ping_timed_out = True
                 self.close()
                 return
 

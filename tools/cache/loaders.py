@@ -26,7 +26,7 @@ LoadMany = Callable[[list[object]], Awaitable[Mapping[object, object]]]
 
 
 @frozen
-class Call:
+class CallKeyAndArgs:
     """The cache key and arguments of one call."""
 
     key: bytes
@@ -64,8 +64,8 @@ class Loader:
                 policy.is_outage_error,
             ),
         )
-        self._loop_batcher = LoopLocal(
-            open_cache, lambda: LoadBatcher(self._call_many, policy.is_outage_error)
+        self._loop_local_batcher = LoopLocal(
+            open_cache, lambda: LoadBatcher(self._call_load_many, policy.is_outage_error)
         )
         #: The function registered with `Cached.load_many`, if any.
         self.load_many: LoadMany | None = None
@@ -76,12 +76,12 @@ class Loader:
         if self.load_many is None:
             return None
         if (transaction := current_transaction()) is None:
-            return self._loop_batcher.get()
+            return self._loop_local_batcher.get()
         if transaction.batcher is None:
-            transaction.batcher = LoadBatcher(self._call_many, self._policy.is_outage_error)
+            transaction.batcher = LoadBatcher(self._call_load_many, self._policy.is_outage_error)
         return transaction.batcher
 
-    async def _call_many(self, arguments: list[object]) -> Mapping[object, object]:
+    async def _call_load_many(self, arguments: list[object]) -> Mapping[object, object]:
         assert self.load_many is not None
         try:
             return await self._load_limiter.get().call(partial(self.load_many, arguments))
@@ -91,7 +91,7 @@ class Loader:
                 return {}
             raise
 
-    async def _call_one(self, call: Call) -> object:
+    async def _call_function(self, call: CallKeyAndArgs) -> object:
         try:
             return await self._load_limiter.get().call(
                 partial(self._function, *call.args, **call.kwargs)
@@ -106,19 +106,21 @@ class Loader:
         is_unknown = isinstance(error, CacheError) or self._policy.is_outage_error(error)
         return not is_unknown and self._policy.is_not_found_error(error)
 
-    async def load_value(self, call: Call) -> object:
+    async def load_value(self, call: CallKeyAndArgs) -> object:
         """Load a value."""
         self._stats.loads += 1
         try:
             if (batches := self.batcher) is not None:
                 (argument,) = call.args_by_name.values()
                 return await batches.load(argument)
-            return await self._call_one(call)
+            return await self._call_function(call)
         except Exception:
             self._stats.failed_loads += 1
             raise
 
-    def make_load_function(self, call: Call, run: Callable[[], Awaitable[object]]) -> LoadCallbacks:
+    def make_load_callbacks(
+        self, call: CallKeyAndArgs, run: Callable[[], Awaitable[object]]
+    ) -> LoadCallbacks:
         """Return a `LoadCallbacks` that obtains a value from `run` and serializes it for
         storage.
         """
@@ -131,7 +133,7 @@ class Loader:
             if loaded is ABSENT:
                 return ABSENT
             payload = self._codec.encode(loaded)
-            return self._round_tripped(loaded, payload)
+            return self._round_tripped_value(loaded, payload)
 
         return LoadCallbacks(
             get,
@@ -140,7 +142,9 @@ class Loader:
             self._invalidation_group,
         )
 
-    async def _storable_result(self, call: Call, value: object, payload: bytes) -> SerializedResult:
+    async def _storable_result(
+        self, call: CallKeyAndArgs, value: object, payload: bytes
+    ) -> SerializedResult:
         values = {**call.args_by_name, "result": value}
         if value is ABSENT:
             tags = [
@@ -157,10 +161,10 @@ class Loader:
             and len(payload) >= self._policy.compress_min_bytes
         ):
             payload = await anyio.to_thread.run_sync(compress_payload, payload)
-        ttl_ms = round(self._policy.ttl_ms_of(value) * (1 - _TTL_JITTER * random.random()))
-        return SerializedResult(payload, ttl_ms, self._policy.stale_ms, tags)
+        ttl_ms = round(self._policy.ttl_ms_for_value(value) * (1 - _TTL_JITTER * random.random()))
+        return SerializedResult(payload, ttl_ms, self._policy.stale_window_ms, tags)
 
-    def _round_tripped(self, value: object, payload: bytes) -> object:
+    def _round_tripped_value(self, value: object, payload: bytes) -> object:
         """Return the value as decoded from its payload, so that hits and misses are consistent."""
         codec = self._codec
         try:

@@ -79,7 +79,7 @@ _RELEASE_RETRY_MS: Final = 100
 #: The number of renewals per lease period.
 _RENEWALS_PER_LEASE: Final = 3
 #: The block is cancelled this fraction of the lease early, so that it exits before another starts.
-_LEASE_SAFETY_MARGIN: Final = 0.1
+_LEASE_SAFETY_MARGIN_FRACTION: Final = 0.1
 
 
 @define(eq=False)
@@ -101,10 +101,10 @@ class _LockLease:
         channel = self.cache_state.store.key_watches.pubsub_channel
         self.token = b"%b:%b:%d" % (channel, new_token().hex().encode(), self.duration_ms)
 
-    def begin(self, granted_at: float) -> float:
+    def set_critical_section_deadline(self, granted_at: float) -> float:
         """Set the deadline of the block, and return it."""
         self.critical_section_scope.deadline = deadline = granted_at + self.duration_ms / 1000 * (
-            1 - _LEASE_SAFETY_MARGIN
+            1 - _LEASE_SAFETY_MARGIN_FRACTION
         )
         return deadline
 
@@ -117,7 +117,7 @@ class _LockLease:
             reply = await self._run_script(ACQUIRE_SCRIPT, replicas)
             match reply:
                 case bytes(fence) if fence.isdigit():
-                    self.begin(requested_at)
+                    self.set_critical_section_deadline(requested_at)
                     return int(fence)
                 case [int(lease_remaining_ms), bytes(time)] if time.isdigit():
                     pause_ms = (
@@ -131,12 +131,14 @@ class _LockLease:
                         raise LockTimeoutError
                 case _:
                     raise ServerError(f"unexpected reply to a lock request: {reply!r}")
-            if watch.message.isdigit() and not replicas:
+            if watch.change_message.isdigit() and not replicas:
                 # The message may have been delayed, but its token shows when the lease started.
-                waited_s = (int(watch.message) - int(time)) / 1e6
+                waited_s = (int(watch.change_message) - int(time)) / 1e6
                 now = anyio.current_time()
-                if waited_s > 0 and now < self.begin(min(requested_at + waited_s, now)):
-                    return int(watch.message)
+                if waited_s > 0 and now < self.set_critical_section_deadline(
+                    min(requested_at + waited_s, now)
+                ):
+                    return int(watch.change_message)
 
     async def renew(self) -> None:
         """Renew the lease periodically while the lock is held."""
@@ -153,7 +155,7 @@ class _LockLease:
                         await self.cache_state.store.call(key, command, use=SUBSCRIBE_LINK_NAME)
                         == 1
                     ):
-                        self.begin(requested_at)
+                        self.set_critical_section_deadline(requested_at)
                     elif self.is_held:
                         self.critical_section_scope.cancel()
                 except CacheError as failure:

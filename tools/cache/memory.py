@@ -16,14 +16,16 @@ from ...node.machine import Machine
 from ...node.platforms import entropy, forking
 from ...node.platforms.clocks import monotonic_ns
 from ...node.runtime.system.clock import EmbeddedClock, update_clock
-from .event_loops import call_soon, current_loop
+from .event_loops import call_soon_threadsafe, current_loop
 
 _LOG: Final = logging.getLogger("clustrio.cache.memory")
 _TICK_INTERVAL_S: Final = 0.1
-_LOCK: Final = threading.RLock()
+_SERVER_ACCESS_LOCK: Final = threading.RLock()
 # A child process must not inherit a node that is in the middle of a command.
 forking.register_at_fork(
-    before=_LOCK.acquire, after_in_parent=_LOCK.release, after_in_child=_LOCK.release
+    before=_SERVER_ACCESS_LOCK.acquire,
+    after_in_parent=_SERVER_ACCESS_LOCK.release,
+    after_in_child=_SERVER_ACCESS_LOCK.release,
 )
 
 
@@ -45,12 +47,12 @@ class MemoryServer:
         config = Config()
         config.load('save ""\n')
         clock = EmbeddedClock()
-        self._machine = Machine(config, _NodeLog(), entropy.new_generator(), monotonic_ns, clock)
+        self._machine = Machine(config, _NodeLog(), entropy.new_secure_rng(), monotonic_ns, clock)
         self._transports: dict[Session, MemoryTransport] = {}
 
     def connect(self) -> "MemoryTransport":
         """Open a connection."""
-        with _LOCK:
+        with _SERVER_ACCESS_LOCK:
             session = self._machine.connect_client("memory:0", "memory:0")
             wire = self._transports[session] = MemoryTransport(self, session)
         return wire
@@ -59,14 +61,14 @@ class MemoryServer:
         """Run the node's periodic tasks, such as key expiration, until cancelled."""
         while True:
             await anyio.sleep(_TICK_INTERVAL_S)
-            with _LOCK:
+            with _SERVER_ACCESS_LOCK:
                 update_clock(self._machine.clock)
                 self._machine.tick(lambda: False)
                 self._deliver_push_messages()
 
-    def receive(self, session: Session, data: bytes) -> None:
+    def handle_client_data(self, session: Session, data: bytes) -> None:
         """Serve a request."""
-        with _LOCK:
+        with _SERVER_ACCESS_LOCK:
             update_clock(self._machine.clock)
             self._transports[session].queue_incoming(self._machine.process_input(session, data))
             self._deliver_push_messages()
@@ -74,14 +76,14 @@ class MemoryServer:
     def _deliver_push_messages(self) -> None:
         """Deliver push messages: invalidations of tracked keys and Pub/Sub messages."""
         clients = self._machine.clients
-        while clients.ready_sessions:
-            for session in clients.pop_ready_sessions():
+        while clients.sessions_to_process:
+            for session in clients.pop_sessions_to_process():
                 if session in self._transports:
                     self._transports[session].queue_incoming(self._machine.run_backlog(session))
 
     def disconnect(self, session: Session) -> None:
         """Close a connection."""
-        with _LOCK:
+        with _SERVER_ACCESS_LOCK:
             if self._transports.pop(session, None) is not None:
                 self._machine.disconnect_client(session)
                 self._deliver_push_messages()
@@ -105,7 +107,7 @@ class MemoryTransport:
             if current_loop() is self._loop:
                 self._wake()
             else:
-                call_soon(self._loop, self._wake)
+                call_soon_threadsafe(self._loop, self._wake)
 
     def _wake(self) -> None:
         if self._incoming:
@@ -115,7 +117,7 @@ class MemoryTransport:
         """Pass data to the node, which processes it immediately."""
         if not self._is_open:
             raise BrokenPipeError
-        self._server.receive(self._session, data)
+        self._server.handle_client_data(self._session, data)
 
     async def drain(self) -> None:
         """Sleep forever, since `send` never buffers any data."""
@@ -124,7 +126,7 @@ class MemoryTransport:
     async def receive(self) -> bytes:
         """Wait for data and return it. Return b"" if the connection is closed."""
         await self._has_incoming.wait()
-        with _LOCK:
+        with _SERVER_ACCESS_LOCK:
             data, self._incoming = self._incoming, b""
         if self._is_open:
             self._has_incoming = anyio.Event()

@@ -73,7 +73,7 @@ class ObjectStore:
             blake2b(text.encode() if isinstance(text, str) else text, digest_size=32).digest()
             for text in (secret, *fallbacks)
         ]
-        self._has_warned = False
+        self._has_warned_of_bad_signature = False
         self._key_prefix = name
         self._fails_fast = fails_fast
         for url in urls or ("",):
@@ -253,8 +253,8 @@ class ObjectStore:
             for each in self._signing_secrets
         ):
             return pickle.loads(data)
-        if not self._has_warned:
-            self._has_warned = True
+        if not self._has_warned_of_bad_signature:
+            self._has_warned_of_bad_signature = True
             LOG.warning(
                 "ignoring objects in %r that are unsigned or signed with a different SECRET_KEY",
                 self._key_prefix,

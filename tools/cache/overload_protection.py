@@ -24,14 +24,14 @@ class CircuitBreaker:
     def __init__(self, limit: int, pause_s: float) -> None:
         self._failure_threshold = limit
         self._pause_s = pause_s
-        self._failures = 0
+        self._consecutive_failures = 0
         self._next_attempt_at = 0.0
 
     def try_attempt(self, now: float) -> bool:
         """Return whether an attempt is allowed. While paused, this uses up the one
         trial attempt.
         """
-        if self._failures < self._failure_threshold:
+        if self._consecutive_failures < self._failure_threshold:
             return True
         if now < self._next_attempt_at:
             return False
@@ -40,8 +40,8 @@ class CircuitBreaker:
 
     def record_attempt(self, now: float, *, has_failed: bool) -> None:
         """Record the result of an attempt."""
-        self._failures = self._failures + 1 if has_failed else 0
-        if self._failures == self._failure_threshold:
+        self._consecutive_failures = self._consecutive_failures + 1 if has_failed else 0
+        if self._consecutive_failures == self._failure_threshold:
             self._next_attempt_at = now + self._pause_s
 
 
@@ -55,7 +55,7 @@ class _Permit:
     #: The number of other cached values that the load is waiting for.
     nested_wait_count: int = 0
 
-    async def release_while(self, function: Callable[[], Awaitable[R]]) -> R:
+    async def release_while_awaiting(self, function: Callable[[], Awaitable[R]]) -> R:
         """Release the permit while awaiting `function`, then reacquire it."""
         self.nested_wait_count += 1
         self._release()
@@ -101,7 +101,7 @@ class LoadLimiter:
         pause_s: float,
         is_down: Callable[[Exception], bool],
     ) -> None:
-        self._is_outage = is_down
+        self._is_outage_error = is_down
         self._semaphore = anyio.Semaphore(max_concurrent_loads)
         self._breaker = CircuitBreaker(failures, pause_s)
 
@@ -115,7 +115,7 @@ class LoadLimiter:
                 result = await function()
             except Exception as failure:
                 # Any error other than an outage shows that the database is responding.
-                self._breaker.record_attempt(monotonic(), has_failed=self._is_outage(failure))
+                self._breaker.record_attempt(monotonic(), has_failed=self._is_outage_error(failure))
                 raise
             self._breaker.record_attempt(monotonic(), has_failed=False)
             return result
@@ -134,4 +134,4 @@ def _holding_permit(permit: _Permit) -> Iterator[None]:
 def wait_without_permit(function: Callable[[], Awaitable[R]]) -> Awaitable[R]:
     """Await `function`. If called from within a load, release its permit in the meantime."""
     permit = _CURRENT_PERMIT.get()
-    return function() if permit is None else permit.release_while(function)
+    return function() if permit is None else permit.release_while_awaiting(function)

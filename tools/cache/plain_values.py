@@ -59,4 +59,4 @@ async def write_value(open_cache: CacheState, name: str, value: object, ttl_ms: 
     payload = msgspec.Raw(msgspec.msgpack.encode(value, enc_hook=_encode_pydantic_model))
     kind = EntryKind.ABSENT if value is ABSENT else EntryKind.VALUE
     data = pack_entry(kind, new_token(), EntryBody(ttl_ms, payload=payload))
-    await open_cache.store.replace(key, data, ttl_ms)
+    await open_cache.store.overwrite_key(key, data, ttl_ms)

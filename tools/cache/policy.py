@@ -7,7 +7,7 @@ from typing import Any, Final, TypedDict, TypeVar
 from attrs import define, frozen
 
 from ...node.http.metrics import MetricsPage
-from ...node.sources.durations import Duration, duration_to_ms, ttl_function
+from ...node.sources.durations import Duration, duration_to_ms, make_ttl_ms_getter
 from .outages import ExceptionFilter, exception_matcher, with_builtin_outages
 
 T = TypeVar("T")
@@ -71,8 +71,8 @@ class CachePolicy:
     """How long values are kept, and how long callers wait. All times in milliseconds."""
 
     #: Returns the TTL for a given value.
-    ttl_ms_of: Callable[[Any], int]
-    stale_ms: int
+    ttl_ms_for_value: Callable[[Any], int]
+    stale_window_ms: int
     absent_ttl_ms: int
     soft_timeout_ms: int
     hard_timeout_ms: int
@@ -112,8 +112,8 @@ def make_policy(
         hint = "".join(f"; did you mean {each!r}?" for each in get_close_matches(name, known, 1))
         raise TypeError(f"`Cache.of` has no option {name!r}{hint}")
     return CachePolicy(
-        ttl_ms_of=ttl_function(require_ttl(ttl)),
-        stale_ms=duration_to_ms(stale),
+        ttl_ms_for_value=make_ttl_ms_getter(require_ttl(ttl)),
+        stale_window_ms=duration_to_ms(stale),
         absent_ttl_ms=duration_to_ms(tuning.get("absent_ttl", "30s")),
         soft_timeout_ms=duration_to_ms(tuning.get("soft_timeout", "100ms")),
         hard_timeout_ms=duration_to_ms(tuning.get("hard_timeout", "30s")),
@@ -164,5 +164,5 @@ def metrics_text(functions: Iterable[tuple[str, Stats]]) -> str:
     page = MetricsPage("clustrio_cache_")
     for template, stats in functions:
         for attribute, name, doc in _METRICS:
-            page.add(name, doc, f"{getattr(stats, attribute):.9g}", key=template)
+            page.add_sample(name, doc, f"{getattr(stats, attribute):.9g}", key=template)
     return page.render()

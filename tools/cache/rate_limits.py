@@ -126,13 +126,13 @@ class RateLimit:
         self._cache_state = open_cache
         self._name = name
         self._algorithm: Algorithm = algorithm
-        self._count, self._period_ms = parse_rate(rate)
-        self._burst = burst or self._count
+        self._requests_per_period, self._period_ms = parse_rate(rate)
+        self._burst = burst or self._requests_per_period
         self._use_throttle_command = True
 
     async def __call__(self, identifier: object = "", cost: int = 1) -> RateLimitResult:
         """Check the limit for a user or an address. Raises UnavailableError during an outage."""
-        most = self._burst if self._algorithm == "smooth" else self._count
+        most = self._burst if self._algorithm == "smooth" else self._requests_per_period
         if not 1 <= cost <= most:
             raise ValueError(f"`cost` must be between 1 and {most}, got {cost}")
         key = self._cache_state.options.key(f"limit:{self._name}:{identifier}")
@@ -150,11 +150,13 @@ class RateLimit:
     def throttle_command(self, key: bytes, cost: int) -> Command:
         """Return the THROTTLE command, for Clustrio."""
         args: list[str | int] = ["BURST", self._burst, "COST", cost, self._algorithm]
-        return NonIdempotentCommand(["THROTTLE", key, self._count, self._period_ms, *args])
+        return NonIdempotentCommand(
+            ["THROTTLE", key, self._requests_per_period, self._period_ms, *args]
+        )
 
     def script_command(self, key: bytes, cost: int) -> Command:
         """Return the equivalent EVAL command, for other servers."""
-        arguments = self._count, self._period_ms * 1000, cost, self._burst
+        arguments = self._requests_per_period, self._period_ms * 1000, cost, self._burst
         return NonIdempotentCommand(
             ["EVAL", RATE_LIMIT_SCRIPTS[self._algorithm], 1, key, *arguments]
         )

@@ -13,7 +13,7 @@ class ReadState:
     """The state of one read: whether it may be cached locally, and the watches set up before it."""
 
     may_cache_locally: bool
-    watches: list[KeyWatch] = field(factory=list)
+    key_watches: list[KeyWatch] = field(factory=list)
 
 
 @frozen

@@ -29,10 +29,10 @@ class _Attempt:
     majority: int
     #: The number of servers that have granted the lock, and the number that haven't failed yet.
     granted_count: int = 0
-    not_failed_count: int = 0
+    non_failed_server_count: int = 0
     released_event: anyio.Event = field(factory=anyio.Event)
     outcome_known_event: anyio.Event = field(factory=anyio.Event)
-    scope: anyio.CancelScope = field(factory=anyio.CancelScope)
+    critical_section_scope: anyio.CancelScope = field(factory=anyio.CancelScope)
 
     async def hold_on_one_server(self, cache: Cache, name: str, lease: Duration) -> None:
         """Acquire the lock on one server, and hold it until the attempt is released."""
@@ -47,14 +47,14 @@ class _Attempt:
         except CacheError:
             # The lock is busy or lost, or the server is down. The others may still form a majority.
             self.granted_count -= is_held
-            self.not_failed_count -= 1
+            self.non_failed_server_count -= 1
             self._check_majority()
 
     def _check_majority(self) -> None:
-        if self.granted_count >= self.majority or self.not_failed_count < self.majority:
+        if self.granted_count >= self.majority or self.non_failed_server_count < self.majority:
             self.outcome_known_event.set()
-        if self.not_failed_count < self.majority:
-            self.scope.cancel()
+        if self.non_failed_server_count < self.majority:
+            self.critical_section_scope.cancel()
 
 
 @asynccontextmanager
@@ -68,7 +68,7 @@ async def redlock(
     """
     deadline = None if wait is None else anyio.current_time() + duration_to_ms(wait) / 1000
     while True:
-        attempt = _Attempt(len(caches) // 2 + 1, not_failed_count=len(caches))
+        attempt = _Attempt(len(caches) // 2 + 1, non_failed_server_count=len(caches))
         try:
             for cache in caches:
                 # Use background tasks, so that a server that is down delays neither the acquisition
@@ -78,9 +78,9 @@ async def redlock(
                 )
             await attempt.outcome_known_event.wait()
             if attempt.granted_count >= attempt.majority:
-                with attempt.scope:
+                with attempt.critical_section_scope:
                     yield
-                if attempt.scope.cancelled_caught:
+                if attempt.critical_section_scope.cancelled_caught:
                     raise LockLostError(
                         f"the lock {name!r} is no longer held on a majority of servers"
                     )

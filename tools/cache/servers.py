@@ -50,13 +50,13 @@ _REPLICA_ACK_TIMEOUT_MS: Final = 500
 _UNSUPPORTED_ERRORS: Final = ("ERR unknown command", "NOPERM")
 _OUTCOME_UNKNOWN_MESSAGE: Final = "the change may or may not have been applied"
 #: How often to probe a server that isn't responding.
-_PROBE_INTERVAL_S: Final = 1.0
+_DOWN_SERVER_PROBE_INTERVAL_S: Final = 1.0
 #: Changes aren't reported for a key read after an ASK redirect, so assume one after this time.
 _LOCAL_COPY_TTL_AFTER_ASK_S: Final = 0.01
 _RETRY_DELAY_S: Final = 0.1
 _QUORUM_SLOT_MAP_REFRESH_S: Final = 0.5
 _SLOT_MAP_REFRESH_S: Final = 30.0
-_PING_CHECKS_MAX: Final = 4 * PING_REPLY_CHECKS_MAX
+_BACKED_OFF_PING_CHECKS_MAX: Final = 4 * PING_REPLY_CHECKS_MAX
 #: Some commands need a dedicated connection: WAIT blocks all later commands, and READONLY makes a
 #: replica serve reads that it would otherwise redirect.
 _WAIT_LINK_NAME: Final = "waits"
@@ -141,7 +141,7 @@ class ServerConnections:
         self._links: dict[tuple[Address, str], ServerLink] = {}
         self._shared_wait_commands: dict[tuple[ServerLink, int], _SharedWaitCommand] = {}
         self._connect_locks: defaultdict[tuple[Address, str], anyio.Lock] = defaultdict(anyio.Lock)
-        self._max_ping_checks: defaultdict[tuple[Address, str], int] = defaultdict(
+        self._max_ping_checks_by_link: defaultdict[tuple[Address, str], int] = defaultdict(
             lambda: PING_REPLY_CHECKS_MAX
         )
         #: For each primary, the time of its last reply and, if it's down, of the next probe.
@@ -164,7 +164,7 @@ class ServerConnections:
             if now < self._next_probe_at.get(primary, now):
                 raise UnavailableError("no server has responded recently")
             if primary in self._next_probe_at:
-                self._next_probe_at[primary] = now + _PROBE_INTERVAL_S
+                self._next_probe_at[primary] = now + _DOWN_SERVER_PROBE_INTERVAL_S
         started_at = monotonic()
         try:
             replies = await self.call(key, *commands)
@@ -172,7 +172,7 @@ class ServerConnections:
             primary = self._primary_for_key(key)
             # If the server replied to other requests in the meantime, it's just slow.
             if self._last_reply_at.get(primary, 0.0) < started_at:
-                self._next_probe_at[primary] = monotonic() + _PROBE_INTERVAL_S
+                self._next_probe_at[primary] = monotonic() + _DOWN_SERVER_PROBE_INTERVAL_S
             raise
         if self._next_probe_at:
             self._next_probe_at.pop(self._primary_for_key(key), None)
@@ -208,7 +208,7 @@ class ServerConnections:
                 if send.delay_ms:
                     await anyio.sleep(send.delay_ms / 1000)
                 try:
-                    link = await self._link(send.address, use)
+                    link = await self._get_or_open_link(send.address, use)
                     is_in_flight = True
                     exchange.on_replies(await link.call(*send.commands))
                 except LinkLostError:
@@ -284,7 +284,9 @@ class ServerConnections:
         slot, found = key_slot(key), dict[ServerLink, list[Reply]]()
         if len(self._topology.nodes_of_slot(slot)) < count:
             with contextlib.suppress(LinkLostError):
-                await self._refresh_slot_map(await self._link(self._topology.owner(slot)))
+                await self._refresh_slot_map(
+                    await self._get_or_open_link(self._topology.owner(slot))
+                )
         if len(nodes := self._topology.nodes_of_slot(slot)) < count:
             raise UnavailableError(
                 f"the read quorum is {count}, but the shard only has {len(nodes)} nodes"
@@ -305,7 +307,7 @@ class ServerConnections:
             while True:
                 # Ignore errors and retry, since the other nodes may be enough for the quorum.
                 with contextlib.suppress(LinkLostError, ServerError):
-                    link = await self._link(address, _REPLICA_READ_LINK_NAME)
+                    link = await self._get_or_open_link(address, _REPLICA_READ_LINK_NAME)
                     replies = await link.call(*commands)
                     if not any(isinstance(reply, hiredis.ReplyError) for reply in replies):
                         break
@@ -348,7 +350,7 @@ class ServerConnections:
             acks.done.set()
         return count
 
-    async def _link(self, address: Address, purpose: str = "") -> ServerLink:
+    async def _get_or_open_link(self, address: Address, purpose: str = "") -> ServerLink:
         link_key = (address, purpose)
         link = self._links.get(link_key)
         if link is not None and link.is_open:
@@ -357,7 +359,10 @@ class ServerConnections:
             link = self._links.get(link_key)
             if link is None or not link.is_open:
                 link = await ServerLink.connect(
-                    address, self._settings, self._key_watches, self._max_ping_checks[link_key]
+                    address,
+                    self._settings,
+                    self._key_watches,
+                    self._max_ping_checks_by_link[link_key],
                 )
                 try:
                     self._raise_if_closed()
@@ -384,9 +389,9 @@ class ServerConnections:
             await link.run()
         finally:
             # Back off the ping timeout, or a busy server might never get enough time to respond.
-            longer = min(2 * self._max_ping_checks[link_key], _PING_CHECKS_MAX)
-            self._max_ping_checks[link_key] = (
-                longer if link.has_timed_out else PING_REPLY_CHECKS_MAX
+            longer = min(2 * self._max_ping_checks_by_link[link_key], _BACKED_OFF_PING_CHECKS_MAX)
+            self._max_ping_checks_by_link[link_key] = (
+                longer if link.has_ping_timed_out else PING_REPLY_CHECKS_MAX
             )
             # Invalidation messages may have been lost with the connection.
             self._key_watches.notify_changed(None)

@@ -20,8 +20,8 @@ from .entries import ABSENT, EntryBody, EntryKind, pack_entry
 from .errors import LOG, CacheError
 from .event_loops import TaskSpawner
 from .leases import Lease
-from .outcome import SharedResult
 from .overload_protection import wait_without_permit
+from .shared_result import SharedResult
 from .store import Store, new_token
 from .transactions import Transaction
 
@@ -69,7 +69,7 @@ class SerializedResult:
 
     payload: bytes
     ttl_ms: int
-    stale_ms: int
+    stale_window_ms: int
     tags: Sequence[str]
 
 
@@ -91,14 +91,14 @@ class InFlightLoads:
     def __init__(self, tasks: TaskSpawner, store: Store) -> None:
         self._tasks = tasks
         self._store = store
-        self._by_token: dict[bytes, InFlightLoad] = {}
+        self._loads_by_lease_token: dict[bytes, InFlightLoad] = {}
         self._queued_unleased_loads: dict[bytes, InFlightLoad] = {}
         self._unleased_load_locks: WeakValueDictionary[bytes, anyio.Lock] = WeakValueDictionary()
         self._failed_by_token: dict[bytes, InFlightLoad] = {}
 
     def find_by_lease_token(self, token: bytes) -> InFlightLoad | None:
         """Return the load that holds the lease with this token, if it runs in this process."""
-        return self._by_token.get(token)
+        return self._loads_by_lease_token.get(token)
 
     def find_failed_by_token(self, token: bytes) -> InFlightLoad | None:
         """Return the load that stored the failure with this token, if it ran in this process."""
@@ -106,7 +106,7 @@ class InFlightLoads:
 
     def start(self, lease: Lease, load: LoadCallbacks) -> InFlightLoad:
         """Start a load in the background."""
-        flight = self._by_token[lease.token] = InFlightLoad()
+        flight = self._loads_by_lease_token[lease.token] = InFlightLoad()
         self._tasks.start_soon(self._run_with_lease, flight, lease, load)
         return flight
 
@@ -212,7 +212,7 @@ class InFlightLoads:
                     await self._store_failure(flight, lease, load, started_at)
                 tasks.cancel_scope.cancel()
         finally:
-            del self._by_token[lease.token]
+            del self._loads_by_lease_token[lease.token]
             flight.done.set()
 
     async def _store_result(
@@ -234,11 +234,11 @@ class InFlightLoads:
                 return
             is_absent = flight.result is ABSENT
             load_ms, payload = _elapsed_ms(started_at), msgspec.Raw(result.payload)
-            body = EntryBody(result.ttl_ms, result.stale_ms, load_ms, tags, payload)
+            body = EntryBody(result.ttl_ms, result.stale_window_ms, load_ms, tags, payload)
             value = pack_entry(
                 EntryKind.ABSENT if is_absent else EntryKind.VALUE, new_token(), body
             )
-            ttl_ms = max(_TTL_MIN_MS, result.ttl_ms + result.stale_ms)
+            ttl_ms = max(_TTL_MIN_MS, result.ttl_ms + result.stale_window_ms)
             command = self._store.lease_commands.store_value_command(lease, value, ttl_ms)
             is_stored = self._store.lease_commands.is_success_reply(
                 await self._store.write_and_invalidate_local(lease.key, command)

@@ -26,7 +26,7 @@ def make_source_reader(
     opened: CacheState, source: SourceFunction[P, Awaitable[R]] | SourceFunction[P, R]
 ) -> Callable[P, Awaitable[R]]:
     """Return an async function that reads the keys of a source."""
-    decode = _decoder(source)
+    decode = _make_value_decoder(source)
 
     async def read(*args: P.args, **kwargs: P.kwargs) -> R:
         key = source.key_of(*args, **kwargs)
@@ -53,7 +53,7 @@ async def _run_source_locally(
     return await anyio.to_thread.run_sync(lambda: source(*args, **kwargs))
 
 
-def _decoder(source: SourceFunction[..., Any]) -> Callable[[bytes], object]:
+def _make_value_decoder(source: SourceFunction[..., Any]) -> Callable[[bytes], object]:
     """Return a function that converts a stored string to the source's declared return type."""
     declared = typing.get_type_hints(source).get("return", bytes)
     kinds = {declared, *typing.get_args(declared)}

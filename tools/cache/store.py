@@ -34,7 +34,7 @@ from .errors import (
     UnavailableError,
     UnsupportedError,
 )
-from .event_loops import EventLoop, TaskSpawner, call_soon, current_loop
+from .event_loops import EventLoop, TaskSpawner, call_soon_threadsafe, current_loop
 from .leases import (
     LeaseCommandBuilder,
     NativeLeaseCommands,
@@ -79,8 +79,8 @@ class _LoadWaiter:
 
     done: anyio.Event = field(factory=anyio.Event)
     #: The entry that was read last, and the time of that request.
-    entry: Entry | None = None
-    requested_at: float = 0.0
+    last_read_entry: Entry | None = None
+    last_read_at: float = 0.0
 
 
 @define(eq=False)
@@ -130,7 +130,7 @@ class StoreOptions:
     lease_commands: LeaseCommandBuilder | None = None
     #: The prefix for all keys.
     prefix: str = ""
-    shared_state: CrossLoopState = field(factory=CrossLoopState)
+    cross_loop_state: CrossLoopState = field(factory=CrossLoopState)
 
     def key(self, name: str) -> bytes:
         """Return the key for a name, including the prefix."""
@@ -157,11 +157,13 @@ class Store:
                 urls,
                 options.timeout_s,
                 self.key_watches,
-                options.shared_state.memory_server() if MEMORY_URL in urls else None,
+                options.cross_loop_state.memory_server() if MEMORY_URL in urls else None,
             )
             for urls in options.server_weights
         }
-        self._ring = Ring(dict(zip(self._servers, options.server_weights.values(), strict=True)))
+        self._hash_ring = Ring(
+            dict(zip(self._servers, options.server_weights.values(), strict=True))
+        )
         #: With only one server or cluster, keys don't need to be hashed onto the ring.
         self._single_server = (
             next(iter(self._servers.values())) if len(self._servers) == 1 else None
@@ -171,7 +173,7 @@ class Store:
         self._pending_invalidations: dict[bytes, Command] = {}
         self._has_pending_invalidations = anyio.Event()
         self._cached_invalidation_epochs: tuple[KeyWatch, Mapping[Reply, Reply]] | None = None
-        options.shared_state.stores[self] = current_loop()
+        options.cross_loop_state.stores[self] = current_loop()
         tasks.start_soon(self._retry_invalidations)
 
     def close(self) -> None:
@@ -183,16 +185,16 @@ class Store:
             )
         for servers in self._servers.values():
             servers.close()
-        self._options.shared_state.stores.pop(self, None)
+        self._options.cross_loop_state.stores.pop(self, None)
 
     def discard_after_loop_end(self) -> None:
         """Stop using a store whose event loop no longer runs."""
         self.key_watches.discard_after_fork()
-        self._options.shared_state.stores.pop(self, None)
+        self._options.cross_loop_state.stores.pop(self, None)
 
     def _servers_for_key(self, key: bytes) -> ServerConnections:
         """Return the server or cluster for a key. Keys with the same hash tag stay together."""
-        return self._single_server or self._servers[self._ring.owner(hash_tag(key))]
+        return self._single_server or self._servers[self._hash_ring.owner(hash_tag(key))]
 
     async def call(
         self,
@@ -236,9 +238,9 @@ class Store:
             return await self.call(key, command, replicas=replicas)
         finally:
             # Notify local watches immediately instead of waiting for the server's message.
-            for store, loop in list(self._options.shared_state.stores.items()):
+            for store, loop in list(self._options.cross_loop_state.stores.items()):
                 if store is not self and store.key_watches.invalidate_threadsafe(key):
-                    call_soon(loop, partial(store.key_watches.notify_changed, key))
+                    call_soon_threadsafe(loop, partial(store.key_watches.notify_changed, key))
             self.key_watches.notify_changed(key)
 
     async def read(self, key: bytes, *, is_tracked: bool = False) -> Entry | None:
@@ -249,7 +251,7 @@ class Store:
         leases = self.lease_commands
         try:
             replies = await self._servers_for_key(key).call_fail_fast(
-                key, *first, *leases.read_commands(key)
+                key, *first, *leases.read_entry_commands(key)
             )
         except UnsupportedError:
             if isinstance(leases, ScriptLeaseCommands):
@@ -286,7 +288,7 @@ class Store:
         """Delete a key. This process's local copies are invalidated before this returns."""
         await self._send_invalidation(key, ["DEL", key])
 
-    async def replace(self, key: bytes, data: bytes, ttl_ms: int) -> None:
+    async def overwrite_key(self, key: bytes, data: bytes, ttl_ms: int) -> None:
         """Overwrite a key. If the server is down, the old value is invalidated later."""
         await self._send_invalidation(key, ["DEL", key], first=["SET", key, data, "PX", ttl_ms])
 
@@ -346,16 +348,16 @@ class Store:
             waiting = self._load_waiters[key] = _LoadWaiter()
             self._tasks.start_soon(self._watch_loading_key, key, waiting)
         await waiting.done.wait()
-        return waiting.entry if waiting.requested_at > started_at else None
+        return waiting.last_read_entry if waiting.last_read_at > started_at else None
 
     async def _watch_loading_key(self, key: bytes, waiting: _LoadWaiter) -> None:
         try:
             while True:
                 watch = self.key_watches.watch_key(key)
-                waiting.requested_at = monotonic()
+                waiting.last_read_at = monotonic()
                 entry = await self.read(key, is_tracked=True)
                 if entry is None or entry.kind is not EntryKind.LOADING:
-                    waiting.entry = entry
+                    waiting.last_read_entry = entry
                     return
                 await wait_for_change(watch, entry.remaining_ttl_ms)
         except CacheError:
@@ -402,7 +404,7 @@ class Store:
             # If a test has frozen the server's clock, the invalidation never gets older.
             if age_us <= (monotonic() - started_at) * 1e6 and (
                 age_us != 0
-                or self._options.shared_state.record_tag_invalidation(
+                or self._options.cross_loop_state.record_tag_invalidation(
                     generation[-WRITE_TOKEN_BYTES:]
                 )
                 >= started_at
@@ -417,7 +419,7 @@ class Store:
         await self._send_invalidation(
             key, ["EVAL", _INVALIDATE_TAG_SCRIPT, 1, key, token, TAG_TTL_MS]
         )
-        self._options.shared_state.record_tag_invalidation(token)
+        self._options.cross_loop_state.record_tag_invalidation(token)
 
     # --- retrying invalidations -------------------------------------------------------------------
 

@@ -14,18 +14,18 @@ from ..common.skipped_time import monotonic
 class KeyWatch:
     """A one-shot watch for the next change of a key."""
 
-    __slots__ = ("__weakref__", "is_unchanged", "listeners", "message")
+    __slots__ = ("__weakref__", "change_message", "is_unchanged", "listeners")
 
     def __init__(self) -> None:
         self.is_unchanged = True
         self.listeners: list[Callable[[], object]] = []
         #: The message that the server sent along with the change, if any.
-        self.message = b""
+        self.change_message = b""
 
     def mark_changed(self, message: bytes = b"") -> None:
         """Mark the key as possibly changed, and notify the listeners."""
         self.is_unchanged = False
-        self.message = message
+        self.change_message = message
         listeners, self.listeners = self.listeners, []
         for listener in listeners:
             listener()

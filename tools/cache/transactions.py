@@ -83,7 +83,7 @@ class Transaction:
         self._has_timed_out |= timeout.cancelled_caught
         return self._is_committed
 
-    async def commit(self) -> None:
+    async def handle_commit(self) -> None:
         """Store the values. If their leases were already released, load them again."""
         self._is_committed = True
         self._ended_event().set()
@@ -92,7 +92,7 @@ class Transaction:
             if self._has_timed_out:
                 repeat()
 
-    def roll_back(self) -> None:
+    def handle_rollback(self) -> None:
         """Discard the values and release their leases."""
         self._ended_event().set()
 

@@ -16,7 +16,7 @@ import anyio
 
 from ...node.platforms import sockets
 from ...node.platforms.connecting import disable_loopback_syn_retries
-from .event_loops import Proactor, maybe_proactor
+from .event_loops import Proactor, current_loop_if_proactor
 
 #: The Happy Eyeballs delay: how long to wait for one address before also trying the next.
 _HAPPY_EYEBALLS_DELAY_S: Final = 0.25
@@ -190,7 +190,7 @@ class TlsTransport:
 async def connect_tcp(host: str, port: int, tls: ssl.SSLContext | None) -> Transport:
     """Connect to a server, optionally with TLS. Raise OSError on failure."""
     opened = await _connect_happy_eyeballs(host, port)
-    loop = maybe_proactor()
+    loop = current_loop_if_proactor()
     transport = SocketTransport(opened) if loop is None else ProactorTransport(opened, loop)
     if tls is None:
         return transport
@@ -249,7 +249,7 @@ async def _connect(
         if not isinstance(address, str):
             connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             disable_loopback_syn_retries(connecting.fileno(), str(address[0]))
-        if loop := maybe_proactor():
+        if loop := current_loop_if_proactor():
             await loop.sock_connect(connecting, address)
             return connecting
         try:

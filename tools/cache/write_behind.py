@@ -66,7 +66,7 @@ for i = 1, #ARGV, 2 do
   end
 end
 """
-_DELETED_PAYLOAD: Final = b""
+_DELETION_MARKER_PAYLOAD: Final = b""
 _FLUSH_LOCK_LEASE_MS: Final = 10_000
 #: The maximum number of failed writes per flush. It's enough to isolate a bad change by bisecting a
 #: large batch, but avoids hammering a database that is down.
@@ -106,16 +106,25 @@ class WriteBehindQueue:
     def key_in_queue_slot(self, name: str) -> bytes:
         """Return the key for a name, with a hash tag that puts it in the same slot as its queue."""
         key = name.encode()
-        return b"%b:%b" % (self._hash_tag(key_slot(key) % _QUEUE_PARTITIONS), key)
+        return b"%b:%b" % (self._partition_hash_tag(key_slot(key) % _QUEUE_PARTITIONS), key)
 
     async def enqueue_change(self, key: bytes, argument: object, value: object) -> None:
         """Add a change to the queue."""
-        payload = _DELETED_PAYLOAD if value is ABSENT else self.codec.encode(value)
+        payload = _DELETION_MARKER_PAYLOAD if value is ABSENT else self.codec.encode(value)
         id = msgspec.msgpack.encode(argument)
         most = max(1, self.max_pending // _QUEUE_PARTITIONS)
         reply = await self.cache_state.store.write_and_invalidate_local(
             key,
-            ["EVAL", _ENQUEUE_SCRIPT, 3, key, *_queue_keys(_hash_tag_of(key)), id, payload, most],
+            [
+                "EVAL",
+                _ENQUEUE_SCRIPT,
+                3,
+                key,
+                *_queue_keys(_prefix_through_hash_tag(key)),
+                id,
+                payload,
+                most,
+            ],
             replicas=self.required_replica_acks,
         )
         if reply != 1:
@@ -127,12 +136,12 @@ class WriteBehindQueue:
         self, key: bytes, argument: object, load: Callable[[], Awaitable[object]]
     ) -> object:
         """Return the queued value if there is one, and otherwise load it from the database."""
-        _, values = _queue_keys(_hash_tag_of(key))
+        _, values = _queue_keys(_prefix_through_hash_tag(key))
         id = msgspec.msgpack.encode(argument)
         found = await self.cache_state.store.call(values, ["HGET", values, id])
         if not isinstance(found, bytes):
             return await load()
-        return ABSENT if found == _DELETED_PAYLOAD else self.codec.decode(found)
+        return ABSENT if found == _DELETION_MARKER_PAYLOAD else self.codec.decode(found)
 
     async def run(self) -> None:
         """Periodically write the changes that are due, while the cache is open."""
@@ -146,12 +155,12 @@ class WriteBehindQueue:
             due = [
                 change
                 for part in range(_QUEUE_PARTITIONS)
-                for change in await self._due_changes(self._hash_tag(part), age_ms)
+                for change in await self._due_changes(self._partition_hash_tag(part), age_ms)
                 if self._backoff_by_id.get(change.id, (0.0, 0.0))[0] <= now
             ]
             self._failure_count = 0
             for start in range(0, len(due), self.batch_size):
-                await self._save(due[start : start + self.batch_size])
+                await self._write_batch_to_database(due[start : start + self.batch_size])
 
     async def _due_changes(self, tag: bytes, age_ms: int) -> list[_QueuedChange]:
         queue = _queue_keys(tag)
@@ -166,7 +175,7 @@ class WriteBehindQueue:
             if isinstance(id, bytes) and isinstance(payload, bytes)
         ]
 
-    async def _save(self, changes: Sequence[_QueuedChange]) -> None:
+    async def _write_batch_to_database(self, changes: Sequence[_QueuedChange]) -> None:
         """Write a batch. If the database rejects it, split it in half and retry."""
         if self._failure_count >= _FAILURES_PER_FLUSH_MAX:
             return
@@ -178,8 +187,8 @@ class WriteBehindQueue:
             self._failure_count += 1
             if len(changes) > 1:
                 middle = len(changes) // 2
-                await self._save(changes[:middle])
-                await self._save(changes[middle:])
+                await self._write_batch_to_database(changes[:middle])
+                await self._write_batch_to_database(changes[middle:])
                 return
             (change,) = changes
             _, pause_s = self._backoff_by_id.get(change.id, (0.0, self.delay_ms / 1000))
@@ -204,13 +213,17 @@ class WriteBehindQueue:
                 self._backoff_by_id.pop(change.id, None)
 
     def _decode_value(self, change: _QueuedChange) -> object:
-        return None if change.payload == _DELETED_PAYLOAD else self.codec.decode(change.payload)
+        return (
+            None
+            if change.payload == _DELETION_MARKER_PAYLOAD
+            else self.codec.decode(change.payload)
+        )
 
-    def _hash_tag(self, part: int) -> bytes:
+    def _partition_hash_tag(self, part: int) -> bytes:
         return self.cache_state.options.key(f"{{{self.name}/{part}}}")
 
 
-def _hash_tag_of(key: bytes) -> bytes:
+def _prefix_through_hash_tag(key: bytes) -> bytes:
     return key[: key.index(b"}") + 1]
 
 

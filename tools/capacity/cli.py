@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from ..admin.options import add_connection_options
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from . import hit_ratio
 from .chart import draw_utilization_chart
 from .model import (
@@ -159,8 +159,8 @@ def main(arguments: Sequence[str]) -> int:
         return 2
     costs = ZERO_OVERHEAD_COSTS if options.no_overhead else measured_costs()
     workload = ExpectedLoad(
-        keys=options.keys or -(-options.data // options.value_size),
-        key_bytes=0 if options.no_overhead else options.key_size,
+        key_count=options.keys or -(-options.data // options.value_size),
+        key_name_bytes=0 if options.no_overhead else options.key_size,
         value_bytes=options.value_size,
         expiring_share=options.expiring,
         reads_per_s=options.reads,

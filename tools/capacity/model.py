@@ -52,8 +52,8 @@ ZERO_OVERHEAD_COSTS: Final = Costs("none", "", 0, 0, 0, 0, 0, math.inf, math.inf
 class ExpectedLoad:
     """The expected data size and request rates."""
 
-    keys: int
-    key_bytes: int
+    key_count: int
+    key_name_bytes: int
     value_bytes: int
     expiring_share: float = 1.0
     reads_per_s: float = 0
@@ -108,9 +108,9 @@ def compute_sizing(
     workload: ExpectedLoad, machine: NodeMachine, replicas_per_primary: int, costs: Costs
 ) -> Sizing:
     """Return the smallest sufficient cluster, with `replicas_per_primary` replicas per primary."""
-    payload = workload.key_bytes + workload.value_bytes
+    payload = workload.key_name_bytes + workload.value_bytes
     per_key = payload + costs.key_bytes + workload.expiring_share * costs.expiry_bytes
-    uncompressed_bytes = workload.keys * per_key
+    uncompressed_bytes = workload.key_count * per_key
     data_bytes = uncompressed_bytes / workload.compression_ratio
     busy_us = workload.reads_per_s * costs.read_us + workload.writes_per_s * costs.write_us
     requests = workload.reads_per_s + workload.writes_per_s

@@ -18,7 +18,7 @@ from ..admin.options import (
     parse_connection_options,
     positive_int,
 )
-from ..common.parsing import Parser, format_os_error
+from ..common.argument_parsing import Parser, format_os_error
 from ..common.urls import has_tls_scheme
 from .connection import CannotConnectError, ClusterConnection
 from .session import Shell
@@ -163,7 +163,11 @@ def _run_session(address: Address, access: ConnectionOptions, options: argparse.
                     '--scan can\'t be combined with a command; filter keys with --pattern "user:*"'
                 )
             pattern = options.pattern.encode(errors="surrogateescape")
-            return 0 if session.scan([b"MATCH", pattern, b"COUNT", b"%d" % options.count]) else 1
+            return (
+                0
+                if session.print_all_keys([b"MATCH", pattern, b"COUNT", b"%d" % options.count])
+                else 1
+            )
         if options.command:
             args = [arg.encode(errors="surrogateescape") for arg in options.command]
             if options.reads_last:

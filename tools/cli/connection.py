@@ -83,7 +83,7 @@ class ClusterConnection:
         )
 
     def _open(self, address: Address) -> None:
-        self._resp_connection = wire = RespConnection(self._connection_options.open(address))
+        self._resp_connection = wire = RespConnection(self._connection_options.open_socket(address))
         self._reader = ReplyReader(receive=lambda: _receive(wire))
         self._handshake()
         # Blocking commands may wait indefinitely.
@@ -114,12 +114,12 @@ class ClusterConnection:
         )
         # READWRITE disables forwarding for this client. Standalone servers reject it, which is
         # fine.
-        other.call_internal("READWRITE")
+        other.call_on_own_behalf("READWRITE")
         return other
 
     def discover_nodes(self) -> None:
         """Remember the other nodes of the cluster, in case this one fails."""
-        reply = self.call_internal("CLUSTER", "NODES")
+        reply = self.call_on_own_behalf("CLUSTER", "NODES")
         for line in reply_text(reply).splitlines() if not reply.is_error else []:
             address_text = line.split()[1].partition("@")[0]
             if not address_text.startswith(":") and not address_text.endswith(":0"):
@@ -127,7 +127,7 @@ class ClusterConnection:
 
     # --- commands -----------------------------------------------------------------------------
 
-    def call_internal(self, *args: str | bytes | int) -> TypedReply:
+    def call_on_own_behalf(self, *args: str | bytes | int) -> TypedReply:
         """Run a command on the CLI's own behalf, converting its arguments to bytes."""
         return self.call([w if isinstance(w, bytes) else str(w).encode() for w in args])
 
@@ -255,12 +255,12 @@ class ClusterConnection:
 def _receive(wire: RespConnection) -> bytes:
     """Return the next chunk of bytes. Ctrl-C interrupts the wait, even if it has no timeout."""
     if wire.socket.gettimeout() is not None:
-        return wire.receive()
+        return wire.receive_bytes()
     wire.socket.settimeout(INTERRUPT_CHECK_S)
     try:
         while True:
             try:
-                return wire.receive()
+                return wire.receive_bytes()
             except TimeoutError as failure:
                 # With an error number, the connection itself has timed out.
                 if failure.errno is not None:

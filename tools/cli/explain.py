@@ -18,25 +18,25 @@ def explain_key(client: ClusterConnection, key: bytes) -> dict[str, Json]:
         "key": key.decode(errors="backslashreplace"),
         "hash_tag": None if tag == key else tag.decode(errors="backslashreplace"),
         "slot": slot,
-        **_slot_owners(client, slot),
+        **_slot_primary_and_replicas(client, slot),
     }
     # The first command connects to the node that serves the key.
-    kind = client.call_internal("TYPE", key)
+    kind = client.call_on_own_behalf("TYPE", key)
     if kind.is_error:
         return {**found, "error": reply_text(kind)}
     found["exists"] = reply_text(kind) != "none"
     if not found["exists"]:
         return found
-    ttl_ms = _as_int(client.call_internal("PTTL", key))
+    ttl_ms = _as_int(client.call_on_own_behalf("PTTL", key))
     return {
         **found,
         "type": reply_text(kind),
-        "encoding": reply_text(client.call_internal("OBJECT", "ENCODING", key)),
-        "memory_bytes": _as_int(client.call_internal("MEMORY", "USAGE", key)),
+        "encoding": reply_text(client.call_on_own_behalf("OBJECT", "ENCODING", key)),
+        "memory_bytes": _as_int(client.call_on_own_behalf("MEMORY", "USAGE", key)),
         "expires_in_s": None if ttl_ms is None or ttl_ms < 0 else ttl_ms / 1000,
         # Servers support only one of these, depending on maxmemory-policy.
-        "idle_s": _as_int(client.call_internal("OBJECT", "IDLETIME", key)),
-        "uses": _as_int(client.call_internal("OBJECT", "FREQ", key)),
+        "idle_s": _as_int(client.call_on_own_behalf("OBJECT", "IDLETIME", key)),
+        "uses": _as_int(client.call_on_own_behalf("OBJECT", "FREQ", key)),
     }
 
 
@@ -44,9 +44,9 @@ def _as_int(reply: TypedReply) -> int | None:
     return reply.value if isinstance(reply.value, int) else None
 
 
-def _slot_owners(client: ClusterConnection, slot: int) -> dict[str, Json]:
+def _slot_primary_and_replicas(client: ClusterConnection, slot: int) -> dict[str, Json]:
     """Return a slot's primary and replicas, or an empty dict for a standalone server."""
-    reply = client.call_internal("CLUSTER", "NODES")
+    reply = client.call_on_own_behalf("CLUSTER", "NODES")
     if reply.is_error:
         return {}
     for primary, slots, replicas in _parse_shards(reply):
@@ -104,8 +104,8 @@ def format_key_explanation(found: Mapping[str, Json]) -> str:
 def explain_search(client: ClusterConnection, args: Sequence[bytes]) -> dict[str, Json]:
     """Return the execution plan of FT.SEARCH with these arguments, without running it."""
     nodes, plan = (
-        client.call_internal("CLUSTER", "NODES"),
-        client.call_internal("FT.EXPLAIN", *args),
+        client.call_on_own_behalf("CLUSTER", "NODES"),
+        client.call_on_own_behalf("FT.EXPLAIN", *args),
     )
     shards: list[Json] = [
         {"primary": primary, "slots": len(slots)}

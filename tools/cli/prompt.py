@@ -14,7 +14,7 @@ from prompt_toolkit.history import FileHistory, History, InMemoryHistory
 from prompt_toolkit.layout.processors import AfterInput
 from prompt_toolkit.styles import Style
 
-from . import declarations
+from . import command_syntax
 from .session import Shell
 
 _STYLE = Style.from_dict({"hint": "#888888", "place": "bold"})
@@ -29,7 +29,7 @@ class CommandCompleter(Completer):
     def get_completions(self, document: Document, event: CompleteEvent) -> Iterator[Completion]:
         *tokens, start = document.text_before_cursor.lstrip().split(" ")
         tokens = [token for token in tokens if token]
-        for text, description in declarations.completions(tokens, start):
+        for text, description in command_syntax.completions(tokens, start):
             yield Completion(text, start_position=-len(start), display_meta=description)
 
 
@@ -48,7 +48,7 @@ def _syntax_hint() -> StyleAndTextTuples:
     tokens = text.split()
     if not tokens or app.is_done:
         return []
-    rest = declarations.remaining_syntax_hint(tokens)
+    rest = command_syntax.remaining_syntax_hint(tokens)
     free_columns = app.output.get_size().columns - _PROMPT_COLUMNS - len(text)
     if len(rest) > free_columns:
         rest = rest[: max(free_columns - 1, 0)] + "…"
@@ -70,7 +70,7 @@ def _open_history() -> History:
 def run_prompt(session: Shell) -> int:
     """Read and run lines until the user quits."""
     # Loading the declarations takes longer than typing the first letter, so start now.
-    threading.Thread(target=declarations.command_specs, daemon=True).start()
+    threading.Thread(target=command_syntax.command_specs, daemon=True).start()
     prompt: PromptSession[str] = PromptSession(
         history=_open_history(),
         completer=CommandCompleter(),

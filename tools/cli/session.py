@@ -57,14 +57,14 @@ class Shell:
         """Run a command, print its reply, and return whether it succeeded."""
         name = args[0].lower()
         if name == b"help":
-            from .declarations import help_text
+            from .command_syntax import help_text
 
             print(help_text([arg.decode(errors="replace") for arg in args[1:]]))
             return True
         if name == b"explain":
             return self._explain(args[1:])
         if name == b"shutdown" and self.client.queued_multi_commands is None:
-            return self._shut_down(args)
+            return self._run_shutdown_command(args)
         reply, note = shards.call(self.client, args)
         if name in _STREAMING_COMMANDS and not reply.is_error:
             return self._print_push_messages(reply)
@@ -73,7 +73,7 @@ class Shell:
             print(f"note: {note}", file=sys.stderr)
         return not reply.is_error
 
-    def scan(self, options: Sequence[bytes]) -> bool:
+    def print_all_keys(self, options: Sequence[bytes]) -> bool:
         """Print the keys of all shards, one per line. Return whether the scan succeeded."""
         for key in shards.scan(self.client, options):
             self._print(key, [b"SCAN"])
@@ -81,10 +81,10 @@ class Shell:
                 return False
         return True
 
-    def _shut_down(self, args: Sequence[bytes]) -> bool:
+    def _run_shutdown_command(self, args: Sequence[bytes]) -> bool:
         """Run SHUTDOWN, which closes the connection without a reply if it succeeds."""
         # Rule out a peer that closes every connection, such as a TLS port without --tls.
-        self.client.call_internal("PING")
+        self.client.call_on_own_behalf("PING")
         try:
             reply = self.client.call(args)
         except ConnectionError:
@@ -167,8 +167,8 @@ class Shell:
 def _tip_for_error(error: str, name: str) -> str:
     """Return a tip for an error, or an empty string if there is none."""
     if error.startswith("ERR unknown command"):
-        from ..common.parsing import did_you_mean
-        from .declarations import command_specs
+        from ..common.argument_parsing import did_you_mean
+        from .command_syntax import command_specs
 
         return did_you_mean(name.upper(), command_specs()).strip()
     return _TIPS_BY_ERROR_CODE.get(error.partition(" ")[0], "")

@@ -77,7 +77,7 @@ def _primaries(client: ClusterConnection) -> list[Address]:
     # Use a separate connection, since the user's may be in a transaction or rely on forwarding.
     with closing(client.direct_connection(client.address)) as node:
         rows = parse_cluster_slots(
-            _to_untyped_reply(node.call_internal("CLUSTER", "SLOTS")), client.address.host
+            _to_untyped_reply(node.call_on_own_behalf("CLUSTER", "SLOTS")), client.address.host
         )
         return sorted({nodes[0] for _, nodes in rows})
 
@@ -104,7 +104,7 @@ def _merge_replies(replies: list[TypedReply]) -> TypedReply:
 def _is_forwarding_enabled(client: ClusterConnection) -> bool:
     """Return whether the node forwards commands to the other shards itself."""
     with closing(client.direct_connection(client.address)) as node:
-        return _to_untyped_reply(node.call_internal("CONFIG", "GET", "cluster-forward")) == [
+        return _to_untyped_reply(node.call_on_own_behalf("CONFIG", "GET", "cluster-forward")) == [
             b"cluster-forward",
             b"yes",
         ]

@@ -17,8 +17,8 @@ class TlsSettings:
 
     ca_file: str | None = None
     ca_directory: str | None = None
-    certificate: str | None = None
-    key: str | None = None
+    certificate_file: str | None = None
+    key_file: str | None = None
     #: `--sni`: the name that the certificates of all nodes must have.
     server_name: str | None = None
     #: False with `--insecure`.
@@ -30,8 +30,8 @@ class TlsSettings:
     def context(self) -> ssl.SSLContext:
         """The client context. Raises OSError if a file can't be loaded."""
         context = ssl.create_default_context(cafile=self.ca_file, capath=self.ca_directory)
-        if self.certificate:
-            context.load_cert_chain(self.certificate, self.key)
+        if self.certificate_file:
+            context.load_cert_chain(self.certificate_file, self.key_file)
         # With a private CA, the nodes often share a certificate that doesn't list their addresses.
         trusts_any_name = bool(self.ca_file) and not self.server_name
         context.check_hostname = self.verifies_certificate and not trusts_any_name

@@ -135,7 +135,7 @@ class WebServer:
 
     # --- in the server thread ---------------------------------------------------------------------
 
-    def begin(self, nursery: trio.Nursery) -> None:
+    def start_background_tasks(self, nursery: trio.Nursery) -> None:
         """Start background tasks. Subclasses may override this."""
 
     async def handle_request(self, request: Request) -> Response | StreamingResponse:
@@ -151,7 +151,7 @@ class WebServer:
         self._connection_count = 0
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.begin(nursery)
+            self.start_background_tasks(nursery)
             listeners = [
                 trio.SocketListener(trio.socket.from_stdlib_socket(listener))
                 for listener in self._listeners
@@ -237,7 +237,7 @@ async def _next_request(
         data = await stream.receive_some(_CHUNK_BYTES)
         if not data:
             return None
-        conversation.receive(bytes(data))
+        conversation.buffer_input(bytes(data))
     return request
 
 

@@ -17,7 +17,7 @@ from ...node.client.channel import split_for_sending
 from ...node.platforms import connecting
 
 #: The INFO fields that count internal and monitoring commands, as opposed to client traffic.
-INTERNAL_COMMAND_STATS: Final = tuple(
+INTERNAL_CMDSTAT_FIELDS: Final = tuple(
     f"cmdstat_{name}" for name in ("watch", "info", "cluster", "replconf", "psync", "config")
 )
 _CHUNK_BYTES: Final = 1 << 18
@@ -49,11 +49,11 @@ class RespConnection:
     def read(self) -> Reply:
         """Return the next reply or push message."""
         while (reply := self._reader.gets()) is False:
-            self._reader.feed(self.receive())
+            self._reader.feed(self.receive_bytes())
         answer: Reply = reply
         return answer
 
-    def receive(self) -> bytes:
+    def receive_bytes(self) -> bytes:
         """Return the next chunk of raw bytes."""
         data = self.socket.recv(_CHUNK_BYTES)
         if not data:

@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 
 #: The headless shell is preferred because it has no UI and uses a third of the CPU time.
 _CHROMIUM_EXECUTABLES: Final = ("chromium-headless-shell", "chromium", "chromium-browser")
-CHROMIUM: Final = next(filter(None, map(shutil.which, _CHROMIUM_EXECUTABLES)), None)
+CHROMIUM_PATH: Final = next(filter(None, map(shutil.which, _CHROMIUM_EXECUTABLES)), None)
 _WAIT_TIMEOUT_S: Final = 50.0
 _KEY_CODES: Final = {"Enter": 13, "Tab": 9, "ArrowRight": 39, "ArrowLeft": 37, "Escape": 27}
 
@@ -60,7 +60,7 @@ class Browser:
     """A context manager for one page in a dedicated browser process."""
 
     def __init__(self, width: int = 1440, height: int = 900) -> None:
-        assert CHROMIUM is not None
+        assert CHROMIUM_PATH is not None
         self.page_errors: list[str] = []
         # The browser's child processes may still write to the directory briefly after it exits.
         self._profile_directory = tempfile.TemporaryDirectory(
@@ -69,7 +69,7 @@ class Browser:
         theirs_in, ours_out = os.pipe()
         ours_in, theirs_out = os.pipe()
         args = [
-            CHROMIUM,
+            CHROMIUM_PATH,
             "--headless=new",
             "--remote-debugging-pipe",
             "--no-sandbox",
@@ -97,10 +97,10 @@ class Browser:
         self._devtools_read_pipe = os.fdopen(ours_in, "rb", buffering=0)
         self._read_buffer = b""
         self._last_command_id = 0
-        self._session = ""
+        self._devtools_session_id = ""
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         attached = self.call("Target.attachToTarget", targetId=target, flatten=True)
-        self._session = attached["sessionId"]
+        self._devtools_session_id = attached["sessionId"]
         for domain in ("Page", "Runtime", "Log"):
             self.call(f"{domain}.enable")
         self.resize(width, height)
@@ -122,15 +122,15 @@ class Browser:
         self._last_command_id += 1
         number = self._last_command_id
         command = {"id": number, "method": method, "params": parameters}
-        if self._session:
-            command["sessionId"] = self._session
+        if self._devtools_session_id:
+            command["sessionId"] = self._devtools_session_id
         self._devtools_write_pipe.write(json.dumps(command).encode() + b"\0")
         while True:
             answer = self._receive()
             if answer.get("id") == number:
                 assert "error" not in answer, answer["error"]
                 return answer["result"]
-            self._record_problem(answer)
+            self._record_page_error(answer)
 
     def _receive(self) -> Any:
         while b"\0" not in self._read_buffer:
@@ -140,7 +140,7 @@ class Browser:
         line, _, self._read_buffer = self._read_buffer.partition(b"\0")
         return json.loads(line)
 
-    def _record_problem(self, event: Mapping[str, Any]) -> None:
+    def _record_page_error(self, event: Mapping[str, Any]) -> None:
         details = event.get("params", {})
         match event.get("method"):
             case "Runtime.exceptionThrown":

@@ -16,7 +16,7 @@ import attrs
 
 from ... import __version__
 from ..capacity.model import Costs
-from ..local.server_process import CLUSTRIO, ServerProcess
+from ..local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from . import REPOSITORY_ROOT
 from .bench.measure import pin_to_cpu, reserve_server_cpu, run_workload_without_setup
 from .bench.migration import METHOD_ATOMIC, move_atomically
@@ -51,7 +51,7 @@ def _fill_with_keys(server: ServerProcess, count: int, *, expires: bool) -> None
 
 def _measure_memory(*, expires: bool) -> tuple[float, float]:
     """Return the memory usage of an empty node, and the usage per key."""
-    with ServerProcess(CLUSTRIO) as server:
+    with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
         empty = server.rss_bytes()
         _fill_with_keys(server, _KEY_COUNT, expires=expires)
         return empty, (server.rss_bytes() - empty) / _KEY_COUNT
@@ -62,7 +62,7 @@ def _cpu_us_per_request(server: ServerProcess, command: tuple[str, ...]) -> floa
     return run_workload_without_setup(server, workload, scale=1.0)["cpu_us"]
 
 
-def _call_inline(server: ServerProcess, *args: str) -> bytes:
+def _send_inline_command(server: ServerProcess, *args: str) -> bytes:
     with server.connect() as connection:
         connection.sendall(" ".join(args).encode() + b"\r\n")
         return connection.recv(65536)
@@ -75,12 +75,15 @@ def measure_costs() -> Costs:
     _, expiring = _measure_memory(expires=True)
     # Otherwise the primary waits five seconds for more replicas.
     no_sync_delay = ("--repl-diskless-sync-delay", "0")
-    with ServerProcess(CLUSTRIO, no_sync_delay) as primary, ServerProcess(CLUSTRIO) as replica:
+    with (
+        ServerProcess(CLUSTRIO_SERVER_COMMAND, no_sync_delay) as primary,
+        ServerProcess(CLUSTRIO_SERVER_COMMAND) as replica,
+    ):
         pin_to_cpu(primary, processor)
         _fill_with_keys(primary, _KEY_COUNT, expires=False)
         started_s = time.monotonic()
-        _call_inline(replica, "REPLICAOF", "127.0.0.1", str(primary.port))
-        while b"master_link_status:up" not in _call_inline(replica, "INFO", "replication"):
+        _send_inline_command(replica, "REPLICAOF", "127.0.0.1", str(primary.port))
+        while b"master_link_status:up" not in _send_inline_command(replica, "INFO", "replication"):
             if time.monotonic() - started_s > _READY_TIMEOUT_S:
                 raise TimeoutError("the replica didn't finish its full sync")
             time.sleep(0.02)

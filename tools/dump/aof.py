@@ -23,7 +23,7 @@ from ...node.formats.rdb import (
     has_rdb_signature,
 )
 from ...node.persistence.aof_positions import StreamPosition, parse_position_line
-from .request import DumpOptions
+from .options import DumpOptions
 
 _CHUNK_BYTES: Final = 1 << 20
 _MANIFEST_PREFIX: Final = b"file "
@@ -117,7 +117,7 @@ def dump_aof(request: DumpOptions) -> bool:
         if report.problem and request.truncates_at_error and path == paths[-1]:
             _truncate_to_valid_prefix(report)
         reports.append(report)
-    if request.as_json:
+    if request.prints_json:
         request.out.write(json.dumps([_as_json(each) for each in reports], indent=2) + "\n")
     else:
         for each in reports:
@@ -161,7 +161,7 @@ def _print_report(request: DumpOptions, report: AofReport) -> None:
     request.out.write(f"{report.path}: {report.size_bytes} bytes, {verdict}\n")
     if report.problem:
         request.out.write(f"  valid up to offset {report.valid_prefix_bytes}\n")
-    if not request.only_checks:
+    if not request.only_validates:
         if report.has_rdb_preamble:
             request.out.write("  starts with an RDB preamble\n")
         for name, count in report.command_counts.most_common():

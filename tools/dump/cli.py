@@ -13,9 +13,9 @@ from typing import Final
 from attrs import frozen
 
 from ...node.formats.rdb import has_rdb_signature
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from .aof import dump_aof, is_aof
-from .request import DumpOptions
+from .options import DumpOptions
 from .snapshot import dump_snapshot
 
 EXIT_CORRUPT: Final = 1
@@ -68,8 +68,8 @@ def main(arguments: Sequence[str]) -> int:
     request = DumpOptions(
         path=options.file,
         out=sys.stdout,
-        as_json=options.json,
-        only_checks=options.check,
+        prints_json=options.json,
+        only_validates=options.check,
         lists_keys=not options.summary,
         largest_key_count=max(options.top, 0),
         truncates_at_error=options.fix,

@@ -16,7 +16,7 @@ from ...node.data.value_types import element_count, type_name
 from ...node.formats.rdb import CorruptSnapshotError, ReadOptions, SnapshotReader, SnapshotSink
 from ...node.formats.rdb.opcodes import TYPE_NAMES, VALKEY_TYPE_NAMES, is_valkey_version
 from ...node.formats.rdb.values_read import LoadedValue
-from .request import DumpOptions
+from .options import DumpOptions
 
 _CHUNK_BYTES: Final = 1 << 20
 #: The end of the year 9999. Later times are printed as numbers.
@@ -148,7 +148,7 @@ class _KeyStatsCollector(SnapshotSink):
             heapq.heappush(self._largest_keys_heap, (size, -self.key_count, entry))
         elif request.largest_key_count:
             heapq.heappushpop(self._largest_keys_heap, (size, -self.key_count, entry))
-        if request.lists_keys and not request.only_checks:
+        if request.lists_keys and not request.only_validates:
             self._print_key(entry)
 
     def largest_keys(self) -> list[KeyEntry]:
@@ -156,7 +156,7 @@ class _KeyStatsCollector(SnapshotSink):
 
     def _print_key(self, entry: KeyEntry) -> None:
         out = self._options.out
-        if self._options.as_json:
+        if self._options.prints_json:
             separator = ",\n  " if self.key_count > 1 else "\n  "
             out.write(separator + json.dumps(entry.as_json()))
             return
@@ -174,10 +174,10 @@ def dump_snapshot(request: DumpOptions) -> bool:
     """Show or check a snapshot, and return whether it's valid."""
     collector = _KeyStatsCollector(request)
     size = request.path.stat().st_size
-    options = ReadOptions(total_bytes=size, skips_modules=True)
+    options = ReadOptions(snapshot_size_bytes=size, skips_modules=True)
     reader = SnapshotReader(options, collector)
     failure: CorruptSnapshotError | None = None
-    if request.as_json and request.lists_keys and not request.only_checks:
+    if request.prints_json and request.lists_keys and not request.only_validates:
         request.out.write('{"keys": [')
     try:
         with request.path.open("rb") as file:
@@ -189,9 +189,9 @@ def dump_snapshot(request: DumpOptions) -> bool:
     except CorruptSnapshotError as problem:
         failure = problem
     trailing_bytes = size - reader.consumed_bytes if failure is None else 0
-    if request.as_json:
+    if request.prints_json:
         _finish_json(request, collector, failure, size, trailing_bytes)
-    elif request.only_checks:
+    elif request.only_validates:
         print(_validity_message(request, collector, failure, trailing_bytes), file=request.out)
     else:
         _print_summary(request, collector, size)
@@ -230,7 +230,7 @@ def _finish_json(
         "biggest": [entry.as_json() for entry in collector.largest_keys()],
     }
     text = json.dumps(document, indent=1)
-    if request.lists_keys and not request.only_checks:
+    if request.lists_keys and not request.only_validates:
         # The keys were already written, as part of the same object.
         text = "],\n" + text.removeprefix("{\n")
     print(text, file=request.out)

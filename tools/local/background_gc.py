@@ -17,7 +17,7 @@ from typing import Final
 from ...node.platforms import forking
 
 THREAD_NAME: Final = "clustrio: garbage collector"
-_INTERVAL_S: Final = 0.05
+_COLLECTION_INTERVAL_S: Final = 0.05
 #: Like Python itself, only examine old objects after the heap has grown by this factor.
 _FULL_COLLECTION_GROWTH_FACTOR: Final = 1.25
 #: A finalizer may be waiting for the thread that is stopping the collector.
@@ -33,11 +33,11 @@ class _BackgroundGarbageCollector:
         self._thread_and_stop_event: tuple[threading.Thread, threading.Event] | None = None
         #: The application's threshold for young objects. Python's own is 0 in the meantime.
         self._saved_gc_threshold = 0
-        self._young_collections = 0
+        self._young_collection_count = 0
         #: The size of the heap after the last full collection, or its minimum since then.
         self._baseline_heap_blocks = sys.maxsize
 
-    def acquire(self) -> None:
+    def add_user(self) -> None:
         with self._lock:
             if self._thread_and_stop_event is None:
                 stop = threading.Event()
@@ -47,7 +47,7 @@ class _BackgroundGarbageCollector:
             self._user_count += 1
             self._suspend_automatic_gc()
 
-    def release(self) -> None:
+    def remove_user(self) -> None:
         with self._lock:
             self._user_count -= 1
             if self._user_count or self._thread_and_stop_event is None:
@@ -73,7 +73,7 @@ class _BackgroundGarbageCollector:
         gc.set_threshold(gc.get_threshold()[0] or self._saved_gc_threshold)
 
     def _run(self, stop: threading.Event) -> None:
-        while not stop.wait(_INTERVAL_S):
+        while not stop.wait(_COLLECTION_INTERVAL_S):
             with self._lock:
                 if stop.is_set():
                     return
@@ -83,11 +83,11 @@ class _BackgroundGarbageCollector:
                 self._collect()
 
     def _collect(self) -> None:
-        self._young_collections += 1
-        if self._young_collections <= gc.get_threshold()[1]:
+        self._young_collection_count += 1
+        if self._young_collection_count <= gc.get_threshold()[1]:
             gc.collect(0)
             return
-        self._young_collections = 0
+        self._young_collection_count = 0
         gc.collect(1)
         blocks = sys.getallocatedblocks()
         self._baseline_heap_blocks = min(self._baseline_heap_blocks, blocks)
@@ -103,8 +103,8 @@ forking.register_at_fork(after_in_child=_COLLECTOR.after_fork)
 @contextmanager
 def collecting_in_background() -> Iterator[None]:
     """Ensure that no automatic collection runs in the calling thread during the block."""
-    _COLLECTOR.acquire()
+    _COLLECTOR.add_user()
     try:
         yield
     finally:
-        _COLLECTOR.release()
+        _COLLECTOR.remove_user()

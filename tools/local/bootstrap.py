@@ -11,7 +11,7 @@ from .views import take_snapshot, unhealthy_reason, wait_until
 
 
 @contextmanager
-def running_nodes(
+def running_node_processes(
     clustrio: int = 0,
     redis: int = 0,
     *,

@@ -61,7 +61,7 @@ from .shape import (
     NodePlan,
     Ports,
     cluster_join_directives,
-    node_options,
+    node_directives,
     plan_added_node,
     plan_nodes,
     with_absolute_extension_paths,
@@ -170,7 +170,7 @@ class LocalCluster:
         """
         self._requested_shape = primaries, replicas
         self._shape = requested_shape(primaries, replicas)
-        self._server, self._mix = server, mix
+        self._server_commands, self._mixes_servers = server, mix
         server_commands_per_node(server, self._shape.node_count, self.primaries, mix=mix)
         self.mode = _resolve_mode(mode, server)
         if join and server is not None:
@@ -178,9 +178,9 @@ class LocalCluster:
                 "join cannot be combined with server: only Clustrio supports cluster-join"
             )
         self.seed = random.SystemRandom().getrandbits(32) if seed is None else seed
-        self._requested_timeout_ms = self.node_timeout_ms = node_timeout_ms
+        self._requested_node_timeout_ms = self.node_timeout_ms = node_timeout_ms
         self.nodes: list[Node] = []
-        self._is_formed, self._port = formed, port
+        self._starts_formed, self._first_port = formed, port
         self.is_self_managed = join
         self._requested_directory = None if directory is None else Path(directory)
         self._discards_saved_data = fresh
@@ -188,16 +188,16 @@ class LocalCluster:
         #: Receives the events that the nodes report, or None if reporting is disabled.
         self.reports: ReportSocket | None = None
         self._options = _validate_options(options or {})
-        self._extra_options = extra_options
+        self._extra_options_for_node = extra_options
         self._start_timeout_s = start_timeout_s
         self._exit_stack = contextlib.ExitStack()
         self._node_plans: list[NodePlan] = []
         self._engine: NodeEngine | None = None
         self._relay: Relay | None = None
         self._is_altered, self.history = False, []
-        self._full_disks: set[int] = set()
+        self._full_disk_node_indexes: set[int] = set()
         #: The slots that nodes owned when their latest fault began, until they have failed over.
-        self._slots_at_fault: dict[Node, SlotSet] = {}
+        self._slots_awaiting_failover: dict[Node, SlotSet] = {}
         self._launch_count = 0
         self._lock = threading.RLock()
 
@@ -225,14 +225,16 @@ class LocalCluster:
             count = self._shape.node_count
             ports = self._ports = ReservedClusterPorts(
                 count,
-                self._port,
+                self._first_port,
                 relayed=self._internal_options.uses_relay,
                 direct_clients=not self._internal_options.relays_clients,
             )
             self._exit_stack.callback(ports.close)
-            commands = server_commands_per_node(self._server, count, self.primaries, mix=self._mix)
+            commands = server_commands_per_node(
+                self._server_commands, count, self.primaries, mix=self._mixes_servers
+            )
             self._has_shrunk = self._shape.added < 0
-            primaries = self.primaries if self._is_formed and not self._has_shrunk else 0
+            primaries = self.primaries if self._starts_formed and not self._has_shrunk else 0
             self._node_plans = plan_nodes(
                 primaries, self.replicas, ports.node_ports, path, commands, self.seed
             )
@@ -288,22 +290,22 @@ class LocalCluster:
 
     def _start_all(self, *, is_fresh: bool) -> None:
         if is_fresh:
-            write_nodes_conf(self._node_plans, is_formed=self._is_formed)
+            write_nodes_conf(self._node_plans, is_formed=self._starts_formed)
         save_shape(self._cluster_directory.path, self._shape)
-        scaled_timeout_ms = round(self._requested_timeout_ms * timeout_scale_factor())
+        scaled_timeout_ms = round(self._requested_node_timeout_ms * timeout_scale_factor())
         self.node_timeout_ms = max(self.node_timeout_ms, scaled_timeout_ms)
-        self._launch(self.nodes, is_fresh=is_fresh)
+        self._launch_nodes(self.nodes, is_fresh=is_fresh)
         self.wait_for_start(is_fresh=is_fresh)
         if self.is_self_managed and is_fresh:
-            if self._is_formed:
+            if self._starts_formed:
                 # A node rejects this command until its planner has run once.
                 shape = "CLUSTER", "SHAPE", self.primaries, self.replicas
                 self.wait_for(lambda: self.nodes[0].call(*shape), "CLUSTER SHAPE is accepted")
             self.wait_for_shape(self._start_timeout_s)
         self.reset_at_s = monotonic()
 
-    def _directives(self, node: Node) -> list[tuple[str, str]]:
-        own = [*self._options, *with_absolute_extension_paths(self._extra_options(node))]
+    def _directives_for_node(self, node: Node) -> list[tuple[str, str]]:
+        own = [*self._options, *with_absolute_extension_paths(self._extra_options_for_node(node))]
         if not self.is_self_managed:
             return own
         return (
@@ -313,21 +315,21 @@ class LocalCluster:
             + own
         )
 
-    def _launch(self, nodes: Sequence[Node], *, is_fresh: bool) -> None:
+    def _launch_nodes(self, nodes: Sequence[Node], *, is_fresh: bool) -> None:
         self._launch_count += 1
         launches = [
             LaunchSpec(
                 plan,
-                node_options(
+                node_directives(
                     plan,
                     self.node_timeout_ms,
-                    self._directives(node),
+                    self._directives_for_node(node),
                     keeps_data=not self._cluster_directory.is_temporary,
                     presets=self._internal_options.uses_test_presets,
                 ),
                 f"{self.seed} {self._launch_count} {plan.index}",
                 is_fresh,
-                plan.index in self._full_disks,
+                plan.index in self._full_disk_node_indexes,
                 "" if self.reports is None else self.reports.port_and_secret,
             )
             for node, plan in ((node, self._node_plans[node.index]) for node in nodes)
@@ -340,7 +342,7 @@ class LocalCluster:
 
     def wait_for_start(self, *, is_fresh: bool = True) -> float:
         """Wait until all nodes serve requests and have discovered each other."""
-        ends_at_s = monotonic() + self._stall_timeout_s()
+        ends_at_s = monotonic() + self._startup_stall_timeout_s()
 
         def missing() -> str:
             nonlocal ends_at_s
@@ -358,13 +360,17 @@ class LocalCluster:
                 if any(line.failure_flag for view in views for line in view.cluster_nodes.values()):
                     self._double_node_timeout()
                 # With a higher timeout, nodes take longer to clear a failure flag.
-                ends_at_s = monotonic() + self._stall_timeout_s()
+                ends_at_s = monotonic() + self._startup_stall_timeout_s()
             snapshot = NodeViewsSnapshot(tuple(views))
-            return check(self.nodes, snapshot) if self._is_formed else snapshot.unresponsive_summary
+            return (
+                check(self.nodes, snapshot)
+                if self._starts_formed
+                else snapshot.unresponsive_summary
+            )
 
         return wait_until("the cluster is ready", missing, self.nodes, self._start_timeout_s)
 
-    def _stall_timeout_s(self) -> float:
+    def _startup_stall_timeout_s(self) -> float:
         """Return how long to wait for agreement before increasing the node timeout."""
         return max(_STARTUP_STALL_TIMEOUT_S, 5 * self.node_timeout_ms / 1000)
 
@@ -428,7 +434,7 @@ class LocalCluster:
 
     def zone_of(self, node: NodeLike) -> str:
         """Return the `availability-zone` that a node is started with, or an empty string."""
-        return dict(self._directives(self.node(node))).get("availability-zone", "")
+        return dict(self._directives_for_node(self.node(node))).get("availability-zone", "")
 
     @property
     def url(self) -> str:
@@ -565,7 +571,7 @@ class LocalCluster:
         its latest fault began, or an earlier call has already waited for that failover.
         """
         node = self.node(lost)
-        slots = self._slots_at_fault.get(node) or owned_slots([node], self.nodes)[node]
+        slots = self._slots_awaiting_failover.get(node) or owned_slots([node], self.nodes)[node]
         if not slots:
             raise LocalServerError(
                 f"there is no failover to wait for: {node} owned no slots when the fault began, or "
@@ -574,7 +580,7 @@ class LocalCluster:
             )
         missing = partial(failover_pending_reason, node, slots, self.nodes)
         seconds = wait_until(f"failover of {node}", missing, self.nodes, timeout_s)
-        self._slots_at_fault.pop(node, None)
+        self._slots_awaiting_failover.pop(node, None)
         return seconds
 
     def add_node(self) -> Node:
@@ -589,7 +595,7 @@ class LocalCluster:
         self._node_plans.append(plan)
         node = Node(plan, self.engine, self)
         self.nodes.append(node)
-        self._launch([node], is_fresh=False)
+        self._launch_nodes([node], is_fresh=False)
         if not self.is_self_managed:
             self.wait_for(lambda: self._meet_new_node(node), f"all nodes know {node}")
         self._record_added_nodes(1)
@@ -626,9 +632,9 @@ class LocalCluster:
     def _next_ports(self) -> Ports:
         if len(self._node_plans) < len(self._ports.node_ports):
             return self._ports.node_ports[len(self._node_plans)]
-        if self._port is not None:
+        if self._first_port is not None:
             with contextlib.suppress(PortInUseError):
-                return self._ports.add(self._port + len(self._node_plans))
+                return self._ports.add(self._first_port + len(self._node_plans))
         return self._ports.add()
 
     def _meet_new_node(self, node: Node) -> bool:
@@ -651,7 +657,7 @@ class LocalCluster:
     def _prepare_fault_target(self, node: NodeLike) -> Node:
         """Return the node for a new fault, and record its slots for `wait_for_failover()`."""
         node = self.node(node)
-        self._slots_at_fault |= owned_slots([node], self.nodes)
+        self._slots_awaiting_failover |= owned_slots([node], self.nodes)
         return node
 
     def _make_undoable_fault(self, node: T, undo: Callable[[], object]) -> Fault[T]:
@@ -701,7 +707,7 @@ class LocalCluster:
         if node.is_running:
             self.kill(node)
         self._record_change(f"node {node.number} was restarted")
-        self._launch([node], is_fresh=False)
+        self._launch_nodes([node], is_fresh=False)
         if wait:
 
             def missing() -> str:
@@ -764,7 +770,7 @@ class LocalCluster:
             )
         return self._relay
 
-    def _endpoint_indexes(self, side: PartitionSide) -> set[int]:
+    def _indexes_on_partition_side(self, side: PartitionSide) -> set[int]:
         if isinstance(side, str):
             if side != CLIENTS_PARTITION_SIDE:
                 raise LocalServerError(
@@ -777,7 +783,7 @@ class LocalCluster:
             return {CLIENTS_ENDPOINT_INDEX}
         if isinstance(side, Node | int | Fault):
             return {self.node(side).index}
-        return {index for each in side for index in self._endpoint_indexes(each)}
+        return {index for each in side for index in self._indexes_on_partition_side(each)}
 
     def links_between(
         self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
@@ -787,7 +793,10 @@ class LocalCluster:
         With `one_way`, only include the links from `a` to `b`.
         """
         pairs = {
-            (x, y) for x in self._endpoint_indexes(a) for y in self._endpoint_indexes(b) if x != y
+            (x, y)
+            for x in self._indexes_on_partition_side(a)
+            for y in self._indexes_on_partition_side(b)
+            if x != y
         }
         return pairs if one_way else pairs | {(y, x) for x, y in pairs}
 
@@ -802,9 +811,12 @@ class LocalCluster:
         # Each side is read several times, which would exhaust a generator.
         a, b = (list(side) if isinstance(side, Iterator) else side for side in (a, b))
         affected = sorted(
-            (self._endpoint_indexes(a) | self._endpoint_indexes(b)) - {CLIENTS_ENDPOINT_INDEX}
+            (self._indexes_on_partition_side(a) | self._indexes_on_partition_side(b))
+            - {CLIENTS_ENDPOINT_INDEX}
         )
-        self._slots_at_fault |= owned_slots([self.nodes[index] for index in affected], self.nodes)
+        self._slots_awaiting_failover |= owned_slots(
+            [self.nodes[index] for index in affected], self.nodes
+        )
         return self._make_undoable_fault(None, self._cut_links(a, b, one_way=one_way))
 
     def _cut_links(
@@ -812,7 +824,8 @@ class LocalCluster:
     ) -> Callable[[], None]:
         pairs = self.links_between(a, b, one_way=one_way)
         sides = [
-            ", ".join(map(_endpoint_name, sorted(self._endpoint_indexes(side)))) for side in (a, b)
+            ", ".join(map(_node_or_clients_label, sorted(self._indexes_on_partition_side(side))))
+            for side in (a, b)
         ]
         self._record_change(f"{sides[0]} was cut off from {sides[1]}")
         return self._add_link_fault(pairs, None)
@@ -840,14 +853,14 @@ class LocalCluster:
         The node keeps running, and keeps its data. The outage lasts until the end of the `with`
         block, or until `heal()` is called.
         """
-        self._endpoint_indexes(
+        self._indexes_on_partition_side(
             CLIENTS_PARTITION_SIDE
         )  # Raises an error if clients bypass the relay.
         node = self._prepare_fault_target(node)
         self._record_change(f"node {node.number} was disconnected")
-        was_on = self.relay.set_down(node.index, is_on=True)
+        was_on = self.relay.set_node_down(node.index, is_on=True)
         return self._make_undoable_fault(
-            node, lambda: was_on or self.relay.set_down(node.index, is_on=False)
+            node, lambda: was_on or self.relay.set_node_down(node.index, is_on=False)
         )
 
     def reject(self, node: NodeLike, *, one_way: bool = False) -> Fault[Node]:
@@ -873,19 +886,19 @@ class LocalCluster:
         if self._relay is None:
             return
         if b is None:
-            for index in self._endpoint_indexes(self.nodes if a is None else a) - {
+            for index in self._indexes_on_partition_side(self.nodes if a is None else a) - {
                 CLIENTS_ENDPOINT_INDEX
             }:
                 self.relay.set_rejecting_firewall(index, is_on=False)
-                self.relay.set_down(index, is_on=False)
+                self.relay.set_node_down(index, is_on=False)
         if a is None:
             self.relay.update_link_faults(LinkFaults.heal_all)
             return
-        pairs = self.links_between(a, self._all_endpoints if b is None else b)
+        pairs = self.links_between(a, self._all_nodes_and_clients if b is None else b)
         self.relay.update_link_faults(lambda rules: rules.heal(cuts=pairs, slow=pairs))
 
     @property
-    def _all_endpoints(self) -> PartitionSide:
+    def _all_nodes_and_clients(self) -> PartitionSide:
         """All endpoints whose links support fault injection."""
         return (
             [*self.nodes, CLIENTS_PARTITION_SIDE]
@@ -910,7 +923,9 @@ class LocalCluster:
         towards: only affect the links between the node and this side.
         """
         slowness = LinkDelay(latency_ms, jitter_ms, loss)
-        pairs = self.links_between(node, self._all_endpoints if towards is None else towards)
+        pairs = self.links_between(
+            node, self._all_nodes_and_clients if towards is None else towards
+        )
         return self._make_undoable_fault(
             self._prepare_fault_target(node), self._add_link_fault(pairs, slowness)
         )
@@ -924,13 +939,17 @@ class LocalCluster:
         node rejects write commands with MISCONF. It exits if it cannot write its nodes.conf.
         """
         node = self._prepare_fault_target(node)
-        undo = partial(self._set_disk_full, node, is_full=node.index in self._full_disks)
+        undo = partial(
+            self._set_disk_full, node, is_full=node.index in self._full_disk_node_indexes
+        )
         self._set_disk_full(node, is_full=True)
         return self._make_undoable_fault(node, undo)
 
     def free_disk(self, node: NodeLike | None = None) -> None:
         """Undo `fill_disk()` for one node or, by default, for all nodes."""
-        for index in list(self._full_disks) if node is None else [self.node(node).index]:
+        for index in (
+            list(self._full_disk_node_indexes) if node is None else [self.node(node).index]
+        ):
             self._set_disk_full(self.nodes[index], is_full=False)
 
     def _set_disk_full(self, node: Node, *, is_full: bool) -> None:
@@ -939,7 +958,9 @@ class LocalCluster:
         )
         if node.is_running:
             self.engine.set_disk_full(node.index, is_full=is_full)
-        (self._full_disks.add if is_full else self._full_disks.discard)(node.index)
+        (self._full_disk_node_indexes.add if is_full else self._full_disk_node_indexes.discard)(
+            node.index
+        )
 
     # --- roles and slots --------------------------------------------------------------------
 
@@ -1078,7 +1099,7 @@ class LocalCluster:
         self.heal()
         self.free_disk()
         self.clear_injected_errors()
-        self._slots_at_fault.clear()
+        self._slots_awaiting_failover.clear()
         if not self._is_altered and is_in_initial_state(self.nodes, self._node_plans):
             for node in self.nodes[: self.primaries]:
                 node.call("FLUSHALL")
@@ -1141,5 +1162,5 @@ def _slot_of(key: str | bytes) -> int:
     return key_slot(key if isinstance(key, bytes) else key.encode())
 
 
-def _endpoint_name(index: int) -> str:
+def _node_or_clients_label(index: int) -> str:
     return "clients" if index == CLIENTS_ENDPOINT_INDEX else f"node {index + 1}"

@@ -33,7 +33,7 @@ class ControlAddress:
 
 
 def _address_file_path(name: str) -> Path:
-    """Return the path of a cluster's file, or raise StateError if the name is invalid."""
+    """Return the path of a cluster's file, or raise StateFileError if the name is invalid."""
     path = state_path(name)
     return path.parent / "control" / path.name
 

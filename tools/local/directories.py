@@ -35,7 +35,7 @@ class ClusterDirectory:
 
     def __init__(self, requested_path: Path | None, *, prefix: str = "clustrio-local-") -> None:
         self.is_temporary = requested_path is None
-        self._remover: children.DirectoryRemover | None = None
+        self._directory_remover: children.DirectoryRemover | None = None
         if requested_path is not None:
             self.path = requested_path.absolute()
             try:
@@ -44,7 +44,7 @@ class ClusterDirectory:
                 raise LocalServerError(f"cannot write to {self.path}: {failure.strerror}") from None
             return
         self.path = Path(tempfile.mkdtemp(prefix=prefix))
-        self._remover = children.DirectoryRemover(self.path)
+        self._directory_remover = children.DirectoryRemover(self.path)
         (self.path / MARKER_FILE).touch()
 
     def delete_node_files(self) -> None:
@@ -54,5 +54,5 @@ class ClusterDirectory:
 
     def close(self) -> None:
         """Remove the directory if it is temporary."""
-        if self._remover is not None:
-            self._remover.remove()
+        if self._directory_remover is not None:
+            self._directory_remover.remove()

@@ -24,7 +24,7 @@ class LaunchSpec:
     is_first_start: bool
     has_full_disk: bool
     #: Where to send gossip events (see `observe/reports.py`), or empty to disable reporting.
-    report_address: str = ""
+    event_report_address: str = ""
 
 
 class NodeEngine(Protocol):

@@ -10,7 +10,7 @@ from ...node.platforms import launching
 
 FORK_SERVER_MODULE: Final = "clustrio.tools.local.forks"
 #: The fork server of the current process.
-forge: Final = launching.ForkServer(FORK_SERVER_MODULE)
+shared_fork_server: Final = launching.ForkServer(FORK_SERVER_MODULE)
 
 
 def main() -> None:

@@ -33,21 +33,27 @@ from ...node.runtime.system.config_files import DiskFiles
 from ...node.runtime.system.disk import Disk
 from ...node.runtime.system.log import RedisLog
 from ...node.scripting.running import RunningScript
-from ..observe.reports import Reporter
+from ..observe.reports import EventReporter
 from .errors import LocalServerError
 from .scripted import ScriptedReplies
 
-_RESET_COMMANDS: Final = (
+_COMMANDS_RUN_ON_RESET: Final = (
     b"FLUSHALL SYNC",
     b"SLOWLOG RESET",
     b"LATENCY RESET",
     b"ACL LOG RESET",
     b"CONFIG RESETSTAT",
 )
-_SCRIPT_RESET_COMMANDS: Final = (b"SCRIPT FLUSH SYNC", b"FUNCTION FLUSH SYNC")
+_SCRIPT_FLUSH_COMMANDS: Final = (b"SCRIPT FLUSH SYNC", b"FUNCTION FLUSH SYNC")
 #: Keyless commands that only affect data, scripts and per-client state.
-_RESETTABLE_COMMAND_GROUPS: Final = ("connection", "generic", "pubsub", "scripting", "transactions")
-_RESETTABLE_COMMANDS: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
+_COMMAND_GROUPS_UNDONE_BY_RESET: Final = (
+    "connection",
+    "generic",
+    "pubsub",
+    "scripting",
+    "transactions",
+)
+_COMMANDS_UNDONE_BY_RESET: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
 #: When the server is being closed or reset, scripts that have run this long are stopped.
 _SCRIPT_STOP_AFTER_MS: Final = 1000
 _TCP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
@@ -58,7 +64,7 @@ _OTHER_OS_USER_ERROR: Final = (
 )
 
 
-def _quoted(value: str) -> str:
+def _quote_config_value(value: str) -> str:
     escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
     return f'"{escaped}"'
 
@@ -82,8 +88,8 @@ def _is_undone_by_reset(command: Command) -> bool:
     has_keys = spec.key_range[0] > 0 or Flag.MOVABLEKEYS in spec.flags
     return (
         has_keys
-        or spec.group in _RESETTABLE_COMMAND_GROUPS
-        or spec.full_name in _RESETTABLE_COMMANDS
+        or spec.group in _COMMAND_GROUPS_UNDONE_BY_RESET
+        or spec.full_name in _COMMANDS_UNDONE_BY_RESET
     )
 
 
@@ -129,7 +135,7 @@ class EmbeddableServer(Server):
         config = Config(
             DiskFiles() if own_process else NoChdirFiles(), directory=origin or os.getcwd()
         )
-        config.load("\n".join(f"{name} {_quoted(value)}" for name, value in options))
+        config.load("\n".join(f"{name} {_quote_config_value(value)}" for name, value in options))
         if not own_process:
             # Make the paths absolute, or they would be relative to the host program's working
             # directory.
@@ -149,14 +155,14 @@ class EmbeddableServer(Server):
         # Elections and gossip use this generator; commands use true randomness.
         self.gossip_rng = random.Random(seed)
         self._has_own_process = own_process
-        self._event_reporter: Reporter | None = None
+        self._event_reporter: EventReporter | None = None
         #: Set by the thread that waits for `reset_to_initial_state` or `save_for_shutdown`.
         self.should_stop_slow_scripts = False
         #: Whether the dataset contains partial writes from an interrupted script.
         self._has_partial_script_writes = False
         self._refuses_clients = False
         self.machine.parts[RunningScript].elapsed_time_callbacks.append(self._stop_script_if_slow)
-        self._rejects_other_os_users = is_private and users.can_identify_peers()
+        self._rejects_other_os_users = is_private and users.can_identify_peer_users()
         # The host program may change its effective user later.
         self._owner_os_user = users.current_user() if self._rejects_other_os_users else ""
         if is_private and not self._rejects_other_os_users and not config.requirepass:
@@ -193,7 +199,7 @@ class EmbeddableServer(Server):
         if is_fresh and cluster is not None:
             skip_startup_delay(cluster.core.state, int(monotonic() * 1000))
         if reports and cluster is not None:
-            self._event_reporter = Reporter(reports, cluster.core.node_id)
+            self._event_reporter = EventReporter(reports, cluster.core.node_id)
             self.machine.observers.append(self._event_reporter.report)
 
     def advance_clock(self, milliseconds: int) -> None:
@@ -238,7 +244,7 @@ class EmbeddableServer(Server):
 
         def divert(connection: Connection) -> None:
             if _is_from_listener(connection):
-                adopt(*self.plane.split_for_proxying(connection))
+                adopt(*self.plane.splice_in_proxy_sockets(connection))
 
         if self.plane.on_connection is None:
             self.plane.on_connection = divert
@@ -270,7 +276,7 @@ class EmbeddableServer(Server):
                 self.machine.parts[Shutdown].begin(options)
 
     @cached_property
-    def _commands_requiring_restart(self) -> list[Command]:
+    def _commands_not_undone_by_reset(self) -> list[Command]:
         commands = all_commands_and_subcommands(self.machine.gate)
         return [each for each in commands if not _is_undone_by_reset(each)]
 
@@ -292,7 +298,7 @@ class EmbeddableServer(Server):
         if (
             self._has_partial_script_writes
             or machine.clock.advanced_by_ms
-            or any(map(_CALL_COUNT_GETTER, self._commands_requiring_restart))
+            or any(map(_CALL_COUNT_GETTER, self._commands_not_undone_by_reset))
         ):
             return False
         self.set_refusing_clients(False)
@@ -308,7 +314,8 @@ class EmbeddableServer(Server):
             # These commands can fail because of a password or `rename-command`.
             return all(
                 (machine.process_input(session, b"%b\r\n" % request) or b"-")[:1] in b"+:"
-                for request in (_SCRIPT_RESET_COMMANDS if has_scripts else ()) + _RESET_COMMANDS
+                for request in (_SCRIPT_FLUSH_COMMANDS if has_scripts else ())
+                + _COMMANDS_RUN_ON_RESET
             )
         finally:
             machine.disconnect_client(session)

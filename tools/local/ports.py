@@ -57,12 +57,12 @@ class ReservedPort:
         _RESERVED_PORTS.add(self)
         try:
             for number in (port, port + BUS_PORT_OFFSET) if has_bus else (port,):
-                self._reserve_number(number)
+                self._reserve_single_port(number)
         except BaseException:
             self.release()
             raise
 
-    def _reserve_number(self, number: int) -> None:
+    def _reserve_single_port(self, number: int) -> None:
         try:
             self._exit_stack.enter_context(reservations.reserved_port(HOST, number))
         except BlockingIOError:

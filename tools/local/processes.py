@@ -19,7 +19,7 @@ from ..common.wire import CallError, LocalConnection
 from .directories import LOG_FILE
 from .engine import LaunchSpec
 from .errors import NodeDownError, NodeStartError, NotSupportedError
-from .forks import forge
+from .forks import shared_fork_server
 from .scripted import ScriptedReply
 
 _NODE_MODULE: Final = "clustrio.tools.local.node_process"
@@ -31,7 +31,7 @@ class NodeProcess:
     def __init__(self, launch: LaunchSpec, origin: str, *, keeps_data: bool) -> None:
         plan = launch.plan
         self._port = plan.ports.port
-        self._pipes: tuple[IO[bytes], IO[bytes]] | None = None
+        self._fault_and_confirmation_pipes: tuple[IO[bytes], IO[bytes]] | None = None
         self._unconfirmed_fault_count = 0
         self._is_paused = False
         plan.directory.mkdir(parents=True, exist_ok=True)
@@ -40,13 +40,13 @@ class NodeProcess:
                 self.process = self._start_node(log, keeps_data=keeps_data)
             else:
                 self.process = children.start(
-                    _external_command(plan.server_command, launch),
+                    _external_server_command_line(plan.server_command, launch),
                     directory=plan.directory,
                     stdout=log,
                     stderr=log,
                     saves_data=keeps_data,
                 )
-        self._send(
+        self._send_over_fault_pipe(
             {
                 "directory": str(plan.directory),
                 "origin": origin,
@@ -54,16 +54,19 @@ class NodeProcess:
                 "seed": launch.seed,
                 "is_fresh": launch.is_first_start,
                 "has_full_disk": launch.has_full_disk,
-                "reports": launch.report_address,
+                "reports": launch.event_report_address,
             }
         )
 
     def _start_node(self, log: IO[bytes], *, keeps_data: bool) -> children.Process:
         stdin, fault_fd = os.pipe()
         confirmation_fd, stdout = os.pipe()
-        self._pipes = os.fdopen(fault_fd, "wb"), os.fdopen(confirmation_fd, "rb")
+        self._fault_and_confirmation_pipes = (
+            os.fdopen(fault_fd, "wb"),
+            os.fdopen(confirmation_fd, "rb"),
+        )
         try:
-            return forge.start(
+            return shared_fork_server.start(
                 _NODE_MODULE, [], (stdin, stdout, log.fileno()), saves_data=keeps_data
             )
         except BaseException:
@@ -75,28 +78,32 @@ class NodeProcess:
 
     @property
     def is_external_server(self) -> bool:
-        return self._pipes is None
+        return self._fault_and_confirmation_pipes is None
 
     @property
     def is_alive(self) -> bool:
         return self.process.poll() is None
 
-    def _send(self, message: object) -> None:
-        if self._pipes is not None:
+    def _send_over_fault_pipe(self, message: object) -> None:
+        if self._fault_and_confirmation_pipes is not None:
             # If the node has exited, `is_alive` reports that.
             with contextlib.suppress(OSError):
-                self._pipes[0].write(json.dumps(message).encode() + b"\n")
-                self._pipes[0].flush()
+                self._fault_and_confirmation_pipes[0].write(json.dumps(message).encode() + b"\n")
+                self._fault_and_confirmation_pipes[0].flush()
 
     def inject_fault(self, what: str, value: object) -> None:
         """Inject a fault, and wait until it is in effect. For a paused node, `resume` waits."""
-        self._send([what, value])
+        self._send_over_fault_pipe([what, value])
         self._unconfirmed_fault_count += 1
         self._wait_for_confirmations()
 
     def _wait_for_confirmations(self) -> None:
-        while self._unconfirmed_fault_count and self._pipes is not None and not self._is_paused:
-            self._pipes[1].readline()
+        while (
+            self._unconfirmed_fault_count
+            and self._fault_and_confirmation_pipes is not None
+            and not self._is_paused
+        ):
+            self._fault_and_confirmation_pipes[1].readline()
             self._unconfirmed_fault_count -= 1
 
     def pause(self) -> None:
@@ -135,12 +142,12 @@ class NodeProcess:
         self._close_pipes()
 
     def _close_pipes(self) -> None:
-        for pipe in self._pipes or ():
+        for pipe in self._fault_and_confirmation_pipes or ():
             with contextlib.suppress(OSError):
                 pipe.close()
 
 
-def _external_command(command: Sequence[str], launch: LaunchSpec) -> list[str]:
+def _external_server_command_line(command: Sequence[str], launch: LaunchSpec) -> list[str]:
     # Another installation of Clustrio, such as an earlier version, gets all directives.
     is_clustrio = Path(command[0]).stem == "clustrio-server"
     known = [
@@ -192,7 +199,7 @@ class ProcessEngine:
                     raise NodeStartError(f"cannot start node {index + 1}: {failure}") from None
                 self._nodes[index], self._pids[index] = node, node.process.pid
 
-    def _node(self, index: int) -> NodeProcess:
+    def _require_running_node(self, index: int) -> NodeProcess:
         if index not in self._nodes:
             raise NodeDownError(f"node {index + 1} is not running")
         return self._nodes[index]
@@ -211,23 +218,23 @@ class ProcessEngine:
 
     def stop(self, index: int) -> None:
         with self._lock:
-            node = self._node(index)
+            node = self._require_running_node(index)
             node.request_shutdown()
             node.process.wait()
         self.kill(index)
 
     def pause(self, index: int) -> None:
         with self._lock:
-            self._node(index).pause()
+            self._require_running_node(index).pause()
 
     def resume(self, index: int) -> None:
         with self._lock:
-            self._node(index).resume()
+            self._require_running_node(index).resume()
 
     def set_disk_full(self, index: int, *, is_full: bool) -> None:
         """Set the node's file size limit if possible, or else make its own writes fail."""
         with self._lock:
-            node = self._node(index)
+            node = self._require_running_node(index)
             if not (node.is_external_server or children.CAN_BLOCK_FILE_WRITES):
                 node.inject_fault("disk", is_full)
             elif node.is_alive:
@@ -237,7 +244,7 @@ class ProcessEngine:
     def set_scripted_reply(self, index: int, rule: ScriptedReply | None) -> None:
         """Add or clear scripted replies. External servers don't support this."""
         with self._lock:
-            node = self._node(index)
+            node = self._require_running_node(index)
             if not node.is_external_server:
                 node.inject_fault("script", None if rule is None else asdict(rule))
             elif rule is not None:
@@ -245,7 +252,7 @@ class ProcessEngine:
 
     def discard_scripted_reply(self, index: int, rule: ScriptedReply) -> None:
         with self._lock:
-            self._node(index).inject_fault("discard", asdict(rule))
+            self._require_running_node(index).inject_fault("discard", asdict(rule))
 
     def close(self) -> None:
         """Stop all nodes."""

@@ -39,9 +39,9 @@ _SENDER_ID_SLICE: Final = slice(40, 80)
 #: With `cluster-secret`, the first packet follows a greeting, a proof and the length of a record.
 _SIGNED_PACKET_OFFSET: Final = len(MAGIC) + NONCE_BYTES + INITIAL_PROOF_BYTES + 4
 #: The sender of a signed bus link during its handshake. No fault applies to it.
-_UNKNOWN_SENDER: Final = -2
+_UNKNOWN_SENDER_INDEX: Final = -2
 _LISTENING_PORT_PATTERN: Final = re.compile(rb"listening-port\r\n\$\d+\r\n(\d+)\r\n", re.IGNORECASE)
-_CALL_TIMEOUT_S: Final = 10.0
+_RELAY_THREAD_CALL_TIMEOUT_S: Final = 10.0
 _RECENT_PACKET_COUNT: Final = 32
 #: A replica announces its port within this many bytes of connecting.
 _REPLICA_HANDSHAKE_BYTES_MAX: Final = 4096
@@ -75,9 +75,9 @@ class Relay:
             self.add_node(plan)
         self._seed = seed
         #: The (sender, receiver) pairs of recent bus packets, oldest first.
-        self.recent_packets: deque[EndpointPair] = deque(maxlen=_RECENT_PACKET_COUNT)
+        self.recent_bus_packet_endpoints: deque[EndpointPair] = deque(maxlen=_RECENT_PACKET_COUNT)
         #: The number of connections to the nodes' client ports so far.
-        self.connection_count = 0
+        self.total_client_connections = 0
         self._listeners: dict[int, list[trio.socket.SocketType]] = {}
         self._links: set[Link] = set()
         #: The nodes behind a rejecting firewall.
@@ -86,13 +86,13 @@ class Relay:
         self._unreachable_nodes: set[int] = set()
         #: For each node behind a one-way firewall, the sockets that keep its dead connections open.
         self._half_open_sockets: dict[int, list[socket.socket]] = {}
-        self._started = threading.Event()
-        self._failure: BaseException | None = None
+        self._started_event = threading.Event()
+        self._thread_exception: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="clustrio-relay", daemon=True)
         self._thread.start()
-        self._started.wait()
-        if self._failure is not None:
-            raise LocalServerError(f"the relay did not start: {self._failure}")
+        self._started_event.wait()
+        if self._thread_exception is not None:
+            raise LocalServerError(f"the relay did not start: {self._thread_exception}")
 
     def add_node(self, plan: NodePlan) -> None:
         """Add a node, replacing any with the same index. `open_listeners` opens its ports."""
@@ -127,7 +127,7 @@ class Relay:
             self._token.run_sync_soon(run)
         except trio.RunFinishedError:
             raise LocalServerError("the relay has stopped") from None
-        return answer.result(_CALL_TIMEOUT_S)
+        return answer.result(_RELAY_THREAD_CALL_TIMEOUT_S)
 
     def open_listeners(self, index: int) -> None:
         """Accept connections for a running node."""
@@ -139,9 +139,9 @@ class Relay:
 
     def relay_connected_sockets(self, front: socket.socket, back: socket.socket) -> None:
         """Forward data between a client and node 0, which are already connected. Doesn't block."""
-        self._token.run_sync_soon(self._nursery.start_soon, self._relay_adopted, front, back)
+        self._token.run_sync_soon(self._nursery.start_soon, self._relay_socket_pair, front, back)
 
-    def set_adopted_link_delay(self, delay: LinkDelay | None) -> None:
+    def set_socket_pair_delay(self, delay: LinkDelay | None) -> None:
         """Set the delay of the adopted connections, or remove it with None."""
         pairs = [(CLIENTS_ENDPOINT_INDEX, 0), (0, CLIENTS_ENDPOINT_INDEX)]
         if delay is None:
@@ -163,14 +163,14 @@ class Relay:
                 self._half_open_sockets.setdefault(index, [])
             else:
                 self._close_half_open_sockets(index)
-            return self._set_refusing(self._firewalled_nodes, index, is_on=is_on)
+            return self._update_refusing_nodes(self._firewalled_nodes, index, is_on=is_on)
 
         return self._call_in_relay_thread(change)
 
-    def set_down(self, index: int, *, is_on: bool) -> bool:
+    def set_node_down(self, index: int, *, is_on: bool) -> bool:
         """Start or stop refusing all connections of a node. Return whether it was down before."""
         return self._call_in_relay_thread(
-            partial(self._set_refusing, self._unreachable_nodes, index, is_on=is_on)
+            partial(self._update_refusing_nodes, self._unreachable_nodes, index, is_on=is_on)
         )
 
     def close(self) -> None:
@@ -186,8 +186,8 @@ class Relay:
         try:
             trio.run(self._serve, clock=_RealClock())
         except BaseException as failure:
-            self._failure = failure
-            self._started.set()
+            self._thread_exception = failure
+            self._started_event.set()
             raise
 
     async def _serve(self) -> None:
@@ -195,14 +195,14 @@ class Relay:
         self._token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self._started.set()
+            self._started_event.set()
             try:
                 await trio.sleep_forever()
             finally:
                 for index in list(self._half_open_sockets):
                     self._close_half_open_sockets(index)
 
-    def _set_refusing(self, nodes: set[int], index: int, *, is_on: bool) -> bool:
+    def _update_refusing_nodes(self, nodes: set[int], index: int, *, is_on: bool) -> bool:
         """Add a node to `nodes` or remove it, and return whether it was included before."""
         was_on = index in nodes
         if is_on != was_on:
@@ -264,13 +264,13 @@ class Relay:
             index, is_bus=target == self._node_plans[index].ports.bus_port, client_stream=front
         )
         self._links.add(link)
-        self.connection_count += not link.is_bus
+        self.total_client_connections += not link.is_bus
         self._close_if_rejected(link)
         with link.cancel_scope:
             await self._connect_and_forward(front, target, link)
         self._links.remove(link)
 
-    async def _relay_adopted(self, to_client: socket.socket, to_node: socket.socket) -> None:
+    async def _relay_socket_pair(self, to_client: socket.socket, to_node: socket.socket) -> None:
         link = Link(0, is_bus=False, is_sender_identified=True)
         front = trio.SocketStream(trio.socket.from_stdlib_socket(to_client))
         back = trio.SocketStream(trio.socket.from_stdlib_socket(to_node))
@@ -343,7 +343,7 @@ class Relay:
             data += chunk
             if data.startswith(MAGIC):
                 # The sender waits for a reply before it sends a packet; see `identify_sender`.
-                link.client_index, link.initial_bytes = _UNKNOWN_SENDER, data
+                link.client_index, link.initial_bytes = _UNKNOWN_SENDER_INDEX, data
                 return data
             if not chunk:
                 break
@@ -431,7 +431,7 @@ class _DirectionForwarder:
                     self._relay.identify_sender(link, data)
                 pair = link.endpoint_pair(forward=self._is_client_to_server)
                 if link.is_bus and link.is_sender_identified:
-                    self._relay.recent_packets.append(pair)
+                    self._relay.recent_bus_packet_endpoints.append(pair)
                 delay_s = rules.delay_s(pair)
                 if delay_s or self._delayed_chunk_count:
                     await self._queue_delayed_chunk(nursery, delay_s, data)

@@ -17,7 +17,7 @@ from ...gossip.nodes_conf import NodesConfError, decode_nodes_conf
 from ...node.platforms import files
 from .directories import node_directories
 from .errors import LocalServerError
-from .shape import HOST, NODES_FILE, NodePlan, Ports, check_shape
+from .shape import HOST, NODES_CONF_FILE, NodePlan, Ports, check_shape
 
 _SHAPE_FILE: Final = "cluster.json"
 #: The ID and address at the start of a line in nodes.conf; a host name and more may follow.
@@ -61,7 +61,7 @@ def load_saved_shape(
     directories = node_directories(directory)
     if not directories:
         return None
-    count = sum((each / NODES_FILE).exists() for each in directories)
+    count = sum((each / NODES_CONF_FILE).exists() for each in directories)
     shape = _read_shape_file(directory)
     if shape is None:
         if (
@@ -88,8 +88,8 @@ def load_saved_shape(
     if count < shape.node_count:
         raise LocalServerError(
             f"{directory} contains a cluster of {shape}, but only {count} of its "
-            f"{shape.node_count} node-*/{NODES_FILE} files. Restore the missing files to resume "
-            f"the cluster, {_START_OVER_HINT}"
+            f"{shape.node_count} node-*/{NODES_CONF_FILE} files. Restore the missing files to "
+            f"resume the cluster, {_START_OVER_HINT}"
         )
     return shape
 
@@ -124,13 +124,13 @@ def is_self_managed(directory: Path) -> bool:
 
 
 def _nodes_conf_contains(directory: Path, name: bytes) -> bool:
-    paths = (each / NODES_FILE for each in node_directories(directory))
+    paths = (each / NODES_CONF_FILE for each in node_directories(directory))
     return any(path.exists() and name in path.read_bytes() for path in paths)
 
 
 def check_not_running(directory: Path) -> None:
     """Raise LocalServerError if a running node holds the lock on its nodes.conf."""
-    name = NODES_FILE if files.CAN_REPLACE_OPEN_FILES else f"{NODES_FILE}.lock"
+    name = NODES_CONF_FILE if files.CAN_REPLACE_OPEN_FILES else f"{NODES_CONF_FILE}.lock"
     for each in node_directories(directory):
         try:
             descriptor = files.open_descriptor(each / name, os.O_RDONLY)
@@ -149,16 +149,16 @@ def check_not_running(directory: Path) -> None:
 
 def restore_node_plans(plans: Sequence[NodePlan]) -> list[NodePlan]:
     """Return the plans with the saved node IDs, and write the new ports to nodes.conf."""
-    texts = [(plan.directory / NODES_FILE).read_bytes() for plan in plans]
+    texts = [(plan.directory / NODES_CONF_FILE).read_bytes() for plan in plans]
     known = [
-        evolve(plan, node_id=_node_id_from_nodes_conf(plan.directory / NODES_FILE, text))
+        evolve(plan, node_id=_node_id_from_nodes_conf(plan.directory / NODES_CONF_FILE, text))
         for plan, text in zip(plans, texts, strict=True)
     ]
     ports = {plan.node_id: plan.ports for plan in known}
     for plan, text in zip(known, texts, strict=True):
         moved = replace_ports(text, ports)
         if moved != text:
-            path = plan.directory / NODES_FILE
+            path = plan.directory / NODES_CONF_FILE
             temp_path = path.with_suffix(".new")
             temp_path.write_bytes(moved)
             temp_path.replace(path)

@@ -38,7 +38,7 @@ def scripted_error_message(kind: str, slot: int | None, address: str) -> str:
         return _ERROR_MESSAGES[kind]
     if kind.isupper() and " " not in kind:
         # Imported lazily, to avoid loading argparse when a server starts.
-        from ..common.parsing import did_you_mean
+        from ..common.argument_parsing import did_you_mean
 
         # A single uppercase word is probably a misspelled error code, not a message.
         names = ["ASK", "MOVED", *_ERROR_MESSAGES]
@@ -83,13 +83,16 @@ class ScriptedReplies:
     def __init__(self, machine: "Machine") -> None:
         self.rules: list[ScriptedReply] = []
         self._command_gate = machine.gate
-        self._route, self._served = machine.gate.route, machine.gate.served_slots
+        self._original_routing_check, self._original_served_slots = (
+            machine.gate.routing_check,
+            machine.gate.served_slots,
+        )
 
     def add(self, rule: ScriptedReply) -> None:
         """Add a rule. If several rules match a request, the oldest wins."""
         self.rules.append(rule)
         self._command_gate.set_routing_check(self._intercept_command, None)
-        self._command_gate.set_required_for_all("script", True)
+        self._command_gate.require_gate_for_all_clients("script", True)
 
     def discard(self, rule: ScriptedReply) -> None:
         """Remove a rule, unless it has already been used up."""
@@ -100,14 +103,16 @@ class ScriptedReplies:
     def clear(self) -> None:
         """Remove all rules, which re-enables the core's fast path."""
         self.rules.clear()
-        self._command_gate.set_routing_check(self._route, self._served)
-        self._command_gate.set_required_for_all("script", False)
+        self._command_gate.set_routing_check(
+            self._original_routing_check, self._original_served_slots
+        )
+        self._command_gate.require_gate_for_all_clients("script", False)
 
     def _intercept_command(self, session: "Session", command: "Command", args: list[bytes]) -> None:
         if self.rules:
             self._raise_if_matched(command, args)
-        if self._route is not None:
-            self._route(session, command, args)
+        if self._original_routing_check is not None:
+            self._original_routing_check(session, command, args)
 
     def _raise_if_matched(self, command: "Command", args: Sequence[bytes]) -> None:
         keys = command.key_finder(list(args)) if command.key_finder is not None else []

@@ -15,7 +15,7 @@ from ..common.wire import Argument, LocalConnection, Reply
 from .directories import ClusterDirectory
 from .errors import LocalServerError, NodeDownError, NodeStartError
 from .ports import ReservedClusterPorts
-from .server_process import CLUSTRIO
+from .server_process import CLUSTRIO_SERVER_COMMAND
 from .shape import HOST
 from .views import wait_until
 
@@ -26,7 +26,7 @@ SENTINEL_COMMAND: Final = (sys.executable, "-m", "clustrio.tools", "sentinel")
 _LOG_TAIL_CHARS: Final = 2_000
 
 
-def _quoted(path: Path) -> str:
+def _quote_path(path: Path) -> str:
     """Format a path for a configuration file. On Windows, it often contains spaces."""
     return f'"{path.as_posix()}"'
 
@@ -108,7 +108,7 @@ class LocalSentinel:
         quorum: int | None = None,
         down_after_ms: int = 1_000,
         failover_timeout_ms: int = 20_000,
-        server: Sequence[str] = CLUSTRIO,
+        server: Sequence[str] = CLUSTRIO_SERVER_COMMAND,
         sentinel: Sequence[str] | Sequence[Sequence[str]] = SENTINEL_COMMAND,
         options: Mapping[str, str] | None = None,
         start_timeout_s: float = 60.0,
@@ -157,7 +157,7 @@ class LocalSentinel:
         options = {
             "port": port,
             "bind": HOST,
-            "dir": _quoted(directory),
+            "dir": _quote_path(directory),
             "repl-diskless-sync-delay": 0,
         }
         lines = [f"{name} {value}" for name, value in (options | self._options).items()]
@@ -173,7 +173,7 @@ class LocalSentinel:
         directory.mkdir()
         down_after, failover_timeout = self._down_and_failover_timeouts_ms
         (directory / "sentinel.conf").write_text(
-            f"port {port}\nbind {HOST}\ndir {_quoted(directory)}\n"
+            f"port {port}\nbind {HOST}\ndir {_quote_path(directory)}\n"
             f"sentinel monitor {self.name} {HOST} {primary_port} {self._quorum}\n"
             f"sentinel down-after-milliseconds {self.name} {down_after}\n"
             f"sentinel failover-timeout {self.name} {failover_timeout}\n",

@@ -164,10 +164,10 @@ class Server:
 
     def _launch(self) -> None:
         with _gc_disabled():
-            from .shape import server_options, with_absolute_extension_paths
+            from .shape import server_directives, with_absolute_extension_paths
             from .threads import NodeThread
 
-            options = server_options(
+            options = server_directives(
                 self._port,
                 self._data_directory.path,
                 list(with_absolute_extension_paths(self._options)),
@@ -176,7 +176,7 @@ class Server:
             self._node_thread = node = NodeThread(
                 "the server", options, on_prepared=self._apply_clock_and_faults
             )
-            node.wait_until_ready()
+            node.wait_until_listening()
         if not node.wait_until_loaded():
             reason = self.log().rstrip().rpartition("\n")[2].partition(" # ")[2]
             raise NodeStartError(f"the server cannot load the data in {self.directory}: {reason}")
@@ -372,7 +372,7 @@ class Server:
     def _set_link_delay(self, delay: "LinkDelay | None") -> None:
         if self._relay is not None:
             self._link_delay = delay
-            self._relay.set_adopted_link_delay(delay)
+            self._relay.set_socket_pair_delay(delay)
 
     def _apply_network_faults(self) -> None:
         """Apply the network faults, or leave that to `resume()` or `restart()`."""
@@ -454,7 +454,7 @@ class Server:
             command = command.lower().replace(" ", "|")
             known = node.run_in_thread(lambda server: server.command_names())
             if command not in known:
-                from ..common.parsing import did_you_mean
+                from ..common.argument_parsing import did_you_mean
 
                 raise LocalServerError(
                     f"unknown command {command!r}.{did_you_mean(command, known)}"

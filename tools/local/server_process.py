@@ -22,8 +22,8 @@ from .shape import HOST
 
 PING_REQUEST: Final = b"*1\r\n$4\r\nPING\r\n"
 
-CLUSTRIO: Final = (sys.executable, "-m", "clustrio.node")
-REDIS: Final = ("redis-server",)
+CLUSTRIO_SERVER_COMMAND: Final = (sys.executable, "-m", "clustrio.node")
+REDIS_SERVER_COMMAND: Final = ("redis-server",)
 
 RunningProcess = children.Process
 #: Starts a particular kind of server, given its arguments, working directory and log file.
@@ -53,7 +53,7 @@ class ServerProcess:
         self.arguments = tuple(arguments)
         self.name = name or " ".join(Path(part).name for part in command)
         self.start_timeout_s = deadline_s
-        self.start_to_ping_s = 0.0
+        self.measured_startup_s = 0.0
         self._uses_fast_launchers = uses_shortcuts
         self._temporary_directory = ClusterDirectory(None, prefix="clustrio-server-")
         self._directory = self._temporary_directory.path
@@ -165,7 +165,7 @@ class ServerProcess:
             if time.perf_counter() - started_s > self.start_timeout_s:
                 raise StartError(f"{self.name} did not answer PING:\n{self.log()[-3000:]}")
             time.sleep(0.002)
-        self.start_to_ping_s = time.perf_counter() - started_s
+        self.measured_startup_s = time.perf_counter() - started_s
 
     def _responds_to_ping(self) -> bool:
         with contextlib.suppress(OSError), self.connect(timeout_s=1.0) as connection:

@@ -21,13 +21,13 @@ from .ports import HOST as HOST
 from .ports import Ports as Ports
 
 SLOT_COUNT: Final = 16_384
-NODES_FILE: Final = "nodes.conf"
+NODES_CONF_FILE: Final = "nodes.conf"
 _SUSPECT_ON_REFUSAL_DIRECTIVE: Final = "cluster-suspect-on-refusal"
 _ZONES: Final = ("zone-a", "zone-b", "zone-c")
 
 
 #: Directives that differ from their defaults only to suit tests and experiments.
-_TEST_PRESETS: Final = (
+_TEST_PRESET_DIRECTIVES: Final = (
     ("maxclients", "1000"),
     ("save", ""),
     ("repl-diskless-sync-delay", "0"),
@@ -137,7 +137,7 @@ def write_nodes_conf(plans: Sequence[NodePlan], *, is_formed: bool) -> None:
     for plan in plans:
         plan.directory.mkdir(parents=True, exist_ok=True)
         known = plans if is_formed else [plan]
-        (plan.directory / NODES_FILE).write_bytes(initial_nodes_conf(known, plan.index))
+        (plan.directory / NODES_CONF_FILE).write_bytes(initial_nodes_conf(known, plan.index))
 
 
 def initial_nodes_conf(plans: Sequence[NodePlan], own_index: int) -> bytes:
@@ -190,7 +190,7 @@ def with_absolute_extension_paths(options: Mapping[str, str]) -> Iterator[tuple[
         yield name, str(Path(value).absolute()) if is_file else value
 
 
-def server_options(
+def server_directives(
     port: int,
     directory: Path,
     extra: Sequence[tuple[str, str]],
@@ -205,12 +205,12 @@ def server_options(
         ("dir", str(directory)),
         ("logfile", str(directory / LOG_FILE)),
         ("appendonly", "yes" if keeps_data else "no"),
-        *(_TEST_PRESETS if presets else ()),
+        *(_TEST_PRESET_DIRECTIVES if presets else ()),
         *extra,
     ]
 
 
-def node_options(
+def node_directives(
     plan: NodePlan,
     node_timeout_ms: int,
     extra: Sequence[tuple[str, str]],
@@ -222,7 +222,7 @@ def node_options(
     ports = plan.ports
     options = [
         ("cluster-enabled", "yes"),
-        ("cluster-config-file", str(plan.directory / NODES_FILE)),
+        ("cluster-config-file", str(plan.directory / NODES_CONF_FILE)),
         ("cluster-port", str(ports.bus_port)),
         ("cluster-node-timeout", str(node_timeout_ms)),
     ]
@@ -241,6 +241,6 @@ def node_options(
         for each in (*options, *extra)
         if not plan.server_command or each[0] != _SUSPECT_ON_REFUSAL_DIRECTIVE
     ]
-    return server_options(
+    return server_directives(
         ports.port, plan.directory, options, keeps_data=keeps_data, presets=presets
     )

@@ -28,7 +28,7 @@ _NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _STOP_TIMEOUT_S: Final = 15.0
 
 
-class StateError(LocalServerError):
+class StateFileError(LocalServerError):
     """A cluster doesn't exist, already exists, or has an unusable state file."""
 
 
@@ -52,8 +52,8 @@ class RunningCluster:
 def state_directory() -> Path:
     """Return the directory for state files, using a temporary one if home is read-only.
 
-    Raises StateError if the temporary one belongs to another user. State files name processes to
-    stop and directories to delete, so they must not even be read from there.
+    Raises StateFileError if the temporary one belongs to another user. State files name processes
+    to stop and directories to delete, so they must not even be read from there.
     """
     if base := os.environ.get("XDG_STATE_HOME"):
         return Path(base) / "clustrio"
@@ -71,12 +71,12 @@ def state_directory() -> Path:
     return directory
 
 
-def _foreign_owner_error(directory: Path) -> StateError:
-    return StateError(f"{directory} belongs to another user: set XDG_STATE_HOME")
+def _foreign_owner_error(directory: Path) -> StateFileError:
+    return StateFileError(f"{directory} belongs to another user: set XDG_STATE_HOME")
 
 
 def make_state_directory() -> None:
-    """Create the state directory, or raise StateError if it belongs to another user."""
+    """Create the state directory, or raise StateFileError if it belongs to another user."""
     directory = state_directory()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not files.is_owned_by_current_user(directory):
@@ -84,9 +84,9 @@ def make_state_directory() -> None:
 
 
 def state_path(name: str) -> Path:
-    """Return the path of a cluster's state file, or raise StateError for an invalid name."""
+    """Return the path of a cluster's state file, or raise StateFileError for an invalid name."""
     if _NAME_PATTERN.fullmatch(name) is None or name.startswith("."):
-        raise StateError(f"{name!r} is not a valid name: use letters, digits, dots and dashes")
+        raise StateFileError(f"{name!r} is not a valid name: use letters, digits, dots and dashes")
     return state_directory() / f"{name}.json"
 
 
@@ -109,7 +109,7 @@ def is_owner_running(path: Path) -> bool:
 
 def _remove_stale_state(path: Path) -> None:
     """Remove the state file and temporary directory of a cluster that was killed."""
-    with contextlib.suppress(StateError):
+    with contextlib.suppress(StateFileError):
         directory = Path(read_state(path).directory)
         if (directory / MARKER_FILE).exists():
             shutil.rmtree(directory, ignore_errors=True)
@@ -150,7 +150,9 @@ def claim_state_file(name: str | None) -> Iterator[Path]:
                 files.unlink(path)
             os.close(descriptor)
         return
-    raise StateError(f"a cluster named {name!r} is already running; stop it with 'clustrio down'")
+    raise StateFileError(
+        f"a cluster named {name!r} is already running; stop it with 'clustrio down'"
+    )
 
 
 def write_state(path: Path, state: RunningCluster) -> None:
@@ -166,43 +168,43 @@ def read_state(path: Path) -> RunningCluster:
         with files.open_for_reading(path) as file:
             return RunningCluster(**json.load(file))
     except (OSError, ValueError, TypeError) as failure:
-        raise StateError(f"cannot read {path}: {failure}") from None
+        raise StateFileError(f"cannot read {path}: {failure}") from None
 
 
 def running_clusters() -> list[RunningCluster]:
     """Return all running clusters, except those that are still starting."""
     try:
         paths = sorted(state_directory().glob("*.json"))
-    except (StateError, OSError):
+    except (StateFileError, OSError):
         return []  # No cluster can have been started without a usable state directory.
     return [read_state(path) for path in paths if is_owner_running(path) and path.stat().st_size]
 
 
-def find_running(name: str | None) -> RunningCluster:
-    """Return the named cluster, or else the only or default one. May raise StateError."""
+def find_running_cluster(name: str | None) -> RunningCluster:
+    """Return the named cluster, or else the only or default one. May raise StateFileError."""
     running = {state.name: state for state in running_clusters()}
     if not running:
-        raise StateError("no cluster is running; start one with 'clustrio up'")
+        raise StateFileError("no cluster is running; start one with 'clustrio up'")
     chosen = name or (next(iter(running)) if len(running) == 1 else DEFAULT_CLUSTER_NAME)
     if chosen not in running:
-        raise StateError(f"choose a cluster with --name: {', '.join(running)}")
+        raise StateFileError(f"choose a cluster with --name: {', '.join(running)}")
     return running[chosen]
 
 
 def stop_cluster(name: str) -> RunningCluster:
-    """Stop a cluster, wait for it to exit, and return its last state. May raise StateError."""
+    """Stop a cluster, wait for it to exit, and return its last state. May raise StateFileError."""
     path = state_path(name)
     if not is_owner_running(path):
         running = [state.name for state in running_clusters()]
         others = f"; running: {', '.join(running)}" if running else ""
-        raise StateError(f"no cluster named {name!r} is running{others}")
+        raise StateFileError(f"no cluster named {name!r} is running{others}")
     state = read_state(path)
     if not children.stop(state.supervisor_pid):
         children.kill(state.supervisor_pid)
     deadline_s = time.monotonic() + _STOP_TIMEOUT_S
     while is_owner_running(path):
         if time.monotonic() > deadline_s:
-            raise StateError(f"the cluster {name!r} did not stop within {_STOP_TIMEOUT_S:g} s")
+            raise StateFileError(f"the cluster {name!r} did not stop within {_STOP_TIMEOUT_S:g} s")
         time.sleep(0.01)
     return state
 

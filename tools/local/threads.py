@@ -56,11 +56,11 @@ class NodeThread:
         launch: only for cluster nodes.
         on_prepared: called in the thread before the node loads its data or serves any client.
         """
-        self._on_prepared = on_prepared
-        self._name, self._options, self._launch = name, options, launch
+        self._before_data_load_callback = on_prepared
+        self._name, self._options, self._launch_spec = name, options, launch
         self._resume_event = threading.Event()
-        self._ready = threading.Event()
-        self._failure: BaseException | None = None
+        self._listening_or_failed_event = threading.Event()
+        self._thread_exception: BaseException | None = None
         self._cancel_scope = trio.CancelScope()
         #: The event loop of the thread; None until it runs.
         self._trio_token: trio.lowlevel.TrioToken | None = None
@@ -69,15 +69,15 @@ class NodeThread:
         self.thread = threading.Thread(target=self._run, name=f"clustrio: {name}", daemon=True)
         self.thread.start()
 
-    def wait_until_ready(self) -> None:
+    def wait_until_listening(self) -> None:
         """Wait until the node listens."""
         started_s = monotonic()
-        while not self._ready.wait(_START_TIMEOUT_S):
+        while not self._listening_or_failed_event.wait(_START_TIMEOUT_S):
             if monotonic() - started_s > _START_TIMEOUT_S * timeout_scale_factor():
                 break
-        if self._failure is not None or not self._ready.is_set():
-            reason = self._failure or f"timed out while starting{busy_machine_hint()}"
-            raise NodeStartError(f"{self._name}: {reason}") from self._failure
+        if self._thread_exception is not None or not self._listening_or_failed_event.is_set():
+            reason = self._thread_exception or f"timed out while starting{busy_machine_hint()}"
+            raise NodeStartError(f"{self._name}: {reason}") from self._thread_exception
 
     def wait_until_loaded(self) -> bool:
         """Wait until the node has loaded its data. Return False if it exits instead."""
@@ -92,7 +92,7 @@ class NodeThread:
 
     @collecting_in_background()
     def _run(self) -> None:
-        launch = self._launch
+        launch = self._launch_spec
         try:
             self._server = EmbeddableServer(
                 self._options,
@@ -104,27 +104,27 @@ class NodeThread:
             try:
                 self._server.listen_and_load_config(
                     is_fresh=launch is not None and launch.is_first_start,
-                    reports=launch.report_address if launch else "",
+                    reports=launch.event_report_address if launch else "",
                 )
-                self._on_prepared(self._server)
+                self._before_data_load_callback(self._server)
             except BaseException:
                 # Close its sockets, so that another attempt can use the ports.
                 self._server.crash()
                 raise
         except ConfigError as failure:
-            self._failure = NodeStartError(_format_config_error(failure))
-            self._ready.set()
+            self._thread_exception = NodeStartError(_format_config_error(failure))
+            self._listening_or_failed_event.set()
             return
         except Exception as failure:
-            self._failure = failure
-            self._ready.set()
+            self._thread_exception = failure
+            self._listening_or_failed_event.set()
             return
         try:
             trio.run(self._serve, clock=ServeWhileIdleClock(self._server.plane))
         except BaseException as failure:
-            self._failure = failure
+            self._thread_exception = failure
             self._server.log.exception("The node failed", failure)
-            self._ready.set()
+            self._listening_or_failed_event.set()
             trio.run(self._crash)
 
     async def _crash(self) -> None:
@@ -135,7 +135,7 @@ class NodeThread:
 
     async def _serve(self) -> None:
         self._trio_token = trio.lowlevel.current_trio_token()
-        self._ready.set()
+        self._listening_or_failed_event.set()
         with self._cancel_scope:
             await self._server.run()
             self._server.release_nodes_conf_lock()
@@ -144,7 +144,7 @@ class NodeThread:
 
     def schedule_in_thread(self, *calls: object) -> None:
         """Schedule functions to run in the node's thread, unless it has exited."""
-        self._ready.wait(_START_TIMEOUT_S)
+        self._listening_or_failed_event.wait(_START_TIMEOUT_S)
         if self._trio_token is None:
             return
         for each in calls:
@@ -215,7 +215,7 @@ class NodeThread:
 
     def shut_down(self) -> None:
         """Save the data and stop the node, as SHUTDOWN does."""
-        if self._failure is not None:
+        if self._thread_exception is not None:
             self.thread.join(_STOP_TIMEOUT_S)
             return
         self._server.should_stop_slow_scripts = True
@@ -254,7 +254,7 @@ class ThreadEngine:
             name = f"node {launch.plan.number}"
             self._nodes[launch.plan.index] = NodeThread(name, launch.options, launch)
         for launch in launches:
-            self._nodes[launch.plan.index].wait_until_ready()
+            self._nodes[launch.plan.index].wait_until_listening()
 
     def is_alive(self, index: int) -> bool:
         node = self._nodes.get(index)

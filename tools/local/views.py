@@ -10,7 +10,12 @@ from typing import Final
 
 from attrs import frozen
 
-from ...node.client.nodes import ClusterNodesLine, comparable_view, myself_line, parse_nodes
+from ...node.client.nodes import (
+    ClusterNodesLine,
+    fields_nodes_must_agree_on,
+    myself_line,
+    parse_nodes,
+)
 from ...slots.slotset import SlotSet
 from ..common.polling import poll_until
 from ..common.wire import CallError, LocalConnection
@@ -43,11 +48,11 @@ class NodeView:
             return f"node {self.index + 1}: {'paused' if self.is_paused else 'down'}"
         link = self.replication_info.get("master_link_status")
         entries = [
-            (str(line.address), _role(line), line.failure_flag)
+            (str(line.address), _role_name(line), line.failure_flag)
             for line in self.cluster_nodes.values()
         ]
         seen = ", ".join(" ".join(filter(None, each)) for each in entries)
-        role = _role(myself_line(self.cluster_nodes))
+        role = _role_name(myself_line(self.cluster_nodes))
         return (
             f"node {self.index + 1}: {role}, state {self.cluster_info.get('cluster_state')}"
             f"{', link ' + link if link else ''}, sees {seen}"
@@ -63,7 +68,11 @@ class NodeViewsSnapshot:
     @property
     def nodes_agree(self) -> bool:
         """Whether all reachable nodes agree."""
-        shapes = [comparable_view(view.cluster_nodes) for view in self.views if view.cluster_info]
+        shapes = [
+            fields_nodes_must_agree_on(view.cluster_nodes)
+            for view in self.views
+            if view.cluster_info
+        ]
         return all(shape == shapes[0] for shape in shapes)
 
     @property
@@ -75,7 +84,7 @@ class NodeViewsSnapshot:
         return "\n".join(map(str, self.views))
 
 
-def _role(line: ClusterNodesLine) -> str:
+def _role_name(line: ClusterNodesLine) -> str:
     return "replica" if line.is_replica else "primary"
 
 

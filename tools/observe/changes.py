@@ -51,7 +51,7 @@ class NodeState:
     #: This node's view of each peer's health, by node ID.
     peer_health: Mapping[str, str] = field(factory=dict)
     #: Maps each slot that the node is migrating or importing to the node at the other end.
-    open_slots: Mapping[int, str] = field(factory=dict)
+    peer_by_migrating_slot: Mapping[int, str] = field(factory=dict)
     cluster_state: str = ""
     vote_requests_sent: int = 0
     votes_granted: int = 0
@@ -70,7 +70,7 @@ class ViewChange:
     slots: str = ""
 
 
-def events_between(before: ClusterSnapshot, after: ClusterSnapshot) -> list[ViewChange]:
+def changes_between(before: ClusterSnapshot, after: ClusterSnapshot) -> list[ViewChange]:
     """Return the events that explain the differences between two snapshots."""
     found: list[ViewChange] = []
     for node_id, new in after.items():
@@ -128,13 +128,13 @@ def _election_and_migration_changes(old: NodeState, new: NodeState) -> Iterator[
     if new.config_epoch != old.config_epoch and new.primary_id is None:
         text = f"{new.name} has config epoch {new.config_epoch} (was {old.config_epoch})"
         yield ViewChange("epoch", new.name, text)
-    opened = SlotSet.of(new.open_slots.keys() - old.open_slots.keys())
+    opened = SlotSet.of(new.peer_by_migrating_slot.keys() - old.peer_by_migrating_slot.keys())
     if opened:
         yield ViewChange("open", new.name, f"{new.name} opens {opened.text()}", opened.text())
     # Exclude slots whose migration has completed. They are reported as "moved" instead.
     closed = SlotSet.of(
         slot
-        for slot in old.open_slots.keys() - new.open_slots.keys()
+        for slot in old.peer_by_migrating_slot.keys() - new.peer_by_migrating_slot.keys()
         if (slot in old.slots) == (slot in new.slots)
     )
     if closed:

@@ -46,7 +46,7 @@ class EventLog:
         #: Whether a client has asked for continuous test requests.
         self.is_sending_test_requests = False
         #: None unless the cluster is self-managing.
-        self.plan: ClusterPlanReply | None = None
+        self.cluster_plan: ClusterPlanReply | None = None
         for member in members:
             self._add_node(member)
 
@@ -67,13 +67,17 @@ class EventLog:
             "what": "hello",
             "timeout": self.node_timeout_ms,
             "sending": self.is_sending_test_requests,
-            **({} if self.plan is None else {"plan": self._plan_fields(self.plan)}),
+            **(
+                {}
+                if self.cluster_plan is None
+                else {"plan": self._plan_event_fields(self.cluster_plan)}
+            ),
             "nodes": [
                 {
                     "n": node.number,
                     "id": node.node_id,
                     "addr": node.address,
-                    "of": node.replica_of or node.successor,
+                    "of": node.replica_of or node.failover_successor,
                     "fault": node.injected_fault,
                     "copying": node.is_syncing,
                     "failed": node.is_failed,
@@ -109,9 +113,9 @@ class EventLog:
             if node.replica_of == number and node.is_responsive and not node.is_syncing
         ]
 
-    def is_replaced(self, number: int) -> bool:
+    def is_unknowingly_replaced(self, number: int) -> bool:
         """Return whether a node has been replaced by a failover, but hasn't noticed yet."""
-        return self._nodes[number].successor is not None
+        return self._nodes[number].failover_successor is not None
 
     @property
     def queryable_nodes(self) -> list[int]:
@@ -126,18 +130,18 @@ class EventLog:
         return self._nodes[number].injected_fault
 
     @property
-    def isolated_primaries(self) -> list[tuple[int, int]]:
+    def isolated_primary_successor_pairs(self) -> list[tuple[int, int]]:
         """Partitioned primaries that have stopped serving, paired with their successors.
 
         Only primaries whose lost writes haven't been counted yet are included.
         """
         return [
-            (node.number, node.successor)
+            (node.number, node.failover_successor)
             for node in self._nodes.values()
             if node.injected_fault == "isolate"
-            and node.successor is not None
+            and node.failover_successor is not None
             and node.has_stopped_in_minority
-            and not node.has_reported_lost_writes
+            and not node.are_lost_writes_logged
         ]
 
     @property
@@ -159,12 +163,12 @@ class EventLog:
         """Record that a fault was injected into a node."""
         node = self._nodes[number]
         node.injected_fault = fault
-        node.has_reported_lost_writes = False
+        node.are_lost_writes_logged = False
         if fault != "slow":
             node.silent_since = t
         return [_make_event(t, "fault", n=number, fault=fault, by=by, **extra_fields)]
 
-    def record_repair(self, t: float, number: int) -> list[Event]:
+    def record_fault_removed(self, t: float, number: int) -> list[Event]:
         """Record that a node's fault was removed."""
         node = self._nodes[number]
         fault, node.injected_fault, node.silent_since = node.injected_fault, None, None
@@ -173,7 +177,7 @@ class EventLog:
             # The node may have been replaced, and has missed the latest writes.
             node.is_syncing = True
         for other in self._nodes.values():
-            other.has_no_failure_quorum = False
+            other.is_missing_fail_quorum_logged = False
         return [_make_event(t, "healed", n=number, fault=fault)]
 
     def record_node_added(self, t: float, member: NewNode, total: int) -> list[Event]:
@@ -203,7 +207,7 @@ class EventLog:
         """Record that a scripted reply was set up for a key."""
         return [_make_event(t, "scripted", key=key, reply=reply, times=times)]
 
-    def record_test_requests(self, t: float, *, is_on: bool) -> list[Event]:
+    def record_test_requests_toggled(self, t: float, *, is_on: bool) -> list[Event]:
         """Record that test requests were turned on or off."""
         self.is_sending_test_requests = is_on
         return [_make_event(t, "sending", on=is_on)]
@@ -223,9 +227,11 @@ class EventLog:
     def record_lost_writes(self, t: float, number: int, writes: int) -> list[Event]:
         """Record how many writes of a partitioned primary never reached its successor."""
         node = self._nodes[number]
-        node.has_reported_lost_writes = True
+        node.are_lost_writes_logged = True
         return (
-            [_make_event(t, "lost", n=number, to=node.successor, writes=writes)] if writes else []
+            [_make_event(t, "lost", n=number, to=node.failover_successor, writes=writes)]
+            if writes
+            else []
         )
 
     # --- node reports -----------------------------------------------------------------------------
@@ -276,9 +282,9 @@ class EventLog:
         if (
             len(available_voters) < needed
             and count >= len(available_voters)
-            and not node.has_no_failure_quorum
+            and not node.is_missing_fail_quorum_logged
         ):
-            node.has_no_failure_quorum = True
+            node.is_missing_fail_quorum_logged = True
             events.append(
                 _make_event(
                     t,
@@ -299,7 +305,7 @@ class EventLog:
         if node is None:
             return []
         is_last = (
-            node.is_failed and not node.suspected_by and by.number == node.first_failure_reporter
+            node.is_failed and not node.suspected_by and by.number == node.first_marked_failed_by
         )
         if not (is_last or by.number in node.suspected_by):
             return []
@@ -313,7 +319,7 @@ class EventLog:
         node = self._node_named_in_field(fields)
         if node is None or node.is_failed:
             return []
-        node.is_failed, node.first_failure_reporter = True, by.number
+        node.is_failed, node.first_marked_failed_by = True, by.number
         needed, voters = self._quorum(), self._voter_count()
         events = [
             _make_event(t, "failed", n=node.number, by=by.number, needed=needed, voters=voters)
@@ -327,7 +333,7 @@ class EventLog:
         has_changed = is_minority and not node.has_stopped_in_minority
         node.has_stopped_in_minority = is_minority
         # The node may have no slots left because its successor was elected just before this report.
-        has_served = node.slots or node.successor is not None
+        has_served = node.slots or node.failover_successor is not None
         return [_make_event(t, "stepped", n=node.number)] if has_changed and has_served else []
 
     def _on_votes_requested(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
@@ -371,14 +377,14 @@ class EventLog:
         node.epoch = max(node.epoch, epoch)
         after = None if former.silent_since is None else round(t - former.silent_since, 1)
         slots, former.slots = former.slots, SlotSet()
-        former.successor = node.number
+        former.failover_successor = node.number
         node.slots |= slots
         extra_fields = {"place": former.number, "epoch": epoch, "after": after}
         events = [_make_event(t, "elected", n=node.number, **extra_fields)]
-        if self.plan is not None and fields["reason"] == "TAKEOVER":
+        if self.cluster_plan is not None and fields["reason"] == "TAKEOVER":
             events[0]["unvoted"] = True
         if slots:
-            events.append(_slots_event(t, former, node, slots, "elected"))
+            events.append(_make_slot_move_event(t, former, node, slots, "elected"))
         return events
 
     def _on_polled_as_primary(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
@@ -392,21 +398,21 @@ class EventLog:
         if primary is None or primary.number == node.replica_of:
             return []
         was_primary = node.replica_of is None
-        node.replica_of, node.is_syncing, node.successor = primary.number, True, None
+        node.replica_of, node.is_syncing, node.failover_successor = primary.number, True, None
         why = "replaced" if was_primary else "sibling"
         if fields["reason"] == "COMMAND":
             # To take over the slots of a lost shard, a node briefly replicates that shard's
             # primary.
             why = (
                 "ordered"
-                if self.plan is None
+                if self.cluster_plan is None
                 else "planned"
                 if primary.is_responsive
                 else "sibling"
             )
         return [_make_event(t, "role", n=node.number, of=primary.number, why=why)]
 
-    def _on_slots_taken(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
+    def _on_slot_owner_changed(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
         """Handle a report that a node has accepted a new owner for some slots."""
         node = self._node_named_in_field(fields)
         epoch = int(fields["config_epoch"] or 0)
@@ -425,31 +431,31 @@ class EventLog:
 
     def record_plan(self, t: float, plan: ClusterPlanReply) -> list[Event]:
         """Record the plan reported by a node, ignoring unchanged and outdated plans."""
-        old = self.plan or plan
-        if plan == self.plan or (
+        old = self.cluster_plan or plan
+        if plan == self.cluster_plan or (
             plan.cluster_id == old.cluster_id and plan.shape_version < old.shape_version
         ):
             return []
-        self.plan = plan
-        event = _make_event(t, "plan", **self._plan_fields(plan), was=old.state)
+        self.cluster_plan = plan
+        event = _make_event(t, "plan", **self._plan_event_fields(plan), was=old.state)
         if plan.shards is None or (plan.shards, plan.replicas) == (old.shards, old.replicas):
             return [event]
         return [_make_event(t, "shape", shards=plan.shards, replicas=plan.replicas), event]
 
-    def _plan_fields(self, plan: ClusterPlanReply) -> Event:
+    def _plan_event_fields(self, plan: ClusterPlanReply) -> Event:
         spares = [
             self._node_number_by_id[each]
             for each in plan.spare_ids
             if each in self._node_number_by_id
         ]
         texts = {
-            "reason": _reword_node_names(plan.reason),
-            "warnings": [*map(_reword_node_names, plan.warnings)],
+            "reason": _unhyphenate_node_names(plan.reason),
+            "warnings": [*map(_unhyphenate_node_names, plan.warnings)],
         }
         return plan.as_json() | texts | {"spares": sorted(spares)}
 
     def _on_planner_step(self, t: float, node: KnownNode, fields: ReportFields) -> list[Event]:
-        text = _reword_node_names(str(fields["reason"]))
+        text = _unhyphenate_node_names(str(fields["reason"]))
         return [_make_event(t, "step", n=node.number, verb=fields["verb"], text=text)]
 
     def record_empty_restart(self, t: float, number: int, node_id: str) -> list[Event]:
@@ -458,13 +464,15 @@ class EventLog:
         The node number keeps referring to the old node until that node has no slots left.
         """
         node = self._nodes[number]
-        node.replacement_id, node.replacement_replica_report = node_id, None
+        node.node_id_after_wipe, node.deferred_became_replica_report = node_id, None
         return [_make_event(t, "empty", n=number), *self._adopt_due_replacement_ids(t)]
 
     def _handle_wiped_node_report(
         self, t: float, node_id: str, kind: str, fields: ReportFields
     ) -> list[Event]:
-        node = next((each for each in self._nodes.values() if each.replacement_id == node_id), None)
+        node = next(
+            (each for each in self._nodes.values() if each.node_id_after_wipe == node_id), None
+        )
         if node is None:
             return []
         if kind == "BecamePrimary":
@@ -472,25 +480,27 @@ class EventLog:
                 t, self._nodes[node.number], fields
             )
         if kind == "BecameReplica":
-            node.replacement_replica_report = fields
+            node.deferred_became_replica_report = fields
         return self._on_planner_step(t, node, fields) if kind == "StepTaken" else []
 
     def _adopt_due_replacement_ids(self, t: float) -> list[Event]:
-        due = [node for node in self._nodes.values() if node.replacement_id and not node.slots]
+        due = [node for node in self._nodes.values() if node.node_id_after_wipe and not node.slots]
         return [event for node in due for event in self._adopt_replacement_id(t, node)]
 
     def _adopt_replacement_id(self, t: float, node: KnownNode) -> list[Event]:
         """Reassign a node's number to the new node that replaced it."""
-        assert node.replacement_id is not None
+        assert node.node_id_after_wipe is not None
         del self._node_number_by_id[node.node_id]
-        self._node_number_by_id[node.replacement_id] = node.number
-        new = KnownNode(node.number, node.replacement_id, node.address, None, node.slots, node.zone)
+        self._node_number_by_id[node.node_id_after_wipe] = node.number
+        new = KnownNode(
+            node.number, node.node_id_after_wipe, node.address, None, node.slots, node.zone
+        )
         self._nodes[node.number] = new
         events = [_make_event(t, "renewed", n=node.number, id=new.node_id)]
         return (
             events
-            if node.replacement_replica_report is None
-            else events + self._on_became_replica(t, new, node.replacement_replica_report)
+            if node.deferred_became_replica_report is None
+            else events + self._on_became_replica(t, new, node.deferred_became_replica_report)
         )
 
     # --- polled state -----------------------------------------------------------------------------
@@ -511,10 +521,10 @@ class EventLog:
             other.slots -= part
             gained -= part
             node.slots |= part
-            events.append(_slots_event(t, other, node, part, "moved"))
+            events.append(_make_slot_move_event(t, other, node, part, "moved"))
         if gained:
             node.slots |= gained
-            events.append(_slots_event(t, None, node, gained, "assigned"))
+            events.append(_make_slot_move_event(t, None, node, gained, "assigned"))
         return events
 
 
@@ -522,12 +532,12 @@ def _make_event(t: float, what: str, **fields: object) -> Event:
     return {"t": round(t, 1), "what": what, **fields}
 
 
-def _reword_node_names(text: str) -> str:
+def _unhyphenate_node_names(text: str) -> str:
     """Rewrite "node-3" as "node 3", to match the wording of other events."""
     return re.sub(r"\bnode-(?=\d+\b)", "node ", text)
 
 
-def _slots_event(
+def _make_slot_move_event(
     t: float, source: KnownNode | None, target: KnownNode, slots: SlotSet, why: str
 ) -> Event:
     fields = {"from": None if source is None else source.number, "to": target.number}
@@ -548,6 +558,6 @@ _REPORT_HANDLERS: Final = {
     "BecamePrimary": EventLog._on_became_primary,
     "FoundPrimary": EventLog._on_polled_as_primary,
     "BecameReplica": EventLog._on_became_replica,
-    "SlotsTaken": EventLog._on_slots_taken,
+    "SlotsTaken": EventLog._on_slot_owner_changed,
     "StepTaken": EventLog._on_planner_step,
 }

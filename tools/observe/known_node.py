@@ -18,7 +18,7 @@ class KnownNode:
     slots: SlotSet
     zone: str
     #: The node that replaced this one in a failover. Reset to None once this node has noticed.
-    successor: int | None = None
+    failover_successor: int | None = None
     epoch: int = 0
     injected_fault: str | None = None
     silent_since: float | None = None
@@ -27,15 +27,15 @@ class KnownNode:
     next_suspicion_is_refusal: bool = False
     is_failed: bool = False
     #: The node that first reported the failure. It isn't necessarily in `suspected_by`.
-    first_failure_reporter: int | None = None
+    first_marked_failed_by: int | None = None
     is_syncing: bool = False
     has_stopped_in_minority: bool = False
-    has_no_failure_quorum: bool = False
-    has_reported_lost_writes: bool = False
+    is_missing_fail_quorum_logged: bool = False
+    are_lost_writes_logged: bool = False
     #: The ID of the empty node that restarted under this node's name, and the fields of its last
     #: BecameReplica report.
-    replacement_id: str | None = None
-    replacement_replica_report: Mapping[str, str | int | None] | None = None
+    node_id_after_wipe: str | None = None
+    deferred_became_replica_report: Mapping[str, str | int | None] | None = None
 
     @property
     def is_responsive(self) -> bool:

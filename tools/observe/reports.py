@@ -109,7 +109,7 @@ class ReportSocket:
     def __init__(self) -> None:
         self.socket = socket.create_server((_HOST, 0), backlog=1000)
         self._secret = secrets.token_hex(16)
-        #: What a `Reporter` needs to connect: the port and the secret.
+        #: What a `EventReporter` needs to connect: the port and the secret.
         self.port_and_secret = f"{self.socket.getsockname()[1]} {self._secret}"
 
     def new_reader(self) -> ReportReader:
@@ -123,12 +123,12 @@ class ReportSocket:
         self.socket.close()
 
 
-class Reporter:
+class EventReporter:
     """Sends a node's events to the report socket."""
 
     def __init__(self, address: str, node_id: str) -> None:
         self._node_id = node_id
-        self._unsent = b""
+        self._unsent_bytes = b""
         port, secret = address.split()
         self._socket = socket.create_connection((_HOST, int(port)))
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -144,18 +144,18 @@ class Reporter:
             self._send(EventReport(clocks.monotonic_ns() / 1e6, self._node_id, "StepTaken", step))
 
     def _send(self, report: EventReport) -> None:
-        if len(self._unsent) > _MAX_UNSENT_BYTES:
+        if len(self._unsent_bytes) > _MAX_UNSENT_BYTES:
             return
         values = [report.timestamp_ms, report.node_id, report.kind, report.fields]
-        self._unsent += json.dumps(values).encode() + b"\n"
+        self._unsent_bytes += json.dumps(values).encode() + b"\n"
         try:
-            self._unsent = self._unsent[self._socket.send(self._unsent) :]
+            self._unsent_bytes = self._unsent_bytes[self._socket.send(self._unsent_bytes) :]
         except BlockingIOError:
             # The rest is sent with the next report.
             return
         except OSError:
             # The listener has disconnected.
-            self._unsent = b""
+            self._unsent_bytes = b""
 
     def close(self) -> None:
         self._socket.close()

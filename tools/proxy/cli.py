@@ -18,7 +18,7 @@ from ...slots.address import Address
 from ..admin.connection import Connection, ConnectionOptions, parse_address
 from ..admin.failures import AdminError, UsageError
 from ..admin.options import add_connection_options, parse_connection_options, seed_address
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from .one_slot import OneSlotRewriter
 from .server import open_proxy
 

@@ -23,25 +23,25 @@ from ...node.runtime.forwarding.splitting import (
 from ...slots.hashing import key_slot
 from ...slots.keyspec import InvalidKeySpecError, key_positions
 from ...slots.randomness import RandomGenerator
-from .script_source import POP_COMMANDS, wrap_script
+from .script_source import POP_COMMANDS_RETURNING_KEY, wrap_script
 
 _SORT_COMMANDS: Final = ("sort", "sort_ro")
-#: The path of indexes that leads to the keys in each command's reply. `_EVERY_ELEMENT_INDEX`
+#: The path of indexes that leads to the keys in each command's reply. `_KEY_PATH_WILDCARD`
 #: matches every element.
-_EVERY_ELEMENT_INDEX: Final = -1
+_KEY_PATH_WILDCARD: Final = -1
 _KEY_PATHS_IN_REPLY: Final[dict[str, tuple[int, ...]]] = {
-    "keys": (_EVERY_ELEMENT_INDEX,),
-    "scan": (1, _EVERY_ELEMENT_INDEX),
-    **dict.fromkeys(POP_COMMANDS, (0,)),
-    **dict.fromkeys(("xread", "xreadgroup"), (_EVERY_ELEMENT_INDEX, 0)),
+    "keys": (_KEY_PATH_WILDCARD,),
+    "scan": (1, _KEY_PATH_WILDCARD),
+    **dict.fromkeys(POP_COMMANDS_RETURNING_KEY, (0,)),
+    **dict.fromkeys(("xread", "xreadgroup"), (_KEY_PATH_WILDCARD, 0)),
 }
 #: The size limit of the script cache. Clients must resend scripts that were evicted.
 _SCRIPT_CACHE_BYTES_MAX: Final = 16 << 20
-_SCRIPT_OVERHEAD_BYTES: Final = 300
+_SCRIPT_CACHE_ENTRY_OVERHEAD: Final = 300
 #: A digest that matches no script, to make the node reply with NOSCRIPT.
 _UNKNOWN_SCRIPT_SHA: Final = b"0" * 40
 _RANDOMKEY_SAMPLE_SIZE: Final = b"1000"
-_FLUSH_SCRIPT: Final = b"""\
+_DELETE_TAGGED_KEYS_SCRIPT: Final = b"""\
 local cursor = '0'
 repeat
     local reply = redis.call('SCAN', cursor, 'MATCH', KEYS[1] .. '*', 'COUNT', 1000)
@@ -58,9 +58,11 @@ class OneSlotRewriter:
         self.tag: Final = b"{%b}" % name.encode()
         self.slot: Final = key_slot(self.tag)
         #: Script sources, keyed by the digest of the original, unwrapped script.
-        self._scripts: OrderedDict[bytes, bytes] = OrderedDict()
+        self._script_source_by_sha: OrderedDict[bytes, bytes] = OrderedDict()
         self._script_cache_bytes = 0
-        self._special_handlers: Final[dict[str, Callable[[Args, RandomGenerator], RequestPlan]]] = {
+        self._handlers_by_command: Final[
+            dict[str, Callable[[Args, RandomGenerator], RequestPlan]]
+        ] = {
             "dbsize": self._handle_dbsize,
             "flushall": self._handle_flush,
             "flushdb": self._handle_flush,
@@ -79,7 +81,7 @@ class OneSlotRewriter:
         combine: CrossNodePlanner,
     ) -> RequestPlan:
         """Return the commands to send for a request, and a function that builds the reply."""
-        special = self._special_handlers.get(command.full_name)
+        special = self._handlers_by_command.get(command.full_name)
         if special is not None:
             return special(args, rng)
         spec = command.spec
@@ -143,13 +145,13 @@ class OneSlotRewriter:
             self._cache_script(args[1])
             rewritten[1] = wrap_script(args[1], self.tag)
         elif name in ("evalsha", "evalsha_ro"):
-            script = self._scripts.get(args[1].lower())
+            script = self._script_source_by_sha.get(args[1].lower())
             if script is None:
                 rewritten[1] = _UNKNOWN_SCRIPT_SHA
             else:
                 # Send EVAL instead, because the node may not have the script after a failover.
                 rewritten[:2] = [name.replace("sha", "").encode(), wrap_script(script, self.tag)]
-                self._scripts.move_to_end(args[1].lower())
+                self._script_source_by_sha.move_to_end(args[1].lower())
         for position in positions:
             rewritten[position] = self.tag + rewritten[position]
         return rewritten
@@ -172,7 +174,7 @@ class OneSlotRewriter:
         else:
             chosen = (
                 range(len(found))
-                if position == _EVERY_ELEMENT_INDEX
+                if position == _KEY_PATH_WILDCARD
                 else range(position, position + 1)
             )
         for index in chosen:
@@ -195,13 +197,13 @@ class OneSlotRewriter:
     def _cache_script(self, script: bytes) -> bytes:
         """Cache a script for EVALSHA, and return its digest."""
         digest = hashlib.sha1(script, usedforsecurity=False).hexdigest().encode()
-        if digest not in self._scripts:
-            self._script_cache_bytes += len(script) + _SCRIPT_OVERHEAD_BYTES
-        self._scripts[digest] = script
-        self._scripts.move_to_end(digest)
+        if digest not in self._script_source_by_sha:
+            self._script_cache_bytes += len(script) + _SCRIPT_CACHE_ENTRY_OVERHEAD
+        self._script_source_by_sha[digest] = script
+        self._script_source_by_sha.move_to_end(digest)
         while self._script_cache_bytes > _SCRIPT_CACHE_BYTES_MAX:
-            _, oldest = self._scripts.popitem(last=False)
-            self._script_cache_bytes -= len(oldest) + _SCRIPT_OVERHEAD_BYTES
+            _, oldest = self._script_source_by_sha.popitem(last=False)
+            self._script_cache_bytes -= len(oldest) + _SCRIPT_CACHE_ENTRY_OVERHEAD
         return digest
 
     def _handle_script_load(self, args: Args, rng: RandomGenerator) -> RequestPlan:
@@ -211,12 +213,12 @@ class OneSlotRewriter:
         return self._plan_one_command(rewritten, lambda reply: bulk(self._cache_script(script)))
 
     def _handle_script_exists(self, args: Args, rng: RandomGenerator) -> RequestPlan:
-        found = [integer(digest.lower() in self._scripts) for digest in args[2:]]
+        found = [integer(digest.lower() in self._script_source_by_sha) for digest in args[2:]]
         return RequestPlan([], lambda replies: array(found))
 
     def _handle_script_flush(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         """Handle SCRIPT FLUSH locally, because other clients may use the nodes' scripts."""
-        self._scripts.clear()
+        self._script_source_by_sha.clear()
         self._script_cache_bytes = 0
         return RequestPlan([], lambda replies: OK)
 
@@ -248,7 +250,9 @@ class OneSlotRewriter:
 
     def _handle_flush(self, args: Args, rng: RandomGenerator) -> RequestPlan:
         """Handle FLUSHALL and FLUSHDB by deleting only the keys that have the tag."""
-        return self._plan_one_command([b"EVAL", _FLUSH_SCRIPT, b"1", self.tag], lambda reply: reply)
+        return self._plan_one_command(
+            [b"EVAL", _DELETE_TAGGED_KEYS_SCRIPT, b"1", self.tag], lambda reply: reply
+        )
 
 
 def _bulk_contents(reply: bytes) -> bytes:

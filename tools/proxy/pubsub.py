@@ -74,7 +74,7 @@ class ChannelListener:
         """Park a client until it can subscribe, and return whether `run` must be started."""
         self._waiting_subscribe_requests[session] = args
         clock = self._machine.clock
-        release = partial(self._remove_waiting, session)
+        release = partial(self._remove_waiting_client, session)
         wait = Wait(
             "subscribing",
             clock.now_ms + _SUBSCRIBE_TIMEOUT_MS,
@@ -85,7 +85,7 @@ class ChannelListener:
         was_running, self._is_running = self._is_running, True
         return not was_running
 
-    def _remove_waiting(self, session: Session) -> None:
+    def _remove_waiting_client(self, session: Session) -> None:
         self._waiting_subscribe_requests.pop(session, None)
 
     @property
@@ -102,7 +102,7 @@ class ChannelListener:
         while self._has_interested_clients:
             address = self._topology.owner(None)
             with (
-                BugContainment(self._machine.log, self._disconnect_waiting),
+                BugContainment(self._machine.log, self._disconnect_waiting_clients),
                 suppress(*_CONNECTION_ERRORS),
             ):
                 await self._listen(address)
@@ -113,7 +113,7 @@ class ChannelListener:
             await trio.sleep(_RETRY_DELAY_S)
         self._is_running = self.is_subscribed = False
 
-    def _disconnect_waiting(self) -> None:
+    def _disconnect_waiting_clients(self) -> None:
         for session in self._waiting_subscribe_requests:
             session.close(after_reply=False)
 
@@ -147,7 +147,7 @@ class ChannelListener:
             case [b"psubscribe", *_]:
                 self.is_subscribed = True
                 for session, args in [*self._waiting_subscribe_requests.items()]:
-                    session.backlog.insert(0, args)
+                    session.request_backlog.insert(0, args)
                     self._machine.clients.unpark(session, b"")
             case _:
                 raise hiredis.ProtocolError("the node sent a reply without a request")

@@ -14,7 +14,7 @@ from functools import cache
 from typing import Final
 
 from ...node.dispatch.registry import Flag, declared_commands
-from ...slots.keyspec import BeginIndex, BeginKeyword, FindKeyNumber, FindRange, KeySpec
+from ...slots.keyspec import BeginAfterKeyword, BeginAtIndex, FindByKeyCount, FindRange, KeySpec
 
 #: As in a request, the command name is at position 0. See `_encode_key_spec` for the layout
 #: letters.
@@ -106,7 +106,7 @@ end)()
 local server = redis;
 """
 #: Commands whose reply includes the key that they popped from.
-POP_COMMANDS: Final = (
+POP_COMMANDS_RETURNING_KEY: Final = (
     *("blpop", "brpop", "bzpopmin", "bzpopmax"),
     *("lmpop", "blmpop", "zmpop", "bzmpop"),
 )
@@ -134,11 +134,11 @@ def _encode_key_spec(spec: KeySpec) -> str:
     * `o`: the values of options that take a key, searching from the given position.
     """
     match spec.begin_search, spec.find:
-        case BeginIndex(first), FindRange(last, step, 0):
+        case BeginAtIndex(first), FindRange(last, step, 0):
             return f"r{first}:{last if last < 0 else first + last}:{step}"
-        case BeginIndex(first), FindKeyNumber(number, key, step):
+        case BeginAtIndex(first), FindByKeyCount(number, key, step):
             return f"n{first + number}:{first + key}:{step}"
-        case BeginKeyword("STREAMS", start), _:
+        case BeginAfterKeyword("STREAMS", start), _:
             return f"s{start}:0:0"
     raise ValueError(spec)
 
@@ -170,7 +170,7 @@ def _preamble(tag: bytes) -> bytes:
     source = re.sub(r"\s*\n\s*", " ", _PREAMBLE_TEMPLATE)
     return (
         source.replace("$LAYOUT", layout)
-        .replace("$POPPING", _join_with_spaces(POP_COMMANDS))
+        .replace("$POPPING", _join_with_spaces(POP_COMMANDS_RETURNING_KEY))
         .replace("$REFUSED", _join_with_spaces(_COMMANDS_DENIED_TO_SCRIPTS))
         .replace("$TAG", tag.decode())
         .encode()

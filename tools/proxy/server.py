@@ -32,7 +32,7 @@ _HOST: Final = "127.0.0.1"
 _DEFAULT_USER: Final = "default"
 #: Command groups whose keyless commands run locally. The `cluster` commands then report that
 #: cluster mode is disabled, so clients treat the proxy as a standalone server.
-_LOCAL_COMMAND_GROUPS: Final = frozenset({"connection", "transactions", "cluster"})
+_LOCALLY_RUN_COMMAND_GROUPS: Final = frozenset({"connection", "transactions", "cluster"})
 _PUBLISH_COMMANDS: Final = frozenset({"publish", "spublish"})
 #: Commands that change the state of a connection to one particular node.
 _DIRECT_CONNECTION_COMMANDS: Final = frozenset({"client|tracking"})
@@ -43,7 +43,7 @@ def is_local_command(spec: CommandSpec) -> bool:
     if spec.group == "pubsub":
         return spec.full_name not in _PUBLISH_COMMANDS
     changes_data = spec.flags & Flag.WRITE
-    return spec.group in _LOCAL_COMMAND_GROUPS and not (spec.key_specs or changes_data)
+    return spec.group in _LOCALLY_RUN_COMMAND_GROUPS and not (spec.key_specs or changes_data)
 
 
 def needs_direct_connection(spec: CommandSpec) -> bool:
@@ -60,7 +60,7 @@ def make_routing_check(topology: Topology, listener: ChannelListener) -> Check:
 
     def check(session: Session, command: Command, args: list[bytes]) -> None:
         if Trait.RUNS_TRANSACTION in command.traits:
-            if not all(is_local_command(queued.spec) for queued, _ in session.queue or ()):
+            if not all(is_local_command(queued.spec) for queued, _ in session.multi_queue or ()):
                 raise REQUEST_SPANS_ALL_NODES
         elif needs_direct_connection(command.spec):
             host, port = topology.owner(None)
@@ -123,7 +123,7 @@ def open_proxy(
     machine.gate.set_routing_check(make_routing_check(topology, listener), None)
     machine.gate.set_forwarder(make_forward_handler(forwarder, listener))
     # Disable the fast path, which would run keyless commands locally.
-    machine.gate.set_required_for_all("proxy", True)
+    machine.gate.require_gate_for_all_clients("proxy", True)
     if access.password:
         _require_credentials(server, user, access.password)
     server.listeners += open_tcp_listeners(config, port, log)

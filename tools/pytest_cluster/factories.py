@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Protocol
 import pytest
 
 from .settings import (
-    USED_CLUSTER_KEY,
+    TEST_CLUSTER_STASH_KEY,
     FactoryArguments,
     get_bool_setting,
     get_int_setting,
     get_setting,
     new_cluster,
 )
-from .stash import CLUSTERS_KEY, RESET_CLUSTERS_KEY, TIMELINES_KEY
+from .stash import ALREADY_RESET_CLUSTERS_KEY, CLUSTERS_KEY, TIMELINES_KEY
 
 if TYPE_CHECKING:
     from redis.asyncio.cluster import RedisCluster as AsyncioRedisCluster
@@ -46,13 +46,13 @@ class ClusterLike(Protocol):
 def _cluster_of(request: pytest.FixtureRequest, process_fixture: str) -> ClusterLike:
     """Return a client fixture's cluster, and record it for the test's failure report."""
     cluster: ClusterLike = request.getfixturevalue(process_fixture)
-    request.node.stash[USED_CLUSTER_KEY] = cluster
+    request.node.stash[TEST_CLUSTER_STASH_KEY] = cluster
     return cluster
 
 
 def _reset_unless_already_reset(request: pytest.FixtureRequest, cluster: ClusterLike) -> None:
     """Reset a cluster, unless `plugin.py` has already done so for this test."""
-    if not any(each is cluster for each in request.node.stash.get(RESET_CLUSTERS_KEY, ())):
+    if not any(each is cluster for each in request.node.stash.get(ALREADY_RESET_CLUSTERS_KEY, ())):
         cluster.reset()
 
 

@@ -14,8 +14,8 @@ import pytest
 
 from . import factories, sentinels, session_server, standalone
 from .rewriting import NoRewriteFinder
-from .settings import TEST_START_KEY, USED_CLUSTER_KEY, add_settings
-from .stash import CLUSTERS_KEY, RESET_CLUSTERS_KEY, TIMELINES_KEY
+from .settings import TEST_CLUSTER_STASH_KEY, TEST_START_TIME_STASH_KEY, add_settings
+from .stash import ALREADY_RESET_CLUSTERS_KEY, CLUSTERS_KEY, TIMELINES_KEY
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
@@ -78,11 +78,11 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     for name, cluster in item.config.stash.get(CLUSTERS_KEY, {}).items():
         if isinstance(item, pytest.Function) and _should_reset_cluster(item, name):
             cluster.reset()
-            item.stash.setdefault(RESET_CLUSTERS_KEY, []).append(cluster)
+            item.stash.setdefault(ALREADY_RESET_CLUSTERS_KEY, []).append(cluster)
     # Imported lazily, because loading the plugin must not load any part of a node.
     from ...node.platforms.clocks import monotonic
 
-    item.stash[TEST_START_KEY] = monotonic()
+    item.stash[TEST_START_TIME_STASH_KEY] = monotonic()
 
 
 def _should_reset_cluster(item: pytest.Function, name: str) -> bool:
@@ -117,5 +117,5 @@ def _uses_cluster(item: pytest.Item, cluster: "LocalCluster") -> bool:
     values = getattr(item, "funcargs", {}).values()
     return (
         any(value is cluster for value in values)
-        or item.stash.get(USED_CLUSTER_KEY, None) is cluster
+        or item.stash.get(TEST_CLUSTER_STASH_KEY, None) is cluster
     )

@@ -30,14 +30,14 @@ def redis_sentinel_proc(
     def servers_fixture() -> Iterator["LocalSentinel"]:
         """A running clustrio.LocalSentinel, shared by the whole test session."""
         from ..local.sentinel import LocalSentinel
-        from ..local.server_process import CLUSTRIO
+        from ..local.server_process import CLUSTRIO_SERVER_COMMAND
 
         with LocalSentinel(
             replicas,
             sentinels,
             name=name,
             down_after_ms=down_after_ms,
-            server=executable or CLUSTRIO,
+            server=executable or CLUSTRIO_SERVER_COMMAND,
         ) as servers:
             yield servers
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _SETTING_NAME_PREFIX: Final = "redis_cluster_"
 #: Name, default and help text.
-SETTINGS: Final = (
+SETTING_DEFINITIONS: Final = (
     ("primaries", "3", "number of primaries"),
     ("replicas", "1", "number of replicas per primary"),
     ("mode", "", "run nodes as threads of the test process (default) or as processes"),
@@ -31,8 +31,8 @@ SETTINGS: Final = (
     ("noproc_port", "6379", "port of any node of that cluster (redis_cluster_noproc)"),
 )
 #: The start time of a test, and the cluster that its fixtures use.
-TEST_START_KEY: Final = pytest.StashKey[float]()
-USED_CLUSTER_KEY: Final = pytest.StashKey[object]()
+TEST_START_TIME_STASH_KEY: Final = pytest.StashKey[float]()
+TEST_CLUSTER_STASH_KEY: Final = pytest.StashKey[object]()
 _BOOLEAN_VALUES: Final = {
     "yes": True,
     "true": True,
@@ -45,7 +45,7 @@ _BOOLEAN_VALUES: Final = {
 
 def add_settings(parser: pytest.Parser) -> None:
     group = parser.getgroup("clustrio", "Redis cluster fixtures")
-    for name, default, text in SETTINGS:
+    for name, default, text in SETTING_DEFINITIONS:
         option = f"--{_SETTING_NAME_PREFIX}{name}".replace("_", "-")
         shown = f"{text} [{default}]" if default else text
         group.addoption(option, dest=_SETTING_NAME_PREFIX + name, default=None, help=shown)

@@ -13,4 +13,4 @@ TIMELINES_KEY: Final = pytest.StashKey[list["Timeline"]]()
 #: This session's clusters, keyed by fixture name.
 CLUSTERS_KEY: Final = pytest.StashKey[dict[str, "LocalCluster"]]()
 #: The clusters that were reset before a test.
-RESET_CLUSTERS_KEY: Final = pytest.StashKey[list[object]]()
+ALREADY_RESET_CLUSTERS_KEY: Final = pytest.StashKey[list[object]]()

@@ -20,7 +20,7 @@ from ..local.shape import slot_ranges
 from ..observe.event_log import EventLog, NewNode
 from ..observe.reports import EventReport, ReportSocket
 from ..observe.sentences import describe_event
-from .settings import TEST_START_KEY
+from .settings import TEST_START_TIME_STASH_KEY
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
@@ -46,7 +46,10 @@ class Timeline:
         self._selector.register(reports.socket, selectors.EVENT_READ)
         self._selector.register(self._stop_reader, selectors.EVENT_READ)
         self._thread = threading.Thread(
-            target=self._listen, args=[reports], name="clustrio-timeline", daemon=True
+            target=self._collect_event_reports,
+            args=[reports],
+            name="clustrio-timeline",
+            daemon=True,
         )
         self._thread.start()
         return self
@@ -61,7 +64,7 @@ class Timeline:
         self._stop_reader.close()
         self._stop_writer.close()
 
-    def _listen(self, reports: ReportSocket) -> None:
+    def _collect_event_reports(self, reports: ReportSocket) -> None:
         while True:
             for key, _ in self._selector.select():
                 source = key.fileobj
@@ -97,7 +100,7 @@ class Timeline:
         return (
             f"Redis cluster, seed {seed} (repeat with --redis-cluster-seed {seed})",
             self.format_events(
-                item.stash[TEST_START_KEY],
+                item.stash[TEST_START_TIME_STASH_KEY],
                 f"your test failed here: {statement}  ({reason})",
                 failed_s,
             ),

@@ -12,7 +12,7 @@ from ...node.config import Config, ConfigError, ConfigFileError, join_config_sou
 from ...node.config.syntax import parse_command_line, split_args
 from ...node.runtime.system.config_files import DiskFiles
 from ...node.version import REDIS_VERSION
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from .core.state import SentinelState
 from .core.storage import SettingError, apply_config_line, load_order_key
 from .server import SentinelServer, install_sentinel_commands, now_ms

@@ -74,7 +74,7 @@ def get_master_address_by_name(session: Session, args: list[bytes], sentinel: Se
     primary = state.primaries.get(decode_lossless(args[2]))
     if primary is None:
         return session.encoder.null_array
-    address = state.announced_address(primary.current_address)
+    address = state.announced_address(primary.address_for_clients)
     return array([encode_bulk(address.host), encode_bulk(address.port)])
 
 

@@ -26,10 +26,10 @@ class InstanceConnection:
 
     def __init__(self, request: messages.Connect, step: Callable[[messages.Input], None]) -> None:
         self._connect_request = request
-        self._report_event = step
+        self._send_event_to_core = step
         self._pending_commands: deque[tuple[messages.CommandKind, Instance]] = deque()
-        self._reader: Any = hiredis.Reader(replyError=messages.InstanceError)
-        self._unsent = b""
+        self._reader: Any = hiredis.Reader(replyError=messages.InstanceErrorReply)
+        self._unsent_bytes = b""
         self._unsent_data_event = trio.Event()
         #: Canceled when the core closes the connection. No further events are reported after that.
         self.cancel_scope = trio.CancelScope()
@@ -37,7 +37,7 @@ class InstanceConnection:
     def send(self, request: messages.SendCommand) -> None:
         """Queue a command for sending."""
         self._pending_commands.append((request.command_kind, request.instance))
-        self._unsent += encode([encode_lossless(arg) for arg in request.args])
+        self._unsent_bytes += encode([encode_lossless(arg) for arg in request.args])
         self._unsent_data_event.set()
 
     async def run(self, contexts: TlsContexts | None, source: str | None) -> None:
@@ -48,15 +48,17 @@ class InstanceConnection:
             try:
                 plain: Any = getattr(stream, "transport_stream", stream)
                 if not is_ip(host):
-                    self._report_event(messages.HostResolved(host, plain.socket.getpeername()[0]))
-                self._report_event(
+                    self._send_event_to_core(
+                        messages.HostResolved(host, plain.socket.getpeername()[0])
+                    )
+                self._send_event_to_core(
                     messages.ConnectionOpened(connection_id, plain.socket.getsockname()[0])
                 )
                 await self._send_and_receive(stream)
             finally:
                 await trio.aclose_forcefully(stream)
         if not self.cancel_scope.cancelled_caught:
-            self._report_event(messages.ConnectionClosed(connection_id))
+            self._send_event_to_core(messages.ConnectionClosed(connection_id))
 
     async def _send_and_receive(self, stream: trio.abc.Stream) -> None:
         async with trio.open_nursery() as nursery:
@@ -66,25 +68,27 @@ class InstanceConnection:
                     while True:
                         await self._unsent_data_event.wait()
                         self._unsent_data_event = trio.Event()
-                        data, self._unsent = self._unsent, b""
+                        data, self._unsent_bytes = self._unsent_bytes, b""
                         await stream.send_all(data)
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(send)
             with contextlib.suppress(*_CONNECTION_ERRORS):
                 while data := await stream.receive_some():
-                    self._receive(bytes(data))
+                    self._handle_received_data(bytes(data))
             nursery.cancel_scope.cancel()
 
-    def _receive(self, data: bytes) -> None:
+    def _handle_received_data(self, data: bytes) -> None:
         connection_id = self._connect_request.connection
         self._reader.feed(data)
         while (reply := self._reader.gets()) is not False:
             if isinstance(reply, list) and len(reply) == 3 and reply[0] == b"message":
                 if isinstance(reply[2], bytes):
-                    self._report_event(
+                    self._send_event_to_core(
                         messages.HelloReceived(decode_lossless(reply[2]), connection_id)
                     )
             elif self._pending_commands:
                 kind, instance = self._pending_commands.popleft()
-                self._report_event(messages.ReplyReceived(connection_id, kind, instance, reply))
+                self._send_event_to_core(
+                    messages.ReplyReceived(connection_id, kind, instance, reply)
+                )

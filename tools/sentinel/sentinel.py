@@ -14,7 +14,7 @@ from .core.messages import Outputs
 from .core.state import SentinelState
 from .core.storage import RUN_ID_PATTERN
 from .core.turn import SentinelTurn
-from .core.voting import is_plausible_epoch, raise_epoch, vote
+from .core.voting import advance_current_epoch, is_plausible_epoch, vote
 
 #: The sentinel-specific commands, by name.
 COMMANDS: Final[dict[str, CommandSpec]] = {}
@@ -33,7 +33,7 @@ class Sentinel:
     execute_outputs: Callable[[Outputs], bool]
     #: When each client last asked whether a primary is down. A sentinel only asks if it sees the
     #: primary as down.
-    _last_down_query_by_client: dict[int, int] = field(factory=dict)
+    _down_query_time_by_client: dict[int, int] = field(factory=dict)
 
     @property
     def state(self) -> SentinelState:
@@ -80,19 +80,19 @@ class Sentinel:
             return False, "*", 0
         is_down = state.tilt_since is None and primary.sdown_since is not None
         recently = turn.now - 3 * state.timings.ask_period
-        self._last_down_query_by_client = {
-            each: when for each, when in self._last_down_query_by_client.items() if when > recently
+        self._down_query_time_by_client = {
+            each: when for each, when in self._down_query_time_by_client.items() if when > recently
         }
-        has_queried_recently = client in self._last_down_query_by_client
+        has_queried_recently = client in self._down_query_time_by_client
         if candidate == "*" or has_queried_recently:
-            self._last_down_query_by_client[client] = turn.now
+            self._down_query_time_by_client[client] = turn.now
         if candidate == "*":
             failure.on_is_master_down_request(turn, primary)
             return is_down, "*", 0
         if has_queried_recently and failure.is_responsive(turn, primary):
             # The candidate lost contact with a primary that we can still reach, so withhold our
             # vote. A forced failover isn't preceded by a query, so it does get our vote.
-            raise_epoch(turn, primary, epoch)
+            advance_current_epoch(turn, primary, epoch)
         else:
             vote(turn, primary, epoch, candidate)
-        return is_down, primary.voted_leader_id or "*", primary.leader_epoch
+        return is_down, primary.we_voted_for_id or "*", primary.leader_epoch

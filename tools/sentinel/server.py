@@ -74,7 +74,7 @@ class SentinelServer(Server):
         self.instance_connections: dict[int, InstanceConnection] = {}
         self._script_processes: dict[int, trio.Process] = {}
         self._nursery: trio.Nursery | None = None
-        self._wakeup = trio.Event()
+        self._tick_wakeup_event = trio.Event()
         self._unsaved_config_lines: tuple[str, ...] | None = None
         self._saved_acl_user_lines: list[str] = []
         machine = self.machine
@@ -83,7 +83,7 @@ class SentinelServer(Server):
         self.sentinel = machine.parts.add(Sentinel(core, now_ms, self.execute_outputs))
         machine.persistence.set_data_files(_NoDataPersistence())
         # Disable the fast path, which would run some commands as a data node does.
-        machine.gate.set_required_for_all("sentinel", True)
+        machine.gate.require_gate_for_all_clients("sentinel", True)
 
     async def run(self) -> int:
         """Serve until shutdown is requested, and return the process's exit code."""
@@ -110,11 +110,11 @@ class SentinelServer(Server):
         self.log.notice(f"Sentinel ID is {core.state.my_id}")
         self.execute_outputs(core.start(now_ms()))
         while True:
-            self._wakeup = trio.Event()
+            self._tick_wakeup_event = trio.Event()
             update_clock(self.machine.clock)
             self.plane.flush_woken_clients()
             with trio.move_on_after(max(0, core.next_tick_at - now_ms()) / 1000):
-                await self._wakeup.wait()
+                await self._tick_wakeup_event.wait()
             if now_ms() >= core.next_tick_at:
                 self.execute_outputs(core.tick(now_ms()))
             if (
@@ -176,7 +176,7 @@ class SentinelServer(Server):
                     command.connection, command.command_kind, command.instance, None
                 )
             )
-        self._wakeup.set()
+        self._tick_wakeup_event.set()
         return is_saved
 
     def _save_config_file(self, lines: tuple[str, ...] | None) -> bool:

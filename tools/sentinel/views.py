@@ -45,7 +45,7 @@ def _instance_fields(
         yield "failover-state", failover.stage.value
     yield "last-ping-sent", 0 if link.ping_pending_since is None else now - link.ping_pending_since
     yield "last-ok-ping-reply", now - link.last_valid_reply_at
-    yield "last-ping-reply", now - link.last_reply_at
+    yield "last-ping-reply", now - link.last_ping_reply_at
     if instance.sdown_since is not None:
         yield "s-down-time", now - instance.sdown_since
     if isinstance(instance, Primary) and instance.odown_since is not None:
@@ -57,7 +57,7 @@ def _instance_fields(
             0 if instance.info_received_at is None else now - instance.info_received_at,
         )
         yield "role-reported", instance.reported_role
-        yield "role-reported-time", now - instance.reported_role_at
+        yield "role-reported-time", now - instance.reported_role_changed_at
     if isinstance(instance, Primary):
         yield from _fields_of_primary(instance)
     elif isinstance(instance, Replica):
@@ -110,7 +110,7 @@ def _instance_flags(instance: Instance) -> Iterator[str]:
         yield instance.reconf_state.value
     if failover is not None and failover.is_forced and instance is primary_for(instance):
         yield "force_failover"
-    if isinstance(instance, DataInstance) and instance.sent_script_kill:
+    if isinstance(instance, DataInstance) and instance.we_sent_script_kill:
         yield "script_kill_sent"
     if isinstance(instance, Primary) and instance.rebooted_at is not None:
         yield "master_reboot"

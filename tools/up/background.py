@@ -82,7 +82,7 @@ class _StartupPipe:
             self._pipe.write(json.dumps([kind, value]).encode() + b"\n")
             self._pipe.flush()
 
-    def exit_parent(self, code: int) -> None:
+    def make_parent_exit(self, code: int) -> None:
         """Make the original process exit. Later messages are discarded."""
         self.send("code", code)
         self.is_startup_over = True
@@ -94,13 +94,13 @@ class _ForwardedStream(io.TextIOBase):
     """Stands in for the original process's standard output or error."""
 
     def __init__(self, reporter: _StartupPipe, name: str, *, is_terminal: bool) -> None:
-        self._reporter, self._name, self._is_terminal = reporter, name, is_terminal
+        self._startup_pipe, self._name, self._is_terminal = reporter, name, is_terminal
 
     def isatty(self) -> bool:
-        return self._is_terminal and not self._reporter.is_startup_over
+        return self._is_terminal and not self._startup_pipe.is_startup_over
 
     def write(self, text: str) -> int:
-        self._reporter.send(self._name, text)
+        self._startup_pipe.send(self._name, text)
         return len(text)
 
 
@@ -123,9 +123,11 @@ def run_launch_spec(launch_spec: Mapping[str, Any]) -> int:
     code = 1
     try:
         serve: ServeFunction = getattr(import_module(module), function)
-        code = serve(argparse.Namespace(**launch_spec["options"]), lambda: reporter.exit_parent(0))
+        code = serve(
+            argparse.Namespace(**launch_spec["options"]), lambda: reporter.make_parent_exit(0)
+        )
     except Exception:
         traceback.print_exc()
     finally:
-        reporter.exit_parent(code)
+        reporter.make_parent_exit(code)
     return code

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from ...node.platforms import UnsupportedError, detaching
-from ..common.parsing import Parser, format_os_error, program_command
+from ..common.argument_parsing import Parser, format_os_error, program_command
 from ..local.cluster import PROCESSES_MODE, LocalCluster
 from ..local.errors import LocalServerError, PortInUseError
 from ..local.internal_options import InternalOptions
@@ -24,7 +24,7 @@ from ..local.shape import HOST
 from ..local.state_files import (
     DEFAULT_CLUSTER_NAME,
     RunningCluster,
-    StateError,
+    StateFileError,
     claim_state_file,
     resume_hint,
     write_state,
@@ -136,7 +136,7 @@ def _validate_options(options: argparse.Namespace, parser: argparse.ArgumentPars
             parser.error(f"--set needs DIRECTIVE=VALUE, not {text!r}")
 
 
-def _directives(options: argparse.Namespace) -> dict[str, str]:
+def _directives_from_options(options: argparse.Namespace) -> dict[str, str]:
     own = {"bind": options.bind, **(_DURABLE_DIRECTIVES if options.durable else {})}
     directives = own | dict(text.split("=", 1) for text in options.set)
     if _is_exposed_without_password(directives):
@@ -179,7 +179,7 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
                 directory=options.dir,
                 fresh=options.fresh,
                 node_timeout_ms=options.node_timeout,
-                options={"cluster-suspect-on-refusal": "auto", **_directives(options)},
+                options={"cluster-suspect-on-refusal": "auto", **_directives_from_options(options)},
                 _internal=InternalOptions(
                     clients_bypass_relay=True,
                     reports_gossip_events=True,
@@ -229,7 +229,7 @@ def _run(options: argparse.Namespace, on_ready: Callable[[], None]) -> int:
     raise_open_file_limit()
     try:
         return _run_until_stopped(options, on_ready)
-    except (LocalServerError, StateError, UnsupportedError) as failure:
+    except (LocalServerError, StateFileError, UnsupportedError) as failure:
         print(f"clustrio up: {failure}", file=sys.stderr)
     except OSError as failure:
         print(f"clustrio up: {format_os_error(failure)}", file=sys.stderr)
@@ -240,9 +240,9 @@ def _run_until_stopped(options: argparse.Namespace, on_ready: Callable[[], None]
     """Run the cluster until the user quits or a signal arrives."""
     try:
         with detaching.interrupted_by_stop_requests(), claim_state_file(options.name) as path:
-            _warn_if_exposed(_directives(options))
+            _warn_if_exposed(_directives_from_options(options))
             if options.single:
-                single.serve(options, _directives(options), path, on_ready)
+                single.serve(options, _directives_from_options(options), path, on_ready)
             else:
                 _serve_cluster(options, path, on_ready)
     except KeyboardInterrupt:

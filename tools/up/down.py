@@ -7,10 +7,10 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from ..local.state_files import (
     DEFAULT_CLUSTER_NAME,
-    StateError,
+    StateFileError,
     resume_hint,
     running_clusters,
     stop_cluster,
@@ -41,7 +41,7 @@ def main(arguments: Sequence[str]) -> int:
             )
             if data_notice := resume_hint(state.directory):
                 print(f"  {data_notice}", file=sys.stderr)
-    except StateError as failure:
+    except StateFileError as failure:
         print(f"clustrio down: {failure}", file=sys.stderr)
         return 1
     return 0

@@ -6,7 +6,7 @@ from ...node.platforms import detaching
 from ...slots.address import Address as NodeAddress
 from ..admin.connection import ConnectionOptions
 from ..admin.topology import Cluster
-from ..common.parsing import program_command
+from ..common.argument_parsing import program_command
 from ..local.cluster import LocalCluster
 from ..local.control_address import ControlAddress
 from ..local.remote import RemoteCluster

@@ -14,12 +14,12 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from ..local.directories import LOG_FILE, node_directories
 from ..local.state_files import (
     RunningCluster,
-    StateError,
-    find_running,
+    StateFileError,
+    find_running_cluster,
     is_owner_running,
     state_path,
 )
@@ -47,24 +47,24 @@ class LogReader:
     """Reads the logs of a cluster incrementally."""
 
     def __init__(self, state: RunningCluster, node: int | None) -> None:
-        self._state, self._node = state, node
-        self._offsets: dict[Path, int] = {}
+        self._running_cluster, self._node_number = state, node
+        self._read_offset_by_path: dict[Path, int] = {}
         if node is not None and node not in (numbers := self._node_directories()):
-            raise StateError(f"there is no node {node}: the nodes are 1 to {len(numbers)}")
+            raise StateFileError(f"there is no node {node}: the nodes are 1 to {len(numbers)}")
 
     def _node_directories(self) -> dict[int, Path]:
         """Return the directories by node number. Not cached, since nodes may be added."""
-        directory = Path(self._state.directory)
-        if self._state.is_standalone:
+        directory = Path(self._running_cluster.directory)
+        if self._running_cluster.is_standalone:
             return {1: directory}
         return {int(each.name.removeprefix("node-")): each for each in node_directories(directory)}
 
     def new_lines(self) -> list[str]:
         """Return new complete lines chronologically, prefixed by node if there are several."""
         directories = self._node_directories()
-        if self._node is not None:
+        if self._node_number is not None:
             directories = {
-                number: each for number, each in directories.items() if number == self._node
+                number: each for number, each in directories.items() if number == self._node_number
             }
         logs = [
             self._read_new_lines(
@@ -77,13 +77,13 @@ class LogReader:
     def _read_new_lines(self, path: Path, prefix: str) -> list[tuple[datetime, str]]:
         try:
             with path.open("rb") as file:
-                file.seek(self._offsets.get(path, 0))
+                file.seek(self._read_offset_by_path.get(path, 0))
                 data = file.read()
         except FileNotFoundError:
             # The node hasn't started yet, or the cluster has just stopped.
             return []
         data = data[: data.rfind(b"\n") + 1]
-        self._offsets[path] = self._offsets.get(path, 0) + len(data)
+        self._read_offset_by_path[path] = self._read_offset_by_path.get(path, 0) + len(data)
         timestamp, lines = datetime.min, []
         for line in data.decode(errors="replace").splitlines():
             # Lines without a timestamp, such as tracebacks, inherit that of the previous line.
@@ -99,9 +99,9 @@ def main(arguments: Sequence[str]) -> int:
     if options.lines is not None and options.lines < 0:
         parser.error("--lines cannot be negative")
     try:
-        state = find_running(options.name)
+        state = find_running_cluster(options.name)
         logs = LogReader(state, options.node)
-    except StateError as failure:
+    except StateFileError as failure:
         print(f"clustrio logs: {failure}", file=sys.stderr)
         return 1
     lines = logs.new_lines()

@@ -5,7 +5,7 @@ from typing import Final
 
 from ...node.platforms import children, sockets
 
-NODE_TIMEOUT_MS: Final = 2000
+DEFAULT_NODE_TIMEOUT_MS: Final = 2000
 #: With more nodes per CPU, gossip alone can delay replies beyond the default timeout.
 _NODES_PER_CORE_MAX: Final = 10
 _MEMORY_PER_NODE_BYTES: Final = 25_000_000
@@ -15,7 +15,7 @@ _TARGET_OPEN_FILE_LIMIT: Final = 1 << 20
 def node_timeout_for(node_count: int) -> int:
     """Return a node timeout in milliseconds that suits the cluster size and this machine."""
     load_factor = node_count / (children.core_count() * _NODES_PER_CORE_MAX)
-    return round(NODE_TIMEOUT_MS * max(1.0, load_factor * 2.5) / 500) * 500
+    return round(DEFAULT_NODE_TIMEOUT_MS * max(1.0, load_factor * 2.5) / 500) * 500
 
 
 def resource_warnings(node_count: int, node_timeout_ms: int) -> Iterator[str]:

@@ -19,7 +19,7 @@ from typing import Final
 
 from ...node.client.nodes import (
     ClusterNodesLine,
-    comparable_view,
+    fields_nodes_must_agree_on,
     myself_line,
     parse_info_fields,
     parse_nodes,
@@ -27,7 +27,7 @@ from ...node.client.nodes import (
 from ...node.config import Config, ConfigError
 from ...node.config.syntax import quote_arg
 from ...node.runtime.extensions.files import load_extensions
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from ..common.wire import CallError, LocalConnection
 from ..local.errors import LocalServerError
 from ..local.remote import RemoteCluster
@@ -60,7 +60,7 @@ def main(arguments: Sequence[str]) -> int:
     config.load(f"extension {quote_arg(options.file)}")
     try:
         load_extensions(config, os.getcwd())
-        count = _restart_all(RemoteCluster.find(options.name))
+        count = _restart_all_nodes(RemoteCluster.find(options.name))
     except (ConfigError, LocalServerError, CallError, OSError) as failure:
         print(f"clustrio reload: {failure}", file=sys.stderr)
         return 1
@@ -68,7 +68,7 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _restart_all(cluster: RemoteCluster) -> int:
+def _restart_all_nodes(cluster: RemoteCluster) -> int:
     """Restart the replicas, then the primaries, and return the number of nodes."""
     ports = [int(address.rpartition(":")[2]) for address in cluster.addresses]
     lines = _wait_until_healthy(ports)
@@ -99,7 +99,7 @@ def _save_and_restart(cluster: RemoteCluster, ports: Sequence[int], index: int) 
             raise
     _wait_until_healthy(ports)
     with closing(LocalConnection(ports[index])) as node:
-        loaded = int(_info(node, "persistence")["rdb_last_load_keys_loaded"])
+        loaded = int(_fetch_info_section(node, "persistence")["rdb_last_load_keys_loaded"])
     if loaded < persistent_key_count:
         raise LocalServerError(
             f"node {index + 1} has loaded only {loaded} of {persistent_key_count} keys"
@@ -108,7 +108,7 @@ def _save_and_restart(cluster: RemoteCluster, ports: Sequence[int], index: int) 
 
 def _save_and_count_keys(node: LocalConnection, number: int) -> int:
     """Ensure that the data is on disk, and return the minimum number of keys in the RDB file."""
-    persistence = _info(node, "persistence")
+    persistence = _fetch_info_section(node, "persistence")
     if persistence["aof_enabled"] == "1":
         if persistence["aof_last_write_status"] != "ok":
             raise LocalServerError(f"node {number} cannot save to its AOF, so it was not restarted")
@@ -156,7 +156,7 @@ def _wait_until_healthy(ports: Sequence[int]) -> list[ClusterNodesLine]:
                 if "master_link_status:down" in _call_for_text(node, "INFO", "replication"):
                     return f"node {number} is not in sync with its primary"
                 views.append(parse_nodes(_call_for_text(node, "CLUSTER", "NODES")))
-            if comparable_view(views[-1]) != comparable_view(views[0]):
+            if fields_nodes_must_agree_on(views[-1]) != fields_nodes_must_agree_on(views[0]):
                 return f"nodes 1 and {number} disagree about the cluster's configuration"
         return ""
 
@@ -164,7 +164,7 @@ def _wait_until_healthy(ports: Sequence[int]) -> list[ClusterNodesLine]:
     return [myself_line(view) for view in views]
 
 
-def _info(node: LocalConnection, section: str) -> Mapping[str, str]:
+def _fetch_info_section(node: LocalConnection, section: str) -> Mapping[str, str]:
     return parse_info_fields(_call_for_text(node, "INFO", section))
 
 

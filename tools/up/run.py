@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ...node.platforms import shell
-from ..common.parsing import Parser, format_os_error
+from ..common.argument_parsing import Parser, format_os_error
 from ..local.errors import LocalServerError, PortInUseError
 from ..local.suite_server import port_in_use_message, suite_server
 from .single import DEFAULT_PORT
@@ -15,7 +15,7 @@ from .single import DEFAULT_PORT
 #: The exit codes of env(1) and timeout(1), which test runners don't use for their own results.
 _EXIT_SERVER_FAILED: Final = 125
 _EXIT_NOT_EXECUTABLE: Final = 126
-_EXIT_NOT_FOUND: Final = 127
+_EXIT_COMMAND_NOT_FOUND: Final = 127
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -26,7 +26,7 @@ def make_parser() -> argparse.ArgumentParser:
         "then stop the server. For example: clustrio run -- pytest",
         epilog=f"The exit code is the command's own, {_EXIT_SERVER_FAILED} if the server fails "
         f"to start, {_EXIT_NOT_EXECUTABLE} if the command can't be executed, or "
-        f"{_EXIT_NOT_FOUND} if it isn't found.",
+        f"{_EXIT_COMMAND_NOT_FOUND} if it isn't found.",
     )
     add = parser.add_argument
     add(
@@ -83,7 +83,7 @@ def _run_user_command(command: Sequence[str], environment: Mapping[str, str]) ->
     try:
         return shell.run_in_foreground(command, environment)
     except FileNotFoundError:
-        return _print_error(f"command not found: {command[0]}", _EXIT_NOT_FOUND)
+        return _print_error(f"command not found: {command[0]}", _EXIT_COMMAND_NOT_FOUND)
     except OSError as failure:
         # Windows doesn't name the program.
         failure.filename = failure.filename or command[0]

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from ...node.runtime.system.garbage import tune_garbage_collector
-from ..common.parsing import program_command
+from ..common.argument_parsing import program_command
 from ..common.web import open_browser_if_possible
 from ..local.errors import PortInUseError
 from ..local.server import Server

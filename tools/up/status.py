@@ -14,9 +14,9 @@ from attrs import asdict, frozen
 from ...node.client.nodes import parse_info_fields
 from ..admin.durable import DurableShard, ObservedNode, durable_shards
 from ..admin.screen import format_count
-from ..common.parsing import Parser
+from ..common.argument_parsing import Parser
 from ..common.wire import CallError, LocalConnection
-from ..local.state_files import RunningCluster, StateError, running_clusters
+from ..local.state_files import RunningCluster, StateFileError, running_clusters
 
 _QUERY_TIMEOUT_S = 2.0
 
@@ -118,7 +118,7 @@ def main(arguments: Sequence[str]) -> int:
             for state in running_clusters()
             if options.name in (None, state.name)
         ]
-    except StateError as failure:
+    except StateFileError as failure:
         print(f"clustrio status: {failure}", file=sys.stderr)
         return 1
     if options.json:

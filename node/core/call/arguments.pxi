@@ -72,7 +72,7 @@ cdef bint is_digest_of(Slice expected, Slice text) except -1:
 
 cdef class CallBase:
     cdef Slice *args
-    cdef readonly int count
+    cdef readonly int arg_count
     cdef Buffer *replies
     cdef Store store
     cdef readonly SessionBase client
@@ -88,7 +88,7 @@ cdef class CallBase:
     # The indexes of the arguments saved by `remember_arg`.
     cdef int *remembered_indexes
     cdef int remembered_capacity
-    cdef readonly int remembered_count
+    cdef readonly int remembered_arg_count
 
     def __dealloc__(self):
         free(self.replacements.at)
@@ -130,13 +130,13 @@ cdef class CallBase:
     cdef inline int remember_arg(self, int index) except -1:
         cdef int capacity = 2 * self.remembered_capacity + 16
         cdef int *remembered_indexes
-        if self.remembered_count == self.remembered_capacity:
+        if self.remembered_arg_count == self.remembered_capacity:
             remembered_indexes = <int *>realloc(self.remembered_indexes, capacity * sizeof(int))
             if remembered_indexes == NULL:
                 raise MemoryError
             self.remembered_indexes, self.remembered_capacity = remembered_indexes, capacity
-        self.remembered_indexes[self.remembered_count] = index
-        self.remembered_count += 1
+        self.remembered_indexes[self.remembered_arg_count] = index
+        self.remembered_arg_count += 1
         return 0
 
     cdef inline Slice remembered_arg(self, int position) noexcept:
@@ -246,7 +246,7 @@ cdef class CallBase:
     cdef inline int propagate_integer(self, int64_t number) except -1:
         return add_bulk_number(&self.replacements, number) if self.has_consumers else 0
 
-    cdef inline int propagate_number(self, double number) except -1:
+    cdef inline int propagate_double(self, double number) except -1:
         return add_double(&self.replacements, number, False) if self.has_consumers else 0
 
 

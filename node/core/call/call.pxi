@@ -72,7 +72,7 @@ cdef class Call(CallBase):
         return 0
 
     cdef inline void reset(self, int count) noexcept:
-        self.count, self.remembered_count, self.now_ms = count, 0, self.store.clock.now_ms
+        self.arg_count, self.remembered_arg_count, self.now_ms = count, 0, self.store.clock.now_ms
         self.first.value = self.second.value = NULL
         self.first.key.at = NULL
         self.has_two_keys = self.has_replacements = self.is_key_missing = False
@@ -95,7 +95,7 @@ cdef class Call(CallBase):
         if is_read:
             self.store.record_read(&opened.position, opened.key.at, opened.key.size, is_access)
         if self.is_key_missing:
-            if is_read and self.records_events and self.store.effects.wants_misses:
+            if is_read and self.records_events and self.store.effects.wants_miss_and_new_events:
                 self.store._on_event(copy_to_bytes(&opened.key), "m", b"keymiss")
             return NULL
         if is_access:
@@ -117,14 +117,14 @@ cdef class Call(CallBase):
     cdef inline bint lookup_no_touch(self, int index) except -1:
         return self._find(index, &self.first, not self.is_write, False) != NULL
 
-    cdef inline int treat_as_read(self) noexcept:
+    cdef inline int count_lookups_as_reads(self) noexcept:
         self.is_write = False
         return 0
 
     cdef inline int prefetch_keys(self, int index, int step) except -1:
-        if index + step < self.count and index % (PREFETCH_KEYS * step) == 1:
+        if index + step < self.arg_count and index % (PREFETCH_KEYS * step) == 1:
             self.store.prefetch_keys(
-                &self.args[index], (self.count - index + step - 1) // step, step)
+                &self.args[index], (self.arg_count - index + step - 1) // step, step)
             if index == 1 and self.is_write and self.store.volatile_key_count:
                 self._check_for_expired_keys(step)
         return 0
@@ -133,7 +133,7 @@ cdef class Call(CallBase):
         """Check for expired keys up front, since Python can't take over after the first change."""
         cdef int index
         if self.store.effects.has_consumers and not self.records_events:
-            for index in range(1, self.count, step):
+            for index in range(1, self.arg_count, step):
                 if self.store.find(self.args[index].at, self.args[index].size).is_expired:
                     raise EXPIRED_KEY_ERROR
         return 0
@@ -141,7 +141,7 @@ cdef class Call(CallBase):
     cdef bint may_delete_expired_keys(self) except -1:
         """Return whether this node may delete expired keys."""
         return not (self.store.is_replica or self.store.clock.is_replaying
-                    or self.store.clock.is_loading)
+                    or self.store.clock.is_loading_data)
 
     cdef int count_expired_key(self) except -1:
         self.store.on_keys_expired(1)
@@ -150,7 +150,7 @@ cdef class Call(CallBase):
     cdef inline bint is_in_script(self) noexcept:
         return self.client.is_in_script
 
-    cdef bint is_lazy_expire(self) except -1:
+    cdef bint uses_lazyfree_expire(self) except -1:
         return self.client.context.config.lazyfree_lazy_expire
 
     cdef int _delete_hidden_key(self, OpenKey *opened) except -1:
@@ -176,7 +176,7 @@ cdef class Call(CallBase):
         self._read(index, not self.is_write, False, &text)
         return text
 
-    cdef inline Slice key_string_as_read(self, int index) except *:
+    cdef inline Slice key_string_counting_hit(self, int index) except *:
         cdef Slice text
         self._read(index, True, False, &text)
         return text
@@ -255,7 +255,7 @@ cdef class Call(CallBase):
                 self._handle_expired(opened)
         if opened.is_hidden:
             self._delete_hidden_key(opened)
-        if self.records_events and self.store.effects.wants_misses:
+        if self.records_events and self.store.effects.wants_miss_and_new_events:
             if opened.position.entry == NULL:
                 self.store._on_event(copy_to_bytes(&key), "n", b"new")
             else:
@@ -292,7 +292,7 @@ cdef class Call(CallBase):
         if opened.position.entry != NULL:
             expire_at_ms = expiry_of(opened.position.entry)
             access = opened.position.entry.access >> 8 << 8
-        elif self.records_events and self.store.effects.wants_misses:
+        elif self.records_events and self.store.effects.wants_miss_and_new_events:
             self.store._on_event(copy_to_bytes(&opened.key), "n", b"new")
         self._write_string(text, expire_at_ms, kind, size)
         if access >= 0:
@@ -325,7 +325,7 @@ cdef class Call(CallBase):
             check_string_length(self.client, size)
         return 0
 
-    cdef inline bint is_valid_length(self, int64_t size) except -1:
+    cdef inline bint is_valid_string_length(self, int64_t size) except -1:
         return size <= UNCHECKED_LENGTH_MAX or size <= self.client.context.config.proto_max_bulk_len
 
     cdef Slice editable_string(self, int index, Slice old, int64_t min_size) except *:
@@ -401,7 +401,7 @@ cdef class Call(CallBase):
             self.store.set_entry_expiry(&self.first.position, expire_at_ms)
         return self.report_change(c"g", event, 1)
 
-    cdef int reply_type(self, int index) except -1:
+    cdef int reply_key_type(self, int index) except -1:
         cdef Entry *entry = self.first.position.entry
         if not entry.shape & (OBJECT | KIND_MASK):
             return self.reply_raw(b"+string\r\n")
@@ -456,7 +456,7 @@ cdef class Call(CallBase):
             value = self.spares[number] = new_collection(number % KINDS << KIND_SHIFT)
         else:
             value.clear()
-        value.limits = self.store.limits
+        value.limits = self.store.encoding_limits
         return value
 
     cdef int record_change(self, Collection value, const char *event, int64_t count) except -1:
@@ -525,7 +525,7 @@ cdef class Call(CallBase):
                        bint should_delete_key) except -1:
         cdef Store store = self.store
         cdef bytes key = copy_to_bytes(&opened.key)
-        if was_missing and not should_delete_key and store.effects.wants_misses:
+        if was_missing and not should_delete_key and store.effects.wants_miss_and_new_events:
             store._on_event(key, "n", b"new")
         if store.effects.wants_events:
             store._on_change(key, value.letter(), <bytes>event)

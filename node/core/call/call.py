@@ -2,7 +2,7 @@
 
 A command in `node/commands/` runs in the core if it is declared like this:
 
-    @command("LLEN key", "readonly fast", READ_KEY_WITHOUT_VALUE)
+    @command("LLEN key", "readonly fast", KEY_METADATA_READ_SPECS)
     @since("1.0.0")
     @in_core
     def llen(call: Call) -> None:
@@ -94,10 +94,10 @@ def check_string_length(client: Any, size: int) -> None:
 class _OpenKey:
     """A key that the command has opened."""
 
-    __slots__ = ("is_new", "key", "letter", "value")
+    __slots__ = ("event_class", "is_new", "key", "value")
 
-    def __init__(self, key: bytes, value: Any, letter: str, *, is_new: bool) -> None:
-        self.key, self.value, self.letter, self.is_new = key, value, letter, is_new
+    def __init__(self, key: bytes, value: Any, event_class: str, *, is_new: bool) -> None:
+        self.key, self.value, self.event_class, self.is_new = key, value, event_class, is_new
 
 
 class Call:
@@ -110,9 +110,9 @@ class Call:
         "_remembered_args",
         "_replies",
         "_store",
+        "arg_count",
         "args",
         "client",
-        "count",
         "is_key_missing",
         "is_resp3",
         "now_ms",
@@ -125,7 +125,7 @@ class Call:
         self._commands_to_propagate: list[list[bytes]] = []
         self._remembered_args: list[bytes] = []
         #: The arguments of the request, starting with the command name.
-        self.args, self.count = args, len(args)
+        self.args, self.arg_count = args, len(args)
         self.is_resp3 = client.encoder.protocol == 3
         #: Whether the most recently opened key is missing.
         self.is_key_missing = False
@@ -170,7 +170,7 @@ class Call:
         self._remembered_args.append(self.args[index])
 
     @property
-    def remembered_count(self) -> int:
+    def remembered_arg_count(self) -> int:
         """The number of arguments saved by `remember_arg`."""
         return len(self._remembered_args)
 
@@ -276,7 +276,7 @@ class Call:
                 store.effects.record_event(store.index, key, "m", b"keymiss")
         return not self.is_key_missing
 
-    def treat_as_read(self) -> None:
+    def count_lookups_as_reads(self) -> None:
         """Treat keys opened from now on as reads, even though the command is a write."""
         self._is_write = False
 
@@ -296,7 +296,7 @@ class Call:
         """Return whether a script is running, so the reply must be the same on all nodes."""
         return bool(self.client.is_in_script)
 
-    def is_lazy_expire(self) -> bool:
+    def uses_lazyfree_expire(self) -> bool:
         """Return whether expired keys should be deleted with UNLINK."""
         return bool(self.client.context.config.lazyfree_lazy_expire)
 
@@ -307,7 +307,7 @@ class Call:
         self.is_key_missing = text is None
         return text or b""
 
-    def key_string_as_read(self, index: int) -> Slice:
+    def key_string_counting_hit(self, index: int) -> Slice:
         """Like `key_string`, but count a hit or miss even if the command is a write."""
         text = self._store.get_string(self.args[index])
         self.is_key_missing = text is None
@@ -315,10 +315,10 @@ class Call:
 
     def string_size(self, index: int) -> int:
         """Return the length of a key's string, or 0 if the key is missing."""
-        return len(self.key_string_as_read(index))
+        return len(self.key_string_counting_hit(index))
 
     def key_string_ignoring_type(self, index: int) -> Slice:
-        """Like `key_string_as_read`, but treat a value of another type as missing."""
+        """Like `key_string_counting_hit`, but treat a value of another type as missing."""
         text = self._store.get(self.args[index])
         self.is_key_missing = type(text) is not bytes and type(text) is not bytearray
         return b"" if self.is_key_missing else text
@@ -351,7 +351,7 @@ class Call:
         """Raise CommandError if `size` exceeds the maximum string length."""
         check_string_length(self.client, size)
 
-    def is_valid_length(self, size: int) -> bool:
+    def is_valid_string_length(self, size: int) -> bool:
         """Return whether `size` is within the maximum string length."""
         return bool(size <= self.client.context.config.proto_max_bulk_len)
 
@@ -413,17 +413,17 @@ class Call:
             store.set_expiry(key, expire_at_ms)
         store.record_change(key, "g", event)
 
-    def reply_type(self, index: int) -> None:
+    def reply_key_type(self, index: int) -> None:
         """Add the reply of TYPE for an open key."""
         store = self._store
         self._replies.append(
             b"+%b\r\n" % store._type_name(store.get_even_if_expired(self.args[index]))
         )
 
-    def open_collection(self, index: int, kind: type[T], letter: str) -> T:
+    def open_collection(self, index: int, kind: type[T], event_class: str) -> T:
         """Return a key's collection, or an empty one if it is missing. Used by `list_at` etc.
 
-        Two keys can be open at a time. `letter` is the class of the keyspace events.
+        Two keys can be open at a time. `event_class` is the class of the keyspace events.
         """
         key = self.args[index]
         for opened in self._opened_keys:
@@ -435,7 +435,7 @@ class Call:
         self.is_key_missing = value is None
         if value is None:
             value = kind(limits=self.client.context.encoding_limits)  # type: ignore[call-arg]
-        self._opened_keys.append(_OpenKey(key, value, letter, is_new=self.is_key_missing))
+        self._opened_keys.append(_OpenKey(key, value, event_class, is_new=self.is_key_missing))
         return value  # type: ignore[no-any-return]
 
     def record_change(self, value: Any, event: bytes, count: int) -> None:
@@ -446,15 +446,15 @@ class Call:
         opened = next(each for each in self._opened_keys if each.value is value)
         opened.value = None
         store, key = self._store, opened.key
-        if len(value) or opened.letter == "t":
+        if len(value) or opened.event_class == "t":
             if opened.is_new:
                 store.set(key, value)
             elif store.codec is not None:
                 store._on_value_unpacked(key)  # It may have shrunk enough to be compressed.
-            store.record_change(key, opened.letter, event, count)
+            store.record_change(key, opened.event_class, event, count)
             return
         store.delete(key)
-        store.record_change(key, opened.letter, event, count)
+        store.record_change(key, opened.event_class, event, count)
         store.effects.record_event(store.index, key, "g", b"del")
 
     def record_change_ignoring_watch(self, index: int, event: bytes, count: int) -> None:
@@ -468,11 +468,11 @@ class Call:
             store.effects.record_event(store.index, key, "t", event)
 
     def store_collection(
-        self, index: int, value: Any, letter: str, event: bytes, count: int = 1
+        self, index: int, value: Any, event_class: str, event: bytes, count: int = 1
     ) -> None:
         """Store a new, non-empty collection, replacing any existing value."""
         self._store.set(self.args[index], value)
-        self._store.record_change(self.args[index], letter, event, count)
+        self._store.record_change(self.args[index], event_class, event, count)
 
     # --- propagation ------------------------------------------------------------------------------
 
@@ -489,7 +489,7 @@ class Call:
     def propagate_integer(self, number: int) -> None:
         self._commands_to_propagate[-1].append(b"%d" % number)
 
-    def propagate_number(self, number: float) -> None:
+    def propagate_double(self, number: float) -> None:
         self._commands_to_propagate[-1].append(format_double_shortest(number))
 
     def finish(self) -> bytes:

@@ -131,7 +131,7 @@ cdef Outcome run_in_core(Loop loop, Store store, CommandEntry *found, int count)
     if store.effects.wants_events and store.effects.dirty != dirty:
         loop._record_prefix_change(store, <CommandBase>found.command)
     if loop.call.has_replacements:
-        if store.effects.has_stream_consumers:
+        if store.effects.has_propagation_consumers:
             add(&loop.changes, loop.call.replacements.at, loop.call.replacements.size)
         return REWRITTEN
     return CHANGED

@@ -76,11 +76,11 @@ class ScriptState:
     #: In a cluster, the hash slot of its keys once that is known.
     slot: Any
     _empty_args: list[bytes]
-    _context: Any
-    _gate: Any
+    _node_context: Any
+    _command_gate: Any
 
     def __init__(self, context: Any, gate: Any) -> None:
-        self._context, self._gate, self._empty_args = context, gate, []
+        self._node_context, self._command_gate, self._empty_args = context, gate, []
         self.session, self.name, self.request_args, self.command_rules, self.slot = (
             None,
             b"",
@@ -98,7 +98,7 @@ class ScriptState:
         self, session: SessionBase, name: bytes, args: list[bytes], rules: Any, first_key: int
     ) -> None:
         """Start a script. If `first_key` isn't 0, that argument may determine the slot."""
-        gate = self._gate
+        gate = self._command_gate
         if session.gated and gate.monitor_callback is not None:
             # MONITOR must show the script before its commands, so the gate can't do this.
             gate.monitor_callback(session, args)
@@ -111,13 +111,13 @@ class ScriptState:
         if gate.route is None:
             self.allows_any_slot = True
         else:
-            config = self._context.config
+            config = self._node_context.config
             self.allows_any_slot = self._allows_cross_slot or config.cluster_allow_cross_slot
             self.is_asking = session.was_asking
             self.slot = (
                 key_slot(args[first_key]) if first_key and not self._allows_cross_slot else None
             )
-        self.started_ns = session.script_time_us = 0
+        self.started_ns = session.script_clock_us = 0
 
     def end(self) -> None:
         """End the script."""
@@ -187,11 +187,11 @@ class CachedScript:
 
     sha: bytes
     #: The Lua state that contains the script, and the script's number in it.
-    lua: LuaState
+    interpreter: LuaState
     index_in_lua_state: int
     #: The rules for its commands, normally and when run by a read-only command.
-    command_rules: Any
-    read_only_permissions: Any
+    permissions: Any
+    read_only_command_rules: Any
     #: Whether it declares no flags.
     has_no_flags: bool
     #: Set whenever the script is reused.
@@ -216,7 +216,7 @@ class EvalCommand:
     find_uncached_script: Callable[[bytes], Any]
     #: Raises an error if the node's state doesn't allow the script to start.
     check_can_start: Callable[[Any, Any], None]
-    takes_digests: bool
+    is_evalsha: bool
     is_read_only: bool
 
     def is_cached_without_flags(self, arg: bytes) -> bool:
@@ -229,7 +229,7 @@ class EvalCommand:
 
     def run_script(self, session: SessionBase, args: list[bytes]) -> bytes:
         """Run a request; the compiled loop calls this directly."""
-        if self.takes_digests and len(args[1]) != _SCRIPT_SHA_LENGTH:
+        if self.is_evalsha and len(args[1]) != _SCRIPT_SHA_LENGTH:
             raise NO_SCRIPT
         keys: int = parse_numkeys(args)
         script: CachedScript | None = self.cached_scripts.get(args[1])
@@ -256,7 +256,7 @@ class ExecCommand:
         queue: list[Any] | None = session.queue
         effects: EffectsBase = session.db.effects
         dirty: int = effects.dirty
-        if session.is_gated_only_by_multi and not (session.queue_broken or session.is_watching):
+        if session.is_gated_only_by_multi and not (session.is_multi_aborted or session.is_watching):
             session.queue, session.gated, session.is_gated_only_by_multi = None, False, False
         elif not self.end_transaction(session):
             return session.encoder.null_array  # type: ignore[no-any-return]
@@ -285,29 +285,29 @@ class ExtensionFrame:
     session: SessionBase | None
     function: Callable[..., Any] | None
     #: The sequence number of the current command. Nested commands share it.
-    command_number: int
+    command_serial: int
     #: The number of a command that has timed out. It is aborted before or after its next call.
-    timed_out_command_number: int
+    timed_out_command_serial: int
     #: Whether the function has declared that it changed nothing.
     has_declared_no_change: bool
     #: Whether it is in the middle of a `call`.
     is_in_nested_command: bool
-    #: Whether the run time is being monitored. If not, `begin` calls `on_unmonitored`.
+    #: Whether the run time is being monitored. If not, `begin` calls `on_unmonitored_start`.
     is_run_time_monitored: bool
 
     def __init__(self) -> None:
         self.session = self.function = None
-        self.command_number = self.timed_out_command_number = 0
+        self.command_serial = self.timed_out_command_serial = 0
         self.has_declared_no_change = self.is_in_nested_command = False
         self.is_run_time_monitored = True
 
     def begin(self, session: SessionBase, function: Callable[..., Any]) -> int:
         """Record the start of a function, and return the time in nanoseconds."""
         if self.function is None:
-            self.command_number += 1
+            self.command_serial += 1
         self.session, self.function, self.is_in_nested_command = session, function, False
         if not self.is_run_time_monitored:
-            self.on_unmonitored()
+            self.on_unmonitored_start()
         return session_monotonic_ns(session)
 
     def end(self, started_ns: int) -> None:
@@ -315,13 +315,13 @@ class ExtensionFrame:
         function, self.function = self.function, None
         elapsed_ns: int = session_monotonic_ns(self.session) - started_ns
         if elapsed_ns > _SLOW_FUNCTION_NS and function is not None:
-            self.on_slow(function, elapsed_ns)
+            self.on_slow_function(function, elapsed_ns)
 
-    def on_unmonitored(self) -> None:
+    def on_unmonitored_start(self) -> None:
         """Handle a function that starts while its run time isn't being monitored."""
         raise NotImplementedError
 
-    def on_slow(self, function: Callable[..., Any], elapsed_ns: int) -> None:
+    def on_slow_function(self, function: Callable[..., Any], elapsed_ns: int) -> None:
         """Report a function that has blocked all clients for too long."""
         raise NotImplementedError
 
@@ -433,7 +433,7 @@ class ScriptLikeCommand:
     first_key: int
     #: Used to encode the replies of nested commands and decode them into Python values.
     encoder: Any
-    decoder: Any
+    reply_parser: Any
     _frame: ExtensionFrame
 
     def run_function(self, session: SessionBase, args: list[bytes]) -> bytes:
@@ -475,7 +475,7 @@ class ScriptLikeCommand:
         session: SessionBase = self.script_state.session
         assert session is not None, "`call` works only while the command runs"
         frame: ExtensionFrame = self._frame
-        if frame.timed_out_command_number == frame.command_number:
+        if frame.timed_out_command_serial == frame.command_serial:
             self.raise_timeout()
         args = [arg_to_bytes(arg) for arg in arguments]
         # Save the frame's state, because the nested command may be an extension's too.
@@ -488,9 +488,9 @@ class ScriptLikeCommand:
         finally:
             session.encoder = encoder
             frame.session, frame.function, frame.is_in_nested_command = session, function, False
-        if frame.timed_out_command_number == frame.command_number:
+        if frame.timed_out_command_serial == frame.command_serial:
             self.raise_timeout()
-        result = decode_reply(reply, self.decoder)
+        result = decode_reply(reply, self.reply_parser)
         if isinstance(result, Exception):
             self.raise_error_reply(str(result))
         return result

@@ -61,7 +61,7 @@ cdef class HeldReplies:
     cdef list passes
     cdef int64_t newest, last_released_pass
     #: The replication offset after the last pass, and the offset up to which writes are safe.
-    cdef readonly int64_t end_offset
+    cdef readonly int64_t last_pass_end_offset
     cdef int64_t safe
     # The earliest pass that any reply of the current pass may wait for.
     cdef int64_t min_required
@@ -144,8 +144,8 @@ cdef class HeldReplies:
         cdef int64_t end, min_required
         cdef WritingPass waiting
         end, min_required = self.guard.end_pass()
-        if end > self.end_offset:
-            self.end_offset = end
+        if end > self.last_pass_end_offset:
+            self.last_pass_end_offset = end
             self.newest += 1
             if end <= self.safe and not self.passes:
                 self.last_released_pass = self.newest
@@ -161,11 +161,11 @@ cdef class HeldReplies:
     cdef inline int64_t required_pass_for(self, SessionBase client) noexcept:
         """Return the pass that the client's next reply must wait for."""
         if client.reply_depends_on_pass:
-            client.held_reply_pass = max(
-                client.held_reply_pass,
+            client.last_held_reply_awaited_pass = max(
+                client.last_held_reply_awaited_pass,
                 max(self.min_required, min(client.reply_depends_on_pass, self.newest)))
             client.reply_depends_on_pass = 0
-        return client.held_reply_pass
+        return client.last_held_reply_awaited_pass
 
     cdef bint hold(self, SessionBase client, const char *reply, size_t size) except -1:
         """Hold a reply, or return False if it can be sent immediately."""
@@ -194,7 +194,7 @@ cdef class HeldReplies:
     def release_up_to(self, int64_t safe):
         """Mark the replication stream as safe up to the offset `safe`."""
         self.safe = max(self.safe, safe)
-        if self.lone_pass_end_ns and self.safe >= self.end_offset:
+        if self.lone_pass_end_ns and self.safe >= self.last_pass_end_offset:
             self.lone_pass_end_ns, self.lone_pass_wait_ns = 0, now_ns() - self.lone_pass_end_ns
 
     cdef int send(self, Loop loop, list unsent) except -1:

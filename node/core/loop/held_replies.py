@@ -39,9 +39,9 @@ class HeldReplies:
         #: waiting for it.
         self._unreleased_passes: deque[tuple[int, list[tuple[Any, bytes]]]] = deque()
         #: The numbers of the last pass with writes, and of the last released pass.
-        self._newest_pass = self._last_released_pass = 0
+        self._last_pass_with_writes = self._last_released_pass = 0
         #: The replication offset after the last pass, and the offset up to which writes are safe.
-        self.end_offset = self._safe_offset = 0
+        self.last_pass_end_offset = self._safe_offset = 0
 
     @property
     def count(self) -> int:
@@ -56,19 +56,19 @@ class HeldReplies:
     def end_pass(self) -> None:
         """Ask the guard which offset the replies of this pass must wait for."""
         end, _ = self._guard.end_pass()
-        if end > self.end_offset:
-            self.end_offset = end
-            self._newest_pass += 1
+        if end > self.last_pass_end_offset:
+            self.last_pass_end_offset = end
+            self._last_pass_with_writes += 1
             self._unreleased_passes.append((end, []))
 
     def hold_if_unsafe(self, client: Any, reply: bytes) -> bool:
         """Hold a reply, or return False if it can be sent immediately."""
-        number = client.held_reply_pass
+        number = client.last_held_reply_awaited_pass
         if client.reply_depends_on_pass:
-            client.reply_depends_on_pass, number = 0, self._newest_pass
+            client.reply_depends_on_pass, number = 0, self._last_pass_with_writes
         if number <= self._last_released_pass:
             return False
-        client.held_reply_pass = number
+        client.last_held_reply_awaited_pass = number
         client.held_reply_bytes += len(reply)
         self._unreleased_passes[number - self._last_released_pass - 1][1].append((client, reply))
         return True
@@ -89,5 +89,5 @@ class HeldReplies:
 
     def discard_all(self) -> None:
         """Drop all replies, because their connections are being closed."""
-        self._last_released_pass = self._newest_pass
+        self._last_released_pass = self._last_pass_with_writes
         self._unreleased_passes.clear()

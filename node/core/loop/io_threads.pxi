@@ -292,7 +292,7 @@ cdef class IoThreads:
         for index in range(self.turn.sent_count):
             each = &self.turn.sent[index]
             done = max(0, each.done)
-            loop.writes += 1
+            loop.write_count += 1
             loop.output_bytes += done
             client = <SessionBase>PyList_GetItem(self.clients_with_replies, index)
             client.sent_bytes += done

@@ -129,7 +129,7 @@ cdef class Loop(Requests):
     # The I/O threads, or None without `io-threads`.
     cdef IoThreads threads
     #: I/O statistics for `read` and `send`.
-    cdef public int64_t read_count, writes, input_bytes, output_bytes, pass_count
+    cdef public int64_t read_count, write_count, input_bytes, output_bytes, pass_count
     #: How many batches of requests have run, and how many requests they contained.
     cdef public int64_t pipeline_count, pipelined_requests
 
@@ -267,7 +267,7 @@ cdef class Loop(Requests):
             if not may_continue:
                 break
             # Buffer writes made in the core for the replicas and the AOF.
-            if outcome > READ and self.effects.has_stream_consumers:
+            if outcome > READ and self.effects.has_propagation_consumers:
                 self._buffer_change(client, outcome, start, at - start)
             if count > command.untimed_max_args and calls and found.run != NULL:
                 started, calls = self._count_slow(client, command, count, started, calls), 0
@@ -396,7 +396,7 @@ cdef class Loop(Requests):
                 budget.eviction_order, budget.only_volatile, budget.eviction_samples)
             if victim.entry == NULL or victim.entry.shape & OBJECT:
                 return False
-            if self.effects.has_stream_consumers:
+            if self.effects.has_propagation_consumers:
                 add(&self.changes, b"*2\r\n$3\r\nDEL\r\n", 13)
                 add_bulk(&self.changes, key_of(victim.entry), key_size(victim.entry))
             if self.held_replies is not None:
@@ -446,7 +446,7 @@ cdef class Loop(Requests):
         self._advance_clock(started + nanoseconds)
         if client.wait is not None:
             client.wait.waiting_request = command, args
-            client.wait.command_time_ns = nanoseconds
+            client.wait.command_run_time_ns = nanoseconds
             return may_continue
         command.statistics.count(nanoseconds, 1)
         if nanoseconds >= SLOW_NS:
@@ -494,7 +494,7 @@ cdef class Loop(Requests):
 
     # --- scripts and transactions -----------------------------------------------------------------
 
-    def script_caller(self, ScriptState state, calls, owner):
+    def make_script_caller(self, ScriptState state, calls, owner):
         """Return a `ScriptCaller`, which runs scripts and their commands in one Lua state."""
         return ScriptCaller(self, state, calls, owner)
 
@@ -519,7 +519,7 @@ cdef class Loop(Requests):
 
     # --- passes -----------------------------------------------------------------------------------
 
-    def serve(
+    def serve_until_python_needed(
             self, DataPlaneBase plane not None, list clients not None, int64_t deadline_ns,
             double wait_s):
         """Run passes until Python is needed or `deadline_ns` is reached. See `loop.py`."""
@@ -639,7 +639,7 @@ cdef class Loop(Requests):
 
     cdef inline bint _was_suspended(self) noexcept:
         """Return whether the process was suspended, so the cluster must tick before serving."""
-        return self.clock.monotonic_ms > self.clock.tick_deadline_ms
+        return self.clock.monotonic_ms > self.clock.cluster_tick_deadline_ms
 
     cdef tuple _take_pending_work(self):
         """Return and clear the work to hand back to Python."""
@@ -656,7 +656,7 @@ cdef class Loop(Requests):
             self.threads.hand_to_python(self, busy)
         return self._take_pending_work()[1:]
 
-    def read(self, list events not None, list clients not None):
+    def read_and_run_requests(self, list events not None, list clients not None):
         """Read and execute the requests of ready clients. Replies are buffered until `send`."""
         if self.is_running:
             return events, [], []
@@ -685,14 +685,14 @@ cdef class Loop(Requests):
         """Execute the input received from a client."""
         cdef size_t start = self.replies.size, done
         self.read_count += 1
-        count_input_bytes(size)
+        check_reserve_after_input(size)
         self.input_bytes += size
         client.received_bytes += size
         self.reads_until_sample -= 1
         if self.reads_until_sample < 0 and client.on_durable_ack is None:
             self.reads_until_sample = READS_PER_HOT_KEY_SAMPLE - 1
             self.hot_key_samples.append(
-                PyBytes_FromStringAndSize(data, min(size, HOT_KEY_SAMPLE_BYTES)))
+                PyBytes_FromStringAndSize(data, min(size, HOT_KEY_SAMPLE_BYTES_MAX)))
         client.last_request_ms = self.clock.now_ms - self.clock.test_time_shift_ms
         if client.non_resp_handler is None:
             done = self._run(client, data, size)
@@ -785,12 +785,12 @@ cdef class Loop(Requests):
     # --- replies ----------------------------------------------------------------------------------
 
     @property
-    def has_replies(self):
+    def has_unsent_replies(self):
         """Whether `send` has anything to do."""
         return bool(self.clients_with_replies)
 
     @property
-    def needs_guard(self):
+    def needs_durability_guard(self):
         """Whether any reply of this pass depends on data, and so may have to be held."""
         cdef SessionBase client
         for client in self.clients_with_replies:
@@ -841,7 +841,7 @@ cdef class Loop(Requests):
         for client in awake:
             if client.reply_depends_on_pass:
                 return True
-        return self.needs_guard
+        return self.needs_durability_guard
 
     cdef bint _handle_ack(self, SessionBase client) except -1:
         """If a member sent `ACK term offset`, pass it to `on_durable_ack` and return True."""
@@ -894,7 +894,7 @@ cdef class Loop(Requests):
         # A client with too many held replies is paused, and only Python can resume it.
         if client.is_direct and client.held_reply_bytes <= HELD_REPLY_MAX_BYTES:
             sent = max(0, socket_send(client.descriptor, reply, size))
-            self.writes += 1
+            self.write_count += 1
             self.output_bytes += sent
             client.sent_bytes += sent
         if sent < size:

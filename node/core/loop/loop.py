@@ -83,13 +83,13 @@ class SessionBase:
         "gated",
         "has_partial_request",
         "held_reply_bytes",
-        "held_reply_pass",
         "is_direct",
         "is_gated_only_by_multi",
         "is_in_script",
         "is_subscribed",
         "is_watching",
         "last_command",
+        "last_held_reply_awaited_pass",
         "last_request_ms",
         "may_block",
         "non_resp_handler",
@@ -116,7 +116,7 @@ class SessionBase:
     #: While replies are held: the pass that the next reply depends on, the pass that the last held
     #: reply is waiting for, and the total size of the held replies.
     reply_depends_on_pass: int
-    held_reply_pass: int
+    last_held_reply_awaited_pass: int
     held_reply_bytes: int
     #: Per-connection totals, for CLIENT LIST.
     received_bytes: int
@@ -192,7 +192,7 @@ class LoopCallbacks(Protocol):
     ) -> None:
         """Record a command that took at least a millisecond."""
 
-    def run_queued(self, session: Any, command: Any, args: list[bytes]) -> bytes:
+    def run_transaction_request(self, session: Any, command: Any, args: list[bytes]) -> bytes:
         """Run a request of a transaction."""
 
     def on_output_limit_exceeded(self, session: Any) -> None:
@@ -243,8 +243,8 @@ class Loop:
         self._callbacks = owner
         #: The number of input bytes that the last `run` didn't consume.
         self.unconsumed_bytes = 0
-        #: I/O statistics for `read` and `send`.
-        self.read_count = self.writes = self.input_bytes = self.output_bytes = 0
+        #: I/O statistics for `read_and_run_requests` and `send`.
+        self.read_count = self.write_count = self.input_bytes = self.output_bytes = 0
         #: The passes that `serve` has completed.
         self.pass_count = 0
         #: How many batches of requests have run, and how many requests they contained.
@@ -277,7 +277,7 @@ class Loop:
         """Replay writes from a replication stream. Return the offset where Python takes over."""
         return start
 
-    def script_caller(
+    def make_script_caller(
         self, state: Any, calls: ScriptCallHandler, owner: ScriptErrorHandler
     ) -> ScriptCaller:
         """Return a `ScriptCaller` for one Lua state, using the given `ScriptState`.
@@ -291,7 +291,7 @@ class Loop:
 
         If the replies exceed the client's limit, they are dropped and the client is disconnected.
         """
-        run, limit = self._callbacks.run_queued, session.reply_limit_bytes
+        run, limit = self._callbacks.run_transaction_request, session.reply_limit_bytes
         replies = [b"*%d\r\n" % len(queue)]
         size = 0
         for command, args in queue:
@@ -306,7 +306,7 @@ class Loop:
             self._callbacks.on_output_limit_exceeded(session)
         return b"".join(replies)
 
-    def serve(
+    def serve_until_python_needed(
         self, plane: DataPlaneBase, clients: list[Any], deadline_ns: int, wait_s: float
     ) -> PendingWork | None:
         """Run passes until Python is needed or the monotonic clock reaches `deadline_ns`.
@@ -317,7 +317,9 @@ class Loop:
         events = plane.poll(wait_s)
         return (events, [], []) if events else None
 
-    def read(self, events: list[tuple[int, int]], clients: list[Any]) -> PendingWork:
+    def read_and_run_requests(
+        self, events: list[tuple[int, int]], clients: list[Any]
+    ) -> PendingWork:
         """Read and execute the requests of ready clients. Replies are buffered until `send`."""
         return events, [], []
 
@@ -339,7 +341,7 @@ class Loop:
 
     #: Whether the last pass of `serve` called into Python, which may have woken other tasks.
     has_called_python = False
-    has_replies = needs_guard = False
+    has_unsent_replies = needs_durability_guard = False
 
     def send(self) -> list[tuple[Any, bytes]]:
         """Send the replies. Return (client, remainder) for those that weren't sent completely."""

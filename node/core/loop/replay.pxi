@@ -42,7 +42,7 @@ cdef size_t replay_writes(Loop loop, SessionBase client, const char *data, size_
                 started = count_calls(previous_command, started, calls) if calls else started
                 previous_command, calls = command, 0
             calls += 1
-            if outcome > READ and loop.effects.has_stream_consumers:
+            if outcome > READ and loop.effects.has_propagation_consumers:
                 loop._buffer_change(client, outcome, at, next - at)
             if slot != SLOT_COUNT and loop.slot_usage is not None:
                 loop._count_slot_usage(slot, now_ns() - began, next - at, 0)

@@ -201,7 +201,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
         return False
     if command.is_write:
         state.has_written = True
-    if outcome != READ and loop.effects.has_stream_consumers:
+    if outcome != READ and loop.effects.has_propagation_consumers:
         record_change(loop, client, outcome, loop._arguments(count))
     command.statistics.count(now_ns() - started, 1)
     if is_exceeded:

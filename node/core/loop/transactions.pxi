@@ -49,12 +49,12 @@ cdef int run_queue(Loop loop, SessionBase client, list queue) except -1:
                 count_calls(previous, started, calls)
             calls, previous = 0, None
             loop.has_called_python = True
-            reply = loop.owner.run_queued(client, command, args)
+            reply = loop.owner.run_transaction_request(client, command, args)
             add(&loop.replies, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
             loop._use_client(client)
             continue
         calls += 1
-        if outcome != READ and loop.effects.has_stream_consumers:
+        if outcome != READ and loop.effects.has_propagation_consumers:
             record_change(loop, client, outcome, args)
     if calls:
         count_calls(previous, started, calls)

@@ -33,7 +33,7 @@ _AGE_TABLE_SIZE: Final = 2048
 _HIT_COUNTING_WINDOW_TICKS: Final = 64
 _EVICTIONS_PER_RANK_UPDATE: Final = 256
 #: The weight of the prior estimate, as a number of hits.
-_PRIOR_HITS: Final = 8
+_PRIOR_WEIGHT_IN_HITS: Final = 8
 _GHOSTS_PER_BUCKET: Final = 8
 _MAX_RANK: Final = 1 << 62
 
@@ -49,20 +49,20 @@ class AdaptivePolicy:
     #: bytes so that a large key stays cached if it is read occasionally.
     ticks_per_byte: float
     key_size_cap_bytes: float
-    ticks: float
+    clock_ticks: float
     #: The current tick, shifted to its position in a stamp.
     current_tick_stamp: int
     #: Incremented whenever the ranks are recomputed.
     rank_version: int
     has_evicted: bool
-    ghost_bytes: int
-    _evicted_at: float
-    _recomputed_at: float
-    _evictions: int
+    ghost_table_bytes: int
+    _last_eviction_tick: float
+    _last_rank_update_tick: float
+    _evictions_since_ranking: int
     #: Indexed by use count and age group. `_expected_hit_rates` is the expected number of hits per
     #: tick.
     _hits_by_cell: NumberArray
-    _key_ticks_by_cell: NumberArray
+    _exposure_by_cell: NumberArray
     _expected_hit_rates: NumberArray
     _group_by_age: NumberArray
     _ghosts: NumberArray
@@ -71,14 +71,14 @@ class AdaptivePolicy:
     def __init__(self) -> None:
         age: int
         group: int = 0
-        self.ticks_per_byte = self.ticks = self._recomputed_at = 0.0
-        self.key_size_cap_bytes, self._evicted_at = _MAX_RANK, -_HIT_COUNTING_WINDOW_TICKS
+        self.ticks_per_byte = self.clock_ticks = self._last_rank_update_tick = 0.0
+        self.key_size_cap_bytes, self._last_eviction_tick = _MAX_RANK, -_HIT_COUNTING_WINDOW_TICKS
         self.has_evicted = False
-        self.current_tick_stamp = self.rank_version = self.ghost_bytes = (
+        self.current_tick_stamp = self.rank_version = self.ghost_table_bytes = (
             self._ghost_bucket_count
-        ) = self._evictions = 0
+        ) = self._evictions_since_ranking = 0
         self._hits_by_cell = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
-        self._key_ticks_by_cell = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
+        self._exposure_by_cell = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
         self._expected_hit_rates = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
         self._group_by_age, self._ghosts = NumberArray(4 * _AGE_TABLE_SIZE), NumberArray(0)
         for age in range(_AGE_TABLE_SIZE):
@@ -104,8 +104,8 @@ class AdaptivePolicy:
 
     def _advance_clock_by_bytes(self, size_bytes: int) -> None:
         whole: int
-        self.ticks += size_bytes * self.ticks_per_byte
-        whole = int(self.ticks)
+        self.clock_ticks += size_bytes * self.ticks_per_byte
+        whole = int(self.clock_ticks)
         self.current_tick_stamp = (whole & _TICK_MASK) << 4
 
     def use_count_of(self, stamp: int) -> int:
@@ -121,7 +121,10 @@ class AdaptivePolicy:
         age: int = self._age_of(stamp)
         if age < _YOUNG_AGE_TICKS:
             return self.current_tick_stamp | stamp & 15
-        if can_be_evicted and self.ticks - self._evicted_at < _HIT_COUNTING_WINDOW_TICKS:
+        if (
+            can_be_evicted
+            and self.clock_ticks - self._last_eviction_tick < _HIT_COUNTING_WINDOW_TICKS
+        ):
             self._hits_by_cell.floats[self._stats_cell_index(stamp, age)] += 1
         return self.current_tick_stamp | min((stamp & 15) + 1, _USE_COUNT_LEVELS - 1)
 
@@ -147,7 +150,7 @@ class AdaptivePolicy:
         rows: int = size_bytes // (4 * _GHOSTS_PER_BUCKET)
         if rows > 2 * self._ghost_bucket_count or 2 * rows < self._ghost_bucket_count:
             self._ghosts = NumberArray(rows * 4 * _GHOSTS_PER_BUCKET)
-            self._ghost_bucket_count, self.ghost_bytes = rows, rows * 4 * _GHOSTS_PER_BUCKET
+            self._ghost_bucket_count, self.ghost_table_bytes = rows, rows * 4 * _GHOSTS_PER_BUCKET
 
     def _ghost_bucket_of(self, identity: int) -> int:
         return ((identity >> 32) * self._ghost_bucket_count >> 31) * _GHOSTS_PER_BUCKET
@@ -186,7 +189,7 @@ class AdaptivePolicy:
         age: int
         worth: float
         if evicted_bytes:
-            weight = self.ticks_since(self._evicted_at) * self._ghost_bucket_count
+            weight = self.ticks_since(self._last_eviction_tick) * self._ghost_bucket_count
         for index in range(row, row + _GHOSTS_PER_BUCKET if self._ghost_bucket_count else 0):
             ghost = _stamp_of_ghost(self._ghosts.uint32s[index])
             age = self._age_of(ghost)
@@ -201,23 +204,26 @@ class AdaptivePolicy:
         if self._ghost_bucket_count:
             self._ghosts.uint32s[worst] = _pack_ghost_entry((identity & 0xFFFFFF) % 4095 + 1, stamp)
         if evicted_bytes:
-            self._evicted_at, self._evictions = self.ticks, self._evictions + 1
+            self._last_eviction_tick, self._evictions_since_ranking = (
+                self.clock_ticks,
+                self._evictions_since_ranking + 1,
+            )
             self.has_evicted = True
             self._advance_clock_by_bytes(evicted_bytes)
-            is_due = self.ticks - self._recomputed_at >= _HIT_COUNTING_WINDOW_TICKS
-            if is_due and self._evictions >= _EVICTIONS_PER_RANK_UPDATE:
+            is_due = self.clock_ticks - self._last_rank_update_tick >= _HIT_COUNTING_WINDOW_TICKS
+            if is_due and self._evictions_since_ranking >= _EVICTIONS_PER_RANK_UPDATE:
                 self._recompute_ranks()
 
     # --- ranking ----------------------------------------------------------------------------------
 
     def ticks_since(self, census_at: float) -> float:
         """Return the number of ticks that a census covers, given the time of the previous one."""
-        return max(0.0, min(self.ticks - census_at, _HIT_COUNTING_WINDOW_TICKS))
+        return max(0.0, min(self.clock_ticks - census_at, _HIT_COUNTING_WINDOW_TICKS))
 
     def _record_sampled_key(self, stamp: int, age: int, weight: float) -> float:
         """Count a key in the census and return its expected hits per tick."""
         cell: int = self._stats_cell_index(stamp, age)
-        self._key_ticks_by_cell.floats[cell] += weight
+        self._exposure_by_cell.floats[cell] += weight
         return self._expected_hit_rates.floats[cell]
 
     def eviction_rank(self, stamp: int, size_bytes: int, weight: float) -> int:
@@ -252,7 +258,7 @@ class AdaptivePolicy:
             hits = exposure = 0
             for cell in range(group, _USE_COUNT_LEVELS * _AGE_GROUP_COUNT, _AGE_GROUP_COUNT):
                 hits += self._hits_by_cell.floats[cell]
-                exposure += self._key_ticks_by_cell.floats[cell]
+                exposure += self._exposure_by_cell.floats[cell]
             # Without data, assume that the request rate falls with age, as LRU does.
             guess = 0.1 / (
                 (_lowest_age_of_group(group) + _lowest_age_of_group(group + 1)) / 2
@@ -263,9 +269,9 @@ class AdaptivePolicy:
             self._compute_hit_rates(cell, average_rates)
         for cell in range(_USE_COUNT_LEVELS * _AGE_GROUP_COUNT):
             self._hits_by_cell.floats[cell] *= 0.99
-            self._key_ticks_by_cell.floats[cell] *= 0.99
-        self._recomputed_at, self._evictions, self.rank_version = (
-            self.ticks,
+            self._exposure_by_cell.floats[cell] *= 0.99
+        self._last_rank_update_tick, self._evictions_since_ranking, self.rank_version = (
+            self.clock_ticks,
             0,
             self.rank_version + 1,
         )
@@ -279,8 +285,8 @@ class AdaptivePolicy:
         rates: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
         group: int
         until: int
-        seen: float = _PRIOR_HITS
-        expected: float = _PRIOR_HITS
+        seen: float = _PRIOR_WEIGHT_IN_HITS
+        expected: float = _PRIOR_WEIGHT_IN_HITS
         # The fraction of keys that haven't been requested yet.
         left: float = 1
         gained: float
@@ -288,12 +294,12 @@ class AdaptivePolicy:
         best: float
         for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
             seen += self._hits_by_cell.floats[row + group]
-            expected += self._key_ticks_by_cell.floats[row + group] * average_rates.floats[group]
+            expected += self._exposure_by_cell.floats[row + group] * average_rates.floats[group]
         for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
             width = _lowest_age_of_group(group + 1) - _lowest_age_of_group(group)
             rates.floats[group] = _estimate_hit_rate(
                 self._hits_by_cell.floats[row + group],
-                self._key_ticks_by_cell.floats[row + group],
+                self._exposure_by_cell.floats[row + group],
                 average_rates.floats[group] * seen / expected,
             )
             left /= 1 + rates.floats[group] * width
@@ -309,7 +315,7 @@ class AdaptivePolicy:
 
 def _estimate_hit_rate(hits: float, exposure: float, guess: float) -> float:
     """Estimate a request rate. The result stays close to `guess` while there are few hits."""
-    return (hits + _PRIOR_HITS) / (exposure + _PRIOR_HITS / guess)
+    return (hits + _PRIOR_WEIGHT_IN_HITS) / (exposure + _PRIOR_WEIGHT_IN_HITS / guess)
 
 
 def _pack_ghost_entry(mark: int, stamp: int) -> int:

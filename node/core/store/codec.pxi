@@ -82,7 +82,7 @@ cdef class DictionaryUsage:
     def __cinit__(self, Codec codec not None, bytes content not None):
         global COMPRESSION_CONTEXT, DECOMPRESSION_CONTEXT, DIRECT_CODERS
         self.codec = codec
-        if not find_zstd(dictionaries.library_path().encode(errors="surrogateescape")):
+        if not find_zstd(dictionaries.zstd_library_path().encode(errors="surrogateescape")):
             self.dictionary = dictionaries.Dictionary(content)
             return
         self.is_direct = True
@@ -160,11 +160,11 @@ cdef class DictionaryUsage:
 @cython.final
 cdef class Codec:
     cdef readonly DictionaryUsage current_dictionary
-    cdef public int64_t compress_above_bytes, decompress_below_bytes
+    cdef public int64_t compress_above_used_bytes, decompress_below_used_bytes
     cdef public int64_t uncompressed_written_bytes, uncompressed_written_max_bytes
     cdef public bint compresses_everything
-    cdef public int64_t candidate_input_bytes, stored_bytes, compressions, expansions, thaws
-    cdef public int64_t compressing_ns, expanding_ns
+    cdef public int64_t candidate_input_bytes, candidate_output_bytes, compressions, decompressions, hot_decompressions
+    cdef public int64_t compressing_ns, decompressing_ns
     cdef int64_t wasted_bytes, skipped_count
 
     def __init__(self, timer):
@@ -261,6 +261,6 @@ cdef bytes expand_entry(Entry *entry):
         return PyBytes_FromStringAndSize(block.at, block.size)
     started = now_ns()
     value = coder.expand(block, expanded_size(entry))
-    coder.codec.expansions += 1
-    coder.codec.expanding_ns += now_ns() - started
+    coder.codec.decompressions += 1
+    coder.codec.decompressing_ns += now_ns() - started
     return value

@@ -8,10 +8,15 @@ from collections.abc import Callable
 from typing import Any, Final
 from weakref import WeakSet
 
-from .dictionaries import HEADER_BYTES, VALUE_MIN_BYTES, Dictionary, is_compression_worthwhile
+from .dictionaries import (
+    COMPRESSIBLE_MIN_BYTES,
+    HEADER_BYTES,
+    Dictionary,
+    is_compression_worthwhile,
+)
 
 #: One in this many reads or overwrites thaws a value.
-ACCESSES_PER_DECOMPRESSION: Final = 16
+ACCESSES_PER_HOT_DECOMPRESSION: Final = 16
 #: After failed attempts on this many bytes, only one write in `_WRITES_PER_COMPRESSION_RETRY` makes
 #: an attempt. Each byte that is saved makes up for `_WRITES_PER_COMPRESSION_RETRY` bytes of
 #: failures.
@@ -30,10 +35,10 @@ class DictionaryUsage:
 class Compressed:
     """A compressed value. A block as long as the value is the value itself."""
 
-    __slots__ = ("block", "coder", "size", "value_type")
+    __slots__ = ("block", "dictionary_usage", "uncompressed_size", "value_type")
 
     def __init__(self, coder: DictionaryUsage, block: bytes, size: int, kind: type[Any]) -> None:
-        self.coder, self.block, self.size = coder, block, size
+        self.dictionary_usage, self.block, self.uncompressed_size = coder, block, size
         #: The class of the value.
         self.value_type = kind
         coder.value_count += 1
@@ -44,11 +49,15 @@ class Compressed:
 
     def decompress(self) -> bytes:
         """Return the bytes that were compressed."""
-        return self.block if len(self.block) == self.size else self.coder.codec.decompress(self)
+        return (
+            self.block
+            if len(self.block) == self.uncompressed_size
+            else self.dictionary_usage.codec.decompress(self)
+        )
 
     def __del__(self) -> None:
-        self.coder.value_count -= 1
-        self.coder.saved_bytes -= self.size - len(self)
+        self.dictionary_usage.value_count -= 1
+        self.dictionary_usage.saved_bytes -= self.uncompressed_size - len(self)
 
 
 #: The stored forms whose length is their size, and that are quick to free.
@@ -64,9 +73,9 @@ class Codec:
         #: All dictionaries. An earlier one is freed with its last value.
         self._dictionaries: WeakSet[DictionaryUsage] = WeakSet()
         #: Values are only compressed while the store's budget has at least this many bytes in use.
-        self.compress_above_bytes = 0
+        self.compress_above_used_bytes = 0
         #: Values are only thawed while it has fewer than this many.
-        self.decompress_below_bytes = 0
+        self.decompress_below_used_bytes = 0
         #: For tests: compress all values, even if they are short, grow or are used often.
         self.compresses_everything = False
         #: The size of the raw values that were stored since the last reset. Deletions don't count.
@@ -74,10 +83,10 @@ class Codec:
         #: Above this, the loop doesn't evict keys by itself, because compressing may be enough.
         self.uncompressed_written_max_bytes = 1 << 62
         #: The size of all candidates for compression that were written, before and after it.
-        self.candidate_input_bytes = self.stored_bytes = 0
-        self.compressions = self.expansions = self.thaws = 0
-        self.compressing_ns = self.expanding_ns = 0
-        self._failed_attempt_bytes = self._skipped_count = 0
+        self.candidate_input_bytes = self.candidate_output_bytes = 0
+        self.compressions = self.decompressions = self.hot_decompressions = 0
+        self.compressing_ns = self.decompressing_ns = 0
+        self._failed_attempt_bytes = self._skipped_write_count = 0
 
     def set_dictionary(self, content: bytes | None) -> bool:
         """Use another dictionary, or none, for new values. Return False if there are too many."""
@@ -95,14 +104,14 @@ class Codec:
 
     def is_candidate(self, size: int) -> bool:
         """Return whether a value is long enough to be compressed."""
-        return size >= VALUE_MIN_BYTES or self.compresses_everything
+        return size >= COMPRESSIBLE_MIN_BYTES or self.compresses_everything
 
     def should_defer_compression(self) -> bool:
         """Return whether a write should leave its value to a round, as most attempts fail."""
         if self._failed_attempt_bytes < _FAILED_ATTEMPT_BYTES_MAX:
             return False
-        self._skipped_count += 1
-        return self._skipped_count % _WRITES_PER_COMPRESSION_RETRY != 0
+        self._skipped_write_count += 1
+        return self._skipped_write_count % _WRITES_PER_COMPRESSION_RETRY != 0
 
     def compress(self, value: bytes, kind: type[Any]) -> Compressed | None:
         """Compress a value with the current dictionary. Return None if that isn't worthwhile."""
@@ -128,7 +137,9 @@ class Codec:
     def decompress(self, value: Compressed) -> bytes:
         """Decompress the block of a value."""
         started_ns = self._timer()
-        original = value.coder.dictionary.decompress(value.block, value.size)
-        self.expansions += 1
-        self.expanding_ns += self._timer() - started_ns
+        original = value.dictionary_usage.dictionary.decompress(
+            value.block, value.uncompressed_size
+        )
+        self.decompressions += 1
+        self.decompressing_ns += self._timer() - started_ns
         return original

@@ -26,7 +26,7 @@ cdef int write_with_codec(
                 value = bytes_to_slice(form)
         else:
             codec.uncompressed_written_bytes += value.size
-        codec.stored_bytes += value.size
+        codec.candidate_output_bytes += value.size
     if old != NULL and is_raw(codec, old):
         codec.uncompressed_written_bytes = max(
             0, codec.uncompressed_written_bytes - <int64_t>value_size(old))
@@ -36,7 +36,7 @@ cdef int write_with_codec(
 
 cdef inline bint is_compressing(Store store, Entry *old) noexcept:
     return store.codec.current_dictionary is not None and (
-        store.budget.used_bytes >= store.codec.compress_above_bytes or cannot_thaw(store, old))
+        store.budget.used_bytes >= store.codec.compress_above_used_bytes or cannot_thaw(store, old))
 
 
 cdef inline bint cannot_thaw(Store store, Entry *entry) noexcept:
@@ -68,7 +68,7 @@ cdef bint should_compress_now(Store store, Entry *old, uint32_t kind) noexcept:
 
 
 cdef inline bint has_memory_to_thaw(Store store) noexcept:
-    return store.budget.used_bytes < store.codec.decompress_below_bytes
+    return store.budget.used_bytes < store.codec.decompress_below_used_bytes
 
 
 cdef inline bint may_thaw(Store store) noexcept:
@@ -83,7 +83,7 @@ cdef int thaw_if_hot(Store store, EntryRef *entry_ref) except -1:
         value = expand_entry(entry_ref.entry)
         if reencode_entry(store, entry_ref, value, 0):
             store.codec.uncompressed_written_bytes += len(value)
-            store.codec.thaws += 1
+            store.codec.hot_decompressions += 1
     return 0
 
 

@@ -3,7 +3,7 @@
 * A new string is compressed as it is written, and so is one that replaces a compressed string.
 * A command that modifies a value stores it raw, since more changes usually follow.
   `pack_value_inline` or `compress_some` compresses it later.
-* A read gets an expanded copy. One read or overwrite in `ACCESSES_PER_DECOMPRESSION` stores the
+* A read gets an expanded copy. One read or overwrite in `ACCESSES_PER_HOT_DECOMPRESSION` stores the
   value raw if there is memory for it, so that frequently used keys soon cost nothing extra.
 * If a command stores a compressed value raw although there is no memory for that, the value is an
   *overflow*. The store reports it, so that `compress_key` can compress it after the command.
@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ..state import ClockBase, MemoryBudget
-from .codec import ACCESSES_PER_DECOMPRESSION, INLINE_STORED_TYPES, Codec, Compressed
-from .dictionaries import VALUE_MAX_BYTES, VALUE_MIN_BYTES
+from .codec import ACCESSES_PER_HOT_DECOMPRESSION, INLINE_STORED_TYPES, Codec, Compressed
+from .dictionaries import COMPRESSIBLE_MAX_BYTES, COMPRESSIBLE_MIN_BYTES
 from .packed import PACKED_VALUE_MAX_BYTES, pack_value, unpack_value
 from .saving import SnapshotStore
 
@@ -28,7 +28,7 @@ _KEY_VISIT_WORK: Final = 64
 _COMPRESSION_ATTEMPT_WORK: Final = 1024
 #: Each step through a slot reads all of its keys, so the number of steps is limited.
 _SCAN_STEPS_PER_SLOT_MAX: Final = 64
-_STEP_KEYS_MIN: Final = 16
+_SCAN_STEP_KEYS_MIN: Final = 16
 
 
 class CompressingStore(SnapshotStore):
@@ -39,7 +39,7 @@ class CompressingStore(SnapshotStore):
         #: None until value compression is enabled.
         self.codec: Codec | None = None
         #: The thresholds at which collections switch encodings.
-        self.limits: Any = None
+        self.encoding_limits: Any = None
         #: The keys whose values didn't shrink enough.
         self._incompressible_keys: set[bytes] = set()
 
@@ -65,12 +65,12 @@ class CompressingStore(SnapshotStore):
     def _value_from_stored_form(self, form: Any) -> Any:
         if type(form) is not Compressed:
             return form
-        return unpack_value(form.value_type, form.decompress(), self.limits)
+        return unpack_value(form.value_type, form.decompress(), self.encoding_limits)
 
     def _write_with_codec(self, codec: Codec, slot: int, key: bytes, value: Any) -> bool:
         """Like `_put_stored_form`, but compress the value first if appropriate."""
         old = self._values[slot].get(key)
-        is_memory_full = self._cannot_thaw(old)
+        is_memory_full = self._must_keep_compressed_form(old)
         form = self._stored_form_for_write(codec, key, value, old)
         is_new = self._put_stored_form(slot, key, form)
         if is_memory_full and (
@@ -78,7 +78,7 @@ class CompressingStore(SnapshotStore):
             or self._is_uncompressed_candidate(codec, key, form)
         ):
             self._on_decompressed_over_budget(key)
-        elif type(form) is bytearray and len(form) <= VALUE_MAX_BYTES:
+        elif type(form) is bytearray and len(form) <= COMPRESSIBLE_MAX_BYTES:
             self._on_value_unpacked(key)
         return is_new
 
@@ -104,7 +104,7 @@ class CompressingStore(SnapshotStore):
         else:
             codec.uncompressed_written_bytes += size
         codec.candidate_input_bytes += size
-        codec.stored_bytes += size if form is None else len(form)
+        codec.candidate_output_bytes += size if form is None else len(form)
         return value if form is None else form
 
     def _should_compress_now(self, codec: Codec, old: Any, was_incompressible: bool) -> bool:
@@ -128,13 +128,15 @@ class CompressingStore(SnapshotStore):
         )
 
     def _is_candidate(self, codec: Codec, value: bytes) -> bool:
-        return codec.is_candidate(len(value)) and len(value) <= VALUE_MAX_BYTES
+        return codec.is_candidate(len(value)) and len(value) <= COMPRESSIBLE_MAX_BYTES
 
     def _is_compression_needed(self, codec: Codec, old: Any = None) -> bool:
-        is_tight = self.budget.used_bytes >= codec.compress_above_bytes
-        return codec.current_dictionary is not None and (is_tight or self._cannot_thaw(old))
+        is_tight = self.budget.used_bytes >= codec.compress_above_used_bytes
+        return codec.current_dictionary is not None and (
+            is_tight or self._must_keep_compressed_form(old)
+        )
 
-    def _cannot_thaw(self, form: Any) -> bool:
+    def _must_keep_compressed_form(self, form: Any) -> bool:
         """Return whether a value is compressed, and there is no room to store it raw."""
         codec = self.codec
         return (
@@ -144,12 +146,12 @@ class CompressingStore(SnapshotStore):
         )
 
     def _has_memory_to_decompress(self, codec: Codec) -> bool:
-        return self.budget.used_bytes < codec.decompress_below_bytes
+        return self.budget.used_bytes < codec.decompress_below_used_bytes
 
     def _should_store_decompressed(self) -> bool:
         if self.codec is None or not self._has_memory_to_decompress(self.codec):
             return False
-        return not self.is_no_touch and not self._random_below(ACCESSES_PER_DECOMPRESSION)
+        return not self.is_no_touch and not self._random_below(ACCESSES_PER_HOT_DECOMPRESSION)
 
     def _store_decompressed_if_hot(self, codec: Codec, key: bytes, value: Any) -> None:
         """Sometimes store the value that a read has returned instead of its compressed form."""
@@ -157,8 +159,8 @@ class CompressingStore(SnapshotStore):
         form = self._values[slot][key]
         if type(form) is Compressed and self._should_store_decompressed():
             self._put_stored_form(slot, key, value)
-            codec.uncompressed_written_bytes += form.size
-            codec.thaws += 1
+            codec.uncompressed_written_bytes += form.uncompressed_size
+            codec.hot_decompressions += 1
 
     def _unpack_for_write(self, key: bytes, value: Any) -> None:
         """Make sure that the store holds `value` itself, because a command will modify it."""
@@ -166,7 +168,7 @@ class CompressingStore(SnapshotStore):
             self._incompressible_keys.discard(key)
         slot = key_slot(key)
         if self._values[slot][key] is not value:
-            is_memory_full = self._cannot_thaw(self._values[slot][key])
+            is_memory_full = self._must_keep_compressed_form(self._values[slot][key])
             self._put_stored_form(slot, key, value)
             if is_memory_full:
                 self._on_decompressed_over_budget(key)
@@ -191,7 +193,7 @@ class CompressingStore(SnapshotStore):
         else:
             codec.uncompressed_written_bytes += len(packed)
         codec.candidate_input_bytes += len(packed)
-        codec.stored_bytes += len(packed) - self.saved_bytes(key)
+        codec.candidate_output_bytes += len(packed) - self.saved_bytes(key)
 
     def compress_key(self, key: bytes) -> None:
         """Compress a raw value now, even if new values aren't compressed.
@@ -223,7 +225,7 @@ class CompressingStore(SnapshotStore):
         threshold, first = divmod(position, SLOT_COUNT)
         for slot in compress(range(first, SLOT_COUNT), islice(self._values, first, None)):
             threshold = threshold if slot == first else 0
-            count = max(_STEP_KEYS_MIN, len(self._values[slot]) // _SCAN_STEPS_PER_SLOT_MAX)
+            count = max(_SCAN_STEP_KEYS_MIN, len(self._values[slot]) // _SCAN_STEPS_PER_SLOT_MAX)
             while True:
                 threshold, keys = self.scan_slot(slot, threshold, count)
                 work -= sum(self._recompress_if_needed(codec, slot, key, retries) for key in keys)
@@ -239,7 +241,9 @@ class CompressingStore(SnapshotStore):
         """Compress a value that is raw or uses an earlier dictionary. Return the bytes of work."""
         form = self._values[slot][key]
         if type(form) is Compressed:
-            packed = None if form.coder is codec.current_dictionary else form.decompress()
+            packed = (
+                None if form.dictionary_usage is codec.current_dictionary else form.decompress()
+            )
         else:
             packed = (
                 pack_value(form, self._serialize_extension_value)
@@ -263,7 +267,9 @@ class CompressingStore(SnapshotStore):
         elif type(old) is not Compressed:
             self._incompressible_keys.add(key)
         elif self._has_memory_to_decompress(codec):
-            self._put_stored_form(slot, key, unpack_value(old.value_type, packed, self.limits))
+            self._put_stored_form(
+                slot, key, unpack_value(old.value_type, packed, self.encoding_limits)
+            )
             self._incompressible_keys.add(key)
 
     # --- statistics ------------------------------------------------------------------------------
@@ -280,11 +286,11 @@ class CompressingStore(SnapshotStore):
                 if type(form) is Compressed
                 else pack_value(form, self._serialize_extension_value)
             )
-            if packed is not None and len(packed) >= VALUE_MIN_BYTES:
+            if packed is not None and len(packed) >= COMPRESSIBLE_MIN_BYTES:
                 samples.append(packed)
         return samples
 
     def saved_bytes(self, key: bytes) -> int:
         """Return the number of bytes that compression saves for a key."""
         form = self._values[key_slot(key)].get(key)
-        return form.size - len(form) if type(form) is Compressed else 0
+        return form.uncompressed_size - len(form) if type(form) is Compressed else 0

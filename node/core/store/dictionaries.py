@@ -14,8 +14,8 @@ from typing import Any, Final
 #: The compression level. Level 1 saves 5% to 11% less, and higher levels make writes much slower.
 ZSTD_LEVEL: Final = 3
 #: Shorter values gain too little, and longer ones aren't stored in their key's entry.
-VALUE_MIN_BYTES: Final = 64
-VALUE_MAX_BYTES: Final = 65_000
+COMPRESSIBLE_MIN_BYTES: Final = 64
+COMPRESSIBLE_MAX_BYTES: Final = 65_000
 #: A compressed value starts with the number of its dictionary and its original size.
 HEADER_BYTES: Final = 3
 #: Larger dictionaries save little more, but take longer to train and need more memory.
@@ -44,7 +44,7 @@ def load_zstd() -> Any:
         ) from None
 
 
-def library_path() -> str:
+def zstd_library_path() -> str:
     """Return the extension module that may export zstd's C functions, or an empty string."""
     return str(getattr(load_zstd()._zstd, "__file__", ""))
 

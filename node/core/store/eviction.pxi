@@ -262,7 +262,7 @@ cdef class AccessStats(Table):
 
     cdef void _begin_census(self, double keys, int samples) noexcept:
         self.weight = self.adaptive_policy.ticks_since_in_c(self.census_at) * keys / samples
-        self.census_at = self.adaptive_policy.ticks
+        self.census_at = self.adaptive_policy.clock_ticks
         if self.rank_version != self.adaptive_policy.rank_version:
             self.rank_version, self.pool_count = self.adaptive_policy.rank_version, 0
 

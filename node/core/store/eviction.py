@@ -55,7 +55,7 @@ class AccessStats:
         self.volatile_key_count = 0
         self._random_state = (seed & (1 << 64) - 1) | 1
         #: Eviction candidates as (rank, key, stamp), with the best candidate last.
-        self._candidates: list[tuple[int, bytes, int]] = []
+        self._eviction_candidates: list[tuple[int, bytes, int]] = []
         self._sampling_slot = 0
         self._keys_left_to_sample: list[bytes] = []
 
@@ -63,7 +63,7 @@ class AccessStats:
 
     def set_access_metric(self, kind: int, adaptive: AdaptivePolicy | None = None) -> None:
         """Select the statistic to record. Switching to or from LFU resets it for all keys."""
-        self._candidates.clear()
+        self._eviction_candidates.clear()
         keeps_times, had_counts = (
             TRACK_FREQUENCY not in (self.access_metric, kind),
             self.adaptive_policy,
@@ -222,8 +222,8 @@ class AccessStats:
         This picks the best of `samples` random keys and keeps other good candidates for later.
         """
         while True:
-            while self._candidates:
-                old_rank, key, stamp = self._candidates.pop()
+            while self._eviction_candidates:
+                old_rank, key, stamp = self._eviction_candidates.pop()
                 rank = self._eviction_rank(order, only_volatile, key)
                 is_unchanged = (
                     rank == old_rank
@@ -242,7 +242,7 @@ class AccessStats:
                 weight = (
                     self.adaptive_policy.ticks_since(self._last_sampled_at_tick) * count / len(keys)
                 )
-                self._last_sampled_at_tick = self.adaptive_policy.ticks
+                self._last_sampled_at_tick = self.adaptive_policy.clock_ticks
             ranked = [
                 (rank, key, self._access_stamps.get(key, 0))
                 for key in keys
@@ -251,7 +251,7 @@ class AccessStats:
             if not ranked:
                 return None
             ranked.sort()
-            self._candidates = ranked[-max(1, len(ranked) // samples) :]
+            self._eviction_candidates = ranked[-max(1, len(ranked) // samples) :]
 
     def _eviction_rank(
         self, order: int, only_volatile: bool, key: bytes, weight: float = 0

@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import Any, Final, Self
 
 from ..state import EncodingLimits
-from .dictionaries import VALUE_MAX_BYTES
+from .dictionaries import COMPRESSIBLE_MAX_BYTES
 
 #: As in the compiled core, larger values aren't packed, because each access would unpack them.
 PACKED_VALUE_MAX_BYTES: Final = 16384
 _PACKED_ELEMENTS_MAX: Final = 512
-_COLLECTION_MAX_BYTES: Final = 8192
+_PACKED_COLLECTION_MAX_BYTES: Final = 8192
 #: Later versions of the format depend on reference counts, so equal values could be packed
 #: differently.
 _MARSHAL_VERSION: Final = 2
@@ -43,12 +43,12 @@ def pack_value(value: Any, pack_other: Callable[[Any], bytes | None]) -> bytes |
         return bytes(value) if len(value) <= PACKED_VALUE_MAX_BYTES else None
     if not issubclass(kind, Packable):
         packed = value if kind is bytes else pack_other(value)
-        return packed if packed is not None and len(packed) <= VALUE_MAX_BYTES else None
+        return packed if packed is not None and len(packed) <= COMPRESSIBLE_MAX_BYTES else None
     contents = value.to_builtins() if len(value) <= _PACKED_ELEMENTS_MAX else None
     if contents is None:
         return None
     packed = marshal.dumps(contents, _MARSHAL_VERSION)
-    return packed if len(packed) <= _COLLECTION_MAX_BYTES else None
+    return packed if len(packed) <= _PACKED_COLLECTION_MAX_BYTES else None
 
 
 def unpack_value(kind: type[Any], packed: bytes, limits: EncodingLimits | None) -> Any:

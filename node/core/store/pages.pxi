@@ -272,7 +272,7 @@ cdef bint has_reserve() noexcept:
     return can_get_memory((RESERVE_PAGES // 2) << PAGE_BITS)
 
 
-cpdef void count_input_bytes(size_t size) noexcept:
+cpdef void check_reserve_after_input(size_t size) noexcept:
     """Count received bytes, and periodically check that the reserve is still available.
 
     Client input may be stored outside the pages, where it could otherwise exhaust the reserve.
@@ -469,7 +469,7 @@ def can_allocate_pages():
     return not HEAP.is_out_of_memory
 
 
-def release_page():
+def release_empty_page():
     cdef Page *page = take_spare(UNITS) if HEAP.spare else NULL
     if page == NULL:
         return False

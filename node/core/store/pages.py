@@ -41,7 +41,7 @@ def mark_pages_for_defrag(start: int, count: int) -> int:
     return 0
 
 
-def count_input_bytes(size: int) -> None:
+def check_reserve_after_input(size: int) -> None:
     """Count bytes received from a client, and periodically check the memory reserve."""
 
 
@@ -58,6 +58,6 @@ def can_allocate_pages() -> bool:
     return True
 
 
-def release_page() -> bool:
+def release_empty_page() -> bool:
     """Release an empty page to the operating system. Return False if there is none."""
     return False

@@ -15,8 +15,8 @@ __all__ = ["ReuseSample"]
 #: The number of keys tracked. Each use takes a new position, and the arrays are compacted when the
 #: positions run out.
 _TRACKED_KEYS: Final = 8192
-_POSITION_COUNT: Final = 2 * _TRACKED_KEYS
-_HASH_TABLE_MASK: Final = 2 * _POSITION_COUNT - 1
+_RECENCY_POSITION_COUNT: Final = 2 * _TRACKED_KEYS
+_HASH_TABLE_MASK: Final = 2 * _RECENCY_POSITION_COUNT - 1
 #: The threshold is compared with the highest 19 of the 63 bits of an identity.
 _SAMPLING_HASH_RANGE: Final = 1 << 19
 _HASH_SHIFT: Final = 44
@@ -45,13 +45,13 @@ class ReuseSample:
     _total_bytes: int
     _last_position: int
     #: A hash table that maps each identity to its position.
-    _position_table: NumberArray
+    _position_by_key_hash: NumberArray
 
     def __init__(self) -> None:
         self.sampling_hash_threshold = self.reads = self._total_bytes = self._last_position = 0
         self._smallest_cache_bytes = 0.0
         self._misses_by_cache_size = NumberArray(8 * _SIMULATED_CACHE_SIZE_COUNT)
-        self._key_hashes = self._sizes = self._size_fenwick_tree = self._position_table = (
+        self._key_hashes = self._sizes = self._size_fenwick_tree = self._position_by_key_hash = (
             NumberArray(0)
         )
 
@@ -87,7 +87,7 @@ class ReuseSample:
 
     def on_read(self, identity: int, is_hit: bool) -> None:
         """Record a lookup, counting a miss for each cache size below its reuse distance."""
-        position: int = self._position_table.uint32s[self._table_index_of(identity)]
+        position: int = self._position_by_key_hash.uint32s[self._table_index_of(identity)]
         distance: float = self._total_bytes
         size: int
         if self._sizes.integers[position]:
@@ -108,14 +108,14 @@ class ReuseSample:
     def on_use(self, identity: int, size_bytes: int) -> None:
         """Record a read or write of a key. `size_bytes` is 0 if it was deleted or expired."""
         home: int = self._table_index_of(identity)
-        position: int = self._position_table.uint32s[home]
+        position: int = self._position_by_key_hash.uint32s[home]
         if position and (position == self._last_position or not size_bytes):
             self._set_key_size(position, size_bytes)
         elif size_bytes:
             if position:
                 self._set_key_size(position, 0)
-            self._append(home, identity, size_bytes)
-            if self._last_position == _POSITION_COUNT - 1:
+            self._append_as_most_recent(home, identity, size_bytes)
+            if self._last_position == _RECENCY_POSITION_COUNT - 1:
                 self._compact()
 
     # --- recency order ----------------------------------------------------------------------------
@@ -123,16 +123,16 @@ class ReuseSample:
     def _table_index_of(self, identity: int) -> int:
         """Return the hash table index that holds, or would hold, an identity's position."""
         home: int = identity & _HASH_TABLE_MASK
-        while self._position_table.uint32s[home]:
-            if self._key_hashes.integers[self._position_table.uint32s[home]] == identity:
+        while self._position_by_key_hash.uint32s[home]:
+            if self._key_hashes.integers[self._position_by_key_hash.uint32s[home]] == identity:
                 break
             home = home + 1 & _HASH_TABLE_MASK
         return home
 
-    def _append(self, home: int, identity: int, size_bytes: int) -> None:
+    def _append_as_most_recent(self, home: int, identity: int, size_bytes: int) -> None:
         position: int = self._last_position + 1
         before: int = self._last_position
-        self._last_position = self._position_table.uint32s[home] = position
+        self._last_position = self._position_by_key_hash.uint32s[home] = position
         self._key_hashes.integers[position], self._sizes.integers[position] = identity, size_bytes
         self._total_bytes += size_bytes
         while before > position & position - 1:
@@ -164,15 +164,17 @@ class ReuseSample:
                 sizes.integers[first] = 0
             count += sizes.integers[first] > 0
         self._key_hashes, self._sizes = (
-            NumberArray(8 * _POSITION_COUNT),
-            NumberArray(8 * _POSITION_COUNT),
+            NumberArray(8 * _RECENCY_POSITION_COUNT),
+            NumberArray(8 * _RECENCY_POSITION_COUNT),
         )
-        self._size_fenwick_tree, self._position_table = (
-            NumberArray(8 * _POSITION_COUNT),
+        self._size_fenwick_tree, self._position_by_key_hash = (
+            NumberArray(8 * _RECENCY_POSITION_COUNT),
             NumberArray(4 * (_HASH_TABLE_MASK + 1)),
         )
         self._last_position = self._total_bytes = 0
         for position in range(first, last + 1):
             identity = identities.integers[position]
             if sizes.integers[position]:
-                self._append(self._table_index_of(identity), identity, sizes.integers[position])
+                self._append_as_most_recent(
+                    self._table_index_of(identity), identity, sizes.integers[position]
+                )

@@ -46,16 +46,16 @@ cdef class SnapshotStore(AccessStats):
             finally:
                 free(buffer.at)
         elif self.saver is not None:
-            self.saver.on_item(self._item(entry_ref.entry), may_change)
+            self.saver.on_key_about_to_change(self._snapshot_item(entry_ref.entry), may_change)
         entry_ref.entry.shape = (
             entry_ref.entry.shape & ~<uint32_t>SNAPSHOT_MARK | self.slots[entry_ref.slot].mark)
         return 0
 
-    cdef tuple _item(self, Entry *entry):
+    cdef tuple _snapshot_item(self, Entry *entry):
         expire_at_ms = expiry_of(entry) if entry.shape & VOLATILE else None
         return key_object(entry), self.value_object(entry), expire_at_ms
 
-    def save_keys(self, uint32_t number, uint32_t start, tuple texts, size_t max_bytes,
+    def read_snapshot_batch(self, uint32_t number, uint32_t start, tuple texts, size_t max_bytes,
                   bint only_unsaved):
         cdef Slot *slot = &self.slots[number % SLOT_COUNT]
         cdef size_t longest = 0 if texts is None else texts[0], count = 0, work = 0
@@ -83,7 +83,7 @@ cdef class SnapshotStore(AccessStats):
                     count += 1
                     work += encoding_cost_of(entry)
                 else:
-                    others.append(self._item(entry))
+                    others.append(self._snapshot_item(entry))
                     work += ITEM_BYTES + encoding_cost_of(entry)
             else:
                 hash = 0

@@ -23,13 +23,13 @@ LongStringEncoder = tuple[int, Callable[[bytes], bytes]]
 class Saver(Protocol):
     """Receives a store's unsaved keys before they change. It must not modify the store."""
 
-    #: None if string keys should also be passed to `on_item`.
+    #: None if string keys should also be passed to `on_key_about_to_change`.
     long_string_encoder: LongStringEncoder | None
 
     def on_encoded_string_key(self, encoded: bytes) -> None:
         """Receive a string key, encoded in RDB format."""
 
-    def on_item(self, item: SnapshotItem, may_change: bool) -> None:
+    def on_key_about_to_change(self, item: SnapshotItem, may_change: bool) -> None:
         """Receive any other key. If `may_change` is false, the value can be kept
         without copying.
         """
@@ -72,14 +72,16 @@ class SnapshotStore(AccessStats):
         """Pass a key to the saver if it is unsaved."""
         if self.is_unsaved(key):
             if self.saver is not None:
-                self.saver.on_item(self._item(key_slot(key), key), may_change)
+                self.saver.on_key_about_to_change(
+                    self._snapshot_item(key_slot(key), key), may_change
+                )
             self.mark_saved(key)
 
     def _value_from_stored_form(self, form: Any) -> Any:
         """Return a stored value as commands see it. If it is compressed, the result is a copy."""
         raise NotImplementedError
 
-    def _item(self, slot: int, key: bytes) -> SnapshotItem:
+    def _snapshot_item(self, slot: int, key: bytes) -> SnapshotItem:
         return (
             key,
             self._value_from_stored_form(self._values[slot][key]),
@@ -89,7 +91,7 @@ class SnapshotStore(AccessStats):
     # The following methods iterate over a slot. Each takes a position (initially 0) and returns the
     # next position (0 when finished). The store may change between calls.
 
-    def save_keys(
+    def read_snapshot_batch(
         self,
         slot: int,
         start: int,
@@ -105,7 +107,7 @@ class SnapshotStore(AccessStats):
         """
         keys = self._values[slot]
         keys_to_save = self._unsaved.get(slot, ()) if only_unsaved else keys
-        return b"", 0, [self._item(slot, key) for key in keys if key in keys_to_save], 0
+        return b"", 0, [self._snapshot_item(slot, key) for key in keys if key in keys_to_save], 0
 
     def unsaved_values(self, slot: int, start: int) -> tuple[list[Any], int]:
         """Return the values of a batch of unsaved keys. Strings may be omitted."""

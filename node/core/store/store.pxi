@@ -13,7 +13,7 @@ cdef class Store(SnapshotStore):
 
     cdef public EffectsBase effects
     cdef readonly bint tracks_collection_sizes
-    cdef public EncodingLimits limits
+    cdef public EncodingLimits encoding_limits
     #: Set on replicas, which rely on their primary to expire keys.
     cdef public bint is_replica
     cdef public Codec codec
@@ -78,7 +78,7 @@ cdef class Store(SnapshotStore):
             return PACKED_CLASSES[<uint8_t>text.at[0]](
                 PyBytes_FromStringAndSize(text.at + 1, text.size - 1))
         collection = new_collection(kind << KIND_SHIFT)
-        collection.limits = self.limits
+        collection.limits = self.encoding_limits
         collection.load(text.at, text.size)
         collection.keep()
         return collection
@@ -120,7 +120,7 @@ cdef class Store(SnapshotStore):
 
     cdef object _get(self, bytes key):
         value = self._use(key, False)
-        if value is None and self.effects.wants_misses:
+        if value is None and self.effects.wants_miss_and_new_events:
             self._on_event(key, "m", b"keymiss")
         return value
 
@@ -246,7 +246,7 @@ cdef class Store(SnapshotStore):
 
     def set(self, bytes key, value):
         cdef EntryRef entry_ref = self.find_object(key)
-        if self.effects.wants_misses:
+        if self.effects.wants_miss_and_new_events:
             if entry_ref.entry == NULL:
                 self._on_event(key, "n", b"new")
             else:
@@ -264,7 +264,7 @@ cdef class Store(SnapshotStore):
             if entry_ref.entry != NULL:
                 self.drop(&entry_ref)  # Don't inherit the expired TTL.
                 entry_ref = self.find_object(key)
-        if entry_ref.entry == NULL and self.effects.wants_misses:
+        if entry_ref.entry == NULL and self.effects.wants_miss_and_new_events:
             self._on_event(key, "n", b"new")
             entry_ref = self.find_object(key)
         self._replace(&entry_ref, key, value)
@@ -418,7 +418,7 @@ cdef class Store(SnapshotStore):
                 self.write(&entry_ref, key_of(entry), key_size(entry), value_of(entry),
                            value_size(entry), expiry_of(entry),
                            entry.shape & (KIND_MASK | COMPRESSED))
-        other.take_slots([slot])
+        other.remove_keys_of_slots([slot])
 
     cdef inline void _adopt(self, Entry *entry) noexcept:
         self.stamp_loaded(entry, True)
@@ -446,7 +446,7 @@ cdef class Store(SnapshotStore):
         self.count_bytes(difference)
         other.count_bytes(-difference)
 
-    def load_strings(self, bytes data not None, size_t start, int64_t oldest_ms):
+    def load_rdb_string_keys(self, bytes data not None, size_t start, int64_t oldest_ms):
         if start > <size_t>PyBytes_GET_SIZE(data):
             return start, 0
         size, count = load_strings(self, <const unsigned char *>PyBytes_AS_STRING(data) + start,
@@ -537,7 +537,7 @@ cdef class Store(SnapshotStore):
             seen += 1
         return size * table.count // seen + table_memory(table) if seen else 0
 
-    def uncounted_collections(self, uint64_t max_count):
+    def collections_not_in_used_bytes(self, uint64_t max_count):
         cdef uint32_t number
         cdef SlotIterator walk
         cdef Entry *entry

@@ -59,7 +59,10 @@ class Store(CompressingStore):
         """Record an event. Only called if `effects` has requested it."""
 
     def _on_overwriting(self, key: bytes, value: Value) -> None:
-        """Handle a key about to be overwritten. Only called if `effects.wants_misses` is set."""
+        """Handle a key about to be overwritten.
+
+        Only called if `effects.wants_miss_and_new_events` is set.
+        """
 
     def _on_change(self, key: bytes, kind: str, event: bytes) -> None:
         """Record a change. Only called if `effects.wants_events` is set."""
@@ -129,7 +132,7 @@ class Store(CompressingStore):
             return value
         if self.adaptive_policy is not None and not self.is_no_touch:
             self.adaptive_policy.on_miss(self._key_hash(key))
-        if self.effects.wants_misses:
+        if self.effects.wants_miss_and_new_events:
             self._on_event(key, "m", b"keymiss")
         return None
 
@@ -154,10 +157,10 @@ class Store(CompressingStore):
     def set(self, key: bytes, value: Value) -> None:
         """Store a value, discarding any previous value and TTL."""
         slot = key_slot(key)
-        if self.effects.wants_misses and key in self._values[slot]:
+        if self.effects.wants_miss_and_new_events and key in self._values[slot]:
             self._on_overwriting(key, value)
         self._emit_new_key_event(slot, key)
-        is_new = self._store(slot, key, value)
+        is_new = self._store_value(slot, key, value)
         if self._expiries[slot].pop(key, None) is not None:
             self.volatile_key_count -= 1
             self._add_used_bytes(-TTL_OVERHEAD_BYTES)
@@ -174,17 +177,17 @@ class Store(CompressingStore):
         if self._values[slot].get(key) is not None and self.lookup_no_touch(key) is None:
             self.remove_even_if_expired(key)  # Don't inherit the expired TTL.
         self._emit_new_key_event(slot, key)
-        self._record_write(key, self._store(slot, key, value), is_access=False)
+        self._record_write(key, self._store_value(slot, key, value), is_access=False)
 
     def _emit_new_key_event(self, slot: int, key: bytes) -> None:
-        if self.effects.wants_misses and key not in self._values[slot]:
+        if self.effects.wants_miss_and_new_events and key not in self._values[slot]:
             self._on_event(key, "n", b"new")
 
     def set_without_event(self, key: bytes, value: Value) -> None:
         """Store a converted or loaded value without triggering an event."""
-        self._record_write(key, self._store(key_slot(key), key, value), is_access=False)
+        self._record_write(key, self._store_value(key_slot(key), key, value), is_access=False)
 
-    def load_strings(self, data: bytes, start: int, oldest_ms: int) -> tuple[int, int]:
+    def load_rdb_string_keys(self, data: bytes, start: int, oldest_ms: int) -> tuple[int, int]:
         """Load consecutive string keys from a snapshot. Return the end offset and their count.
 
         Loading may stop at any key, and always stops at a key that already exists or that expired
@@ -192,7 +195,7 @@ class Store(CompressingStore):
         """
         return start, 0
 
-    def _store(self, slot: int, key: bytes, value: Value) -> bool:
+    def _store_value(self, slot: int, key: bytes, value: Value) -> bool:
         """Store a value and return whether the key is new."""
         self.save_key_before_change(key, may_change=False)
         if self.codec is None:
@@ -329,7 +332,7 @@ class Store(CompressingStore):
         """Return the number of keys. Like DBSIZE, this includes expired keys not yet deleted."""
         return sum(map(len, self._values))
 
-    def uncounted_collections(self, max_count: int) -> list[Value]:
+    def collections_not_in_used_bytes(self, max_count: int) -> list[Value]:
         """Return the collections among the first `max_count` values, for when `used_bytes`
         omits them.
         """
@@ -397,7 +400,7 @@ class Store(CompressingStore):
             position -= len(values)
         raise AssertionError("the slots contain as many keys as were counted")
 
-    def take_slots(self, slots: list[int] | None = None) -> RemovedKeys:
+    def remove_keys_of_slots(self, slots: list[int] | None = None) -> RemovedKeys:
         """Remove and return all keys in the given slots, or in all slots by default."""
         taken: list[dict[bytes, Value]] = []
         for slot in range(SLOT_COUNT) if slots is None else slots:
@@ -423,13 +426,13 @@ class Store(CompressingStore):
     def adopt_slot(self, slot: int, other: "Store") -> None:
         """Move all keys of a slot from another store to this one, where the slot is empty."""
         for key, form in other._values[slot].items():
-            self._store(slot, key, form)
+            self._store_value(slot, key, form)
             if (expire_at_ms := other._expiries[slot].get(key)) is not None:
                 self.set_expiry(key, expire_at_ms)
             self._access_stamps[key] = self._stamp_for_loaded_key(other._access_stamps[key])
         if slot in other._unsaved:
             self._unsaved[slot] = other._unsaved[slot]
-        Store.take_slots(other, [slot])
+        Store.remove_keys_of_slots(other, [slot])
 
     def swap_keys_with(self, other: "Store") -> None:
         """Exchange the keys of two stores."""

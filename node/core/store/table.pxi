@@ -437,7 +437,7 @@ cdef class Table:
             add(entries, <char *>&entry, sizeof(entry))
         return 0
 
-    def take_slots(self, slots=None):
+    def remove_keys_of_slots(self, slots=None):
         cdef RemovedKeys removed = RemovedKeys(SLOT_COUNT if slots is None else len(slots))
         cdef uint32_t number
         if slots is None:

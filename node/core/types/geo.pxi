@@ -94,7 +94,7 @@ cdef class GeoSearch:
     cdef int center_kind, shape, sort_direction
     cdef double width, height, unit_meters
     cdef int64_t limit, result_count, capacity
-    cdef bint is_any, shows_distance, shows_hash, shows_position, stores_distance
+    cdef bint has_any_option, shows_distance, shows_hash, shows_coordinates, stores_distance
     cdef Position middle
     cdef list corners
     cdef object polygon
@@ -147,7 +147,7 @@ cdef class GeoSearch:
                 break
         if self.shape == POLYGON:
             self._keep_enclosed()
-        if self.result_count and (self.sort_direction or (self.limit and not self.is_any)):
+        if self.result_count and (self.sort_direction or (self.limit and not self.has_any_option)):
             qsort(self.found, self.result_count, sizeof(GeoMatch),
                   farthest_first if self.sort_direction < 0 else nearest_first)
         if self.limit:
@@ -177,7 +177,8 @@ cdef class GeoSearch:
                     score, meters)
                 self.found[self.result_count].found_order = self.result_count
                 self.result_count += 1
-                if self.is_any and self.result_count == self.limit and self.shape != POLYGON:
+                if (self.has_any_option and self.result_count == self.limit
+                        and self.shape != POLYGON):
                     return False
             location.index += 1
             if location.index == member_count_of(zset.blocks[location.number].at):
@@ -226,14 +227,14 @@ cdef class GeoSearch:
         self.result_count = size
         return 0
 
-    cdef inline Slice member(self, int64_t index) noexcept:
+    cdef inline Slice result_member(self, int64_t index) noexcept:
         return self.found[index].member
 
-    cdef inline double score(self, int64_t index) noexcept:
+    cdef inline double result_score(self, int64_t index) noexcept:
         return self.found[index].score
 
     cdef inline int64_t geohash_as_integer(self, int64_t index) noexcept:
         return <int64_t>self.found[index].score
 
-    cdef inline double distance(self, int64_t index) noexcept:
+    cdef inline double result_distance(self, int64_t index) noexcept:
         return self.found[index].meters / self.unit_meters

@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-from ...values.polygons import POSITIONS_PER_BAND, PolygonEdges
+from ...values.polygons import POSITIONS_PER_LATITUDE_BAND, PolygonEdges
 from ..call.call import Call, Slice
 from .geohash import (
     GeoMatch,
@@ -163,7 +163,7 @@ class Polygon:
         found: list[GeoMatch] = []
         # Use larger batches for polygons with many edges, to amortize the cost of visiting each
         # edge.
-        size = max(POSITIONS_PER_BAND, self.edges.count)
+        size = max(POSITIONS_PER_LATITUDE_BAND, self.edges.count)
         for start in range(0, len(members), size):
             part = slice(start, start + size)
             some = members_in_circle(members[part], scores[part], self.center, math.inf)
@@ -191,11 +191,11 @@ class GeoSearch:
         #: The maximum number of results (0 for no limit), and whether any matches are acceptable
         #: rather than only the nearest.
         self.limit = 0
-        self.is_any = False
+        self.has_any_option = False
         #: The sort order: 1 for nearest first, -1 for farthest first, 0 for unsorted.
         self.sort_direction = 0
         #: The fields to include in the reply, and whether to store distances instead of positions.
-        self.shows_distance = self.shows_hash = self.shows_position = False
+        self.shows_distance = self.shows_hash = self.shows_coordinates = False
         self.stores_distance = False
         self._center = (0.0, 0.0)
         self._polygon_vertices: list[tuple[float, float]] = []
@@ -244,8 +244,8 @@ class GeoSearch:
             )
         ]
         members, scores = [member for member, _ in pairs], [score for _, score in pairs]
-        found = area.members_inside(members, scores, self.limit if self.is_any else 0)
-        if self.sort_direction or (self.limit and not self.is_any):
+        found = area.members_inside(members, scores, self.limit if self.has_any_option else 0)
+        if self.sort_direction or (self.limit and not self.has_any_option):
             # A limit without a sort order implies the nearest members.
             found.sort(key=_get_match_distance, reverse=self.sort_direction < 0)
         self._matches = found[: self.limit] if self.limit else found
@@ -255,18 +255,18 @@ class GeoSearch:
         """The number of members found."""
         return len(self._matches)
 
-    def member(self, index: int) -> Slice:
+    def result_member(self, index: int) -> Slice:
         """Return the name of a result."""
         return self._matches[index][0]
 
-    def score(self, index: int) -> float:
+    def result_score(self, index: int) -> float:
         """Return the score of a result, which encodes its position."""
         return self._matches[index][1]
 
     def geohash_as_integer(self, index: int) -> int:
         """Return the score of a result as an integer."""
-        return int(self.score(index))
+        return int(self.result_score(index))
 
-    def distance(self, index: int) -> float:
+    def result_distance(self, index: int) -> float:
         """Return the distance of a result from the center, in the requested unit."""
         return self._matches[index][4] / self.unit_meters

@@ -23,7 +23,7 @@ LONGITUDE_MINIMUM, LONGITUDE_MAXIMUM = -180.0, 180.0
 _EARTH_RADIUS_METERS = 6372797.560856
 _MERCATOR_MAXIMUM = 20037726.37
 _RADIANS_PER_DEGREE = math.pi / 180.0
-_STEPS_MAXIMUM = 26
+_BITS_PER_COORDINATE_MAX = 26
 _EVEN_BITS = 0x5555555555555555
 _UINT64_MASK = 2**64 - 1
 _UINT32_MASK = 2**32 - 1
@@ -51,12 +51,12 @@ def encode_position(
     north: float = LATITUDE_MAXIMUM,
 ) -> int:
     """Return the score of a valid position. Standard geohashes use other latitude limits."""
-    return _encode(longitude, latitude, _STEPS_MAXIMUM, south, north)
+    return _encode(longitude, latitude, _BITS_PER_COORDINATE_MAX, south, north)
 
 
 def decode_position(score: float) -> tuple[float, float]:
     """Return the longitude and latitude that a score encodes. Any number is accepted."""
-    west, east, south, north = _cell_bounds(_Cell(_to_unsigned(score), _STEPS_MAXIMUM))
+    west, east, south, north = _cell_bounds(_Cell(_to_unsigned(score), _BITS_PER_COORDINATE_MAX))
     return (
         min(LONGITUDE_MAXIMUM, max(LONGITUDE_MINIMUM, (west + east) / 2)),
         min(LATITUDE_MAXIMUM, max(LATITUDE_MINIMUM, (south + north) / 2)),
@@ -156,7 +156,7 @@ def score_ranges_covering(
     The order and the rules for skipping cells match Redis, as both affect unsorted replies.
     """
     west, south, east, north = bounding_box(center, half_sides_meters)
-    steps = estimate_steps(reach_meters, center[1])
+    steps = estimate_bits_per_coordinate(reach_meters, center[1])
     cell = _cell_of(center, steps)
     if steps > 1 and _is_cell_too_small(cell, west, south, east, north):
         steps -= 1
@@ -205,10 +205,10 @@ def bounding_box(
     )
 
 
-def estimate_steps(reach_meters: float, latitude: float) -> int:
+def estimate_bits_per_coordinate(reach_meters: float, latitude: float) -> int:
     """Return the number of bits per coordinate at which nine cells cover an area."""
     if reach_meters == 0:
-        return _STEPS_MAXIMUM
+        return _BITS_PER_COORDINATE_MAX
     steps = 1
     while reach_meters < _MERCATOR_MAXIMUM:
         reach_meters *= 2
@@ -219,7 +219,7 @@ def estimate_steps(reach_meters: float, latitude: float) -> int:
         steps -= 1
     if abs(latitude) > 80:
         steps -= 1
-    return max(1, min(_STEPS_MAXIMUM, steps))
+    return max(1, min(_BITS_PER_COORDINATE_MAX, steps))
 
 
 @attrs.frozen(slots=True)
@@ -227,14 +227,14 @@ class _Cell:
     """The positions whose geohash starts with `bits`, which has `steps` bits per coordinate."""
 
     bits: int
-    steps: int
+    bits_per_coordinate: int
 
     def neighbor(self, x: int, y: int) -> "_Cell":
         """Return the cell `x` steps east and `y` steps north, wrapping around at the edges."""
         return _Cell(
             self._step_coordinate_bits(x, _EVEN_BITS << 1)
             | self._step_coordinate_bits(y, _EVEN_BITS),
-            self.steps,
+            self.bits_per_coordinate,
         )
 
     def _step_coordinate_bits(self, by: int, mask: int) -> int:
@@ -242,7 +242,7 @@ class _Cell:
             # A longitude of exactly 180 overflows into an extra bit. Keep that bit unless the cell
             # moves east or west.
             return self.bits & mask
-        mask &= (1 << 2 * self.steps) - 1
+        mask &= (1 << 2 * self.bits_per_coordinate) - 1
         if by > 0:
             # Set the other coordinate's bits so that carries propagate through them.
             return (self.bits | ~mask) + (mask & -mask) & mask
@@ -264,7 +264,7 @@ def _is_cell_too_small(cell: _Cell, west: float, south: float, east: float, nort
 
 
 def _score_range(cell: _Cell) -> tuple[float, float]:
-    shift = 2 * (_STEPS_MAXIMUM - cell.steps)
+    shift = 2 * (_BITS_PER_COORDINATE_MAX - cell.bits_per_coordinate)
     return (
         float(cell.bits << shift & _UINT64_MASK),
         float((cell.bits + 1) << shift & _UINT64_MASK),
@@ -287,7 +287,7 @@ def _encode(longitude: float, latitude: float, steps: int, south: float, north: 
 def _cell_bounds(cell: _Cell) -> tuple[float, float, float, float]:
     """Return the bounds of a cell as (west, east, south, north)."""
     x, y = _deinterleave_bits(cell.bits >> 1), _deinterleave_bits(cell.bits)
-    cells = 1 << cell.steps
+    cells = 1 << cell.bits_per_coordinate
     width = LONGITUDE_MAXIMUM - LONGITUDE_MINIMUM
     height = LATITUDE_MAXIMUM - LATITUDE_MINIMUM
     # Redis adds the 1 in 32-bit arithmetic.

@@ -445,7 +445,7 @@ cdef int record_changed_field_names(Call call) except -1:
     if call.records_events and call.store.effects.wants_hash_fields:
         call.store.effects.attach_hash_fields(
             [slice_to_bytes(call.remembered_arg(position))
-            for position in range(call.remembered_count)])
+            for position in range(call.remembered_arg_count)])
     return 0
 
 

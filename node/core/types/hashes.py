@@ -39,7 +39,7 @@ _NOT_FINITE: Final = CommandError(b"ERR value is NaN or Infinity")
 class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
     """A hash, which maps fields to values and optional expiration times."""
 
-    __slots__ = ("_expiry", "_scan_index", "is_compact", "limits", "was_field_missing")
+    __slots__ = ("_field_ttls", "_scan_index", "is_compact", "limits", "was_field_missing")
 
     def __init__(self, limits: EncodingLimits | None = None) -> None:
         self.limits = limits or _DEFAULT_LIMITS
@@ -47,7 +47,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         self.was_field_missing = False
         #: Whether the hash has always stayed within the listpack limits.
         self.is_compact = True
-        self._expiry: FieldExpiry | None = None
+        self._field_ttls: FieldExpiry | None = None
         self._scan_index: ScanIndex | None = None
 
     @property
@@ -55,7 +55,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         """The encoding that OBJECT ENCODING reports."""
         if not self.is_compact:
             return b"hashtable"
-        return b"listpack" if self._expiry is None else b"listpackex"
+        return b"listpack" if self._field_ttls is None else b"listpackex"
 
     @classmethod
     def from_flat_pairs(
@@ -107,7 +107,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
 
     def set_field(self, field: Slice, text: Slice, keeps_ttl: bool) -> bool:
         """Set a field and return whether it is new. Its TTL is cleared unless `keeps_ttl`."""
-        if not keeps_ttl and self._expiry is not None:
+        if not keeps_ttl and self._field_ttls is not None:
             self._remove_expiry(field)
         is_new = field not in self
         if is_new and len(self) < _INTERN_NAMES_UP_TO_FIELDS:
@@ -148,7 +148,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         """Remove a field and return its value, or None if it didn't exist."""
         value = self.pop(field, None)
         if value is not None:
-            if self._expiry is not None:
+            if self._field_ttls is not None:
                 self._remove_expiry(field)
             if self._scan_index is not None:
                 self._update_or_drop_index(field, False)
@@ -166,11 +166,13 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
     @property
     def has_expiry(self) -> bool:
         """Whether any field has a TTL."""
-        return self._expiry is not None
+        return self._field_ttls is not None
 
     def maybe_expiry_ms(self, field: bytes) -> int | None:
         """Return a field's expiration time, or None."""
-        return None if self._expiry is None else self._expiry.expire_at_ms_by_field.get(field)
+        return (
+            None if self._field_ttls is None else self._field_ttls.expire_at_ms_by_field.get(field)
+        )
 
     def has_expired_fields(self, now_ms: int) -> bool:
         """Return whether any field has expired."""
@@ -179,26 +181,26 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
 
     def maybe_next_expiry_ms(self) -> int | None:
         """Return the earliest expiration time of any field, or None."""
-        return None if self._expiry is None else self._expiry.maybe_next_expiry_ms()
+        return None if self._field_ttls is None else self._field_ttls.maybe_next_expiry_ms()
 
     def expire_field_at(self, field: bytes, at_ms: int) -> None:
         """Set the expiration time of an existing field."""
-        if self._expiry is None:
-            self._expiry = FieldExpiry()
+        if self._field_ttls is None:
+            self._field_ttls = FieldExpiry()
             self.limits.has_field_ttls = True
-        self._expiry.set_expire_at(field, at_ms)
+        self._field_ttls.set_expire_at(field, at_ms)
 
     def _remove_expiry(self, field: bytes) -> bool:
-        expiry = self._expiry
+        expiry = self._field_ttls
         if expiry is None or not expiry.remove_ttl(field):
             return False
         if not expiry.expire_at_ms_by_field:
-            self._expiry = None
+            self._field_ttls = None
         return True
 
     def pop_expired_fields(self, now_ms: int, limit: int = 1 << 62) -> list[bytes]:
         """Remove up to `limit` expired fields and return their names."""
-        expiry = self._expiry
+        expiry = self._field_ttls
         if expiry is None:
             return []
         dead = expiry.pop_expired_fields(now_ms, limit)
@@ -206,14 +208,14 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
             del self[field]
             self._update_or_drop_index(field, False)
         if not expiry.expire_at_ms_by_field:
-            self._expiry = None
+            self._field_ttls = None
         self._shrink_if_sparse()
         return dead
 
     # --- copying and memory usage -----------------------------------------------------------------
 
     def to_builtins(self) -> dict[bytes, bytes] | None:
-        return dict(self) if self.is_compact and self._expiry is None else None
+        return dict(self) if self.is_compact and self._field_ttls is None else None
 
     @classmethod
     def from_builtins(cls, contents: dict[bytes, bytes], limits: EncodingLimits | None) -> Self:
@@ -226,8 +228,8 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         other = HashValue(self.limits)
         other.update(self)
         other.is_compact = self.is_compact
-        if self._expiry is not None:
-            other._expiry = FieldExpiry(self._expiry.expire_at_ms_by_field)
+        if self._field_ttls is not None:
+            other._field_ttls = FieldExpiry(self._field_ttls.expire_at_ms_by_field)
         return other
 
     def estimate_bytes(self, samples: int) -> int:
@@ -246,8 +248,8 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         total += seen * size // sample_count
         if self._scan_index is not None:
             total += size * INDEX_ENTRY_BYTES
-        if self._expiry is not None:
-            total += len(self._expiry.expire_at_ms_by_field) * (TTL_ENTRY_BYTES + 64)
+        if self._field_ttls is not None:
+            total += len(self._field_ttls.expire_at_ms_by_field) * (TTL_ENTRY_BYTES + 64)
         return total
 
 

@@ -163,17 +163,17 @@ cdef int64_t add_elements(Call call, Slice text) except -2:
     """
     cdef bint is_copy = call.is_key_missing or text.at[4], is_open = is_copy
     cdef Buffer *copy = &call.text
-    cdef int64_t changes = call.is_key_missing, limit = call.store.limits.hll_sparse_max_bytes
+    cdef int64_t changes = call.is_key_missing, limit = call.store.encoding_limits.hll_sparse_max_bytes
     cdef uint64_t hashed
     cdef int arg_index, index, new_value, outcome
     if call.is_key_missing:
         text = Slice(b"HYLL\1\0\0\0\0\0\0\0\0\0\0\0\x7f\xff", HYLL_HEADER + 2)
     if is_copy:
         copy.size = 0
-        reserve(copy, text.size + 3 * <size_t>call.count)
+        reserve(copy, text.size + 3 * <size_t>call.arg_count)
         add(copy, text.at, text.size)
         text.at = copy.at
-    for arg_index in range(2, call.count):
+    for arg_index in range(2, call.arg_count):
         hashed = murmur_hash(call.args[arg_index].at, call.args[arg_index].size)
         index = hashed & (REGISTERS - 1)
         new_value = trailing_zeros(hashed >> 14 | <uint64_t>1 << 50) + 1

@@ -44,8 +44,8 @@ _HASH_SEED = 0xADC83B19
 _MURMUR_MULTIPLIER = 0xC6A4A7935BD1E995
 _UINT64_MASK = 2**64 - 1
 _INDEX_BITS = 14
-_HASH_BITS = 64 - _INDEX_BITS
-_ALPHA = 0.721347520444481703680  # 0.5 / ln(2)
+_NON_INDEX_HASH_BITS = 64 - _INDEX_BITS
+_ESTIMATOR_ALPHA = 0.721347520444481703680  # 0.5 / ln(2)
 
 _ZERO_OPCODE_RUN_MAX = 64
 _LARGEST_SPARSE_VALUE = 32
@@ -102,7 +102,7 @@ def add_elements(
     change_count = int(value is None)
     for element in elements:
         index, count = hash_element(element)
-        if editor.raise_register(index, count):
+        if editor.increase_register(index, count):
             change_count += 1
     return (editor.finish(), change_count) if change_count else None
 
@@ -137,7 +137,7 @@ def merge(destination: bytes | None, sources: Sequence[bytes], sparse_max_bytes:
     if not all(map(_is_sparse, values)):
         return _with_dense_registers(bytes(editor.value), registers, is_stale=True)
     for match in re.finditer(rb"[^\x00]", registers):
-        editor.raise_register(match.start(), registers[match.start()])
+        editor.increase_register(match.start(), registers[match.start()])
     return editor.finish()
 
 
@@ -187,8 +187,8 @@ def self_test() -> bytes | None:
     sparse = _RegisterEditor(bytearray(_EMPTY_HYPERLOGLOG), DENSE_SIZE)
     for number in range(1, 10_001):
         index, length = hash_element(number.to_bytes(8, "little"))
-        dense.raise_register(index, length)
-        sparse.raise_register(index, length)
+        dense.increase_register(index, length)
+        sparse.increase_register(index, length)
         if number in (1, 10, 100, 1000, 10_000):
             estimate = estimate_cardinality(_read_registers(bytes(dense.value)))
             if estimate != estimate_cardinality(_read_registers(bytes(sparse.value))):
@@ -203,7 +203,7 @@ def hash_element(element: bytes) -> tuple[int, int]:
     """Return an element's register index and the length of its bit pattern."""
     hashed = murmur_hash(element)
     # The extra bit terminates the pattern if all remaining bits of the hash are zero.
-    pattern = hashed >> _INDEX_BITS | 1 << _HASH_BITS
+    pattern = hashed >> _INDEX_BITS | 1 << _NON_INDEX_HASH_BITS
     return hashed & (REGISTER_COUNT - 1), (pattern & -pattern).bit_length()
 
 
@@ -227,14 +227,14 @@ def estimate_cardinality(registers: bytes) -> int:
     """Return Ertl's improved estimate (arXiv:1702.01284), in Redis' order of operations."""
     size = float(REGISTER_COUNT)
     counts = register_histogram(registers)
-    total = size * _tau((size - counts[_HASH_BITS + 1]) / size)
-    for value in range(_HASH_BITS, 0, -1):
+    total = size * _tau((size - counts[_NON_INDEX_HASH_BITS + 1]) / size)
+    for value in range(_NON_INDEX_HASH_BITS, 0, -1):
         total = (total + counts[value]) * 0.5
     total += size * _sigma(counts[0] / size)
     if total == 0.0:
         # Only forged registers get here. C converts infinity to the smallest integer.
         return -(2**63)
-    estimate = _ALPHA * size * size / total
+    estimate = _ESTIMATOR_ALPHA * size * size / total
     whole = math.floor(estimate)
     return whole + 1 if estimate - whole >= 0.5 else whole
 
@@ -280,13 +280,13 @@ class _RegisterEditor:
         self.value[_CACHE_STALE_BYTE_OFFSET] |= _CACHE_STALE_BIT
         return bytes(self.value)
 
-    def raise_register(self, index: int, count: int) -> bool:
+    def increase_register(self, index: int, count: int) -> bool:
         """Increase a register to `count`. Return False if it is already at least that high."""
         if self.value[_ENCODING_OFFSET] == _DENSE:
-            return _raise_dense_register(self.value, index, count)
-        return self._raise_sparse_register(index, count)
+            return _increase_dense_register(self.value, index, count)
+        return self._increase_sparse_register(index, count)
 
-    def _raise_sparse_register(self, index: int, count: int) -> bool:
+    def _increase_sparse_register(self, index: int, count: int) -> bool:
         if count > _LARGEST_SPARSE_VALUE:
             return self._convert_to_dense_and_set(index, count)
         value = self.value
@@ -314,7 +314,7 @@ class _RegisterEditor:
 
     def _convert_to_dense_and_set(self, index: int, count: int) -> bool:
         self.value = bytearray(to_dense(bytes(self.value)) or b"")
-        return _raise_dense_register(self.value, index, count)
+        return _increase_dense_register(self.value, index, count)
 
     def _find_run_of_register(self, index: int) -> tuple[int, int, int]:
         """Find a register's run. Return its offset, first register and the previous
@@ -446,7 +446,7 @@ def _encode_zero_run(span: int) -> bytes:
     return bytes((0x40 | span - 1 >> 8, span - 1 & 0xFF))
 
 
-def _raise_dense_register(value: bytearray, index: int, count: int) -> bool:
+def _increase_dense_register(value: bytearray, index: int, count: int) -> bool:
     position, shift = HEADER_SIZE + (index * 6 >> 3), index * 6 & 7
     # Only a register that starts in the upper bits of a byte extends into the next.
     bits = value[position] | (value[position + 1] << 8 if shift > 2 else 0)

@@ -202,7 +202,7 @@ cdef class Members(Buckets):
                 return hash >> 32
 
 
-def encode_members(
+def encode_members_as_rdb(
         Members value not None, size_t longest, encode, uint32_t start, size_t max_bytes):
     """Encode strings for a snapshot. See `members.py`. Positions are bucket indexes."""
     cdef Member member
@@ -226,7 +226,7 @@ def encode_members(
         free(buffer.at)
 
 
-def field_batch(Members value not None, uint32_t start):
+def next_hash_field_batch(Members value not None, uint32_t start):
     cdef Member member
     cdef MemberIterator walk
     cdef list found = []

@@ -11,7 +11,7 @@ from ..call.call import Call
 RANDOM_PICKS_WITH_REPEATS_MAX: Final = 1 << 22
 
 
-def encode_members(
+def encode_members_as_rdb(
     value: Any, longest: int, encode: Callable[[bytes], bytes], start: int, max_bytes: int
 ) -> tuple[bytes, int]:
     """Encode about `max_bytes` of strings for a snapshot, from `start` (initially 0).
@@ -23,7 +23,9 @@ def encode_members(
     return b"".join(map(encode, texts)), 0
 
 
-def field_batch(value: Any, start: int) -> tuple[list[tuple[bytes, bytes, int | None]], int]:
+def next_hash_field_batch(
+    value: Any, start: int
+) -> tuple[list[tuple[bytes, bytes, int | None]], int]:
     """Return a batch of (field, value, expiration time) tuples, and the next position.
 
     The members of a set are returned as fields with empty values.

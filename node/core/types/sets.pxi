@@ -315,12 +315,13 @@ cdef list sets_at(Call call, int first):
     cdef OpenKey opened
     cdef Entry *entry
     cdef list sets = []
-    for index in range(first, call.count):
+    for index in range(first, call.arg_count):
         if len(sets) < 2:  # Two keys can be open without allocating objects.
             sets.append(call.open_collection(index, SET))
             continue
         entry = call._find(index, &opened, True, True)
-        value = SetValue(call.store.limits) if entry == NULL else call.store.value_object(entry)
+        value = SetValue(call.store.encoding_limits) if entry == NULL else call.store.value_object(
+            entry)
         if type(value) is not SetValue:
             raise WRONG_TYPE
         sets.append(value)

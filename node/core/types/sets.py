@@ -195,7 +195,7 @@ def set_at(call: Call, index: int) -> SetValue:
 
 def sets_at(call: Call, first: int) -> list[SetValue]:
     """Return the sets for all keys from argument `first` on, for reading only."""
-    return [call.open_collection(index, SetValue, "s") for index in range(first, call.count)]
+    return [call.open_collection(index, SetValue, "s") for index in range(first, call.arg_count)]
 
 
 def reply_all_members(call: Call, members: SetValue) -> None:

@@ -57,7 +57,7 @@ cdef class LazyRow:
 
 @cython.final
 cdef class SortRows:
-    cdef readonly int64_t size, count
+    cdef readonly int64_t element_count, loaded_count
     cdef readonly bint is_list, is_set
     # None if the key is missing.
     cdef Collection value
@@ -102,18 +102,18 @@ cdef class SortRows:
         return 0
 
     cdef int _add(self, Slice text, int64_t capacity) except -1:
-        cdef SortItem *row = &self.all[self.count]
+        cdef SortItem *row = &self.all[self.loaded_count]
         cdef char *at
         if text.at + text.size in (DIGITS + sizeof(DIGITS), INTEGER_TEXT + sizeof(INTEGER_TEXT)):
             if self.digit_buffer == NULL:
                 self.digit_buffer = <char *>malloc(capacity * sizeof(DIGITS))
                 if self.digit_buffer == NULL:
                     raise MemoryError
-            at = self.digit_buffer + self.count * sizeof(DIGITS)
+            at = self.digit_buffer + self.loaded_count * sizeof(DIGITS)
             memcpy(at, text.at, text.size)
             text.at = at
         row.text, row.key, row.weight = text, text, 0
-        self.count += 1
+        self.loaded_count += 1
         return 0
 
     cdef inline Slice element_at(self, int64_t index) noexcept:
@@ -147,19 +147,19 @@ cdef class SortRows:
 
     cdef int reverse(self) noexcept:
         cdef int64_t index
-        for index in range(self.count // 2):
-            self.all[index], self.all[self.count - 1 - index] = (
-                self.all[self.count - 1 - index], self.all[index])
+        for index in range(self.loaded_count // 2):
+            self.all[index], self.all[self.loaded_count - 1 - index] = (
+                self.all[self.loaded_count - 1 - index], self.all[index])
         return 0
 
     cdef int sort(self, bint is_descending) except -1:
         cdef int64_t index
-        for index in range(self.count):
+        for index in range(self.loaded_count):
             self.all[index].position = index
         if self.lazy:
             self._order_lazily(-1 if is_descending else 1)
-        elif self.count:
-            qsort(self.all, self.count, sizeof(SortItem),
+        elif self.loaded_count:
+            qsort(self.all, self.loaded_count, sizeof(SortItem),
                   compare_descending if is_descending else compare_ascending)
         return 0
 
@@ -167,12 +167,12 @@ cdef class SortRows:
         cdef int64_t index
         cdef LazyRow row
         cdef list rows = []
-        for index in range(self.count):
+        for index in range(self.loaded_count):
             row = self.lazy.get(index) or LazyRow()
             row.row, row.sign = self.all[index], sign
             rows.append(row)
         rows.sort()
-        for index in range(self.count):
+        for index in range(self.loaded_count):
             self.all[index] = (<LazyRow>rows[index]).row
         return 0
 
@@ -198,11 +198,11 @@ cdef SortRows sort_rows_at(Call call, int index):
         return rows
     rows.value = call._value_at(opened, kind)
     if kind == LIST:
-        rows.size = (<ListValue>rows.value).size
+        rows.element_count = (<ListValue>rows.value).size
     elif kind == SET:
-        rows.size = (<SetValue>rows.value).size
+        rows.element_count = (<SetValue>rows.value).size
     else:
-        rows.size = (<ZSetValue>rows.value).size
+        rows.element_count = (<ZSetValue>rows.value).size
         if (<ZSetValue>rows.value).is_compact and call.store.codec is None:
             if not entry.shape & OBJECT:
                 rows.value = call.store.value_object(entry)
@@ -212,7 +212,7 @@ cdef SortRows sort_rows_at(Call call, int index):
 
 
 cdef inline ListValue new_list(Call call):
-    return ListValue((), call.store.limits)
+    return ListValue((), call.store.encoding_limits)
 
 
 cdef inline Slice truncate_at_nul(Slice text) noexcept:

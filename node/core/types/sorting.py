@@ -17,7 +17,7 @@ class SortRows:
     def __init__(self, value: ListValue | SetValue | ZSetValue) -> None:
         self._collection = value
         #: The total number of elements, and the number loaded by `load_range`.
-        self.size, self.count = len(value), 0
+        self.element_count, self.loaded_count = len(value), 0
         self.is_list, self.is_set = isinstance(value, ListValue), isinstance(value, SetValue)
         #: Each element as (weight, sort key, element).
         self._rows: list[tuple[float, Slice, Slice]] = []
@@ -32,7 +32,7 @@ class SortRows:
         else:
             elements = value.members(start, stop)
         self._rows = [(0.0, element, element) for element in elements]
-        self.count = len(elements)
+        self.loaded_count = len(elements)
 
     def element_at(self, index: int) -> Slice:
         """Return the element at an index."""

@@ -69,7 +69,7 @@ cdef inline int reply_entry(Call call, StreamValue stream, int64_t size) except 
 
 cdef inline int append_entry_from_args(
         Call call, StreamValue stream, StreamId entry_id, int64_t first) except -1:
-    return stream.add(entry_id, call.args + first, <int>(call.count - first))
+    return stream.add(entry_id, call.args + first, <int>(call.arg_count - first))
 
 
 cdef inline ConsumerGroup group_at(Call call, StreamValue stream, int64_t index):
@@ -95,10 +95,10 @@ cdef object missing_group_error(Call call, int64_t key, int64_t group):
 @cython.final
 cdef class StreamOptions:
     cdef int64_t id_or_first_key_index, trim_strategy, trim_maxlen, trim_limit
-    cdef int64_t reference_policy, idmp_arg_index
-    cdef int64_t key_count, count, reply_entries_left, size_left, group_arg_index, claim_min_idle_ms
+    cdef int64_t pending_reference_policy, idmp_arg_index
+    cdef int64_t key_count, entries_per_key_max, reply_entries_left, reply_bytes_left, group_arg_index, claim_min_idle_ms
     cdef StreamId given_id, trim_minid
-    cdef bint is_approximate, may_create_stream, may_block, needs_no_ack, has_read_entries, is_full
+    cdef bint is_approximate, may_create_stream, may_block, needs_no_ack, has_read_entries, is_reply_full
 
 
 #: A single instance, reused for every request.
@@ -108,13 +108,13 @@ cdef StreamOptions OPTIONS = StreamOptions()
 cdef StreamOptions new_stream_options():
     cdef StreamOptions options = OPTIONS
     options.id_or_first_key_index = options.trim_strategy = options.trim_maxlen = 0
-    options.reference_policy = options.idmp_arg_index = 0
-    options.key_count = options.count = options.group_arg_index = 0
-    options.reply_entries_left = options.size_left = <int64_t>((<uint64_t>1 << 63) - 1)
+    options.pending_reference_policy = options.idmp_arg_index = 0
+    options.key_count = options.entries_per_key_max = options.group_arg_index = 0
+    options.reply_entries_left = options.reply_bytes_left = <int64_t>((<uint64_t>1 << 63) - 1)
     options.trim_limit = options.claim_min_idle_ms = -1
     options.given_id = options.trim_minid = 0
     options.is_approximate = options.may_block = options.needs_no_ack = False
-    options.has_read_entries = options.is_full = False
+    options.has_read_entries = options.is_reply_full = False
     options.may_create_stream = True
     return options
 
@@ -124,7 +124,7 @@ cdef StreamOptions new_stream_options():
 
 cdef list all_args(Call call):
     cdef int index
-    return [copy_to_bytes(&call.args[index]) for index in range(call.count)]
+    return [copy_to_bytes(&call.args[index]) for index in range(call.arg_count)]
 
 
 cdef StreamId find_idempotent_duplicate(

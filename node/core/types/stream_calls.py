@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ...resp.encoder import bulk, pack_bulks
+from ...resp.encoder import bulk, pack_bulk_array
 from ...values import streamids
 from ...values.producers import producers_of
 from ...values.streamids import StreamId, format_stream_id
@@ -33,7 +33,11 @@ def reply_entry(call: Call, stream: StreamValue, size: int) -> None:
     """Start an array reply with the ID and field-value pairs of the entry found by `step`."""
     call.reply_raw(
         b"*%d\r\n%b%b"
-        % (size, bulk(format_stream_id(stream.current_entry_id)), pack_bulks(stream.current_fields))
+        % (
+            size,
+            bulk(format_stream_id(stream.current_entry_id)),
+            pack_bulk_array(stream.current_fields),
+        )
     )
 
 
@@ -82,15 +86,15 @@ class StreamOptions:
         self.trim_minid: StreamId = 0
         self.is_approximate = False
         #: How to handle references to trimmed entries.
-        self.reference_policy = 0
+        self.pending_reference_policy = 0
         #: The index of the IDMP or IDMPAUTO argument.
         self.idmp_arg_index = 0
         self.may_create_stream = True
         #: The number of keys, and the maximum number of entries per key (0 for no limit).
-        self.key_count = self.count = 0
+        self.key_count = self.entries_per_key_max = 0
         #: The remaining entry and byte budgets for the reply, and whether any entry was read.
-        self.reply_entries_left = self.size_left = (1 << 63) - 1
-        self.has_read_entries = self.is_full = False
+        self.reply_entries_left = self.reply_bytes_left = (1 << 63) - 1
+        self.has_read_entries = self.is_reply_full = False
         #: The index of the argument with the group name.
         self.group_arg_index = 0
         self.may_block = self.needs_no_ack = False

@@ -36,7 +36,7 @@ cdef class ConsumerGroup:
     cdef readonly int64_t pending_count
     # The current pending entry, set by `select_pending` and `next_pending`.
     cdef readonly StreamId current_pending_id
-    cdef readonly int64_t delivered_at_ms, delivery_count
+    cdef readonly int64_t current_delivered_at_ms, current_delivery_count
     cdef readonly Consumer current_entry_owner
     cdef BlockArray pending
     # The remaining range for `next_pending`.
@@ -45,13 +45,13 @@ cdef class ConsumerGroup:
     cdef list idle
     # The rank that the next released (XNACK) entry stores instead of a delivery time. See
     # `stream_groups.py`.
-    cdef int64_t next_xnack_order
+    cdef int64_t next_xnack_sequence_number
 
     def __cinit__(self, bytes name not None, StreamId last_id, int64_t entries_read):
         self.name, self.last_id, self.entries_read = name, last_id, entries_read
         self.consumers = {}
         self.xnack_placeholder = Consumer(b"XNACK", 0, True)
-        self.next_xnack_order = INT64_MIN
+        self.next_xnack_sequence_number = INT64_MIN
 
     def __dealloc__(self):
         cdef int64_t used_bytes = 0
@@ -89,9 +89,9 @@ cdef class ConsumerGroup:
         if pending == NULL:
             return False
         self.current_pending_id, self.current_entry_owner = pending.id, <Consumer>pending.consumer
-        self.delivered_at_ms = (
+        self.current_delivered_at_ms = (
             0 if self.current_entry_owner.is_xnack_placeholder else pending.delivered_at_ms)
-        self.delivery_count = pending.delivery_count
+        self.current_delivery_count = pending.delivery_count
         return True
 
     def last_pending_id(self):
@@ -173,8 +173,8 @@ cdef int assign_pending_entry(
                 clear_row(&owner.pending_entry_ids, &stream.used_bytes)
         pending.consumer = <PyObject *>consumer
     if consumer.is_xnack_placeholder:
-        when_ms = group.next_xnack_order
-        group.next_xnack_order += 1
+        when_ms = group.next_xnack_sequence_number
+        group.next_xnack_sequence_number += 1
     pending.delivered_at_ms, pending.delivery_count = when_ms, count
     return 0
 

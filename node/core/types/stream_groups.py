@@ -46,14 +46,14 @@ class ConsumerGroup:
         "_idle_entry_iterator",
         "_seek_range",
         "consumers",
+        "current_delivered_at_ms",
+        "current_delivery_count",
         "current_entry_owner",
         "current_pending_id",
-        "delivered_at_ms",
-        "delivery_count",
         "entries_read",
         "last_id",
         "name",
-        "next_xnack_order",
+        "next_xnack_sequence_number",
         "pending",
         "pending_entry_ids",
         "xnack_placeholder",
@@ -71,7 +71,7 @@ class ConsumerGroup:
         #: Released entries are reported as delivered at time 0. Instead of a time, they store an
         #: increasing rank that is lower than any real time, so they are claimed in the order of
         #: release.
-        self.next_xnack_order = INTEGER_MINIMUM
+        self.next_xnack_sequence_number = INTEGER_MINIMUM
         #: The pending IDs in ascending order, and each entry's owner, last delivery time and
         #: delivery count.
         self.pending_entry_ids: list[StreamId] = []
@@ -79,7 +79,7 @@ class ConsumerGroup:
         #: The current pending entry, set by `select_pending` and `next_pending`.
         self.current_pending_id = 0
         self.current_entry_owner = self.xnack_placeholder
-        self.delivered_at_ms = self.delivery_count = 0
+        self.current_delivered_at_ms = self.current_delivery_count = 0
         self._idle_entry_iterator: Iterator[StreamId] = iter(())
         self._seek_range: tuple[StreamId, StreamId, Consumer | None] = 1, 0, None
 
@@ -94,9 +94,9 @@ class ConsumerGroup:
         if found is None:
             return False
         self.current_pending_id = entry_id
-        self.current_entry_owner, self.delivered_at_ms, self.delivery_count = found
+        self.current_entry_owner, self.current_delivered_at_ms, self.current_delivery_count = found
         if self.current_entry_owner.is_xnack_placeholder:
-            self.delivered_at_ms = 0
+            self.current_delivered_at_ms = 0
         return True
 
     def seek_pending(
@@ -157,8 +157,8 @@ def assign_pending(
     if before is None or before[0] is not consumer:
         insort(consumer.pending_entry_ids, entry_id)
     if consumer.is_xnack_placeholder:
-        when_ms = group.next_xnack_order
-        group.next_xnack_order += 1
+        when_ms = group.next_xnack_sequence_number
+        group.next_xnack_sequence_number += 1
     group.pending[entry_id] = consumer, when_ms, count
 
 

@@ -409,7 +409,7 @@ cdef class StreamValue(Collection):
                 acknowledge_entry(self, group, group.current_pending_id)
         return 0
 
-    cpdef bint is_referenced(self, StreamId entry_id):
+    cpdef bint is_entry_needed_by_group(self, StreamId entry_id):
         """Return whether any group has an entry pending or hasn't delivered it yet."""
         cdef ConsumerGroup group
         for group in self.groups.values():
@@ -422,7 +422,7 @@ cdef class StreamValue(Collection):
         self.used_bytes += producers.used_bytes - self.producer_bytes
         self.producer_bytes = producers.used_bytes
         self.producers = producers
-        self.limits.register_producers(producers)
+        self.limits.register_stream_producers(producers)
 
     # --- nodes and snapshots ----------------------------------------------------------------------
 

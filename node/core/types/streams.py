@@ -236,7 +236,7 @@ class StreamValue:
             while group.next_pending():
                 acknowledge(group, group.current_pending_id)
 
-    def is_referenced(self, entry_id: StreamId) -> bool:
+    def is_entry_needed_by_group(self, entry_id: StreamId) -> bool:
         """Return whether any group has an entry pending or hasn't delivered it yet."""
         return any(
             entry_id > group.last_id or entry_id in group.pending for group in self.groups.values()
@@ -245,7 +245,7 @@ class StreamValue:
     def set_idempotent_producers(self, producers: IdempotentProducers) -> None:
         """Attach the state of idempotent producers."""
         self.producers = producers
-        self.limits.register_producers(producers)
+        self.limits.register_stream_producers(producers)
 
     # --- nodes and snapshots ----------------------------------------------------------------------
 

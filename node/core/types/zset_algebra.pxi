@@ -215,7 +215,7 @@ cdef class ZSetOperation:
         return result
 
 
-cdef ZSetOperation zset_operation_at(Call call, int first, int count):
+cdef ZSetOperation operation_on_key_args(Call call, int first, int count):
     """Return a `ZSetOperation` of the `count` keys starting at argument `first`."""
     cdef ZSetOperation operation = ZSetOperation.__new__(ZSetOperation)
     cdef OpenKey opened
@@ -224,7 +224,7 @@ cdef ZSetOperation zset_operation_at(Call call, int first, int count):
     operation.sets = <WeightedSet *>malloc(count * sizeof(WeightedSet))
     if operation.sets == NULL:
         raise MemoryError
-    operation.limits, operation.values = call.store.limits, []
+    operation.limits, operation.values = call.store.encoding_limits, []
     for index in range(first, first + count):
         entry = call._find(index, &opened, True, True)
         value = ZSetValue() if entry == NULL else call.store.value_object(entry)

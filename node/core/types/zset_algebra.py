@@ -31,7 +31,11 @@ class ZSetOperation:
     def __init__(self, values: list[ZSetValue | SetValue], limits: EncodingLimits) -> None:
         self.input_count = len(values)
         self.aggregate = AGGREGATE_SUM
-        self._values, self._weights, self._limits = values, [1.0] * self.input_count, limits
+        self._input_sets, self._weights, self._encoding_limits = (
+            values,
+            [1.0] * self.input_count,
+            limits,
+        )
 
     def set_weight(self, index: int, weight: float) -> None:
         """Set the weight of an input. Weights and `aggregate` must be set before the operation."""
@@ -57,7 +61,7 @@ class ZSetOperation:
 
     def difference(self, is_stored: bool) -> ZSetValue:
         """Return the members of the first set that aren't in any other set."""
-        others = self._values[1:]
+        others = self._input_sets[1:]
         scores = {
             member: score
             for member, score in self._weighted_scores_of_input(0)
@@ -69,7 +73,7 @@ class ZSetOperation:
         first, *others = self._input_indexes_by_size()
         found: dict[bytes, float] = {}
         for member, score in self._weighted_scores_of_input(first):
-            if all(member in self._values[other] for other in others):
+            if all(member in self._input_sets[other] for other in others):
                 for other in others:
                     score = self._aggregate_scores(score, self._weighted_score(other, member))
                 found[member] = score
@@ -78,15 +82,15 @@ class ZSetOperation:
         return found
 
     def _input_indexes_by_size(self) -> list[int]:
-        return sorted(range(self.input_count), key=lambda index: len(self._values[index]))
+        return sorted(range(self.input_count), key=lambda index: len(self._input_sets[index]))
 
     def _weighted_scores_of_input(self, index: int) -> Iterable[tuple[bytes, float]]:
-        for member in self._values[index]:
+        for member in self._input_sets[index]:
             score = self._weighted_score(index, member)
             yield member, 0.0 if isnan(score) else score
 
     def _weighted_score(self, index: int, member: bytes) -> float:
-        value = self._values[index]
+        value = self._input_sets[index]
         has_score = isinstance(value, ZSetValue) and self.aggregate != AGGREGATE_COUNT
         return self._weights[index] * (value[member] if has_score else 1.0)  # type: ignore[index]
 
@@ -98,15 +102,15 @@ class ZSetOperation:
         return 0.0 if isnan(score + other) else score + other
 
     def _build_result(self, scores: dict[bytes, float], is_stored: bool) -> ZSetValue:
-        result = ZSetValue(scores, self._limits)
+        result = ZSetValue(scores, self._encoding_limits)
         if is_stored and result.is_compact:
             # In a listpack, Redis stores whole scores as integers, so -0.0 becomes 0.
             positive = {member: score or 0.0 for member, score in scores.items()}
-            return ZSetValue(positive, self._limits)
+            return ZSetValue(positive, self._encoding_limits)
         return result
 
 
-def zset_operation_at(call: Call, first: int, count: int) -> ZSetOperation:
+def operation_on_key_args(call: Call, first: int, count: int) -> ZSetOperation:
     """Return a `ZSetOperation` of the `count` keys starting at argument `first`."""
     store = call._store
     values = [store.get(key) for key in call.args[first : first + count]]

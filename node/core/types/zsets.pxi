@@ -14,7 +14,7 @@ cdef class ZSetValue(ScoreOrder):
     cdef public bint is_compact
     # The score set by `find`, and the range set by `select_rank_range`.
     cdef double found_score
-    cdef int64_t selected_start, selected_stop
+    cdef int64_t selected_start_rank, selected_stop_rank
 
     def __init__(self, scores=None, EncodingLimits limits=None):
         self.limits, self.is_compact = limits or EncodingLimits(), True
@@ -139,7 +139,7 @@ cdef class ZSetValue(ScoreOrder):
         return self._score(&location)
 
     cdef inline int select_rank_range(self, int64_t start, int64_t stop) noexcept:
-        self.selected_start, self.selected_stop = start, stop
+        self.selected_start_rank, self.selected_stop_rank = start, stop
         return 0
 
     # --- for Python -------------------------------------------------------------------------------
@@ -335,7 +335,7 @@ cdef inline bint is_lex_below(Slice text, Slice bound, bint or_equal) noexcept:
     return order < 0 or (order == 0 and or_equal)
 
 
-cdef inline bint starts_with(Slice text, int byte) noexcept:
+cdef inline bint starts_with_byte(Slice text, int byte) noexcept:
     return text.size > 0 and <unsigned char>text.at[0] == byte
 
 

@@ -34,8 +34,8 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         "found_score",
         "is_compact",
         "limits",
-        "selected_start",
-        "selected_stop",
+        "selected_start_rank",
+        "selected_stop_rank",
     )
 
     def __init__(
@@ -46,7 +46,7 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         #: The score set by `find`.
         self.found_score = 0.0
         #: The range set by `select_rank_range`.
-        self.selected_start = self.selected_stop = 0
+        self.selected_start_rank = self.selected_stop_rank = 0
         self._sorted_pairs_cache: list[tuple[float, bytes]] | None = None
         self._scan_index: ScanIndex | None = None
         #: Whether the set has always stayed within the listpack limits.
@@ -152,7 +152,7 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
 
     def select_rank_range(self, start: int, stop: int) -> None:
         """Store the range of ranks that a command operates on."""
-        self.selected_start, self.selected_stop = start, stop
+        self.selected_start_rank, self.selected_stop_rank = start, stop
 
     # --- for Python ------------------------------------------------------------------------------
 
@@ -238,7 +238,7 @@ def is_lex_below(text: Slice, bound: Slice, or_equal: bool) -> bool:
     return text <= bound if or_equal else text < bound
 
 
-def starts_with(text: Slice, byte: int) -> bool:
+def starts_with_byte(text: Slice, byte: int) -> bool:
     """Return whether a string starts with the given byte."""
     return text[:1] == b"%c" % byte
 

@@ -7,7 +7,7 @@ as having no keys, and the command itself reports the error.
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from ....slots.keyspec import BeginIndex, FindRange, InvalidKeySpecError, KeySpec, key_positions
+from ....slots.keyspec import BeginAtIndex, FindRange, InvalidKeySpecError, KeySpec, key_positions
 from ..registry import Command, CommandSpec, Flag, Trait
 
 #: A bit mask of what a command does to a value. It's 0 for commands like EXISTS that don't use the
@@ -48,7 +48,7 @@ def _uniform_key_access(command: CommandSpec) -> KeyAccess | None:
     if len(specs) != 1 or command.key_access_of_request is not None:
         return None
     spec = specs[0]
-    is_plain = isinstance(spec.begin_search, BeginIndex) and isinstance(spec.find, FindRange)
+    is_plain = isinstance(spec.begin_search, BeginAtIndex) and isinstance(spec.find, FindRange)
     if not is_plain or spec.has_flag("NOT_KEY") or spec.custom_finder is not None:
         return None
     return key_spec_access(spec)

@@ -114,7 +114,7 @@ class Accounts:
         #: The user of other nodes that have proved the cluster secret. It has all permissions too.
         self.peer_node_user = make_default_user()
         self.peer_node_user.name = b"(node)"
-        self.log = AclLog()
+        self.acl_log = AclLog()
         #: The `aclfile`, if one is configured.
         self.acl_file: AclFile | None = None
         #: The contents of the `aclfile` when it was last loaded or saved.
@@ -131,7 +131,7 @@ class Accounts:
         """Whether new clients are authenticated as the default user without a password."""
         return self.default_user.allows_unauthenticated
 
-    def exists(self, name: bytes) -> bool:
+    def has_user(self, name: bytes) -> bool:
         """Return whether a user with this name exists."""
         return name in self._users
 
@@ -182,7 +182,7 @@ class Accounts:
             return False
         session.acl_user = user
         session.authenticated = True
-        if self._gate.forward_request is not None:
+        if self._gate.forward_callback is not None:
             session.start_feature(Credentials(name, password))
         return True
 
@@ -214,7 +214,7 @@ class Accounts:
         except UnmatchedParenthesisError as failure:
             raise CommandError(
                 b"ERR Unmatched parenthesis in acl selector starting at '%b'."
-                % as_c_string(failure.first_arg)
+                % as_c_string(failure.selector_first_arg)
             ) from None
         except BadRuleError as failure:
             raise CommandError(
@@ -393,15 +393,17 @@ class Accounts:
         if user.is_unrestricted or command.full_name in user.always_allowed_commands:
             return
         denial = user.maybe_denial(command, args, session.db.index)
-        if denial is not None and session.queue:
+        if denial is not None and session.multi_queue:
             denial = user.maybe_denial(
-                command, args, _database_after_queue(session.queue, session.db.index)
+                command, args, _db_after_queued_commands(session.multi_queue, session.db.index)
             )
         if denial is not None:
             self._log_denial(session, command, args, denial, context=_acl_log_context(session))
             raise CommandError(b"NOPERM " + denial_message(denial, user, command))
 
-    def authorize_queued(self, session: Session, command: Command, args: list[bytes]) -> None:
+    def authorize_queued_request(
+        self, session: Session, command: Command, args: list[bytes]
+    ) -> None:
         """Recheck the permissions for a queued request during EXEC."""
         denial = session.acl_user.maybe_denial(command, args, session.db.index)
         if denial is not None:
@@ -438,7 +440,7 @@ class Accounts:
         self, session: Session, reason: DenialReason, subject: bytes, user: bytes, *, context: bytes
     ) -> None:
         kernel = self._context
-        self.log.add(
+        self.acl_log.add(
             reason,
             context,
             subject,
@@ -453,7 +455,7 @@ def _raise_no_file_access(path: bytes) -> bytes:
     raise OSError("this node has no access to files")
 
 
-def _database_after_queue(queue: list[tuple[Command, list[bytes]]], selected: int) -> int:
+def _db_after_queued_commands(queue: list[tuple[Command, list[bytes]]], selected: int) -> int:
     """Return the database that will be selected after the queued commands have run."""
     for command, args in reversed(queue):
         number = parse_integer(args[1]) if command.full_name == "select" else None
@@ -463,7 +465,7 @@ def _database_after_queue(queue: list[tuple[Command, list[bytes]]], selected: in
 
 
 def _acl_log_context(session: Session) -> bytes:
-    return b"toplevel" if session.queue is None else b"multi"
+    return b"toplevel" if session.multi_queue is None else b"multi"
 
 
 def denial_message(denial: Denial, user: User, command: Command) -> bytes:

@@ -18,7 +18,7 @@ class CommandCatalog:
     """An index of all commands by full name (`get`, `config|set`)."""
 
     #: Name -> the command itself and its subcommands.
-    names_including_subcommands: dict[str, frozenset[str]]
+    self_and_subcommands_by_name: dict[str, frozenset[str]]
     #: Commands with subcommands.
     container_commands: frozenset[str]
     #: Category -> the commands that a rule includes, with all their subcommands.
@@ -33,14 +33,14 @@ class CommandCatalog:
     #: Commands that use the selected database.
     commands_using_selected_db: frozenset[str]
     #: Commands that use a database, whether selected or named.
-    commands_using_any_db: frozenset[str]
+    commands_using_a_database: frozenset[str]
     #: The access that a command requires, if it's the same for all of its keys.
     uniform_key_access: dict[str, KeyAccess]
 
-    def maybe_command(self, name: str) -> str | None:
+    def full_name_or_none(self, name: str) -> str | None:
         """Look up a command case-insensitively, and return its full name or None."""
         lowered = name.lower()
-        return lowered if lowered in self.names_including_subcommands else None
+        return lowered if lowered in self.self_and_subcommands_by_name else None
 
 
 def make_catalog(specs: Sequence[CommandSpec]) -> CommandCatalog:
@@ -60,7 +60,7 @@ def make_catalog(specs: Sequence[CommandSpec]) -> CommandCatalog:
             acl_cat_listing[category].append(spec.full_name)
     selected = frozenset(spec.full_name for spec in specs if uses_selected_database(spec))
     return CommandCatalog(
-        names_including_subcommands=families,
+        self_and_subcommands_by_name=families,
         container_commands=frozenset(containers),
         categories={
             category: frozenset().union(*(families[name] for name in names))
@@ -73,7 +73,7 @@ def make_catalog(specs: Sequence[CommandSpec]) -> CommandCatalog:
             spec.full_name for spec in specs if spec.traits & CHANNEL_TRAITS
         ),
         commands_using_selected_db=selected,
-        commands_using_any_db=selected
+        commands_using_a_database=selected
         | {spec.full_name for spec in specs if spec.db_arg_positions is not None},
         uniform_key_access=uniform_key_access_by_command(specs),
     )

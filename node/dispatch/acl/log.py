@@ -30,7 +30,7 @@ class LogEntry:
     created_ms: int
     updated_ms: int
     #: The client that was most recently denied, formatted as in CLIENT LIST.
-    client: bytes
+    client_info: bytes
     count: int = 1
 
     def is_similar_to(self, other: "LogEntry") -> bool:
@@ -79,7 +79,7 @@ class AclLog:
         entries = self._entries
         for index, earlier in enumerate(entries[:_GROUPING_SEARCH_ENTRIES_MAX]):
             if earlier.is_similar_to(entry):
-                earlier.client, earlier.updated_ms = client, now_ms
+                earlier.client_info, earlier.updated_ms = client, now_ms
                 earlier.count += 1
                 entries.insert(0, entries.pop(index))
                 return

@@ -180,7 +180,7 @@ class Selector:
         catalog = commands.catalog()
         parent, bar, first_arg = name.rpartition("|")
         if bar and allow:
-            container = catalog.maybe_command(parent)
+            container = catalog.full_name_or_none(parent)
             if container is None:
                 raise UnknownCommandOrCategoryError
             if "|" in container:
@@ -193,11 +193,11 @@ class Selector:
                 if first_arg not in first_args:
                     first_args.append(first_arg)
                 return
-        command = catalog.maybe_command(name)
+        command = catalog.full_name_or_none(name)
         if command is None:
             raise UnknownCommandOrCategoryError
         self._record_rule(command, allow=allow)
-        self._set_commands_allowed(catalog.names_including_subcommands[command], allow=allow)
+        self._set_commands_allowed(catalog.self_and_subcommands_by_name[command], allow=allow)
 
     def _set_commands_allowed(self, names: frozenset[str], *, allow: bool) -> None:
         if allow:
@@ -277,7 +277,7 @@ class Selector:
         if not self.has_all_keys:
             names -= catalog.commands_with_keys
         if self.databases is not None:
-            names -= catalog.commands_using_any_db
+            names -= catalog.commands_using_a_database
         return names if self.has_all_channels else names - catalog.commands_with_channels
 
     def allows_database(self, number: int) -> bool:

@@ -54,11 +54,11 @@ _FLAG_TOGGLE_RULES: Final = {
 
 
 class UnmatchedParenthesisError(Exception):
-    """A selector is missing its closing parenthesis. `first_arg` is its first argument."""
+    """A selector is missing its closing parenthesis. `selector_first_arg` is its first argument."""
 
     def __init__(self, first_arg: bytes) -> None:
         super().__init__(first_arg)
-        self.first_arg = first_arg
+        self.selector_first_arg = first_arg
 
 
 class BadRuleError(Exception):
@@ -279,7 +279,7 @@ class User:
             for selector in self.selectors
         )
 
-    def may_use_prefix(self, prefix: bytes, database: int, *, writes: bool) -> bool:
+    def may_access_key_prefix(self, prefix: bytes, database: int, *, writes: bool) -> bool:
         """Return whether the user may read (and write, if `writes`) all keys with a prefix."""
         access = READ_WRITE if writes else READ
         return any(

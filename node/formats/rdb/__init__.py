@@ -9,7 +9,12 @@ from .errors import CorruptDataError, CorruptSnapshotError, DuplicateKeyError
 from .integrity import IntegrityCheck
 from .opcodes import has_rdb_signature
 from .options import ReadOptions, SnapshotSink
-from .payload import PayloadFooterError, decode_value_untrusted, encode_value, has_portable_version
+from .payload import (
+    PayloadFooterError,
+    decode_value_untrusted,
+    encode_value,
+    is_readable_by_redis_7_0,
+)
 from .reader import SnapshotReader
 from .sink import KeyspaceSink
 from .values_write import RdbDialect
@@ -31,6 +36,6 @@ __all__ = [
     "decode_value_untrusted",
     "encode_snapshot_chunks",
     "encode_value",
-    "has_portable_version",
     "has_rdb_signature",
+    "is_readable_by_redis_7_0",
 ]

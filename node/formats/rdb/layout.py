@@ -18,12 +18,12 @@ class SnapshotLayout(Protocol):
     """Encodes the parts of one file."""
 
     #: How the core encodes strings; None if `encode_key_chunks` does that.
-    string_encoding: LongStringEncoder | None
+    long_string_encoder: LongStringEncoder | None
 
     def version_depends_on_values(self, database: Database) -> bool:
         """Return whether the signature depends on the values in a database."""
 
-    def raise_version_for_value(self, value: object) -> None:
+    def bump_version_for_value(self, value: object) -> None:
         """Inspect a value before `encode_signature` is called."""
 
     def encode_signature(self) -> bytes:
@@ -92,7 +92,7 @@ def _encode_dataset_chunks(
     for database, slot_numbers in chosen:
         for slot in slot_numbers if layout.version_depends_on_values(database) else ():
             for _, value, _ in database.items_of_slot(slot):
-                layout.raise_version_for_value(value)
+                layout.bump_version_for_value(value)
     yield layout.encode_signature()
     yield layout.encode_metadata_and_functions(
         keyspace.existing_databases() if slots is None else ()
@@ -110,8 +110,8 @@ def _encode_dataset_chunks(
         for slot in slot_numbers:
             start: int | None = None
             while start != 0:
-                strings, _, others, start = database.save_keys(
-                    slot, start or 0, layout.string_encoding, chunk_bytes, False
+                strings, _, others, start = database.read_snapshot_batch(
+                    slot, start or 0, layout.long_string_encoder, chunk_bytes, False
                 )
                 yield strings
                 for item in others:

@@ -21,7 +21,14 @@ from ...values.chunks import CHUNK_BYTES, ChunkQueue, chunks_of
 from ...values.numbers import parse_integer
 from .errors import CorruptDataError, IncompleteDataError
 from .lzf import MIN_COMPRESSIBLE_BYTES, Decompressor, decompress_untrusted, maybe_compress
-from .opcodes import INTEGER_8, INTEGER_16, INTEGER_32, LENGTH_32, LENGTH_64, LZF_STRING_MARKER
+from .opcodes import (
+    INT8_STRING_MARKER,
+    INT16_STRING_MARKER,
+    INT32_STRING_MARKER,
+    LENGTH_32_MARKER,
+    LENGTH_64_MARKER,
+    LZF_STRING_MARKER,
+)
 
 _BIG_ENDIAN_32: Final = Struct(">I")
 _BIG_ENDIAN_64: Final = Struct(">Q")
@@ -53,7 +60,7 @@ class NeedInput(NamedTuple):
     """A request for more input. Both numbers are offsets in the entire input."""
 
     #: Reading can continue once the input reaches this offset.
-    resume_offset: int
+    min_input_end_to_resume: int
     #: If the input ends before this offset, it is corrupt.
     required_end_offset: int
 
@@ -152,9 +159,9 @@ class Cursor:
             return first
         if first < 0x80:
             return (first & 0x3F) << 8 | self.read_byte()
-        if first == LENGTH_32:
+        if first == LENGTH_32_MARKER:
             return int(_BIG_ENDIAN_32.unpack_from(self.data, self.skip(4))[0])
-        if first == LENGTH_64:
+        if first == LENGTH_64_MARKER:
             return int(_BIG_ENDIAN_64.unpack_from(self.data, self.skip(8))[0])
         raise CorruptDataError(f"invalid length encoding 0x{first:02x}")
 
@@ -163,7 +170,7 @@ class Cursor:
         first = self.read_byte()
         if first < 0x40:
             return self.read_bytes(first)
-        if first >= INTEGER_8:
+        if first >= INT8_STRING_MARKER:
             return self._read_encoded_string(first)
         self.buffer_index -= 1
         size = self.read_length()
@@ -172,11 +179,11 @@ class Cursor:
         return self.read_bytes(size)
 
     def _read_encoded_string(self, first: int) -> bytes:
-        if first == INTEGER_8:
+        if first == INT8_STRING_MARKER:
             return b"%d" % int(_SIGNED_8.unpack_from(self.data, self.skip(1))[0])
-        if first == INTEGER_16:
+        if first == INT16_STRING_MARKER:
             return b"%d" % int(_SIGNED_16.unpack_from(self.data, self.skip(2))[0])
-        if first == INTEGER_32:
+        if first == INT32_STRING_MARKER:
             return b"%d" % int(_SIGNED_32.unpack_from(self.data, self.skip(4))[0])
         if first != LZF_STRING_MARKER:
             raise CorruptDataError(f"unknown encoding 0x{first:02x} of a string")
@@ -199,7 +206,7 @@ class Cursor:
             size, compressed_size = self._read_compressed_sizes()
             if size > MAX_UNCHUNKED_STRING_BYTES:
                 return LongStringHeader(size, compressed_size)
-        elif first in (LENGTH_32, LENGTH_64):
+        elif first in (LENGTH_32_MARKER, LENGTH_64_MARKER):
             self.buffer_index = start
             if MAX_UNCHUNKED_STRING_BYTES < (size := self.read_length()) <= MAX_STRING_BYTES:
                 return LongStringHeader(size, None)
@@ -210,7 +217,7 @@ class Cursor:
         """Read an 8-byte double."""
         return float(_DOUBLE.unpack_from(self.data, self.skip(8))[0])
 
-    def read_milliseconds(self) -> int:
+    def read_unix_time_ms(self) -> int:
         return int(_SIGNED_64.unpack_from(self.data, self.skip(8))[0])
 
     def read_unsigned_64(self) -> int:
@@ -366,7 +373,7 @@ def encode_small_integer(number: int) -> bytes:
     return b"\xc2" + _SIGNED_32.pack(number)
 
 
-def encode_milliseconds(value: int) -> bytes:
+def encode_unix_time_ms(value: int) -> bytes:
     return _SIGNED_64.pack(value)
 
 

@@ -125,18 +125,18 @@ def read_parts_and_build_value(
     recording = cursor.stop_recording()
     try:
         return build_value_from_parts(
-            name, version, _replay_parts(recording, read) if parts is None else parts
+            name, version, _parts_from_recorded_input(recording, read) if parts is None else parts
         )
     except UnsupportedModuleValueError as failure:
         failure.offset = start
         raise
 
 
-def _replay_parts(
+def _parts_from_recorded_input(
     recording: Iterator[bytes], read: PartReader
 ) -> Iterator[SavedPart | Iterator[bytes]]:
     """Yield the parts of a valid recording. A long string is an iterator over its chunks."""
-    parts = _read_from_recording(recording, read)
+    parts = _run_reader_on_recorded_input(recording, read)
     for part in parts:
         if type(part) is LongStringHeader:
             chunks = _take_string_chunks(parts, part.size)
@@ -146,7 +146,7 @@ def _replay_parts(
             yield part
 
 
-def _read_from_recording(recording: Iterator[bytes], read: PartReader) -> Iterator[Any]:
+def _run_reader_on_recorded_input(recording: Iterator[bytes], read: PartReader) -> Iterator[Any]:
     """Run `read` on a recording, and supply the input that it needs."""
     cursor = Cursor(b"")
     for part in read(cursor):

@@ -131,12 +131,12 @@ VALKEY_TYPE_NAMES: Final[dict[int, str]] = TYPE_NAMES | {VALKEY_HASH_WITH_FIELD_
 
 # --- lengths: the two highest bits of the first byte
 #: A length of 32 or 64 bits follows these bytes.
-LENGTH_32: Final = 0x80
-LENGTH_64: Final = 0x81
+LENGTH_32_MARKER: Final = 0x80
+LENGTH_64_MARKER: Final = 0x81
 #: In place of a length: an integer or a compressed string.
-INTEGER_8: Final = 0xC0
-INTEGER_16: Final = 0xC1
-INTEGER_32: Final = 0xC2
+INT8_STRING_MARKER: Final = 0xC0
+INT16_STRING_MARKER: Final = 0xC1
+INT32_STRING_MARKER: Final = 0xC2
 LZF_STRING_MARKER: Final = 0xC3
 
 # --- node encodings of a quicklist (version 2)

@@ -17,7 +17,7 @@ class ReadOptions:
     #: The number of databases available; None means no limit.
     database_count: int | None = None
     #: The length of the snapshot, if known. An element that extends beyond it is corrupt.
-    total_bytes: int | None = None
+    snapshot_size_bytes: int | None = None
     #: Whether to skip (and report) values of modules instead of raising an error.
     skips_modules: bool = False
     #: Whether to skip (and report) only the values and metadata that no extension accepts.
@@ -53,7 +53,7 @@ class SnapshotSink:
     def on_module_skipped(self, name: str, key: bytes | None) -> None:
         """Called when module data is skipped. `key` is None if it doesn't belong to a key."""
 
-    def on_skipped_module_value(
+    def on_skipped_module_raw_bytes(
         self, database: int, key: bytes, name: str, body: bytes, expire_at_ms: int | None
     ) -> None:
         """Called before `on_module_skipped` for a key, with the bytes that were skipped."""

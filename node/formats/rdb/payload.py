@@ -56,7 +56,7 @@ def payload_from_module_body(body: bytes) -> bytes:
     return payload + checksum(payload).to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
-def has_portable_version(payload: bytes) -> bool:
+def is_readable_by_redis_7_0(payload: bytes) -> bool:
     """Return whether Redis 7.0 and all later Redis and Valkey accept the payload's version."""
     end = len(payload) - _FOOTER_BYTES
     return (

@@ -37,14 +37,14 @@ class SnapshotReader:
         self._pending_chunks: list[bytes] = []
         self._received_bytes = 0
         #: Parsing is retried once this much input has been received in total.
-        self._resume_at_bytes = opcodes.HEADER_BYTES
+        self._bytes_needed_to_resume = opcodes.HEADER_BYTES
         #: Reads the current value. It must not refer to this reader: a reference cycle would keep
         #: the partial value of an interrupted snapshot in memory.
         self._value_reader: IncrementalRead[Any] | None = None
         #: The key (None for other data of a module), type number and offset of the current value.
-        self._current_key_type_offset: tuple[bytes | None, int, int] = None, 0, 0
+        self._current_key_type_and_offset: tuple[bytes | None, int, int] = None, 0, 0
         self._checksum = 0
-        self._is_started = False
+        self._has_read_header = False
         self._is_at_checksum = False
         self.is_done = False
         #: The version of the format; 0 before the header was read.
@@ -63,7 +63,7 @@ class SnapshotReader:
         """Reset the attributes of a key, which apply to one key only."""
         self._expire_at_ms: int | None = None
         self._idle_s: int | None = None
-        self._frequency: int | None = None
+        self._lfu_frequency: int | None = None
 
     # --- pieces ------------------------------------------------------------------------------
 
@@ -74,7 +74,7 @@ class SnapshotReader:
             return
         self._pending_chunks.append(bytes(data))
         self._received_bytes += len(data)
-        if self._received_bytes >= self._resume_at_bytes:
+        if self._received_bytes >= self._bytes_needed_to_resume:
             self._parse_available()
 
     def finish(self) -> None:
@@ -113,13 +113,15 @@ class SnapshotReader:
             return
         if not self._is_at_checksum:
             self._update_checksum(cursor.data, cursor.buffer_index)
-        total_bytes = self._options.total_bytes
+        total_bytes = self._options.snapshot_size_bytes
         if total_bytes is not None and need.required_end_offset > total_bytes:
             offset = (
-                cursor.position if self._value_reader is None else self._current_key_type_offset[2]
+                cursor.position
+                if self._value_reader is None
+                else self._current_key_type_and_offset[2]
             )
             raise CorruptSnapshotError(offset, "a length exceeds the size of the snapshot")
-        self._resume_at_bytes = need.resume_offset
+        self._bytes_needed_to_resume = need.min_input_end_to_resume
 
     def _update_checksum(self, data: bytes, stop: int) -> None:
         if self._options.check_checksum:
@@ -132,7 +134,7 @@ class SnapshotReader:
         if self._is_at_checksum:
             self._compare_checksum(cursor)
             return
-        if not self._is_started:
+        if not self._has_read_header:
             self._read_header(cursor)
             return
         if self._has_no_key_attributes() and not self._sink.wants_key_type_and_size:
@@ -158,7 +160,7 @@ class SnapshotReader:
         cursor.buffer_index = 0
         self.version = version = opcodes.parse_header_version(header)
         cursor.buffer_index = opcodes.HEADER_BYTES
-        self._is_started = True
+        self._has_read_header = True
         self._sink.on_version(version)
 
     def _compare_checksum(self, cursor: Cursor) -> None:
@@ -169,19 +171,19 @@ class SnapshotReader:
         self.is_done = True
 
     def _has_no_key_attributes(self) -> bool:
-        return self._expire_at_ms is None and self._idle_s is None and self._frequency is None
+        return self._expire_at_ms is None and self._idle_s is None and self._lfu_frequency is None
 
     def _read_non_key_item(self, cursor: Cursor, code: int) -> None:
         """Read anything except a key."""
         sink = self._sink
         if code == opcodes.EXPIRE_MS:
-            self._expire_at_ms = cursor.read_milliseconds()
+            self._expire_at_ms = cursor.read_unix_time_ms()
         elif code == opcodes.EXPIRE_SECONDS:
             self._expire_at_ms = 1000 * int.from_bytes(cursor.read_bytes(4), "little", signed=True)
         elif code == opcodes.IDLE:
             self._idle_s = cursor.read_length()
         elif code == opcodes.FREQUENCY:
-            self._frequency = cursor.read_byte()
+            self._lfu_frequency = cursor.read_byte()
         elif code == opcodes.AUX:
             self._read_aux(cursor)
         elif code == opcodes.SELECT_DATABASE:
@@ -195,7 +197,7 @@ class SnapshotReader:
         elif code == opcodes.FUNCTION:
             sink.on_function(cursor.read_string())
         elif code == opcodes.MODULE_AUX:
-            self._current_key_type_offset, self._value_reader = (
+            self._current_key_type_and_offset, self._value_reader = (
                 (None, code, cursor.position),
                 skip_module(cursor),
             )
@@ -249,7 +251,7 @@ class SnapshotReader:
         """Read a key, and prepare to read its value."""
         start = cursor.position - 1
         key = cursor.read_string()
-        self._current_key_type_offset = key, type_number, start
+        self._current_key_type_and_offset = key, type_number, start
         if type_number == opcodes.MODULE_2 and self._options.skips_modules:
             self._value_reader = read_raw_module_value(cursor)
             return
@@ -263,7 +265,7 @@ class SnapshotReader:
 
     def _continue_value(self, value_reader: IncrementalRead[Any]) -> NeedInput | None:
         """Read as much of the current value as possible. Return None once it is complete."""
-        key = self._current_key_type_offset[0]
+        key = self._current_key_type_and_offset[0]
         try:
             return next(value_reader)
         except StopIteration as done:
@@ -287,13 +289,13 @@ class SnapshotReader:
 
     def _pass_value_to_sink(self, result: Any) -> None:
         """Pass the result of the completed steps to the sink."""
-        sink, (key, type_number, start) = self._sink, self._current_key_type_offset
+        sink, (key, type_number, start) = self._sink, self._current_key_type_and_offset
         if key is None:
             sink.on_module_skipped(result, None)
             return
         if type_number == opcodes.MODULE_2 and self._options.skips_modules:
             name, body = result
-            sink.on_skipped_module_value(self.selected_db, key, name, body, self._expire_at_ms)
+            sink.on_skipped_module_raw_bytes(self.selected_db, key, name, body, self._expire_at_ms)
             self._reset_key_attributes()
             sink.on_module_skipped(name, key)
             return
@@ -305,7 +307,7 @@ class SnapshotReader:
             sink.on_empty_key(self.selected_db, key)
         else:
             sink.on_key(
-                self.selected_db, key, result, self._expire_at_ms, self._idle_s, self._frequency
+                self.selected_db, key, result, self._expire_at_ms, self._idle_s, self._lfu_frequency
             )
         self._reset_key_attributes()
 

@@ -45,7 +45,7 @@ class KeyspaceSink(SnapshotSink):
         self.empty_key_count = 0
         #: The names of the first few keys that were skipped because they were empty.
         self.first_empty_keys: list[bytes] = []
-        self._unsupported_metadata: list[str] = []
+        self._unsupported_metadata_reasons: list[str] = []
         self._no_evict_key_count = 0
 
     def warnings(self) -> list[str]:
@@ -54,7 +54,7 @@ class KeyspaceSink(SnapshotSink):
             f"Skipping the key {key!r} of database {database}: {reason}"
             for database, key, reason in self.unsupported_keys
         ]
-        found += [f"Skipping metadata: {reason}" for reason in self._unsupported_metadata]
+        found += [f"Skipping metadata: {reason}" for reason in self._unsupported_metadata_reasons]
         if self._no_evict_key_count:
             found.append(no_evict_flag_dropped_warning(self._no_evict_key_count))
         return found
@@ -78,7 +78,7 @@ class KeyspaceSink(SnapshotSink):
         self.unsupported_keys.append((database, key, reason))
 
     def on_unsupported_metadata(self, reason: str) -> None:
-        self._unsupported_metadata.append(reason)
+        self._unsupported_metadata_reasons.append(reason)
 
     def on_no_evict_flag(self) -> None:
         self._no_evict_key_count += 1
@@ -90,7 +90,7 @@ class KeyspaceSink(SnapshotSink):
 
     def load_string_keys(self, database: int, data: bytes, start: int) -> int:
         oldest_ms = self._now_ms if self._drops_expired else _EARLIEST_TIME_MS
-        end, count = self._keyspace.database(database).load_strings(data, start, oldest_ms)
+        end, count = self._keyspace.database(database).load_rdb_string_keys(data, start, oldest_ms)
         self.loaded_count += count
         return end
 

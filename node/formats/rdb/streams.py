@@ -22,10 +22,10 @@ from .lengths import (
     Cursor,
     IncrementalRead,
     encode_length,
-    encode_milliseconds,
     encode_stream_id,
     encode_string,
     encode_string_chunks,
+    encode_unix_time_ms,
 )
 from .opcodes import STREAM, STREAM_3, STREAM_4, STREAM_5
 
@@ -45,7 +45,9 @@ def read_stream(
     """Read a stream in any version of its encoding."""
     stream = StreamValue(limits)
     yield from cursor.read_counted_items(partial(_read_node, stream))
-    yield from cursor.parse_when_available(partial(_read_metadata, stream, type_number))
+    yield from cursor.parse_when_available(
+        partial(_read_stream_ids_and_counts, stream, type_number)
+    )
     for _ in range((yield from cursor.parse_when_available(Cursor.read_length))):
         yield from _read_group(cursor, type_number, stream)
     if type_number >= STREAM_4:
@@ -61,7 +63,7 @@ def _read_node(stream: StreamValue, cursor: Cursor) -> None:
         raise CorruptDataError("stream node is corrupt or out of order")
 
 
-def _read_metadata(stream: StreamValue, type_number: int, cursor: Cursor) -> None:
+def _read_stream_ids_and_counts(stream: StreamValue, type_number: int, cursor: Cursor) -> None:
     if cursor.read_length() != stream.size:
         raise CorruptDataError("stream length does not match its entries")
     last_id = _read_id(cursor)
@@ -70,7 +72,10 @@ def _read_metadata(stream: StreamValue, type_number: int, cursor: Cursor) -> Non
     if type_number != STREAM:
         # Skip the first entry's ID, which can be derived from the nodes.
         _read_id(cursor)
-        stream.max_deleted_id, stream.entries_added = _read_id(cursor), _read_counter(cursor)
+        stream.max_deleted_id, stream.entries_added = (
+            _read_id(cursor),
+            _read_counter_or_unknown(cursor),
+        )
     stream.last_id = last_id
 
 
@@ -78,7 +83,7 @@ def _read_two_lengths(cursor: Cursor) -> tuple[int, int]:
     return cursor.read_length(), cursor.read_length()
 
 
-def _read_counter(cursor: Cursor) -> int:
+def _read_counter_or_unknown(cursor: Cursor) -> int:
     """Read a counter, or return `UNKNOWN_ENTRY_COUNT` if it is negative.
 
     Redis' counters are signed.
@@ -92,7 +97,7 @@ def _read_idempotent_producers(cursor: Cursor, stream: StreamValue) -> Increment
     producers = IdempotentProducers(*(yield from cursor.parse_when_available(_read_two_lengths)))
 
     def read_name(producer: bytes, cursor: Cursor) -> None:
-        producers.store_entry(producer, cursor.read_string(), _read_id(cursor))
+        producers.store_ignoring_limits(producer, cursor.read_string(), _read_id(cursor))
 
     for _ in range((yield from cursor.parse_when_available(Cursor.read_length))):
         yield from cursor.read_counted_items(
@@ -113,10 +118,10 @@ def _encode_idempotent_producers(producers: IdempotentProducers, compress: bool)
     numbers = (
         producers.retention_s,
         producers.ids_per_producer_max,
-        len(producers.entries_by_producer),
+        len(producers.entry_ids_by_producer),
     )
     parts = [*map(encode_length, numbers)]
-    for producer, names in producers.entries_by_producer.items():
+    for producer, names in producers.entry_ids_by_producer.items():
         parts += (encode_string(producer, compress), encode_length(len(names)))
         for name, entry_id in names.items():
             parts += (encode_string(name, compress), *map(encode_length, split_stream_id(entry_id)))
@@ -140,7 +145,7 @@ def _read_group(cursor: Cursor, type_number: int, stream: StreamValue) -> Increm
     if type_number == STREAM:
         entries_read = _infer_entries_read(stream, last_id)
     else:
-        entries_read = yield from cursor.parse_when_available(_read_counter)
+        entries_read = yield from cursor.parse_when_available(_read_counter_or_unknown)
     group = stream.create_group(name, last_id, entries_read)
     if group is None:
         raise CorruptDataError("stream has a duplicate group")
@@ -150,14 +155,14 @@ def _read_group(cursor: Cursor, type_number: int, stream: StreamValue) -> Increm
         consumer = yield from cursor.parse_when_available(
             partial(_read_consumer, stream, group, type_number)
         )
-        yield from cursor.read_counted_items(partial(pending.read_consumer_entry, consumer))
+        yield from cursor.read_counted_items(partial(pending.read_consumer_pending_entry, consumer))
         if consumer.name == XNACK_PLACEHOLDER_CONSUMER and not (
             consumer.pending_count or consumer.seen_time_ms
         ):
             stream.delete_consumer(group, consumer.name)
     if type_number >= STREAM_5:
         yield from cursor.read_counted_items(
-            partial(pending.read_consumer_entry, group.xnack_placeholder)
+            partial(pending.read_consumer_pending_entry, group.xnack_placeholder)
         )
     if pending.placeholder_consumer.pending_count:
         raise CorruptDataError("stream group has a pending entry without a consumer")
@@ -166,8 +171,8 @@ def _read_group(cursor: Cursor, type_number: int, stream: StreamValue) -> Increm
 def _read_consumer(
     stream: StreamValue, group: ConsumerGroup, type_number: int, cursor: Cursor
 ) -> Consumer:
-    name, seen_ms = cursor.read_string(), cursor.read_milliseconds()
-    active_ms = cursor.read_milliseconds() if type_number >= STREAM_3 else seen_ms
+    name, seen_ms = cursor.read_string(), cursor.read_unix_time_ms()
+    active_ms = cursor.read_unix_time_ms() if type_number >= STREAM_3 else seen_ms
     consumer = stream.create_consumer(group, name, seen_ms)
     if consumer is None:
         raise CorruptDataError("stream group has a duplicate consumer")
@@ -186,14 +191,14 @@ class _PendingEntriesReader:
     def read_group_pending_entry(self, cursor: Cursor) -> None:
         entry_id, at_ms, count = (
             cursor.read_stream_id(),
-            cursor.read_milliseconds(),
-            _read_counter(cursor),
+            cursor.read_unix_time_ms(),
+            _read_counter_or_unknown(cursor),
         )
         if self._group.select_pending(entry_id):
             raise CorruptDataError("stream group has a duplicate pending entry")
         self._stream.assign_pending(self._group, entry_id, self.placeholder_consumer, at_ms, count)
 
-    def read_consumer_entry(self, consumer: Consumer, cursor: Cursor) -> None:
+    def read_consumer_pending_entry(self, consumer: Consumer, cursor: Cursor) -> None:
         group, entry_id = self._group, cursor.read_stream_id()
         if (
             not group.select_pending(entry_id)
@@ -203,10 +208,12 @@ class _PendingEntriesReader:
                 "stream consumer has a pending entry that is missing from its group"
             )
         # Released entries are saved under a placeholder consumer, with a delivery time of 0.
-        is_released = consumer.name == XNACK_PLACEHOLDER_CONSUMER and not group.delivered_at_ms
+        is_released = (
+            consumer.name == XNACK_PLACEHOLDER_CONSUMER and not group.current_delivered_at_ms
+        )
         owner = group.xnack_placeholder if is_released else consumer
         self._stream.assign_pending(
-            group, entry_id, owner, group.delivered_at_ms, group.delivery_count
+            group, entry_id, owner, group.current_delivered_at_ms, group.current_delivery_count
         )
 
 
@@ -254,9 +261,9 @@ def _encode_group_chunks(
     for consumer in consumers:
         released = released_ids if consumer.name == XNACK_PLACEHOLDER_CONSUMER else []
         yield encode_string(consumer.name, compress)
-        yield encode_milliseconds(consumer.seen_time_ms)
+        yield encode_unix_time_ms(consumer.seen_time_ms)
         if with_active_times:
-            yield encode_milliseconds(consumer.active_time_ms)
+            yield encode_unix_time_ms(consumer.active_time_ms)
         yield encode_length(consumer.pending_count + len(released))
         yield from _encode_pending_chunks(group, consumer, _encode_pending_id)
         yield from map(encode_stream_id, released)
@@ -285,5 +292,7 @@ def _encode_pending_id(group: ConsumerGroup) -> bytes:
 
 
 def _encode_pending_entry(group: ConsumerGroup) -> bytes:
-    delivery = encode_milliseconds(group.delivered_at_ms) + encode_length(group.delivery_count)
+    delivery = encode_unix_time_ms(group.current_delivered_at_ms) + encode_length(
+        group.current_delivery_count
+    )
     return encode_stream_id(group.current_pending_id) + delivery

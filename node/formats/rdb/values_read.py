@@ -41,7 +41,7 @@ _Reader = Callable[[Cursor, int, CollectionLimits], IncrementalRead[LoadedValue]
 _DUPLICATE_FIELD_MESSAGE: Final = "hash has a duplicate field"
 _MAX_FIELD_EXPIRE_AT_MS: Final = (1 << 48) - 2
 #: Before Redis 4.0, a score starts with either its length or one of these markers.
-_NAN, _INFINITY, _MINUS_INFINITY = 253, 254, 255
+_SCORE_NAN_MARKER, _SCORE_INF_MARKER, _SCORE_MINUS_INF_MARKER = 253, 254, 255
 
 
 def read_value(
@@ -197,11 +197,11 @@ def _add_score(value: ZSetValue, member: bytes, score: float) -> None:
 
 def _read_legacy_score(cursor: Cursor) -> float:
     size = cursor.read_byte()
-    if size == _NAN:
+    if size == _SCORE_NAN_MARKER:
         return math.nan
-    if size == _INFINITY:
+    if size == _SCORE_INF_MARKER:
         return math.inf
-    if size == _MINUS_INFINITY:
+    if size == _SCORE_MINUS_INF_MARKER:
         return -math.inf
     return _parse_score(cursor.read_bytes(size))
 
@@ -278,7 +278,7 @@ def _read_hash_with_ttls(
 ) -> IncrementalRead[LoadedValue]:
     value, first_ms = HashValue(limits), 1
     if type_number == opcodes.HASH_WITH_FIELD_TTLS:
-        first_ms = yield from cursor.parse_when_available(Cursor.read_milliseconds)
+        first_ms = yield from cursor.parse_when_available(Cursor.read_unix_time_ms)
 
     def read_field(cursor: Cursor) -> None:
         expiration, field, text = cursor.read_length(), cursor.read_string(), cursor.read_string()
@@ -297,7 +297,7 @@ def _read_valkey_hash_with_ttls(
         field, text, expire_at_ms = (
             cursor.read_string(),
             cursor.read_string(),
-            cursor.read_milliseconds(),
+            cursor.read_unix_time_ms(),
         )
         _add_field(
             value, field, text, None if expire_at_ms == opcodes.VALKEY_NO_TTL else expire_at_ms
@@ -319,7 +319,7 @@ def _read_packed_hash_with_ttls(
 ) -> HashValue | None:
     if type_number == opcodes.HASH_LISTPACK_EXPIRING:
         # Skip the next expiration time, which is recomputed below.
-        cursor.read_milliseconds()
+        cursor.read_unix_time_ms()
     elements = decode_listpack_untrusted(cursor.read_string())
     if len(elements) % 3:
         raise CorruptDataError("hash has a field without a value or a TTL")

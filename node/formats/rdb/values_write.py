@@ -17,10 +17,10 @@ from ...core import (
     SetValue,
     StreamValue,
     ZSetValue,
-    encode_members,
+    encode_members_as_rdb,
     encode_members_with_scores,
     encode_quicklist_nodes,
-    field_batch,
+    next_hash_field_batch,
 )
 from ...values.listpack import build_listpack, encode_element, encode_integer
 from ...values.numbers import format_double_for_listpack
@@ -29,9 +29,9 @@ from .arrays import encode_array_chunks, is_array
 from .lengths import (
     ENCODE_CHUNK_BYTES,
     encode_length,
-    encode_milliseconds,
     encode_string,
     encode_string_chunks,
+    encode_unix_time_ms,
     string_encoding_params,
 )
 from .listpack import encode_listpack_elements, pack_into_listpacks
@@ -57,7 +57,7 @@ class RdbDialect(Enum):
     VALKEY = "valkey"
 
     @property
-    def field_ttl_version(self) -> int:
+    def rdb_version_for_field_ttls(self) -> int:
         """The RDB version required for hashes with field TTLs."""
         return (
             opcodes.VALKEY_9_RDB_VERSION
@@ -71,7 +71,7 @@ def has_hash_field_ttls(value: object) -> bool:
     return type(value) is HashValue and value.has_expiry
 
 
-def _should_write_producers(value: object, dialect: RdbDialect) -> bool:
+def _should_write_stream_producers(value: object, dialect: RdbDialect) -> bool:
     """Return whether to write a stream with its producers, which Valkey doesn't support."""
     has_producers = type(value) is StreamValue and value.producers is not None
     return has_producers and dialect is RdbDialect.REDIS
@@ -79,11 +79,15 @@ def _should_write_producers(value: object, dialect: RdbDialect) -> bool:
 
 def required_rdb_version(value: object, dialect: RdbDialect) -> int:
     """Return the minimum RDB version required to read a value."""
-    if _should_write_producers(value, dialect):
+    if _should_write_stream_producers(value, dialect):
         return opcodes.STREAM_PRODUCERS_VERSION
     if is_array(value) and dialect is RdbDialect.REDIS:
         return opcodes.ARRAY_VERSION
-    return dialect.field_ttl_version if has_hash_field_ttls(value) else opcodes.DEFAULT_RDB_VERSION
+    return (
+        dialect.rdb_version_for_field_ttls
+        if has_hash_field_ttls(value)
+        else opcodes.DEFAULT_RDB_VERSION
+    )
 
 
 def encode_body(value: object, compress: bool, dialect: RdbDialect) -> tuple[int, bytes]:
@@ -96,15 +100,15 @@ def encode_body_chunks(value: object, compress: bool, dialect: RdbDialect) -> En
     """Like `encode_body`, but encode lazily. The value must not change during iteration."""
     if dialect is RdbDialect.VALKEY and type(value) is HashValue and value.has_expiry:
         return opcodes.VALKEY_HASH_WITH_FIELD_TTLS, _encode_fields_with_ttls(value, compress, None)
-    if _should_write_producers(value, dialect):
+    if _should_write_stream_producers(value, dialect):
         assert isinstance(value, StreamValue)
         return opcodes.STREAM_4, encode_stream_chunks(value, compress, with_producers=True)
     if is_array(value) and dialect is RdbDialect.REDIS:
         return opcodes.ARRAY, encode_array_chunks(value, compress)
-    return _ENCODER_BY_VALUE_TYPE.get(type(value), _encode_module)(value, compress)
+    return _ENCODER_BY_VALUE_TYPE.get(type(value), _encode_module_value)(value, compress)
 
 
-def _encode_module(value: Any, compress: bool) -> EncodedBody:
+def _encode_module_value(value: Any, compress: bool) -> EncodedBody:
     return opcodes.MODULE_2, encode_module_chunks(value, compress)
 
 
@@ -155,7 +159,7 @@ def _encode_member_chunks(
 def _encode_set(value: SetValue, compress: bool) -> EncodedBody:
     if value.encoding == b"intset":
         return opcodes.SET_INTSET, [encode_string(encode_intset(sorted(map(int, value))), compress)]
-    return opcodes.SET, _encode_member_chunks(encode_members, value, compress)
+    return opcodes.SET, _encode_member_chunks(encode_members_as_rdb, value, compress)
 
 
 def _encode_zset(value: ZSetValue, compress: bool) -> EncodedBody:
@@ -177,12 +181,12 @@ def _encode_hash(value: HashValue, compress: bool) -> EncodedBody:
     if value.is_compact:
         body = build_listpack(encode_listpack_elements(value.flat_fields_and_values()))
         return opcodes.HASH_LISTPACK, [encode_string(body, compress)]
-    return opcodes.HASH, _encode_member_chunks(encode_members, value, compress)
+    return opcodes.HASH, _encode_member_chunks(encode_members_as_rdb, value, compress)
 
 
 def _encode_hash_with_ttls(value: HashValue, compress: bool) -> EncodedBody:
     first_ms = value.maybe_next_expiry_ms() or 0
-    head = encode_milliseconds(first_ms)
+    head = encode_unix_time_ms(first_ms)
     if value.is_compact:
         # Redis keeps this listpack sorted by expiration time; fields without a TTL come last.
         endless = 1 << 62
@@ -212,14 +216,14 @@ def _encode_fields_with_ttls(
     yield encode_length(len(value))
     start = 0
     while True:
-        fields, start = field_batch(value, start)
+        fields, start = next_hash_field_batch(value, start)
         for field, text, at_ms in fields:
             pair = encode_string(field, compress) + encode_string(text, compress)
             if first_ms is not None:
                 yield encode_length(0 if at_ms is None else at_ms - first_ms + 1) + pair
             else:
                 expire_at_ms = opcodes.VALKEY_NO_TTL if at_ms is None else at_ms
-                yield pair + encode_milliseconds(expire_at_ms)
+                yield pair + encode_unix_time_ms(expire_at_ms)
         if not start:
             return
 

@@ -21,7 +21,7 @@ from ...version import REDIS_VERSION
 from . import opcodes
 from .arrays import ARRAY_TYPE_NAME
 from .layout import encode_dataset
-from .lengths import encode_length, encode_milliseconds, encode_string, string_encoding_params
+from .lengths import encode_length, encode_string, encode_unix_time_ms, string_encoding_params
 from .metadata import metadata_aux_fields
 from .values_write import RdbDialect, encode_body_chunks, required_rdb_version
 
@@ -87,20 +87,20 @@ class RdbLayout:
         checksum: bool = True,
         functions: Sequence[bytes] = (),
     ) -> None:
-        self._metadata, self._functions = metadata, functions
-        self._dialect, self._compress, self._has_checksum = dialect, compress, checksum
-        self.string_encoding: LongStringEncoder | None = string_encoding_params(compress)
+        self._metadata, self._function_libraries = metadata, functions
+        self._dialect, self._uses_compression, self._has_checksum = dialect, compress, checksum
+        self.long_string_encoder: LongStringEncoder | None = string_encoding_params(compress)
         self._version = opcodes.DEFAULT_RDB_VERSION
         self._checksum = 0
 
     def version_depends_on_values(self, database: Database) -> bool:
         """Return whether the database may contain a value that needs a newer RDB version."""
-        limits = database.limits
+        limits = database.encoding_limits
         return bool(
             limits.has_field_ttls or limits.stream_producers or is_type_defined(ARRAY_TYPE_NAME)
         )
 
-    def raise_version_for_value(self, value: object) -> None:
+    def bump_version_for_value(self, value: object) -> None:
         """Increase the RDB version if the value requires it."""
         self._version = max(self._version, required_rdb_version(value, self._dialect))
 
@@ -110,12 +110,12 @@ class RdbLayout:
 
     def encode_metadata_and_functions(self, databases: Sequence[Database]) -> bytes:
         """Encode the node's metadata, the extensions' metadata and the function libraries."""
-        compress = self._compress
+        compress = self._uses_compression
         parts = [
             b"%c%b%b" % (opcodes.AUX, encode_string(name, compress), encode_string(text, compress))
             for name, text in (*self._metadata.aux_fields(), *metadata_aux_fields(databases))
         ]
-        for code in self._functions:
+        for code in self._function_libraries:
             parts.append(b"%c%b" % (opcodes.FUNCTION, encode_string(code, compress)))
         return b"".join(parts)
 
@@ -134,14 +134,16 @@ class RdbLayout:
         head = (
             b""
             if expire_at_ms is None
-            else b"%c%b" % (opcodes.EXPIRE_MS, encode_milliseconds(expire_at_ms))
+            else b"%c%b" % (opcodes.EXPIRE_MS, encode_unix_time_ms(expire_at_ms))
         )
         if database.access_metric == ACCESS_FREQUENCY:
             head += bytes((opcodes.FREQUENCY, database.frequency(key)))
         elif database.access_metric != TRACK_IDLE_TIME_ONLY:
             head += b"%c%b" % (opcodes.IDLE, encode_length(database.idle_s(key)))
-        type_number, body = encode_body_chunks(value, self._compress, self._dialect)
-        return chain([b"%b%c%b" % (head, type_number, encode_string(key, self._compress))], body)
+        type_number, body = encode_body_chunks(value, self._uses_compression, self._dialect)
+        return chain(
+            [b"%b%c%b" % (head, type_number, encode_string(key, self._uses_compression))], body
+        )
 
     def update_checksum(self, chunk: bytes) -> None:
         """Add a piece to the checksum."""

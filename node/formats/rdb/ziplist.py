@@ -12,7 +12,7 @@ _END_MARKER: Final = 0xFF
 _UNKNOWN_COUNT: Final = 0xFFFF
 _FOUR_BYTE_LENGTH_MARKER: Final = 0xFE
 #: Maps an encoding byte to the size of the signed integer that follows.
-_INTEGER_SIZES: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
+_INTEGER_BYTES_BY_ENCODING: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 _IMMEDIATE_INTEGER_ENCODINGS: Final = range(0xF1, 0xFE)
 _STRING_WITH_32_BIT_LENGTH: Final = 0x80
 
@@ -64,7 +64,7 @@ def _decode_element(data: bytes, index: int, end: int) -> tuple[Element, int]:
     elif kind in _IMMEDIATE_INTEGER_ENCODINGS:
         return kind - 0xF1, index + 1
     else:
-        width = _INTEGER_SIZES.get(kind)
+        width = _INTEGER_BYTES_BY_ENCODING.get(kind)
         if width is None:
             raise CorruptDataError(f"unknown ziplist element 0x{kind:02x}")
         stop = index + 1 + width

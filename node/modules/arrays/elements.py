@@ -15,8 +15,8 @@ MAX_ARRAY_LENGTH: Final = (1 << 64) - 1
 #: The maximum number of elements in a page. Larger pages are split.
 PAGE_MAX_ELEMENTS: Final = 512
 #: Object overhead per array, per page and per element, excluding the values themselves.
-_ARRAY_BYTES, _PAGE_BYTES, _ELEMENT_BYTES = 280, 200, 60
-_GET_FIRST_INDEX: Final = itemgetter(0)
+_ARRAY_OVERHEAD_BYTES, _PAGE_OVERHEAD_BYTES, _ELEMENT_OVERHEAD_BYTES = 280, 200, 60
+_FIRST_INDEX_OF_PAGE: Final = itemgetter(0)
 
 
 def parse_index(arg: bytes, end: int = MAX_ARRAY_LENGTH) -> int:
@@ -53,14 +53,14 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
     def page_count(self) -> int:
         return len(self._index_pages)
 
-    def _page_of(self, index: int) -> int:
-        return bisect_right(self._index_pages, index, 1, key=_GET_FIRST_INDEX) - 1
+    def _page_number_for_index(self, index: int) -> int:
+        return bisect_right(self._index_pages, index, 1, key=_FIRST_INDEX_OF_PAGE) - 1
 
     def get(self, index: int) -> bytes | None:
         """Return the value at an index, or None if it is empty."""
         if not self.count:
             return None
-        page = self._page_of(index)
+        page = self._page_number_for_index(index)
         indexes = self._index_pages[page]
         position = bisect_right(indexes, index) - 1
         return self._value_pages[page][position] if indexes[position] == index else None
@@ -70,7 +70,9 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
         if not self.count:
             return
         first, last, step = (start, end, 1) if start <= end else (end, start, -1)
-        for page in range(self._page_of(first), self._page_of(last) + 1)[::step]:
+        for page in range(
+            self._page_number_for_index(first), self._page_number_for_index(last) + 1
+        )[::step]:
             indexes = self._index_pages[page]
             part = slice(bisect_left(indexes, first), bisect_right(indexes, last))
             yield from zip(
@@ -85,7 +87,7 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
         """Replace a range with values stored from its start. Return the number removed."""
         if not self.count:
             self._index_pages, self._value_pages = [array("Q")], [[]]
-        low, high = self._page_of(first), self._page_of(last)
+        low, high = self._page_number_for_index(first), self._page_number_for_index(last)
         indexes, texts = self._index_pages[low], self._value_pages[low]
         for page in range(low + 1, high + 1):
             indexes += self._index_pages[page]
@@ -135,5 +137,9 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
         return self
 
     def estimate_bytes(self, samples: int) -> int:
-        objects = _ARRAY_BYTES + _PAGE_BYTES * self.page_count + _ELEMENT_BYTES * self.count
+        objects = (
+            _ARRAY_OVERHEAD_BYTES
+            + _PAGE_OVERHEAD_BYTES * self.page_count
+            + _ELEMENT_OVERHEAD_BYTES * self.count
+        )
         return objects + self._value_bytes

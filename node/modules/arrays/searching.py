@@ -16,9 +16,12 @@ from .reading import SYNTAX_ERROR_MESSAGE, elements_in_range, parse_limit
 # --- AROP ----------------------------------------------------------------------------------------
 
 #: Redis calculates with 19 digits and prints 17. Traps are disabled so that nothing raises.
-_CALCULATION_CONTEXT, _OUTPUT_CONTEXT = Context(prec=40, traps=[]), Context(prec=17, traps=[])
+_DECIMAL_MATH_CONTEXT, _DECIMAL_OUTPUT_CONTEXT = (
+    Context(prec=40, traps=[]),
+    Context(prec=17, traps=[]),
+)
 _NUMERIC_OPERATIONS: Final[dict[bytes, Callable[[Decimal, Decimal], Decimal]]] = {
-    b"SUM": _CALCULATION_CONTEXT.add,
+    b"SUM": _DECIMAL_MATH_CONTEXT.add,
     b"MIN": min,
     b"MAX": max,
 }
@@ -31,7 +34,7 @@ def _parse_numeric_values(texts: Iterable[bytes]) -> Iterator[Decimal]:
     for text in texts:
         rounded = parse_float(text)
         if rounded is not None:
-            number = _CALCULATION_CONTEXT.create_decimal(text.decode())
+            number = _DECIMAL_MATH_CONTEXT.create_decimal(text.decode())
             # Decimal can't parse hexadecimal numbers.
             yield Decimal(rounded) if number.is_nan() else number
 
@@ -40,11 +43,11 @@ def _format_number(number: Decimal) -> str:
     """Format a number like C's `%.17g`."""
     if not number.is_finite():
         return str(float(number))
-    number = _OUTPUT_CONTEXT.normalize(number)
+    number = _DECIMAL_OUTPUT_CONTEXT.normalize(number)
     exponent = number.adjusted()
-    if -4 <= exponent < _OUTPUT_CONTEXT.prec:
+    if -4 <= exponent < _DECIMAL_OUTPUT_CONTEXT.prec:
         return f"{number:f}"
-    return f"{_OUTPUT_CONTEXT.scaleb(number, -exponent):f}e{exponent:+03}"
+    return f"{_DECIMAL_OUTPUT_CONTEXT.scaleb(number, -exponent):f}e{exponent:+03}"
 
 
 def _reduce_or_none(function: Callable[[Any, Any], Any], numbers: Iterator[Any]) -> Any:
@@ -172,7 +175,7 @@ class _GrepQuery:
     """The ARGREP arguments after the range: predicates and options, in any order."""
 
     def __init__(self, args: Iterable[bytes]) -> None:
-        self.combine_predicates: Callable[[Iterable[object]], bool] = any
+        self.any_or_all: Callable[[Iterable[object]], bool] = any
         self.limit: int | None = None
         self._spend_budget = budget().spend
         self.flags: set[bytes] = set()
@@ -180,7 +183,7 @@ class _GrepQuery:
         rest = iter(args)
         for arg in map(bytes.upper, rest):
             if arg in (b"AND", b"OR"):
-                self.combine_predicates = all if arg == b"AND" else any
+                self.any_or_all = all if arg == b"AND" else any
             elif arg in (b"WITHVALUES", b"NOCASE"):
                 self.flags.add(arg)
             else:
@@ -194,7 +197,7 @@ class _GrepQuery:
 
     def matches_value(self, text: bytes) -> bool:
         self._spend_budget(len(self.predicates) * (1 + len(text) / _SCAN_BYTES_PER_BUDGET_STEP))
-        return self.combine_predicates(test(text) for test in self.predicates)
+        return self.any_or_all(test(text) for test in self.predicates)
 
     def _parse_option(self, name: bytes, value: bytes | None) -> None:
         if value is None or name not in (*_PREDICATE_FACTORIES, b"LIMIT"):

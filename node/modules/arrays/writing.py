@@ -35,7 +35,7 @@ def set_many(key: Key[Array], *args: bytes) -> int:
 @command("ARDEL key index:integer...", "write fast", complexity="O(N), N indexes")
 def delete(key: Key[Array], *args: bytes) -> int:
     """Deletes the elements at the given indexes and returns the number deleted."""
-    return _delete(key, [(index, index) for index in map(parse_index, args)])
+    return _delete_index_ranges(key, [(index, index) for index in map(parse_index, args)])
 
 
 @command(
@@ -48,10 +48,10 @@ def delete_ranges(key: Key[Array], *args: bytes) -> int:
     if len(args) % 2:
         raise wrong_arity("ardelrange")
     indexes = [*map(parse_index, args)]
-    return _delete(key, zip(indexes[::2], indexes[1::2], strict=True))
+    return _delete_index_ranges(key, zip(indexes[::2], indexes[1::2], strict=True))
 
 
-def _delete(key: Key[Array], ranges: Iterable[tuple[int, int]]) -> int:
+def _delete_index_ranges(key: Key[Array], ranges: Iterable[tuple[int, int]]) -> int:
     found = key.value
     if found is None:
         return unchanged(0)
@@ -75,7 +75,7 @@ def insert(found: Array, *texts: bytes) -> int:
 
 
 @command("ARSEEK key index:integer", "write fast", complexity="O(1)")
-def seek(key: Key[Array], index: bytes) -> int:
+def seek_insert_cursor(key: Key[Array], index: bytes) -> int:
     """Moves the cursor to an index, or returns 0 if the key doesn't exist."""
     cursor, found = parse_index(index, MAX_ARRAY_LENGTH + 1), key.value
     if found is None:

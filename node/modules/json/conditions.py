@@ -18,7 +18,7 @@ OperandEvaluator = Callable[[Any, Any], Any]
 #: Sentinel for an operand that has no value. It is only equal to itself.
 _NO_VALUE: Final = object()
 #: Longer patterns never match.
-_PATTERN_MAX_LENGTH: Final = 1000
+_REGEX_LENGTH_MAX: Final = 1000
 #: The number of characters compared per budget step.
 _CHARS_PER_BUDGET_STEP: Final = 4096
 #: RE2 rejects programs of about this many instructions, but only after compiling them.
@@ -57,7 +57,7 @@ def _is_less(one: Any, other: Any) -> bool:
 
 
 @lru_cache(100)
-def _compile_pattern(text: str) -> tuple[Any, int]:
+def _compile_regex(text: str) -> tuple[Any, int]:
     """Return the compiled pattern (None if it is invalid) and its program size."""
     try:
         import re2
@@ -76,9 +76,9 @@ def _compile_pattern(text: str) -> tuple[Any, int]:
 
 def _regex_search(text: Any, pattern: Any) -> bool:
     """Return whether a substring matches. As in RedisJSON, invalid patterns never match."""
-    if type(text) is not str or type(pattern) is not str or len(pattern) > _PATTERN_MAX_LENGTH:
+    if type(text) is not str or type(pattern) is not str or len(pattern) > _REGEX_LENGTH_MAX:
         return False
-    compiled, program_size = _compile_pattern(pattern)
+    compiled, program_size = _compile_regex(pattern)
     budget().spend_on_pattern(len(text), program_size)
     return compiled is not None and compiled.search(text) is not None
 

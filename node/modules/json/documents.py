@@ -23,7 +23,7 @@ _PARSED_BYTES_BY_SYNTAX_CHAR: Final = {b",": 40, b":": 40, b'"': 28, b"[": 96, b
 #: Accounts for the parser's buffers and the serialized result.
 _PARSE_BUFFER_SIZE_FACTOR: Final = 3
 #: RedisJSON 1 and 2 used different formats, and the newest version uses a binary one.
-_TEXT_ENCODING_VERSIONS: Final = (2, 3)
+_READABLE_RDB_ENCODING_VERSIONS: Final = (2, 3)
 
 
 class Document(PackedValue, name="ReJSON-RL", version=3):
@@ -63,7 +63,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         return 0 if self._parsed_value is None else self._parsed_size_ratio * self._estimated_length
 
     def parsed_value(self) -> Any:
-        """Return the parsed document. Call `store` after modifying it."""
+        """Return the parsed document. Call `store_modified_value` after modifying it."""
         if self._parsed_value is not None:
             return self._parsed_value
         value = parse(self.text, DOCUMENT_DEPTH_MAX)
@@ -79,7 +79,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
                 )
         return value
 
-    def store(self, value: Any, added_bytes: int = 0) -> None:
+    def store_modified_value(self, value: Any, added_bytes: int = 0) -> None:
         """Replace the document, or record that the result of `parsed_value` was modified in place.
 
         `added_bytes` is an estimate of how much the document has grown.
@@ -107,7 +107,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> Self:
-        if version not in _TEXT_ENCODING_VERSIONS:
+        if version not in _READABLE_RDB_ENCODING_VERSIONS:
             raise Error("only versions 2 and 3 of the format can be read")
         text = parts.string()
         if version == 2 and parts.integer():

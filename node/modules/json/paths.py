@@ -17,7 +17,7 @@ from .syntax import parse_path
 
 _CACHED_PATH_LENGTH_MAX: Final = 200
 #: The approximate ratio of a value's parsed size to its serialized size.
-PARSED_SIZE_FACTOR: Final = 8
+PARSED_TO_JSON_SIZE_RATIO: Final = 8
 _SMALL_SCALAR_TYPES: Final = {int, float, bool, type(None)}
 
 
@@ -41,7 +41,7 @@ class Path:
         except RecursionError:
             raise Error(TOO_DEEP_ERROR) from None
 
-    def values(self, document: Any) -> list[Any]:
+    def matching_values(self, document: Any) -> list[Any]:
         return [value for value, _ in self.find(document)]
 
 

@@ -108,7 +108,7 @@ def _walk_containers(match: Match) -> Iterator[Match]:
             spend(len(value) / 2)
             stack += [
                 (child, (location, key))
-                for key, child in reversed([*select_all(value, None)])
+                for key, child in reversed([*select_all_children(value, None)])
                 if type(child) is dict or type(child) is list
             ]
 
@@ -132,7 +132,7 @@ def container_of(location: Location, root: list[Any]) -> Any:
 # --- selectors -----------------------------------------------------------------------------------
 
 
-def select_all(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
+def select_all_children(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
     """Select all children, for `*`."""
     return value.items() if type(value) is dict else enumerate(value)
 
@@ -174,6 +174,8 @@ def filter_selector(condition: Callable[[Any, Any], Any], steps: int) -> Selecto
 
     def select(value: Any, document: Any) -> Iterable[KeyAndChildValue]:
         budget().spend(steps * len(value))
-        return (child for child in select_all(value, document) if condition(child[1], document))
+        return (
+            child for child in select_all_children(value, document) if condition(child[1], document)
+        )
 
     return select

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ....extension import Error, Key, Status, budget, command, resp_version
 from .conditions import json_equal
 from .documents import Document, parse_argument
-from .paths import PARSED_SIZE_FACTOR, Path, parse_path_argument, serialize_matches
+from .paths import PARSED_TO_JSON_SIZE_RATIO, Path, parse_path_argument, serialize_matches
 from .serialization import nesting_depth, parse, serialize, serialize_indented
 
 MISSING_KEY_ERROR: Final = "could not perform this operation on a key that doesn't exist"
@@ -75,7 +75,7 @@ def json_get(document: Document | None, *args: bytes) -> Any:
         return [
             [
                 to_expand_format_reply(each, output_format)
-                for each in _charge_for_reply_conversion(path.values(value))
+                for each in _charge_for_reply_conversion(path.matching_values(value))
             ]
             for path in paths
         ]
@@ -90,12 +90,12 @@ def _build_get_reply(document: Document, paths: Sequence[Path]) -> bytes:
         return document.text
     budget().limit_to_reply()
     if is_whole_document:
-        return _charge_for_text(b"[%b]" % document.text)
+        return _charge_budget_for_text(b"[%b]" % document.text)
     value, is_legacy = document.parsed_value(), all(path.is_legacy for path in paths)
 
     def text_of(path: Path) -> bytes:
-        found = path.values(value)
-        return _charge_for_text(
+        found = path.matching_values(value)
+        return _charge_budget_for_text(
             serialize(first_match(found)) if is_legacy else serialize_matches(found)
         )
 
@@ -107,7 +107,7 @@ def _build_get_reply(document: Document, paths: Sequence[Path]) -> bytes:
     )
 
 
-def _charge_for_text(text: bytes) -> bytes:
+def _charge_budget_for_text(text: bytes) -> bytes:
     budget().spend(size_bytes=len(text))
     return text
 
@@ -125,7 +125,7 @@ def _charge_for_reply_conversion(values: list[Any]) -> list[Any]:
         length = _serialized_length(value)
         is_container = type(value) is dict or type(value) is list
         budget().spend(
-            *((length / 16, length * PARSED_SIZE_FACTOR) if is_container else (0, length))
+            *((length / 16, length * PARSED_TO_JSON_SIZE_RATIO) if is_container else (0, length))
         )
     return values
 
@@ -183,7 +183,7 @@ def json_resp(document: Document | None, path: bytes = b".") -> Any:
         return None
     replies = [
         _to_resp(value)
-        for value in _charge_for_reply_conversion(parsed.values(document.parsed_value()))
+        for value in _charge_for_reply_conversion(parsed.matching_values(document.parsed_value()))
     ]
     return first_match(replies) if parsed.is_legacy else replies
 
@@ -219,7 +219,7 @@ def json_arrindex(
         same = (each for each in indexes if type(array[each]) is type(target))
         return next((each for each in same if json_equal(array[each], target)), -1)
 
-    replies = [*map(position, parsed.values(document.parsed_value()))]
+    replies = [*map(position, parsed.matching_values(document.parsed_value()))]
     if not parsed.is_legacy:
         return replies
     if first_match(replies) is None:
@@ -236,7 +236,9 @@ def json_type(document: Document | None, path: bytes = b".") -> Any:
     parsed = parse_path_argument(path)
     reply: Any = None
     if document is not None:
-        reply = [_TYPE_NAMES[type(value)] for value in parsed.values(document.parsed_value())]
+        reply = [
+            _TYPE_NAMES[type(value)] for value in parsed.matching_values(document.parsed_value())
+        ]
         if parsed.is_legacy:
             reply = reply[0] if reply else None
     return [reply] if resp_version() == 3 else reply
@@ -260,7 +262,7 @@ def _reply_with_match_lengths(
         if parsed.is_legacy:
             return None
         raise Error(MISSING_KEY_ERROR)
-    found = parsed.values(document.parsed_value())
+    found = parsed.matching_values(document.parsed_value())
     if not parsed.is_legacy:
         return [measure(value) if type(value) is kind else None for value in found]
     if not found and kind is dict:
@@ -275,7 +277,7 @@ def _missing_or_wrong_type_error(kind: str) -> Error:
     return Error(f"{MISSING_PATH_ERROR} or not {kind}")
 
 
-def _byte_length(text: str) -> int:
+def _utf8_byte_length(text: str) -> int:
     budget().spend(len(text) / _JSON_BYTES_PER_BUDGET_STEP)
     return len(text.encode())
 
@@ -284,7 +286,7 @@ def _byte_length(text: str) -> int:
 def json_strlen(document: Document | None, path: bytes = b".") -> Any:
     """Return the length of a string in bytes."""
     type_error = wrong_type_error("string")
-    return _reply_with_match_lengths(document, path, str, _byte_length, type_error)
+    return _reply_with_match_lengths(document, path, str, _utf8_byte_length, type_error)
 
 
 @command("JSON.ARRLEN key [path]", "readonly")
@@ -322,7 +324,7 @@ def json_debug(subcommand: bytes, key: Key[Document] | None = None, path: bytes 
     if key is None:
         raise Error(SYNTAX_ERROR)
     parsed, document = parse_path_argument(path), key.value
-    found = [] if document is None else parsed.values(document.parsed_value())
+    found = [] if document is None else parsed.matching_values(document.parsed_value())
     sizes = [*map(_serialized_length, found)]
     if not parsed.is_legacy:
         return sizes

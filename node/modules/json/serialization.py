@@ -23,7 +23,7 @@ INPUT_DEPTH_MAX: Final = 127
 #: The maximum depth of a whole document. orjson supports 254 levels, and replies add some.
 DOCUMENT_DEPTH_MAX: Final = 250
 TOO_DEEP_ERROR: Final = "recursion limit exceeded"
-_LOSSLESS_UTF8: Final = ("utf-8", "surrogateescape")
+_UTF8_SURROGATEESCAPE_ARGS: Final = ("utf-8", "surrogateescape")
 INTEGER_RANGE: Final = range(-(1 << 63), 1 << 64)
 #: Matches numbers with an exponent, and also strings, to skip anything in them that looks like a
 #: number. Without `*+`, the regex engine would need 130 bytes per character of a string.
@@ -60,11 +60,13 @@ def serialize_indented(value: Any, indent: bytes, newline: bytes, space: bytes) 
     lines = json.dumps(
         value,
         ensure_ascii=False,
-        indent=indent.decode(*_LOSSLESS_UTF8) if indent or newline else None,
-        separators=(",", ":" + space.decode(*_LOSSLESS_UTF8)),
+        indent=indent.decode(*_UTF8_SURROGATEESCAPE_ARGS) if indent or newline else None,
+        separators=(",", ":" + space.decode(*_UTF8_SURROGATEESCAPE_ARGS)),
     )
     # Newlines in strings are escaped as `\n`, so the replacement doesn't affect them.
-    text = _EXPONENT_OR_STRING_PATTERN.sub(_reformat_exponent, lines.encode(*_LOSSLESS_UTF8))
+    text = _EXPONENT_OR_STRING_PATTERN.sub(
+        _reformat_exponent, lines.encode(*_UTF8_SURROGATEESCAPE_ARGS)
+    )
     return text.replace(b"\n", newline)
 
 

@@ -17,15 +17,15 @@ from .serialization import parse
 
 _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
 _MEMBER_NAME_PATTERN: Final = re.compile(r"[\w`~+#%$^/:\x80-\U0010ffff-]+", re.ASCII)
-_INTEGER: Final = re.compile(r"0|-?[1-9]\d{0,15}", re.ASCII)
+_INTEGER_PATTERN: Final = re.compile(r"0|-?[1-9]\d{0,15}", re.ASCII)
 _INTEGER_MAX: Final = (1 << 53) - 1
-_NUMBER: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?", re.ASCII)
-_STRING: Final = re.compile(r""""(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'""", re.DOTALL)
+_NUMBER_PATTERN: Final = re.compile(r"-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?", re.ASCII)
+_STRING_PATTERN: Final = re.compile(r""""(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'""", re.DOTALL)
 #: Quotes and escaped characters in a string.
 _QUOTE_OR_ESCAPE_PATTERN: Final = re.compile(r"\\.|\"", re.DOTALL)
 _FUNCTION_OR_LITERAL_PATTERN: Final = re.compile(r"[a-z][a-z0-9_]*", re.ASCII)
 _VALUE_BY_LITERAL: Final = {"true": True, "false": False, "null": None}
-_COMPARISON_OPERATOR: Final = re.compile("|".join(["!=", *COMPARISONS]))
+_COMPARISON_PATTERN: Final = re.compile("|".join(["!=", *COMPARISONS]))
 
 
 @frozen
@@ -102,7 +102,7 @@ class _PathParser:
                 self.position = start
                 return Query(segments)
             elif self.accept("*"):
-                segments.append(Segment((queries.select_all,), is_recursive))
+                segments.append(Segment((queries.select_all_children,), is_recursive))
             elif name := self.consume_pattern(_MEMBER_NAME_PATTERN):
                 segments.append(
                     Segment(
@@ -130,7 +130,7 @@ class _PathParser:
 
     def _parse_selector(self) -> tuple[Selector, str | int | None]:
         if self.accept("*"):
-            return queries.select_all, None
+            return queries.select_all_children, None
         if self.accept("?"):
             before = self.parsed_node_count
             condition = self._parse_or()
@@ -155,7 +155,7 @@ class _PathParser:
         return queries.slice_selector(start, stop, step), None
 
     def _parse_integer(self) -> int | None:
-        digits = self.consume_pattern(_INTEGER)
+        digits = self.consume_pattern(_INTEGER_PATTERN)
         if digits is None:
             return None
         number = int(digits)
@@ -164,11 +164,11 @@ class _PathParser:
         return number
 
     def _parse_string(self) -> str | None:
-        quoted = self.consume_pattern(_STRING)
+        quoted = self.consume_pattern(_STRING_PATTERN)
         if quoted is None:
             return None
         if quoted[0] == "'":
-            quoted = f'"{_QUOTE_OR_ESCAPE_PATTERN.sub(_to_double_quoted, quoted[1:-1])}"'
+            quoted = f'"{_QUOTE_OR_ESCAPE_PATTERN.sub(_reescape_for_double_quotes, quoted[1:-1])}"'
         try:
             value: str = json.loads(quoted)
             value.encode()
@@ -208,7 +208,7 @@ class _PathParser:
             return condition
         left = self._parse_operand()
         self.skip_whitespace()
-        operator = self.consume_pattern(_COMPARISON_OPERATOR) if left.is_comparable else None
+        operator = self.consume_pattern(_COMPARISON_PATTERN) if left.is_comparable else None
         if operator is None:
             if not left.is_usable_as_condition:
                 self.fail("a comparison")
@@ -235,7 +235,7 @@ class _PathParser:
         text = self._parse_string()
         if text is not None:
             return _constant_operand(text)
-        number = self.consume_pattern(_NUMBER)
+        number = self.consume_pattern(_NUMBER_PATTERN)
         if number is None:
             self.fail("'@', '$', a constant or a function")
         return _constant_operand(parse(number.encode()))
@@ -268,7 +268,7 @@ class _PathParser:
         )
 
 
-def _to_double_quoted(found: re.Match[str]) -> str:
+def _reescape_for_double_quotes(found: re.Match[str]) -> str:
     """Convert a quote or escape in a single-quoted string to its double-quoted form."""
     return {'"': r"\"", r"\'": "'", r"\"": r"\'"}.get(found[0], found[0])
 

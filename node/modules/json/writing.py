@@ -26,7 +26,7 @@ from ....extension import (
     unchanged,
 )
 from .documents import Document, parse_argument
-from .paths import PARSED_SIZE_FACTOR, Path, parse_path_argument
+from .paths import PARSED_TO_JSON_SIZE_RATIO, Path, parse_path_argument
 from .queries import ROOT_LOCATION, Location, Match, Query, container_of, depth_of
 from .reading import (
     MISSING_KEY_ERROR,
@@ -75,7 +75,7 @@ def _outermost_locations(matches: Sequence[Match]) -> list[Location]:
 # --- set, merge and delete -----------------------------------------------------------------------
 
 
-def _target_locations(
+def _locations_for_json_set(
     path: Path, value: Any, new: bytes, condition: bytes | None = None
 ) -> list[Location]:
     """Return the locations JSON.SET writes to: the path's matches, or a new object key."""
@@ -99,7 +99,9 @@ def _check_size_and_depth(locations: Sequence[Location], *texts: bytes) -> None:
 def _charge_for_value_copies(count: int, length: int, value_count: int = 1) -> None:
     """Charge the budget for multiple copies. One copy costs no more than the request."""
     if count > 1:
-        budget().spend(count * (3 * value_count + length / 64), count * length * PARSED_SIZE_FACTOR)
+        budget().spend(
+            count * (3 * value_count + length / 64), count * length * PARSED_TO_JSON_SIZE_RATIO
+        )
 
 
 def _locations_for_new_object_key(path: Path, value: Any) -> list[Location]:
@@ -151,14 +153,14 @@ def json_set(key: Key[Document], path: bytes, value: bytes, *options: bytes) -> 
     elif parsed.is_root:
         if condition == b"NX":
             return unchanged(None)
-        document.store(next(copies)[0])
+        document.store_modified_value(next(copies)[0])
     else:
         root = [document.parsed_value()]
-        locations = _target_locations(parsed, root[0], value, condition)
+        locations = _locations_for_json_set(parsed, root[0], value, condition)
         if not locations:
             return unchanged(None)
         _store_at_locations(root, locations, copies)
-        document.store(root[0], len(value) * len(locations))
+        document.store_modified_value(root[0], len(value) * len(locations))
     return OK
 
 
@@ -174,7 +176,7 @@ def json_mset(triplets: list[tuple[Key[Document], bytes, bytes]]) -> Status:
         if not parsed.is_root:
             if key.value is None:
                 raise Error(_NOT_AT_ROOT_ERROR)
-            locations = _target_locations(parsed, key.value.parsed_value(), value)
+            locations = _locations_for_json_set(parsed, key.value.parsed_value(), value)
         changes.append((key, locations, copies, len(value) * len(locations)))
     for key, locations, copies, added_bytes in changes:
         document = key.value
@@ -183,7 +185,7 @@ def json_mset(triplets: list[tuple[Key[Document], bytes, bytes]]) -> Status:
         if document is None:
             key.value = Document(serialize(root[0]))
         else:
-            document.store(root[0], added_bytes)
+            document.store_modified_value(root[0], added_bytes)
     return OK
 
 
@@ -207,11 +209,11 @@ def json_merge(key: Key[Document], path: bytes, value: bytes) -> Status | None:
         except (KeyError, IndexError, TypeError):
             continue  # Removed by the merge into an enclosing value.
     if not locations:
-        locations = _target_locations(parsed, root[0], value)
+        locations = _locations_for_json_set(parsed, root[0], value)
         _store_at_locations(root, locations, copies)
     if not locations:
         return unchanged(None)
-    document.store(root[0], len(value) * len(locations))
+    document.store_modified_value(root[0], len(value) * len(locations))
     return OK
 
 
@@ -248,7 +250,7 @@ def json_del(key: Key[Document], path: bytes = b".") -> int:
     for container, name in targets:
         del container[name]
     if root[0]:
-        document.store(root[0])
+        document.store_modified_value(root[0])
     else:
         key.value = None
     return len(locations)
@@ -273,7 +275,7 @@ def json_clear(document: Document | None, path: bytes = b".") -> int:
             value.clear()
     if not matches:
         return unchanged(0)
-    document.store(root[0])
+    document.store_modified_value(root[0])
     return len(matches)
 
 
@@ -300,7 +302,9 @@ def _last_match_reply(replies: Sequence[Any], matches: Sequence[Match | None]) -
     return [reply for reply, match in zip(replies, matches, strict=True) if match is not None][-1]
 
 
-def _build_reply(path: Path, matches: Sequence[Match | None], replies: Sequence[Any]) -> Any:
+def _reply_for_path_matches(
+    path: Path, matches: Sequence[Match | None], replies: Sequence[Any]
+) -> Any:
     if not any(matches):
         return unchanged(replies)
     return _last_match_reply(replies, matches) if path.is_legacy else replies
@@ -331,8 +335,8 @@ def _replace_matches(
     for location, value in latest.items():
         container_of(location, root)[location[1]] = value
     if latest:
-        document.store(root[0], added_bytes * len(matches))
-    return _build_reply(path, matches, replies)
+        document.store_modified_value(root[0], added_bytes * len(matches))
+    return _reply_for_path_matches(path, matches, replies)
 
 
 def _apply_arithmetic(
@@ -442,8 +446,8 @@ def _edit_arrays(
     for match_index, (array, _) in reversed(arrays):
         replies[match_index] = edit(array)
     if arrays:
-        document.store(root[0], sum(map(len, added)) * len(arrays))
-    return _build_reply(parsed, matches, replies)
+        document.store_modified_value(root[0], sum(map(len, added)) * len(arrays))
+    return _reply_for_path_matches(parsed, matches, replies)
 
 
 @command("JSON.ARRAPPEND key path value...", "write denyoom")

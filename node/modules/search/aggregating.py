@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from ....extension import budget, command
 from .columns import NumericColumn
-from .cursors import Cursor, FormattedRow, first_page, rows_reply
+from .cursors import Cursor, FormattedRow, reply_with_first_page, rows_reply
 from .execution import QueryExecution
-from .fanout import READ_HANDLERS, search_all_shards
+from .fanout import SHARD_READ_HANDLERS, search_all_shards
 from .functions import RowValue, as_text
 from .index import Index, find_index, is_hash
 from .pacing import (
@@ -50,7 +50,7 @@ def _aggregate_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list
             {} if nearest is None else search.vector_distances_by_alias[nearest.distance_alias]
         )
         for doc_id in doc_ids:
-            rows[doc_id] = [index.keys[doc_id], distances.get(doc_id), read(doc_id)]
+            rows[doc_id] = [index.keys_by_doc_id[doc_id], distances.get(doc_id), read(doc_id)]
         if plan.request.returns_scores:
             for doc_id, score in finder.scores_of(doc_ids).items():
                 rows[doc_id][ROW_FIELDS][SCORE_FIELD_NAME] = score
@@ -61,13 +61,13 @@ def _aggregate_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list
     return [len(rows), -1 if nearest is None else nearest.knn_k, [*rows.values()]]
 
 
-READ_HANDLERS[b"AGGREGATE"] = _aggregate_on_shard
+SHARD_READ_HANDLERS[b"AGGREGATE"] = _aggregate_on_shard
 
 
 def make_row_reader(search: SearchContext, plan: Pipeline) -> Callable[[int], Row]:
     """Return a function that reads a document's distances and the fields the plan needs."""
     loads_all, returns_all_matches = plan.loads_all_fields, plan.request.returns_all_json_matches
-    paths = {name: name for name in search.vector_distances_by_alias} | plan.loaded_fields
+    paths = {name: name for name in search.vector_distances_by_alias} | plan.load_paths_by_field
     if loads_all and search.index.schema.document_type == b"JSON":
         paths = {b"$": b"$"} | paths
     readers = [
@@ -76,7 +76,7 @@ def make_row_reader(search: SearchContext, plan: Pipeline) -> Callable[[int], Ro
     ]
 
     def read_row(doc_id: int) -> Row:
-        document = search.load_document(doc_id) if loads_all or plan.loaded_fields else None
+        document = search.load_document(doc_id) if loads_all or plan.load_paths_by_field else None
         row: Row = {**document} if loads_all and is_hash(document) else {}
         charge_for_result_entries(1, estimate_values_bytes(row.values()))
         budget().spend(len(readers))
@@ -99,7 +99,7 @@ def _make_field_reader(
         return lambda doc_id, document: distances.get(doc_id)
     index = search.index
     if name == KEY_FIELD_NAME:
-        return lambda doc_id, document: index.keys[doc_id]
+        return lambda doc_id, document: index.keys_by_doc_id[doc_id]
     column = index.column_of(name)
     if isinstance(column, NumericColumn):
         values_by_doc = column.values_by_doc
@@ -116,7 +116,7 @@ def format_row(row: Row) -> FormattedRow:
     return {name: as_text(value) if type(value) is float else value for name, value in row.items()}
 
 
-def _row_bytes(row: FormattedRow) -> int:
+def _estimate_row_bytes(row: FormattedRow) -> int:
     return RESULT_ENTRY_OVERHEAD_BYTES + sum(map(len, row)) + estimate_values_bytes(row.values())
 
 
@@ -137,11 +137,11 @@ def run_pipeline_and_reply(
     rows = yield from map_in_batches(rows, format_row)
     if plan.cursor_options is None:
         return rows_reply(total, rows, warnings)
-    size_bytes = sum((yield from map_in_batches(rows, _row_bytes)))
+    size_bytes = sum((yield from map_in_batches(rows, _estimate_row_bytes)))
     # If this replica doesn't have the index yet, require access to all keys to read the cursor.
     index = find_index(name)
     name, prefixes = (name, [b""]) if index is None else (index.name, [*index.schema.prefixes])
-    return first_page(
+    return reply_with_first_page(
         Cursor(name, prefixes, plan.cursor_options, deque(rows), total, size_bytes, warnings)
     )
 

@@ -32,8 +32,8 @@ _WORD_TERMINATOR: Final = "X"
 _DOCUMENT_OVERHEAD_BYTES: Final = 90
 _DISTINCT_TERM_OVERHEAD_BYTES: Final = 300
 _WORD_OCCURRENCE_BYTES: Final = 16
-_FREQUENCY_OR_NUMBER_BYTES: Final = 45
-_TAG_OR_COORDINATE_BYTES: Final = 105
+_BYTES_PER_FREQUENCY_OR_NUMBER: Final = 45
+_BYTES_PER_TAG_OR_COORDINATE: Final = 105
 
 
 class Column(Protocol):
@@ -118,7 +118,7 @@ class TextColumn:
         terms = len(self.postings) + len(self._words_by_stem) + len(self._term_frequencies)
         records = (
             _WORD_OCCURRENCE_BYTES * self._word_count
-            + _FREQUENCY_OR_NUMBER_BYTES * self._frequency_entry_count
+            + _BYTES_PER_FREQUENCY_OR_NUMBER * self._frequency_entry_count
         )
         return (
             _DOCUMENT_OVERHEAD_BYTES * len(self._words_by_doc)
@@ -262,7 +262,7 @@ class TagColumn:
         return self._tags.keys()
 
     def estimate_bytes(self) -> int:
-        records = _TAG_OR_COORDINATE_BYTES * self.record_count
+        records = _BYTES_PER_TAG_OR_COORDINATE * self.record_count
         return (
             _DOCUMENT_OVERHEAD_BYTES * len(self._tags)
             + _DISTINCT_TERM_OVERHEAD_BYTES * len(self.postings)
@@ -396,7 +396,7 @@ class NumericColumn:
         return self.values_by_doc.keys()
 
     def estimate_bytes(self) -> int:
-        return (_DOCUMENT_OVERHEAD_BYTES + _FREQUENCY_OR_NUMBER_BYTES) * len(self.values_by_doc)
+        return (_DOCUMENT_OVERHEAD_BYTES + _BYTES_PER_FREQUENCY_OR_NUMBER) * len(self.values_by_doc)
 
     def parse_hash_value(self, value: bytes) -> Sequence[float]:
         number = parse_float(value)
@@ -442,7 +442,7 @@ class GeoColumn:
         return self.positions.keys()
 
     def estimate_bytes(self) -> int:
-        return (_DOCUMENT_OVERHEAD_BYTES + 2 * _TAG_OR_COORDINATE_BYTES) * len(self.positions)
+        return (_DOCUMENT_OVERHEAD_BYTES + 2 * _BYTES_PER_TAG_OR_COORDINATE) * len(self.positions)
 
     def parse_hash_value(self, value: bytes) -> Sequence[GeoPosition]:
         return (parse_position(value),)

@@ -114,7 +114,7 @@ def delete_cursors(database_scratch: dict[Any, Any], index_name: bytes | None = 
             del cursors[cursor_id]
 
 
-def first_page(cursor: Cursor) -> list[Any]:
+def reply_with_first_page(cursor: Cursor) -> list[Any]:
     """Return the first page, keeping the cursor if rows remain.
 
     Raise Error if that would exceed the limits for cursors.

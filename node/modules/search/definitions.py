@@ -28,14 +28,14 @@ from ....extension.unstable import delete_keys
 from .columns import TagColumn, TextColumn
 from .cursors import cursor_stats, delete_cursors
 from .fanout import (
-    CHANGE_HANDLERS,
-    IDENTITY_POSITION,
-    NAME_POSITION,
-    READ_HANDLERS,
-    SCHEMA_POSITION,
+    DEFINITION_CHANGE_HANDLERS,
+    ID_ARG_POSITION,
+    NAME_ARG_POSITION,
+    SCHEMA_ARG_POSITION,
+    SHARD_READ_HANDLERS,
     ShardBroadcaster,
     all_index_names,
-    broadcast_change,
+    broadcast_definition_change,
     check_permissions,
     definition_version_sort_key,
     local_index_id,
@@ -53,7 +53,7 @@ from .vectors import VectorColumn, load_vector_backend
 
 _UNKNOWN_INDEX_ERROR: Final = "Unknown Index name"
 #: A wildcard that matches the identity of any alias.
-_ANY_ALIAS_ID: Final = b"*"
+_WILDCARD_ALIAS_ID: Final = b"*"
 _MB: Final = 1024 * 1024
 _GC_STAT_NAMES: Final = (
     *(b"bytes_collected", b"total_ms_run", b"total_cycles", b"average_cycle_time_ms"),
@@ -75,7 +75,7 @@ class _IndexSummary(NamedTuple):
     shard_stats: list[Any]
 
 
-def _fetch_summary(
+def _fetch_index_summary(
     name: bytes, missing_error: str = _UNKNOWN_INDEX_ERROR
 ) -> Suspendable[_IndexSummary]:
     shard_results = yield from read_all_shards(b"COUNT", name, missing_error=missing_error)
@@ -84,7 +84,7 @@ def _fetch_summary(
 
 
 @watches()
-def reset_indexes(change: Change) -> None:
+def clear_indexes_for_rebuild(change: Change) -> None:
     """Clear all indexes before the node feeds them every key again."""
     delete_cursors(change.scratch)
     for name, each in change.metadata.items():
@@ -95,7 +95,7 @@ def reset_indexes(change: Change) -> None:
             try:
                 each.built_object = Index(
                     name.removeprefix(INDEX_METADATA_PREFIX),
-                    parse_schema(each.recreate_command[SCHEMA_POSITION:]),
+                    parse_schema(each.recreate_command[SCHEMA_ARG_POSITION:]),
                 )
             except Error as failure:
                 each.built_object = failure  # Reported by the next search; numpy may be missing.
@@ -142,7 +142,7 @@ def ft_create(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     yield from resolve_and_authorize_index(
         ShardBroadcaster(), name
     )  # The index would shadow an alias with this name.
-    if not (yield from broadcast_change(b"CREATE", new_definition_id(), name, *args)):
+    if not (yield from broadcast_definition_change(b"CREATE", new_definition_id(), name, *args)):
         raise Error("Index already exists", "")
     yield from _index_existing_keys(name)
     return OK
@@ -151,14 +151,14 @@ def ft_create(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
 def _index_existing_keys(name: bytes) -> Suspendable[None]:
     """Index existing keys now. In a cluster, each node defers this to its first search."""
     if not is_clustered():
-        yield from require_index(name).finish_indexing()
+        yield from require_index(name).finish_initial_scan()
 
 
 def _delete_all_indexed_keys(args: Sequence[bytes]) -> Suspendable[bool]:
     index = find_index(ArgReader(args).take("EMPTY"))
     if index is None:
         return False
-    yield from index.finish_indexing()
+    yield from index.finish_initial_scan()
     delete_keys([*index.doc_ids_by_key])
     return True
 
@@ -173,7 +173,7 @@ def _drop_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
         return False
     for each, entry in [*metadata().items()]:
         if each.startswith(ALIAS_METADATA_PREFIX) and entry.recreate_command[-1] == name:
-            yield from _delete_alias(entry.recreate_command[IDENTITY_POSITION:SCHEMA_POSITION])
+            yield from _delete_alias(entry.recreate_command[ID_ARG_POSITION:SCHEMA_ARG_POSITION])
     delete_cursors(scratch(), name)
     delete_metadata(INDEX_METADATA_PREFIX + name, (b"_FT.CHANGE", b"DROP", identity, name))
     return True
@@ -182,13 +182,13 @@ def _drop_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
 @command("FT.DROPINDEX index [DD]", "write @dangerous")
 def ft_dropindex(name: bytes, has_documents: bool = False):  # type: ignore[no-untyped-def]
     """Delete an index and, with DD, its keys."""
-    index = yield from _fetch_summary(name)
+    index = yield from _fetch_index_summary(name)
     check_permissions(index.schema.prefixes, writes=has_documents)
     if has_documents:
         # Delete the keys first: once one node has dropped the index, any search propagates the
         # drop.
-        yield from broadcast_change(b"EMPTY", index.name)
-    yield from broadcast_change(b"DROP", index.index_id, index.name)
+        yield from broadcast_definition_change(b"EMPTY", index.name)
+    yield from broadcast_definition_change(b"DROP", index.index_id, index.name)
     return OK
 
 
@@ -233,9 +233,9 @@ def ft_alter(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     if not (reader.accept(b"SCHEMA") and reader.accept(b"ADD")):
         raise Error("ALTER must be followed by SCHEMA ADD", "")
     added = [*reader.take_remaining()]
-    index = yield from _fetch_summary(name)
+    index = yield from _fetch_index_summary(name)
     with_parsed_fields(index.schema, ArgReader(added))
-    if not (yield from broadcast_change(b"ALTER", name, *added)):
+    if not (yield from broadcast_definition_change(b"ALTER", name, *added)):
         raise Error(_UNKNOWN_INDEX_ERROR, "")
     yield from _index_existing_keys(name)
     return OK
@@ -250,10 +250,10 @@ def _set_alias(args: Sequence[bytes]) -> Suspendable[bool]:
     identity, alias, name = (reader.take("ALIAS") for _ in range(3))
     old = metadata().get(ALIAS_METADATA_PREFIX + alias)
     if identity in local_tombstones() or (
-        old is not None and old.recreate_command[IDENTITY_POSITION] == identity
+        old is not None and old.recreate_command[ID_ARG_POSITION] == identity
     ):
         return False
-    yield from _delete_alias((_ANY_ALIAS_ID, alias))
+    yield from _delete_alias((_WILDCARD_ALIAS_ID, alias))
     set_metadata(
         ALIAS_METADATA_PREFIX + alias, (b"_FT.CHANGE", b"ALIAS", identity, alias, name), None
     )
@@ -264,10 +264,10 @@ def _delete_alias(args: Sequence[bytes]) -> Suspendable[bool]:
     reader = ArgReader(args)
     identity, alias = reader.take("UNALIAS"), reader.take("UNALIAS")
     old = metadata().get(ALIAS_METADATA_PREFIX + alias)
-    if old is None or identity not in (_ANY_ALIAS_ID, old.recreate_command[IDENTITY_POSITION]):
+    if old is None or identity not in (_WILDCARD_ALIAS_ID, old.recreate_command[ID_ARG_POSITION]):
         return False
     if is_clustered():
-        yield from record_tombstones(old.recreate_command[IDENTITY_POSITION:NAME_POSITION])
+        yield from record_tombstones(old.recreate_command[ID_ARG_POSITION:NAME_ARG_POSITION])
     delete_metadata(ALIAS_METADATA_PREFIX + alias, (b"_FT.CHANGE", b"UNALIAS", identity, alias))
     return True
 
@@ -285,10 +285,10 @@ def ft_aliasadd(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
 def ft_aliasupdate(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Add an alias for an index, or move an existing alias to it."""
     old = yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
-    index = yield from _fetch_summary(name, "{}: no such index")
-    if old is not None and old[NAME_POSITION] == alias:
+    index = yield from _fetch_index_summary(name, "{}: no such index")
+    if old is not None and old[NAME_ARG_POSITION] == alias:
         raise Error("Alias conflicts with an existing index name", "")
-    yield from broadcast_change(b"ALIAS", new_definition_id(), alias, index.name)
+    yield from broadcast_definition_change(b"ALIAS", new_definition_id(), alias, index.name)
     return OK
 
 
@@ -296,12 +296,12 @@ def ft_aliasupdate(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
 def ft_aliasdel(alias: bytes):  # type: ignore[no-untyped-def]
     """Delete an alias of an index."""
     yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
-    if not (yield from broadcast_change(b"UNALIAS", _ANY_ALIAS_ID, alias)):
+    if not (yield from broadcast_definition_change(b"UNALIAS", _WILDCARD_ALIAS_ID, alias)):
         raise Error("Alias does not exist", "")
     return OK
 
 
-CHANGE_HANDLERS.update(
+DEFINITION_CHANGE_HANDLERS.update(
     {
         b"CREATE": _create_local_index,
         b"EMPTY": _delete_all_indexed_keys,
@@ -339,16 +339,16 @@ def _collect_shard_stats(index: Index, args: Sequence[bytes]) -> Suspendable[lis
         "table_bytes": index.bytes_excluding_columns,
     }
     pairs: list[list[Any]] = [[name.encode(), number] for name, number in stats.items()]
-    if index.failure_count:
+    if index.indexing_failure_count:
         pairs.append([_LAST_ERROR_STAT_NAME, [index.last_error, index.last_error_key]])
     entry = metadata().get(INDEX_METADATA_PREFIX + index.name)
-    return [[] if entry is None else [*entry.recreate_command[IDENTITY_POSITION:]], pairs]
+    return [[] if entry is None else [*entry.recreate_command[ID_ARG_POSITION:]], pairs]
 
 
-READ_HANDLERS[b"COUNT"] = _collect_shard_stats
+SHARD_READ_HANDLERS[b"COUNT"] = _collect_shard_stats
 
 
-def _keys_as_simple_strings(parts: Mapping[bytes, Any]) -> dict[Status, Any]:
+def _with_simple_string_map_keys(parts: Mapping[bytes, Any]) -> dict[Status, Any]:
     return {Status(name): value for name, value in parts.items()}
 
 
@@ -389,8 +389,8 @@ def _merge_shard_stats(shards: Sequence[Any]) -> Mapping[bytes, Any]:
         b"indexing": 0,
         b"percent_indexed": 1.0,
         b"number_of_uses": total["queries"] // len(shards),
-        b"gc_stats": _keys_as_simple_strings(dict.fromkeys(_GC_STAT_NAMES, 0)),
-        b"cursor_stats": _keys_as_simple_strings(
+        b"gc_stats": _with_simple_string_map_keys(dict.fromkeys(_GC_STAT_NAMES, 0)),
+        b"cursor_stats": _with_simple_string_map_keys(
             {
                 # A cursor's rows are all computed up front, so it is always idle.
                 b"global_idle": total["all_cursors"],
@@ -401,7 +401,7 @@ def _merge_shard_stats(shards: Sequence[Any]) -> Mapping[bytes, Any]:
         ),
         b"geoshapes_sz_mb": 0.0,
         b"cleaning": 0,
-        b"Index Errors": _keys_as_simple_strings(
+        b"Index Errors": _with_simple_string_map_keys(
             {
                 b"indexing failures": total["failures"],
                 b"last indexing error": Status(error),
@@ -414,7 +414,7 @@ def _merge_shard_stats(shards: Sequence[Any]) -> Mapping[bytes, Any]:
 @command("FT.INFO index", "readonly -@read")
 def ft_info(name: bytes):  # type: ignore[no-untyped-def]
     """Return an index's definition, size and memory usage."""
-    _, name, schema, stats = yield from _fetch_summary(name)
+    _, name, schema, stats = yield from _fetch_index_summary(name)
     definition = {
         Status(b"key_type"): Status(schema.document_type),
         Status(b"prefixes"): [*map(Status, schema.prefixes)],
@@ -425,7 +425,7 @@ def ft_info(name: bytes):  # type: ignore[no-untyped-def]
         Status(b"index_options"): [],
         Status(b"index_definition"): definition,
         Status(b"attributes"): [_describe_field(field) for field in schema.fields],
-        **_keys_as_simple_strings(_merge_shard_stats(stats)),
+        **_with_simple_string_map_keys(_merge_shard_stats(stats)),
     }
     if schema.has_custom_stop_words:
         reply[Status(b"stopwords_list")] = sorted(schema.stop_words)
@@ -439,7 +439,7 @@ def _list_shard_tags(index: Index, args: Sequence[bytes]) -> Suspendable[list[by
     return (yield from map_in_batches([*column.postings], encode_lossless))
 
 
-READ_HANDLERS[b"TAGS"] = _list_shard_tags
+SHARD_READ_HANDLERS[b"TAGS"] = _list_shard_tags
 
 
 @command("FT.TAGVALS index field", "readonly @dangerous")
@@ -478,7 +478,7 @@ def _describe_field(field: Field) -> Any:
     flags = [Status(flag) for flag, has in _field_flags(field).items() if has]
     if resp_version() < 3:
         return [item for name, value in pairs.items() for item in (Status(name), value)] + flags
-    return {**_keys_as_simple_strings(pairs), Status(b"flags"): flags}
+    return {**_with_simple_string_map_keys(pairs), Status(b"flags"): flags}
 
 
 def _field_flags(field: Field) -> Mapping[bytes, bool]:

@@ -12,7 +12,7 @@ from .syntax import QueryParser, with_slop
 from .vector_queries import VectorQuery
 
 #: The number of top results that can disappear during a query before a full sort is needed.
-_EXTRA_TOP_RESULTS: Final = 100
+_TOP_RESULTS_OVERFETCH_COUNT: Final = 100
 
 
 class _InKeysFilter(QueryNode):
@@ -33,7 +33,7 @@ class _InKeysFilter(QueryNode):
 
 def parse_query(index: Index, request: SearchRequest) -> QueryNode:
     """Parse a request's query and combine it with its filters. Raise Error if invalid."""
-    root = QueryParser(request.query, request.parameters, index.schema.stop_words).parse()
+    root = QueryParser(request.query, request.query_params_by_name, index.schema.stop_words).parse()
     root = with_slop(root, request.slop, is_in_order=request.is_in_order)
     filters = request.filters + ([] if request.inkeys is None else [_InKeysFilter(request.inkeys)])
     if not filters:
@@ -50,7 +50,7 @@ class QueryExecution:
     """The execution of a single query."""
 
     def __init__(self, index: Index, request: SearchRequest, root: QueryNode | None = None) -> None:
-        self.index, self.root = index, root or parse_query(index, request)
+        self.index, self.root_node = index, root or parse_query(index, request)
         self.search_context = SearchContext(
             index, request.uses_stemming, request.infields, request.scorer
         )
@@ -60,8 +60,8 @@ class QueryExecution:
     def knn_clause(self) -> VectorQuery | None:
         """The query's trailing KNN clause, if any."""
         return (
-            self.root
-            if isinstance(self.root, VectorQuery) and self.root.knn_k is not None
+            self.root_node
+            if isinstance(self.root_node, VectorQuery) and self.root_node.knn_k is not None
             else None
         )
 
@@ -81,11 +81,11 @@ class QueryExecution:
             seen.update(live_ids)
             on_batch(live_ids)
 
-        yield from self.root.precompute_matches(search)
-        version = index.version
-        yield from run_in_batches(sorted(self.root.match(search)), visit)
-        if index.version != version:
-            found = self.root.match(search)
+        yield from self.root_node.precompute_matches(search)
+        version = index.change_count
+        yield from run_in_batches(sorted(self.root_node.match(search)), visit)
+        if index.change_count != version:
+            found = self.root_node.match(search)
             visit(sorted(found - seen))
             seen &= {*found}
         index.query_stats.add(monotonic_ns() - started_ns)
@@ -94,7 +94,7 @@ class QueryExecution:
     def scores_of(self, doc_ids: Sequence[int]) -> dict[int, float]:
         """Return the relevance scores of these documents."""
         scores = dict.fromkeys(doc_ids, 0.0)
-        scores.update(self.root.score_documents(self.search_context, {*doc_ids}))
+        scores.update(self.root_node.score_documents(self.search_context, {*doc_ids}))
         finish, factor = (
             self.search_context.scorer.transform_total_score,
             self.index.schema.default_score,
@@ -113,7 +113,7 @@ class QueryExecution:
         """
         values: dict[int, Any] = {}
         top_candidates: list[int] = []
-        keys = self.index.keys
+        keys = self.index.keys_by_doc_id
         tie_breaker: Callable[[int], Any] = (lambda n: keys.get(n, b"")) if is_clustered() else int
 
         def ordered(doc_ids: Iterable[int]) -> list[int]:
@@ -125,13 +125,15 @@ class QueryExecution:
             if count:
                 values.update(zip(doc_ids, order(doc_ids), strict=True))
                 top_candidates.extend(doc_ids)
-            if len(top_candidates) > 2 * (count + _EXTRA_TOP_RESULTS):
-                top_candidates[:] = ordered(top_candidates)[: count + _EXTRA_TOP_RESULTS]
+            if len(top_candidates) > 2 * (count + _TOP_RESULTS_OVERFETCH_COUNT):
+                top_candidates[:] = ordered(top_candidates)[: count + _TOP_RESULTS_OVERFETCH_COUNT]
 
         found = yield from self.find_matching_doc_ids(on_batch)
         remaining = [*filter(found.__contains__, top_candidates)]
         chosen = ordered(
-            found if len(top_candidates) - len(remaining) > _EXTRA_TOP_RESULTS else remaining
+            found
+            if len(top_candidates) - len(remaining) > _TOP_RESULTS_OVERFETCH_COUNT
+            else remaining
         )
         return len(found), [(doc_id, values[doc_id]) for doc_id in chosen[:count]]
 

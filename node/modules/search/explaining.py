@@ -6,7 +6,7 @@ from typing import Any, Final
 from ....extension import Error, Status, command, monotonic_ns, resp_version
 from .aggregating import parse_aggregate_request, run_pipeline_and_reply
 from .execution import QueryExecution
-from .fanout import READ_HANDLERS, read_all_shards, search_all_shards
+from .fanout import SHARD_READ_HANDLERS, read_all_shards, search_all_shards
 from .index import Index
 from .pacing import Suspendable
 from .query_nodes import QueryNode, SearchContext
@@ -21,10 +21,10 @@ _NS_PER_MS: Final = 1e6
 def _explain_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list[bytes]]:
     yield from ()
     finder = QueryExecution(index, parse_search_request(args))
-    return [*map(encode_lossless, finder.root.explain(finder.search_context))]
+    return [*map(encode_lossless, finder.root_node.explain(finder.search_context))]
 
 
-READ_HANDLERS[b"EXPLAIN"] = _explain_on_shard
+SHARD_READ_HANDLERS[b"EXPLAIN"] = _explain_on_shard
 
 
 @command("FT.EXPLAIN index query [DIALECT dialect:integer]", "readonly -@read")
@@ -65,15 +65,15 @@ def _profile_on_shard(index: Index, arguments: Sequence[bytes]) -> Suspendable[l
         else parse_aggregate_request(query_args).request
     )
     finder = QueryExecution(index, request)
-    yield from finder.root.precompute_matches(finder.search_context)
-    parts = _profile_query_node(finder.root, finder.search_context)
+    yield from finder.root_node.precompute_matches(finder.search_context)
+    parts = _profile_query_node(finder.root_node, finder.search_context)
     started_ns = monotonic_ns()
-    answer = yield from READ_HANDLERS[query_type](index, query_args)
+    answer = yield from SHARD_READ_HANDLERS[query_type](index, query_args)
     elapsed_ms = (monotonic_ns() - started_ns) / _NS_PER_MS
     return [answer, {"Total profile time": elapsed_ms, "Iterators profile": parts}]
 
 
-READ_HANDLERS[b"PROFILE"] = _profile_on_shard
+SHARD_READ_HANDLERS[b"PROFILE"] = _profile_on_shard
 
 
 def _profile_query_node(node: QueryNode, search: SearchContext) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from .tokenizing import decode_lossless, unescape
 Row = Mapping[bytes, RowValue]
 Expression = Callable[[Row], RowValue]
 
-_TOKEN: Final = re.compile(
+_TOKEN_PATTERN: Final = re.compile(
     r"""\s*(?:
     (?P<number>\d+\.?\d*(?:[eE][+-]?\d+)?|\.\d+)
     |@(?P<field>(?:\\.|\w)+)
@@ -23,7 +23,7 @@ _TOKEN: Final = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_DEPTH_MAX: Final = 50
+_NESTING_DEPTH_MAX: Final = 50
 #: Limits recursion: `1+2+3` is evaluated as `(1+2)+3`, with a nested call per operator.
 _OPERATORS_MAX: Final = 300
 #: The number of bytes that a function processes per budget step.
@@ -97,7 +97,7 @@ class _ExpressionParser:
         )
 
     def _peek(self) -> re.Match[str] | None:
-        return _TOKEN.match(self._text, self._position)
+        return _TOKEN_PATTERN.match(self._text, self._position)
 
     def _accept(self, symbol: str) -> bool:
         found = self._peek()
@@ -133,7 +133,7 @@ class _ExpressionParser:
         self._depth += 1
         self.operand_count += 1
         budget().spend(_OPERAND_PARSE_BUDGET_STEPS)
-        if self._depth > _DEPTH_MAX:
+        if self._depth > _NESTING_DEPTH_MAX:
             raise Error("the expression is nested too deeply")
         try:
             return self._parse_value()

@@ -34,13 +34,13 @@ from .schema import parse_schema
 from .tokenizing import decode_for_display
 
 #: Handlers for one node's part of a request.
-ReadHandler = Callable[[Index, Sequence[bytes]], Suspendable[Any]]
-ChangeHandler = Callable[[Sequence[bytes]], Suspendable[bool]]
+ShardReadHandler = Callable[[Index, Sequence[bytes]], Suspendable[Any]]
+DefinitionChangeHandler = Callable[[Sequence[bytes]], Suspendable[bool]]
 
 #: The number of attempts to make while slots are migrating or definitions are propagating.
 _FANOUT_ATTEMPTS_MAX: Final = 5
 _NO_SUCH_INDEX_ERROR: Final = "{}: no such index"
-#: Verbs that other nodes can send in addition to those in `READ_HANDLERS`.
+#: Verbs that other nodes can send in addition to those in `SHARD_READ_HANDLERS`.
 _DEFINITION_SUBCOMMAND: Final = b"DEFINITION"
 _INDEX_NAMES_SUBCOMMAND: Final = b"NAMES"
 _DROPPED_IDS_SUBCOMMAND: Final = b"DROPPED"
@@ -48,10 +48,10 @@ _DROPPED_IDS_SUBCOMMAND: Final = b"DROPPED"
 _TOMBSTONES_METADATA_KEY: Final = b"ft.dropped"
 _TOMBSTONES_MAX: Final = 1000
 #: Argument positions in the `_FT.CHANGE` command that creates an index or alias.
-_VERB_POSITION, IDENTITY_POSITION, NAME_POSITION, SCHEMA_POSITION = 1, 2, 3, 4
+_SUBCOMMAND_ARG_POSITION, ID_ARG_POSITION, NAME_ARG_POSITION, SCHEMA_ARG_POSITION = 1, 2, 3, 4
 
-READ_HANDLERS: Final[dict[bytes, ReadHandler]] = {}
-CHANGE_HANDLERS: Final[dict[bytes, ChangeHandler]] = {}
+SHARD_READ_HANDLERS: Final[dict[bytes, ShardReadHandler]] = {}
+DEFINITION_CHANGE_HANDLERS: Final[dict[bytes, DefinitionChangeHandler]] = {}
 
 
 class _ShardResult(NamedTuple):
@@ -108,7 +108,7 @@ def resolve_and_authorize_index(
     commands = yield from _reconcile_definition(shards, name)
     if not commands:
         return None
-    check_permissions(parse_schema(commands[0][SCHEMA_POSITION:]).prefixes)
+    check_permissions(parse_schema(commands[0][SCHEMA_ARG_POSITION:]).prefixes)
     return commands[0]
 
 
@@ -121,10 +121,10 @@ def _run_local_read_handler(
     for.
     """
     while (index := find_index(name)) is not None and local_index_id(index.name) == identity:
-        yield from index.finish_indexing()
+        yield from index.finish_initial_scan()
         slot_count = own_slot_count()
         answer = yield from index.run_query_keeping_up_to_date(
-            READ_HANDLERS[subcommand](index, args)
+            SHARD_READ_HANDLERS[subcommand](index, args)
         )
         # The index may have been dropped or replaced in the meantime.
         if find_index(name) is index:
@@ -149,7 +149,7 @@ def ft_internal_read(verb: bytes, name: bytes, *args: bytes):  # type: ignore[no
         ]
     if verb == _DROPPED_IDS_SUBCOMMAND:
         return sorted({name, *args}.intersection(local_tombstones()))
-    if verb not in READ_HANDLERS or not args:
+    if verb not in SHARD_READ_HANDLERS or not args:
         raise Error("this command is only for internal use between nodes")
     return (yield from _run_local_read_handler(verb, name, *args))
 
@@ -158,15 +158,15 @@ def ft_internal_read(verb: bytes, name: bytes, *args: bytes):  # type: ignore[no
 def ft_internal_change(verb: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Change only this node's indexes, on behalf of another node."""
     require_access_to_all_keys(writes=True)
-    if verb not in CHANGE_HANDLERS:
+    if verb not in DEFINITION_CHANGE_HANDLERS:
         raise Error("this command is only for internal use between nodes")
-    return (yield from CHANGE_HANDLERS[verb](args))
+    return (yield from DEFINITION_CHANGE_HANDLERS[verb](args))
 
 
-def broadcast_change(subcommand: bytes, *args: bytes) -> Suspendable[bool]:
+def broadcast_definition_change(subcommand: bytes, *args: bytes) -> Suspendable[bool]:
     """Apply a change on all nodes and return whether it had an effect on any."""
     if not is_clustered():
-        return (yield from CHANGE_HANDLERS[subcommand](args))
+        return (yield from DEFINITION_CHANGE_HANDLERS[subcommand](args))
     return any((yield call_all_shards("_FT.CHANGE", subcommand, *args)))
 
 
@@ -185,7 +185,9 @@ def local_index_id(name: bytes) -> bytes | None:
     """Return the identity of the named index, or None if this node doesn't have it."""
     entry = metadata().get(INDEX_METADATA_PREFIX + name)
     return (
-        None if entry is None else b"".join(entry.recreate_command[IDENTITY_POSITION:NAME_POSITION])
+        None
+        if entry is None
+        else b"".join(entry.recreate_command[ID_ARG_POSITION:NAME_ARG_POSITION])
     )
 
 
@@ -211,7 +213,7 @@ def record_tombstones(identities: Sequence[bytes]) -> Suspendable[bool]:
     return True
 
 
-CHANGE_HANDLERS[_DROPPED_IDS_SUBCOMMAND] = record_tombstones
+DEFINITION_CHANGE_HANDLERS[_DROPPED_IDS_SUBCOMMAND] = record_tombstones
 
 
 def _find_dropped_definition_ids(
@@ -240,15 +242,15 @@ def all_index_names() -> Suspendable[list[bytes]]:
     ]
     if is_clustered():
         answers = yield call_all_shards("_FT.READ", _INDEX_NAMES_SUBCOMMAND, "*")
-        found = {each[IDENTITY_POSITION]: each for answer in answers for each in answer}
+        found = {each[ID_ARG_POSITION]: each for answer in answers for each in answer}
         dropped = yield from _find_dropped_definition_ids(ShardBroadcaster(), found)
         definitions = [each for identity, each in found.items() if identity not in dropped]
     usable = (
         each
         for each in definitions
-        if _can_access_prefixes(parse_schema(each[SCHEMA_POSITION:]).prefixes)
+        if _can_access_prefixes(parse_schema(each[SCHEMA_ARG_POSITION:]).prefixes)
     )
-    return [*dict.fromkeys(each[NAME_POSITION] for each in usable)]
+    return [*dict.fromkeys(each[NAME_ARG_POSITION] for each in usable)]
 
 
 def definition_version_sort_key(command: Sequence[bytes]) -> tuple[int, Sequence[bytes]]:
@@ -280,28 +282,30 @@ def _reconcile_definition(
     commands = sorted(
         (each for some in found for each in some or ()), key=definition_version_sort_key
     )
-    definitions = {each[IDENTITY_POSITION]: each for each in commands}
+    definitions = {each[ID_ARG_POSITION]: each for each in commands}
     dropped = yield from _find_dropped_definition_ids(shards, definitions)
     live_definitions = [definitions[identity] for identity in sorted(definitions.keys() - dropped)]
     # If it was created concurrently, the latest one wins. An index shadows an alias.
-    named = [each for each in live_definitions if each[NAME_POSITION] == name]
-    winners = sorted(named, key=lambda each: each[_VERB_POSITION] == b"CREATE")[-1:]
+    named = [each for each in live_definitions if each[NAME_ARG_POSITION] == name]
+    winners = sorted(named, key=lambda each: each[_SUBCOMMAND_ARG_POSITION] == b"CREATE")[-1:]
     losers = [
         each
         for each in named
-        if each[_VERB_POSITION] == winners[0][_VERB_POSITION] and each is not winners[0]
+        if each[_SUBCOMMAND_ARG_POSITION] == winners[0][_SUBCOMMAND_ARG_POSITION]
+        and each is not winners[0]
     ]
-    if winners and winners[0][_VERB_POSITION] == b"ALIAS":
+    if winners and winners[0][_SUBCOMMAND_ARG_POSITION] == b"ALIAS":
         targets = [
             each
             for each in live_definitions
-            if each[_VERB_POSITION] == b"CREATE" and each[NAME_POSITION] == winners[0][-1]
+            if each[_SUBCOMMAND_ARG_POSITION] == b"CREATE"
+            and each[NAME_ARG_POSITION] == winners[0][-1]
         ]
         winners = [targets[-1], *winners] if targets else []
     for each in [*(definitions[identity] for identity in sorted(dropped)), *losers]:
-        verb = "DROP" if each[_VERB_POSITION] == b"CREATE" else "UNALIAS"
+        verb = "DROP" if each[_SUBCOMMAND_ARG_POSITION] == b"CREATE" else "UNALIAS"
         yield from shards.broadcast(
-            "_FT.CHANGE", verb, each[IDENTITY_POSITION], each[NAME_POSITION]
+            "_FT.CHANGE", verb, each[ID_ARG_POSITION], each[NAME_ARG_POSITION]
         )
     for args in winners:
         yield from shards.broadcast(*args)
@@ -321,7 +325,7 @@ def _query_shards(
         definition = yield from resolve_and_authorize_index(shards, name, trust_local=not attempt)
         if definition is None:
             return []
-        request = (subcommand, name, definition[IDENTITY_POSITION], *args)
+        request = (subcommand, name, definition[ID_ARG_POSITION], *args)
         if is_clustered():
             answers = yield from shards.broadcast(b"_FT.READ", *request)
         else:
@@ -332,7 +336,7 @@ def _query_shards(
     return results
 
 
-def _read_with_slot_coverage(
+def _read_until_all_slots_covered(
     shards: ShardBroadcaster,
     subcommand: bytes,
     name: bytes,
@@ -365,7 +369,7 @@ def read_all_shards(
     subcommand: bytes, name: bytes, *args: bytes, missing_error: str = _NO_SUCH_INDEX_ERROR
 ) -> Suspendable[list[Any]]:
     """Return every node's result. Raise Error if any fails or none has the index."""
-    return _read_with_slot_coverage(ShardBroadcaster(), subcommand, name, args, missing_error)
+    return _read_until_all_slots_covered(ShardBroadcaster(), subcommand, name, args, missing_error)
 
 
 def search_all_shards(
@@ -376,7 +380,7 @@ def search_all_shards(
     Parts may be missing if `search-partial-results` is enabled.
     """
     shards = ShardBroadcaster(allow_partial=config_get("search-partial-results"))
-    answers = yield from _read_with_slot_coverage(
+    answers = yield from _read_until_all_slots_covered(
         shards, subcommand, name, args, _NO_SUCH_INDEX_ERROR
     )
     return answers, [

@@ -9,7 +9,7 @@ from attrs import define, evolve
 from ....extension import Error, command, monotonic_ns, parse_float
 from .aggregating import KEY_FIELD_NAME, SCORE_FIELD_NAME, format_row, make_row_reader
 from .execution import QueryExecution, parse_query, sort_with_none_last
-from .fanout import READ_HANDLERS, search_all_shards
+from .fanout import SHARD_READ_HANDLERS, search_all_shards
 from .index import Index
 from .pacing import Suspendable, map_in_batches
 from .pipeline import Pipeline, Row
@@ -24,11 +24,11 @@ _COMBINE_WINDOW_MAX: Final = 1_000_000
 _SCORE_ALIAS_OPTION: Final = b"YIELD_SCORE_AS"
 _DISTANCE_FIELD_NAME: Final = b"__vector_distance"
 #: Methods with their parameters and defaults. A default of 0 marks a performance-only option.
-_VECTOR_METHODS: Final[Mapping[bytes, Mapping[bytes, float | None]]] = {
+_VECTOR_SEARCH_METHOD_DEFAULTS: Final[Mapping[bytes, Mapping[bytes, float | None]]] = {
     b"KNN": {b"K": None, b"EF_RUNTIME": 0, b"SHARD_K_RATIO": 0},
     b"RANGE": {b"RADIUS": None, b"EPSILON": 0},
 }
-_COMBINE_METHODS: Final[Mapping[bytes, Mapping[bytes, float | None]]] = {
+_COMBINE_METHOD_DEFAULTS: Final[Mapping[bytes, Mapping[bytes, float | None]]] = {
     b"RRF": {b"CONSTANT": 60, b"WINDOW": 20},
     b"LINEAR": {b"ALPHA": 0.3, b"BETA": 0.7, b"WINDOW": 20},
 }
@@ -44,21 +44,21 @@ class HybridRequest:
     #: The query that pre-filters the vector search.
     vector_prefilter: bytes
     #: The parameters of the vector method and the combination method.
-    method_parameters: Mapping[bytes, float]
+    vector_and_combine_parameters: Mapping[bytes, float]
     #: The output names of the text score, the vector score and the combined score.
     score_aliases: Sequence[bytes | None]
 
     @property
     def text_and_vector_limits(self) -> tuple[int, int]:
         """The number of results taken from the text search and from the vector search."""
-        window = int(min(self.method_parameters[b"WINDOW"], _COMBINE_WINDOW_MAX))
-        return window, int(min(window, self.method_parameters.get(b"K", inf)))
+        window = int(min(self.vector_and_combine_parameters[b"WINDOW"], _COMBINE_WINDOW_MAX))
+        return window, int(min(window, self.vector_and_combine_parameters.get(b"K", inf)))
 
     def combined_score_contribution(self, list_index: int, rank: int, score: float) -> float:
         """Return what a document's rank or score in one list adds to its combined score."""
-        if b"CONSTANT" in self.method_parameters:
-            return 1 / (self.method_parameters[b"CONSTANT"] + rank + 1)
-        return self.method_parameters[(b"ALPHA", b"BETA")[list_index]] * score
+        if b"CONSTANT" in self.vector_and_combine_parameters:
+            return 1 / (self.vector_and_combine_parameters[b"CONSTANT"] + rank + 1)
+        return self.vector_and_combine_parameters[(b"ALPHA", b"BETA")[list_index]] * score
 
 
 def _parse_method_clause(
@@ -102,7 +102,7 @@ def parse_hybrid_request(arguments: Sequence[bytes]) -> HybridRequest:
     if not args.accept(b"VSIM"):
         raise Error("VSIM keyword is required", "")
     field, vector = args.take("VSIM").removeprefix(b"@"), args.take("VSIM")
-    vector_parameters, vector_name = _parse_method_clause(args, _VECTOR_METHODS)
+    vector_parameters, vector_name = _parse_method_clause(args, _VECTOR_SEARCH_METHOD_DEFAULTS)
     query = b"*"
     if args.accept(b"FILTER"):
         # With an argument count, the query may be followed by performance-only options.
@@ -113,7 +113,9 @@ def parse_hybrid_request(arguments: Sequence[bytes]) -> HybridRequest:
         )
     vector_name = _parse_score_alias(args) or vector_name
     parameters, name = (
-        _parse_method_clause(args, _COMBINE_METHODS) if args.accept(b"COMBINE") else ({}, None)
+        _parse_method_clause(args, _COMBINE_METHOD_DEFAULTS)
+        if args.accept(b"COMBINE")
+        else ({}, None)
     )
     name = _parse_score_alias(args) or name
     while args:
@@ -144,14 +146,20 @@ def _hybrid_search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[
         raise Error("Vector expressions are not allowed in FT.HYBRID SEARCH", "")
     chosen = yield from text.top_matches_by_score(text_count)
     read = make_row_reader(text.search_context, hybrid.pipeline)
-    text_rows = [[index.keys[doc_id], -score, read(doc_id), score] for doc_id, score in chosen]
+    text_rows = [
+        [index.keys_by_doc_id[doc_id], -score, read(doc_id), score] for doc_id, score in chosen
+    ]
 
     parameter = decode_lossless(hybrid.query_vector)
-    if parameter.startswith("$") and parameter[1:] not in request.parameters:
+    if parameter.startswith("$") and parameter[1:] not in request.query_params_by_name:
         raise Error(f"No such parameter `{decode_for_display(hybrid.query_vector[1:])}`", "")
-    vector = request.parameters[parameter[1:]] if parameter.startswith("$") else hybrid.query_vector
+    vector = (
+        request.query_params_by_name[parameter[1:]]
+        if parameter.startswith("$")
+        else hybrid.query_vector
+    )
     prefilter = parse_query(index, evolve(request, query=hybrid.vector_prefilter))
-    radius = hybrid.method_parameters.get(b"RADIUS", inf)
+    radius = hybrid.vector_and_combine_parameters.get(b"RADIUS", inf)
     vector_query = VectorQuery(
         hybrid.vector_field,
         vector,
@@ -166,14 +174,14 @@ def _hybrid_search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[
     distances = finder.search_context.vector_distances_by_alias.pop(_DISTANCE_FIELD_NAME)
     read = make_row_reader(finder.search_context, hybrid.pipeline)
     vector_rows = [
-        [index.keys[doc_id], distance, read(doc_id), _distance_to_score(metric, distance)]
+        [index.keys_by_doc_id[doc_id], distance, read(doc_id), _distance_to_score(metric, distance)]
         for doc_id, distance in distances.items()
         if doc_id in found
     ]
     return [[0, text_count, text_rows], [0, vector_count, vector_rows]]
 
 
-READ_HANDLERS[b"HYBRID"] = _hybrid_search_on_shard
+SHARD_READ_HANDLERS[b"HYBRID"] = _hybrid_search_on_shard
 
 
 def _merge_rankings(hybrid: HybridRequest, shard_results: Sequence[Any]) -> list[Row]:
@@ -205,7 +213,7 @@ def _merge_rankings(hybrid: HybridRequest, shard_results: Sequence[Any]) -> list
             row[name or SCORE_FIELD_NAME] = scores[key]
         row.update(
             (each, scores[key])
-            for each, path in plan.loaded_fields.items()
+            for each, path in plan.load_paths_by_field.items()
             if path == SCORE_FIELD_NAME
         )
     return [

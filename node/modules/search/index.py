@@ -52,11 +52,11 @@ class OperationStats:
     """The count and total duration of an operation."""
 
     count: int = 0
-    nanoseconds: int = 0
+    total_duration_ns: int = 0
 
     def add(self, nanoseconds: int, count: int = 1) -> None:
         self.count += count
-        self.nanoseconds += nanoseconds
+        self.total_duration_ns += nanoseconds
 
 
 class Index:
@@ -75,9 +75,9 @@ class Index:
             if schema.document_type == b"JSON"
         }
         #: Existing keys that haven't been indexed yet, in reverse order.
-        self._unindexed_keys: list[bytes] = []
+        self._keys_awaiting_initial_scan: list[bytes] = []
         #: Document numbers are never reused. The version increases with every change.
-        self.last_doc_id = self.version = self.failure_count = 0
+        self.last_doc_id = self.change_count = self.indexing_failure_count = 0
         #: The reason and the key of the most recent failure.
         self.last_error = self.last_error_key = b""
         self._next_warning_ns = 0
@@ -91,12 +91,12 @@ class Index:
     def clear(self) -> None:
         """Remove all documents."""
         self.doc_ids_by_key: dict[bytes, int] = {}
-        self.keys: dict[int, bytes] = {}
+        self.keys_by_doc_id: dict[int, bytes] = {}
         #: The number of words in each document.
         self.doc_word_counts: dict[int, int] = {}
         self.total_word_count = 0
-        self.version += 1
-        self._unindexed_keys.clear()
+        self.change_count += 1
+        self._keys_awaiting_initial_scan.clear()
         self._pending_changes: dict[bytes, Any] = {}
         self._batch_size = 0
         #: The keys of documents that exceeded their budget, and the smallest such budget.
@@ -126,8 +126,8 @@ class Index:
         started_ns = limits.timer()
         with index_update_budget(limits):
             try:
-                self._remove(pending)
-                self._add(pending)
+                self._remove_documents(pending)
+                self._add_documents(pending)
             except BaseException:
                 self._reindex_all()
                 raise
@@ -139,34 +139,34 @@ class Index:
         self._batch_size = min(
             _PENDING_CHANGES_MAX,
             len(pending) * _BATCH_TIME_LIMIT_NS // elapsed_ns,
-            len(self.keys) // 16,
+            len(self.keys_by_doc_id) // 16,
         )
 
     def _reindex_all(self) -> None:
         """Reindex all keys after an interrupted update, which may leave columns inconsistent."""
         keys = [
-            *self._unindexed_keys,
+            *self._keys_awaiting_initial_scan,
             *self._over_budget_keys,
             *reversed(self._pending_changes),
             *reversed(self.doc_ids_by_key),
         ]
         self.clear()
-        self._unindexed_keys += dict.fromkeys(keys)
+        self._keys_awaiting_initial_scan += dict.fromkeys(keys)
 
-    def _remove(self, keys: Collection[bytes]) -> None:
+    def _remove_documents(self, keys: Collection[bytes]) -> None:
         for key in keys if self._over_budget_keys else ():
             self._over_budget_keys.pop(key, None)
         doc_ids = [*map(self.doc_ids_by_key.pop, [*filter(self.doc_ids_by_key.__contains__, keys)])]
         if not doc_ids:
             return
-        self.version += 1
+        self.change_count += 1
         for doc_id in doc_ids:
-            del self.keys[doc_id]
+            del self.keys_by_doc_id[doc_id]
         self.total_word_count -= sum(map(self.doc_word_counts.pop, doc_ids))
         for column in self.columns.values():
             column.remove(doc_ids)
 
-    def _add(self, values: Mapping[bytes, Any]) -> None:
+    def _add_documents(self, values: Mapping[bytes, Any]) -> None:
         """Index the values that are documents, one column at a time to reduce call overhead."""
         documents: dict[bytes, Any]
         if self.schema.document_type == b"JSON":
@@ -184,16 +184,16 @@ class Index:
         except Exception as failure:
             for key in documents:
                 if len(documents) == 1:
-                    self._record_failure(key, failure)
+                    self._record_indexing_failure(key, failure)
                 else:
                     # Retry each with its own budget, so that the rest of the batch can't affect it.
-                    self._add({key: values[key]})
+                    self._add_documents({key: values[key]})
             return
         doc_ids = [*range(self.last_doc_id + 1, self.last_doc_id + 1 + len(documents))]
         self.last_doc_id += len(documents)
-        self.version += 1
+        self.change_count += 1
         self.doc_ids_by_key.update(zip(documents, doc_ids, strict=True))
-        self.keys.update(zip(doc_ids, documents, strict=True))
+        self.keys_by_doc_id.update(zip(doc_ids, documents, strict=True))
         lengths = [0] * len(doc_ids)
         for column, fields in zip(self.columns.values(), parsed, strict=True):
             present = dict(zip(doc_ids, fields, strict=True))
@@ -205,9 +205,9 @@ class Index:
         self.doc_word_counts.update(zip(doc_ids, lengths, strict=True))
         self.total_word_count += sum(lengths)
 
-    def _record_failure(self, key: bytes, failure: Exception) -> None:
+    def _record_indexing_failure(self, key: bytes, failure: Exception) -> None:
         """Record why a document wasn't indexed, and log it at most once a minute."""
-        self.failure_count += 1
+        self.indexing_failure_count += 1
         text = failure.text.decode() if isinstance(failure, OverBudgetError) else str(failure)
         reason = " ".join(text[:_FAILURE_TEXT_BYTES_MAX].split()).removeprefix("ERR ")
         self.last_error, self.last_error_key = reason.encode(errors="replace"), key
@@ -231,7 +231,7 @@ class Index:
         if self._over_budget_keys and any(
             map(gt, self._budget.allowance, self._smallest_exceeded_budget)
         ):
-            self._unindexed_keys += reversed(self._over_budget_keys)
+            self._keys_awaiting_initial_scan += reversed(self._over_budget_keys)
             self._over_budget_keys.clear()
             self._smallest_exceeded_budget = inf, inf
 
@@ -253,7 +253,7 @@ class Index:
         """Run a query, bringing the index up to date each time the query resumes."""
         result: Any = None
         while True:
-            yield from self.finish_indexing()
+            yield from self.finish_initial_scan()
             try:
                 wait_request = query.send(result)
             except StopIteration as end:
@@ -265,17 +265,17 @@ class Index:
 
     def queue_existing_keys(self) -> None:
         """Queue all existing keys for indexing."""
-        self._unindexed_keys += reversed([*filter(self.schema.covers_key, key_names())])
+        self._keys_awaiting_initial_scan += reversed([*filter(self.schema.covers_key, key_names())])
 
-    def finish_indexing(self) -> Suspendable[None]:
+    def finish_initial_scan(self) -> Suspendable[None]:
         """Index the keys queued by `queue_existing_keys`, yielding to other clients.
 
         Concurrent calls share the work.
         """
         self.index_pending_changes()
         self._requeue_over_budget_keys()
-        while self._unindexed_keys:
-            indexes = range(len(self._unindexed_keys))
+        while self._keys_awaiting_initial_scan:
+            indexes = range(len(self._keys_awaiting_initial_scan))
             # Start with one document, since even that can be slow.
             yield from run_in_batches(
                 indexes, lambda batch: self._index_next_keys(len(batch)), first_size=1
@@ -283,10 +283,10 @@ class Index:
 
     def _index_next_keys(self, count: int) -> None:
         with index_update_budget(limits := budget()):
-            keys = reversed(self._unindexed_keys[-count:])
+            keys = reversed(self._keys_awaiting_initial_scan[-count:])
             self.update({key: peek(key) for key in keys if key not in self.doc_ids_by_key}, limits)
             self.index_pending_changes()
-            del self._unindexed_keys[-count:]
+            del self._keys_awaiting_initial_scan[-count:]
 
     # --- statistics -------------------------------------------------------------------------------
 
@@ -302,16 +302,16 @@ class Index:
     @property
     def bytes_excluding_columns(self) -> int:
         """The approximate memory usage, excluding the columns."""
-        return _DOCUMENT_OVERHEAD_BYTES * (len(self.keys) + len(self._over_budget_keys))
+        return _DOCUMENT_OVERHEAD_BYTES * (len(self.keys_by_doc_id) + len(self._over_budget_keys))
 
     @property
     def used_bytes(self) -> int:
         """The approximate memory usage. With `maxmemory`, it is read after every write."""
-        if self._cached_memory_usage[0] != self.version:
+        if self._cached_memory_usage[0] != self.change_count:
             columns = sum(column.estimate_bytes() for column in self.columns.values())
             empty_bytes = _EMPTY_INDEX_BYTES + _EMPTY_COLUMN_BYTES * len(self.columns)
             self._cached_memory_usage = (
-                self.version,
+                self.change_count,
                 empty_bytes + self.bytes_excluding_columns + columns,
             )
         return self._cached_memory_usage[1]
@@ -320,20 +320,20 @@ class Index:
         """Return this node's statistics for INFO."""
         self.index_pending_changes()
         return {
-            "documents": len(self.keys),
+            "documents": len(self.keys_by_doc_id),
             "memory": self.used_bytes,
-            "failures": self.failure_count,
+            "failures": self.indexing_failure_count,
             "queries": self.query_stats.count,
-            "query_usec": self.query_stats.nanoseconds // 1000,
+            "query_usec": self.query_stats.total_duration_ns // 1000,
             "updates": self.update_stats.count,
-            "update_usec": self.update_stats.nanoseconds // 1000,
+            "update_usec": self.update_stats.total_duration_ns // 1000,
         }
 
     # --- fields ----------------------------------------------------------------------------------
 
     def column_of(self, name: bytes) -> Column | None:
         """Return the column for a field name in a query, or None."""
-        field = self.schema.maybe_field(name)
+        field = self.schema.field_or_none(name)
         return None if field is None else self.columns[field.name]
 
     def make_field_reader(
@@ -343,7 +343,7 @@ class Index:
 
         With `returns_all_matches`, a path yields all of its matches, as in DIALECT 3 and later.
         """
-        field = self.schema.maybe_field(name)
+        field = self.schema.field_or_none(name)
         path = name if field is None else field.path
         if self.schema.document_type != b"JSON":
             return lambda value: value.get(path) if is_hash(value) else None
@@ -359,7 +359,9 @@ class Index:
             return [
                 *map(
                     encode_lossless,
-                    flatten_to_strings(self._json_path_by_field[name].values(value.parsed_value())),
+                    flatten_to_strings(
+                        self._json_path_by_field[name].matching_values(value.parsed_value())
+                    ),
                 )
             ]
         text = self.make_field_reader(name)(value)
@@ -385,7 +387,7 @@ def _parse_hash_fields(column: Column, documents: Iterable[Any]) -> list[Any]:
 
 
 def _parse_json_field(column: Column, path: Path, document: Any) -> Any:
-    found = path.values(document)
+    found = path.matching_values(document)
     if found in ([], [None]):
         return None
     for value in found:
@@ -410,14 +412,14 @@ def _first_match_as_text(value: Document, path: Path) -> bytes | None:
     """Return a path's first match: strings unchanged, and anything else as JSON."""
     if path.is_root:
         return value.text
-    found: Sequence[Any] = path.values(value.parsed_value())
+    found: Sequence[Any] = path.matching_values(value.parsed_value())
     if not found or found[0] is None:
         return None
     return found[0].encode() if type(found[0]) is str else serialize(found[0])
 
 
 def _all_matches_as_json(value: Document, path: Path) -> bytes | None:
-    found = path.values(value.parsed_value())
+    found = path.matching_values(value.parsed_value())
     return serialize_matches(found) if found else None
 
 

@@ -39,7 +39,7 @@ class Pipeline:
 
     request: SearchRequest
     #: Maps the names of the fields that the shards load to their paths.
-    loaded_fields: dict[bytes, bytes] = field(factory=dict)
+    load_paths_by_field: dict[bytes, bytes] = field(factory=dict)
     loads_all_fields: bool = False
     #: Whether the request includes LOAD and LIMIT.
     has_load_clause: bool = False
@@ -51,11 +51,11 @@ class Pipeline:
     #: The last SORTBY, as long as a following LIMIT can still set how many rows it keeps.
     _last_sort_step: "_SortStep | None" = None
 
-    def require_fields(self, names: Sequence[bytes]) -> None:
+    def ensure_fields_loaded(self, names: Sequence[bytes]) -> None:
         """Ensure that these fields are loaded, unless an earlier step produces them."""
         for name in names:
             if name not in self._produced_fields:
-                self.loaded_fields.setdefault(name, name)
+                self.load_paths_by_field.setdefault(name, name)
 
     def parse_next_option(self, args: ArgReader) -> None:
         """Parse the next option. Raise Error if it is invalid."""
@@ -93,16 +93,16 @@ class Pipeline:
         names = ArgReader(args.take_counted_list("LOAD"))
         while names:
             path = names.take("LOAD").removeprefix(b"@")
-            self.loaded_fields[names.take("AS") if names.accept(b"AS") else path] = path
+            self.load_paths_by_field[names.take("AS") if names.accept(b"AS") else path] = path
 
     def _parse_groupby(self, args: ArgReader) -> None:
         names = [name.removeprefix(b"@") for name in args.take_counted_list("GROUPBY")]
-        self.require_fields(names)
+        self.ensure_fields_loaded(names)
         reducers: dict[bytes, Reducer] = {}
         while args.accept(b"REDUCE"):
             name, arguments = args.take("REDUCE"), args.take_counted_list("REDUCE")
             reducer, fields = parse_reducer(name, arguments)
-            self.require_fields(fields)
+            self.ensure_fields_loaded(fields)
             listed = b",".join(each.removeprefix(b"@") for each in arguments)
             default_alias = (b"__generated_alias" + name + listed).lower()
             reducers[args.take("AS") if args.accept(b"AS") else default_alias] = reducer
@@ -119,7 +119,7 @@ class Pipeline:
             if not is_descending:
                 parts.accept(b"ASC")
             keys.append((name, is_descending))
-        self.require_fields([name for name, _ in keys])
+        self.ensure_fields_loaded([name for name, _ in keys])
         max_rows = args.take_integer("MAX") if args.accept(b"MAX") else 0
         self._last_sort_step = _SortStep(keys, max_rows or _DEFAULT_SORTBY_ROWS)
         self.steps.append(self._last_sort_step)
@@ -127,7 +127,7 @@ class Pipeline:
     def _parse_apply_or_filter(self, args: ArgReader, option: bytes) -> None:
         text = args.take(option.decode())
         calculate, fields = compile_expression(text)
-        self.require_fields(fields)
+        self.ensure_fields_loaded(fields)
         if option == b"FILTER":
             self.steps.append(
                 lambda rows: filter_in_batches(rows, lambda row: is_true(calculate(row)))

@@ -25,7 +25,7 @@ Scores = Mapping[int, float]
 #: The number of set or list elements processed per budget step.
 SET_ELEMENTS_PER_BUDGET_STEP: Final = 16
 #: The maximum number of sets held for intersection, since each may contain every document.
-_SETS_HELD_FOR_INTERSECT_MAX: Final = 8
+_INTERSECT_BATCH_SETS_MAX: Final = 8
 
 
 @define
@@ -43,16 +43,16 @@ class SearchContext:
 
     @property
     def all_doc_ids(self) -> Set[int]:
-        return self.index.keys.keys()
+        return self.index.keys_by_doc_id.keys()
 
     def load_document(self, doc_id: int) -> Any:
         """Return a document's value, or None if it has been removed."""
-        key = self.index.keys.get(doc_id)
+        key = self.index.keys_by_doc_id.get(doc_id)
         return None if key is None else peek(key)
 
     def filter_live_documents(self, doc_ids: Iterable[int]) -> list[int]:
         """Return the documents that still exist and haven't expired."""
-        keys = self.index.keys
+        keys = self.index.keys_by_doc_id
         present = [*filter(keys.__contains__, doc_ids)]
         expired = {*filter_expired_keys(map(keys.__getitem__, present))}
         return [each for each in present if keys[each] not in expired] if expired else present
@@ -286,7 +286,7 @@ def intersect_sets(found: Iterable[Set[int]]) -> Set[int]:
     """Return the intersection of the sets, starting with the smallest."""
     rest = iter(found)
     common = next(rest)
-    while batch := [*islice(rest, _SETS_HELD_FOR_INTERSECT_MAX)]:
+    while batch := [*islice(rest, _INTERSECT_BATCH_SETS_MAX)]:
         common = reduce(
             lambda one, other: _charge_for_set_scan(one) & other, sorted([common, *batch], key=len)
         )

@@ -41,10 +41,10 @@ class SearchRequest:
     sort_by: bytes | None = None
     is_descending: bool = False
     offset: int = 0
-    count: int = 10
+    limit_count: int = 10
     #: 0 means the node's own limit.
     timeout_ms: int = 0
-    parameters: dict[str, bytes] = field(factory=dict)
+    query_params_by_name: dict[str, bytes] = field(factory=dict)
 
 
 def _parse_parameters(args: ArgReader) -> dict[str, bytes]:
@@ -127,7 +127,7 @@ def _option_setter(
 
 
 def _parse_limit_option(request: SearchRequest, args: ArgReader) -> None:
-    request.offset, request.count = parse_limit(args)
+    request.offset, request.limit_count = parse_limit(args)
 
 
 OptionParsers = Mapping[bytes, Callable[[SearchRequest, ArgReader], object]]
@@ -163,7 +163,7 @@ def parse_option(
     if option.upper() in _UNSUPPORTED_OPTIONS:
         raise_unsupported_option(option)
     if option.upper() not in options:
-        position = args.place - 1
+        position = args.position - 1
         raise Error(
             f"Unknown argument `{decode_for_display(option)}` at position {position} for <main>", ""
         )

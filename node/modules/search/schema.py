@@ -51,10 +51,10 @@ class ArgReader:
     """A reader that consumes a request's arguments in order."""
 
     def __init__(self, args: Sequence[bytes]) -> None:
-        self._args, self.place = args, 0
+        self._args, self.position = args, 0
 
     def __bool__(self) -> bool:
-        return self.place < len(self._args)
+        return self.position < len(self._args)
 
     def take(self, arg_name: str) -> bytes:
         """Consume the next argument. `arg_name` names it in the error if it is missing."""
@@ -62,18 +62,18 @@ class ArgReader:
             raise Error(
                 f"Bad arguments for {arg_name}: Expected an argument, but none provided", ""
             )
-        self.place += 1
-        return self._args[self.place - 1]
+        self.position += 1
+        return self._args[self.position - 1]
 
     def accept(self, *options: bytes) -> bool:
         """Consume the next argument if it is one of `options`, and return whether it was."""
-        is_present = bool(self) and self._args[self.place].upper() in options
-        self.place += is_present
+        is_present = bool(self) and self._args[self.position].upper() in options
+        self.position += is_present
         return is_present
 
     def is_next_integer(self) -> bool:
         """Return whether the next argument is a non-negative integer."""
-        return bool(self) and self._args[self.place].isdigit()
+        return bool(self) and self._args[self.position].isdigit()
 
     def take_integer(self, arg_name: str) -> int:
         number = parse_integer(self.take(arg_name))
@@ -158,7 +158,7 @@ class Schema:
     skips_initial_scan: bool = False
     fields: tuple[Field, ...] = ()
 
-    def maybe_field(self, name: bytes) -> Field | None:
+    def field_or_none(self, name: bytes) -> Field | None:
         """Look up a field by name or by path. Return None if there is no such field."""
         for each in self.fields:
             if each.name == name:
@@ -258,11 +258,11 @@ def _parse_field(reader: ArgReader, *, is_json: bool) -> Field:
 
 def _peek(reader: ArgReader) -> bytes:
     arg = reader.take("").upper()
-    reader.place -= 1
+    reader.position -= 1
     return arg
 
 
-def _with_separator(field: Field, reader: ArgReader) -> Field:
+def _parse_separator_option(field: Field, reader: ArgReader) -> Field:
     separator = reader.take("SEPARATOR")
     if len(separator) != 1:
         text = separator.decode("utf-8", "replace")
@@ -270,7 +270,7 @@ def _with_separator(field: Field, reader: ArgReader) -> Field:
     return evolve(field, tag_separator=separator)
 
 
-def _with_weight(field: Field, reader: ArgReader) -> Field:
+def _parse_weight_option(field: Field, reader: ArgReader) -> Field:
     return evolve(field, weight=reader.take_float("WEIGHT"))
 
 
@@ -280,9 +280,9 @@ _SORTABLE_FIELD_TYPES: Final = _FIELD_TYPES[:-1]
 _FIELD_OPTIONS: Final[
     Mapping[bytes, tuple[Sequence[bytes], Callable[[Field, ArgReader], Field]]]
 ] = {
-    b"WEIGHT": ((b"TEXT",), _with_weight),
+    b"WEIGHT": ((b"TEXT",), _parse_weight_option),
     b"NOSTEM": ((b"TEXT",), lambda field, reader: evolve(field, uses_stemming=False)),
-    b"SEPARATOR": ((b"TAG",), _with_separator),
+    b"SEPARATOR": ((b"TAG",), _parse_separator_option),
     b"CASESENSITIVE": ((b"TAG",), lambda field, reader: evolve(field, is_case_sensitive=True)),
     b"WITHSUFFIXTRIE": (
         (b"TEXT", b"TAG"),

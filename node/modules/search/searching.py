@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from ....extension import budget, command, is_clustered, resp_version
 from .columns import NumericColumn
 from .execution import QueryExecution, sort_with_none_last
-from .fanout import READ_HANDLERS, search_all_shards
+from .fanout import SHARD_READ_HANDLERS, search_all_shards
 from .index import Index, is_hash
 from .pacing import Suspendable
 from .query_nodes import SearchContext
@@ -48,7 +48,9 @@ def _search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[ShardMa
         # With SORTBY, the document with the best score may not be among the rows.
         first = yield from QueryExecution(index, request).top_matches_by_score(1)
         best_score = first[0][1] if first else 0.0
-    top_count = count if count >= 0 else request.count and request.offset + request.count
+    top_count = (
+        count if count >= 0 else request.limit_count and request.offset + request.limit_count
+    )
     total, chosen = yield from finder.top_matches(
         order, top_count, is_descending=_is_sorted_descending(request, count)
     )
@@ -60,11 +62,13 @@ def _search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[ShardMa
     rows: list[list[Any]] = []
     for rank, (doc_id, value) in enumerate(chosen):
         fields = read(doc_id) if rank >= skipped else None
-        rows.append([index.keys[doc_id], distances.get(doc_id), fields, scores.get(doc_id), value])
+        rows.append(
+            [index.keys_by_doc_id[doc_id], distances.get(doc_id), fields, scores.get(doc_id), value]
+        )
     return ShardMatches(total, count, rows, best_score)
 
 
-READ_HANDLERS[b"SEARCH"] = _search_on_shard
+SHARD_READ_HANDLERS[b"SEARCH"] = _search_on_shard
 
 
 def _is_sorted_descending(request: SearchRequest, knn_count: int) -> bool:
@@ -164,7 +168,7 @@ def search_reply(request: SearchRequest, shard_results: Sequence[Any], warnings:
         )
     scores = chain((row[ROW_SCORE] or 0 for row in rows), (shard.best_score for shard in shards))
     score_divisor = request.scorer.normalization_divisor(scores)
-    rows = rows[request.offset : request.offset + request.count]
+    rows = rows[request.offset : request.offset + request.limit_count]
     for row in rows if request.returns_scores else ():
         row[ROW_SCORE] /= score_divisor
     if resp_version() > 2:

@@ -13,7 +13,7 @@ from typing import Final
 _VOWELS: Final = "aeiouy"
 _R1_R2_BOUNDARY_PATTERN: Final = re.compile(r"[aeiouy][^aeiouy]")
 _SPECIAL_R1_PREFIX_PATTERN: Final = re.compile(r"gener|commun|arsen")
-_VOWEL: Final = re.compile(r"[aeiouy]")
+_VOWEL_PATTERN: Final = re.compile(r"[aeiouy]")
 #: A short syllable at the end of a word.
 _SHORT_SYLLABLE: Final = re.compile(r"(?:[^aeiouy][aeiouy][^aeiouywxY]|^[aeiouy][^aeiouy])$")
 _DOUBLE_CONSONANT: Final = re.compile(r"(?:bb|dd|ff|gg|mm|nn|pp|rr|tt)$")
@@ -84,12 +84,12 @@ _STEP_4_SUFFIXES: Final = (
 )
 #: Most words have none of these suffixes, which a single call can rule out.
 _ALL_SUFFIXES: Final = (*_STEP_2_SUFFIXES, *_STEP_3_SUFFIXES, *_STEP_4_SUFFIXES)
-_WORD_LENGTH_MIN: Final = 3
+_STEMMED_WORD_LENGTH_MIN: Final = 3
 
 
 def stem(word: str) -> str:
     """Return the stem of a lowercase word, or the word itself if it can't be stemmed."""
-    if len(word) < _WORD_LENGTH_MIN or not word.isascii():
+    if len(word) < _STEMMED_WORD_LENGTH_MIN or not word.isascii():
         return word
     if word in _IRREGULAR_STEMS:
         return _IRREGULAR_STEMS[word]
@@ -120,7 +120,7 @@ def _without_plural(word: str) -> str:
         return word[:-2]
     if word.endswith(("ied", "ies")):
         return word[:-2] if len(word) > 4 else word[:-1]
-    if word.endswith("s") and not word.endswith(("us", "ss")) and _VOWEL.search(word[:-2]):
+    if word.endswith("s") and not word.endswith(("us", "ss")) and _VOWEL_PATTERN.search(word[:-2]):
         return word[:-1]
     return word
 
@@ -132,7 +132,7 @@ def _without_verb_ending(word: str, r1_start: int) -> str:
     for ending in ("ingly", "edly", "ing", "ed"):
         if word.endswith(ending):
             rest = word[: -len(ending)]
-            if not _VOWEL.search(rest):
+            if not _VOWEL_PATTERN.search(rest):
                 return word
             if rest.endswith(("at", "bl", "iz")):
                 return rest + "e"

@@ -31,22 +31,22 @@ from .vector_queries import VectorQuery
 
 #: Characters that are ignored between words.
 _IGNORED_CHARACTERS: Final = re.compile(r"[\s\0,./;#&+?!'`^<>\\]*")
-_SPACE: Final = re.compile(r"\s*")
-_FIELD_PREFIX: Final = re.compile(r"@((?:\\.|[^\s:(){}\[\]\"\\$.])+)\s*:")
-_COMPARISON: Final = re.compile(r"@((?:\\.|\w)+)\s*([=!]=|[<>]=?)\s*([-+]?\$?[\w.]+)")
-_FUZZY: Final = re.compile(r"(%{1,3})(\$?(?:\\.|\w)+)\1")
-_WILDCARD: Final = re.compile(r"w'((?:\\.|[^'\\])*+)'", re.DOTALL)
+_WHITESPACE_PATTERN: Final = re.compile(r"\s*")
+_FIELD_PREFIX_PATTERN: Final = re.compile(r"@((?:\\.|[^\s:(){}\[\]\"\\$.])+)\s*:")
+_COMPARISON_PATTERN: Final = re.compile(r"@((?:\\.|\w)+)\s*([=!]=|[<>]=?)\s*([-+]?\$?[\w.]+)")
+_FUZZY_TERM_PATTERN: Final = re.compile(r"(%{1,3})(\$?(?:\\.|\w)+)\1")
+_WILDCARD_TERM_PATTERN: Final = re.compile(r"w'((?:\\.|[^'\\])*+)'", re.DOTALL)
 _ISMISSING_CLAUSE: Final = re.compile(r"ismissing\s*\(\s*@((?:\\.|[^\s()\\])+)\s*\)", re.IGNORECASE)
-_PARAMETER: Final = re.compile(r"\$(\w+)")
+_PARAMETER_PATTERN: Final = re.compile(r"\$(\w+)")
 _QUERY_ATTRIBUTES_PATTERN: Final = re.compile(r"\s*=>\s*\{([^}]*)\}")
 _KNN_CLAUSE: Final = re.compile(r"\s*=>\s*\[\s*KNN\s([^\]]*)\]", re.IGNORECASE)
-_QUOTED: Final = re.compile(r'"((?:\\.|[^"\\])*+)"', re.DOTALL)
-_RANGE: Final = re.compile(r"\[([^\]]*)\]")
+_QUOTED_PHRASE_PATTERN: Final = re.compile(r'"((?:\\.|[^"\\])*+)"', re.DOTALL)
+_RANGE_PATTERN: Final = re.compile(r"\[([^\]]*)\]")
 _TAG_LIST_PATTERN: Final = re.compile(r'\{((?:\\.|"(?:\\.|[^"\\])*+"|[^}\\"])*)\}', re.DOTALL)
-_TAG: Final = re.compile(r'(?:\\.|"(?:\\.|[^"\\])*+"|[^|\\"])+', re.DOTALL)
+_TAG_PATTERN: Final = re.compile(r'(?:\\.|"(?:\\.|[^"\\])*+"|[^|\\"])+', re.DOTALL)
 _TOKEN_NEAR_ERROR_PATTERN: Final = re.compile(r"[^\s(){}\[\]|]+|.", re.DOTALL)
 #: The nesting limit for parentheses and operators, safely below Python's recursion limit.
-_DEPTH_MAX: Final = 100
+_NESTING_DEPTH_MAX: Final = 100
 #: KNN options that only tune the speed of approximate indexes.
 _KNN_TUNING_OPTIONS: Final = (
     *("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE"),
@@ -136,7 +136,7 @@ class QueryParser:
     def _parse_clause(self, fields: Sequence[bytes] | None, character: str) -> QueryNode | None:
         """Parse a clause and its attributes. Return None for a stop word."""
         self._depth += 1
-        if self._depth > _DEPTH_MAX:
+        if self._depth > _NESTING_DEPTH_MAX:
             raise Error("the query is nested too deeply")
         if character in "-~":
             self._last_token_start = self._position
@@ -169,7 +169,7 @@ class QueryParser:
         if character == "@":
             return self._parse_field_clause()
         if character == '"':
-            quoted = self._consume_pattern(_QUOTED)
+            quoted = self._consume_pattern(_QUOTED_PHRASE_PATTERN)
             if quoted is None:
                 self._fail()
             if not quoted[1]:
@@ -178,10 +178,10 @@ class QueryParser:
             if len(words) == 1:
                 return WordQuery(words[0], fields, is_stemming_disabled=True)
             return PhraseQuery(words, fields) if words else None
-        if (fuzzy := self._consume_pattern(_FUZZY)) is not None:
+        if (fuzzy := self._consume_pattern(_FUZZY_TERM_PATTERN)) is not None:
             text = unescape(decode_lossless(self._resolve_literal_or_parameter(fuzzy[2]))).lower()
             return WordQuery(Pattern("FUZZY", text, max_edits=len(fuzzy[1])), fields)
-        if (wildcard := self._consume_pattern(_WILDCARD)) is not None:
+        if (wildcard := self._consume_pattern(_WILDCARD_TERM_PATTERN)) is not None:
             return WordQuery(
                 Pattern(
                     "WILDCARD",
@@ -197,7 +197,7 @@ class QueryParser:
         return [each for each in tokenize(text) if each not in self._stop_words]
 
     def _parse_word(self, fields: Sequence[bytes] | None, character: str) -> QueryNode | None:
-        if (parameter := self._consume_pattern(_PARAMETER)) is not None:
+        if (parameter := self._consume_pattern(_PARAMETER_PATTERN)) is not None:
             found = [
                 WordQuery(each, fields)
                 for each in self._tokenize_without_stop_words(self._lookup_parameter(parameter[1]))
@@ -221,13 +221,13 @@ class QueryParser:
     # --- fields ----------------------------------------------------------------------------------
 
     def _parse_field_clause(self) -> QueryNode | None:
-        if (comparison := self._consume_pattern(_COMPARISON)) is not None:
+        if (comparison := self._consume_pattern(_COMPARISON_PATTERN)) is not None:
             return self._parse_comparison(*comparison.groups())
-        found = self._consume_pattern(_FIELD_PREFIX)
+        found = self._consume_pattern(_FIELD_PREFIX_PATTERN)
         if found is None:
             self._fail()
         names = [*map(_unescape_field_name, found[1].split("|"))]
-        self._consume_pattern(_SPACE)
+        self._consume_pattern(_WHITESPACE_PATTERN)
         character = self._text[self._position : self._position + 1]
         if character == "{":
             tags = self._consume_pattern(_TAG_LIST_PATTERN)
@@ -235,7 +235,7 @@ class QueryParser:
                 self._fail()
             return _union_or_single([TagQuery(name, self._parse_tags(tags[1])) for name in names])
         if character == "[":
-            bounds = self._consume_pattern(_RANGE)
+            bounds = self._consume_pattern(_RANGE_PATTERN)
             if bounds is None:
                 self._fail()
             return _union_or_single([self._parse_range(name, bounds[1]) for name in names])
@@ -248,12 +248,12 @@ class QueryParser:
 
     def _parse_tags(self, text: str) -> list[str | Pattern]:
         tags: list[str | Pattern] = []
-        for found in _TAG.finditer(text):
+        for found in _TAG_PATTERN.finditer(text):
             tag = found[0].strip()
             if tag.startswith("$"):
                 tags.append(decode_lossless(self._lookup_parameter(tag[1:])))
                 continue
-            if (wildcard := _WILDCARD.fullmatch(tag)) is not None:
+            if (wildcard := _WILDCARD_TERM_PATTERN.fullmatch(tag)) is not None:
                 tags.append(
                     Pattern(
                         "WILDCARD", decode_lossless(self._resolve_literal_or_parameter(wildcard[1]))

@@ -9,7 +9,7 @@ from .stemming import stem
 _SEPARATORS: Final = " \t\r\n\v\f\0,./(){}[]:;\\~!@#$%^&*-=+|'`\"<>?"
 _SEPARATORS_TO_SPACES: Final = bytes.maketrans(_SEPARATORS.encode(), b" " * len(_SEPARATORS))
 #: A backslash escapes a separator, making it part of the word.
-_WORD: Final = re.compile(rf"(?:\\.|[^{re.escape(_SEPARATORS)}])++", re.DOTALL)
+_WORD_PATTERN: Final = re.compile(rf"(?:\\.|[^{re.escape(_SEPARATORS)}])++", re.DOTALL)
 #: Searching bytes for an int is several times faster than for a one-byte string.
 _BACKSLASH: Final = ord("\\")
 _BACKSLASH_ESCAPE_PATTERN: Final = re.compile(r"\\(.)", re.DOTALL)
@@ -24,7 +24,7 @@ STOP_WORDS: Final = frozenset(
 )
 
 #: Integers below this are formatted with all their digits.
-_FULL_DIGITS_INTEGER_MAX: Final = 2.0**63
+_EXPONENT_FORMAT_THRESHOLD: Final = 2.0**63
 
 #: Longer words aren't English, and would bloat the stem cache.
 _STEMMED_WORD_LENGTH_MAX: Final = 64
@@ -59,17 +59,17 @@ def unescape(text: str) -> str:
 def tokenize(text: bytes) -> list[str]:
     """Split a string into lowercase words."""
     if _BACKSLASH in text:
-        return [*map(unescape, _WORD.findall(decode_lossless(text).lower()))]
+        return [*map(unescape, _WORD_PATTERN.findall(decode_lossless(text).lower()))]
     words = decode_lossless(text.translate(_SEPARATORS_TO_SPACES)).lower().split(" ")
     return [*filter(None, words)] if "" in words else words
 
 
 def match_word_at(text: str, position: int) -> re.Match[str] | None:
     """Match the word that starts at a position in a query."""
-    return _WORD.match(text, position)
+    return _WORD_PATTERN.match(text, position)
 
 
 def format_number(number: float) -> bytes:
     """Format a computed number as RediSearch does."""
-    is_integer = abs(number) < _FULL_DIGITS_INTEGER_MAX and number == int(number)
+    is_integer = abs(number) < _EXPONENT_FORMAT_THRESHOLD and number == int(number)
     return b"%d" % number if is_integer else b"%.12g" % number

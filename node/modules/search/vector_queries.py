@@ -15,7 +15,7 @@ from .tokenizing import decode_for_display
 from .vectors import VectorColumn
 
 #: The number of nearest documents that can disappear before the search has to be repeated.
-_EXTRA_NEIGHBOR_COUNT: Final = 32
+_KNN_OVERFETCH_COUNT: Final = 32
 
 
 def get_vector_column(search: SearchContext, name: bytes) -> VectorColumn:
@@ -64,7 +64,7 @@ class VectorQuery(QueryNode):
         self._last_searched_doc_id = last_doc_id = search.index.last_doc_id
         column = get_vector_column(search, self.field_name)
         self._encoded_query_vector = column.parse_query_vector(self.vector)
-        count = None if self.knn_k is None else self.knn_k + _EXTRA_NEIGHBOR_COUNT
+        count = None if self.knn_k is None else self.knn_k + _KNN_OVERFETCH_COUNT
         self._nearest_distance_by_doc = yield from column.find_nearest_suspendable(
             self._encoded_query_vector,
             None if has_all else allowed,
@@ -75,8 +75,8 @@ class VectorQuery(QueryNode):
         charge_for_result_entries(len(self._nearest_distance_by_doc))
 
     def _match_prefilter(self, search: SearchContext) -> Set[int]:
-        if self._cached_prefilter_matches[1] != search.index.version:
-            self._cached_prefilter_matches = self.prefilter.match(search), search.index.version
+        if self._cached_prefilter_matches[1] != search.index.change_count:
+            self._cached_prefilter_matches = self.prefilter.match(search), search.index.change_count
         return self._cached_prefilter_matches[0]
 
     def match(self, search: SearchContext) -> Set[int]:
@@ -95,7 +95,7 @@ class VectorQuery(QueryNode):
         )
         if count is not None and len(live_ids) < count:
             live_ids = search.filter_live_documents(distances)
-            if len(distances) - len(live_ids) > _EXTRA_NEIGHBOR_COUNT:
+            if len(distances) - len(live_ids) > _KNN_OVERFETCH_COUNT:
                 unsearched_ids = allowed
         found = {doc_id: distances[doc_id] for doc_id in live_ids}
         if unsearched_ids := search.filter_live_documents(

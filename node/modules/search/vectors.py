@@ -14,7 +14,7 @@ from .pacing import Suspendable, run_in_batches
 from .schema import Field
 
 #: Searches that scan more bytes than this run in a thread.
-_INLINE_SCAN_BYTES_MAX: Final = 2_000_000
+_MAIN_THREAD_SCAN_BYTES_MAX: Final = 2_000_000
 #: Memory use per document, excluding its row.
 _DOCUMENT_OVERHEAD_BYTES: Final = 75
 
@@ -124,7 +124,7 @@ class VectorColumn:
             )
             row_indexes = b"".join(parts)
             size = len(row_indexes) // 4
-        if size * self._rows.row_bytes <= _INLINE_SCAN_BYTES_MAX:
+        if size * self._rows.row_bytes <= _MAIN_THREAD_SCAN_BYTES_MAX:
             return self._rows.nearest(query, row_indexes, last_doc_id, count, radius)
         found: dict[int, float] = yield run_in_thread(
             self._rows.nearest, query, row_indexes, last_doc_id, count, radius

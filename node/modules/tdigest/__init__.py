@@ -146,7 +146,7 @@ def _charge_for_estimates(digest: TDigest, count: int) -> None:
 def tdigest_min(key: Key[TDigest]) -> float:
     """Returns the lowest value of a t-digest."""
     digest = _require_digest(key)
-    return digest.least if digest.observation_count else nan
+    return digest.min_value if digest.observation_count else nan
 
 
 @command("TDIGEST.MAX key", "readonly", complexity="O(1)")
@@ -190,7 +190,7 @@ def _estimate_ranks(key: Key[TDigest], args: Sequence[bytes], *, is_reverse: boo
     for value in _parse_floats(args, "error parsing value"):
         if not size:
             ranks.append(-2)
-        elif value < digest.least:
+        elif value < digest.min_value:
             ranks.append(size if is_reverse else -1)
         elif value > digest.max_value:
             ranks.append(-1 if is_reverse else size)
@@ -250,7 +250,7 @@ def _estimate_values_at_ranks(
 @command("TDIGEST.BYRANK key (rank:integer)...", "readonly", complexity="O(N), N centroids")
 def tdigest_byrank(key: Key[TDigest], *args: bytes) -> list[float]:
     """Estimates the values at the given ranks, counted from the lowest."""
-    return _estimate_values_at_ranks(key, args, lambda digest: digest.least, is_reverse=False)
+    return _estimate_values_at_ranks(key, args, lambda digest: digest.min_value, is_reverse=False)
 
 
 @command("TDIGEST.BYREVRANK key (reverse_rank:integer)...", "readonly", complexity="O(N)")
@@ -283,11 +283,11 @@ def tdigest_info(key: Key[TDigest]) -> dict[Status, int]:
     return {
         Status(b"Compression"): int(digest.compression),
         Status(b"Capacity"): digest.capacity,
-        Status(b"Merged nodes"): digest.merged_count,
-        Status(b"Unmerged nodes"): len(digest.means) - digest.merged_count,
+        Status(b"Merged nodes"): digest.merged_centroid_count,
+        Status(b"Unmerged nodes"): len(digest.means) - digest.merged_centroid_count,
         Status(b"Merged weight"): digest.merged_weight,
         Status(b"Unmerged weight"): digest.unmerged_weight,
         Status(b"Observations"): digest.observation_count,
-        Status(b"Total compressions"): digest.compressions,
+        Status(b"Total compressions"): digest.compress_count,
         Status(b"Memory usage"): _DIGEST_OVERHEAD_BYTES + CENTROID_BYTES * digest.capacity,
     }

@@ -24,7 +24,7 @@ _WEIGHT_MAX: Final = 1 << 53
 CENTROID_BYTES: Final = 16
 _CAPACITY_MAX: Final = (1 << 31) - 1
 #: RESTORE can set the counter of compressions to this value, and a larger one couldn't be loaded.
-_COMPRESSION_COUNTER_MAX: Final = (1 << 63) - 1
+_COMPRESS_COUNT_MAX: Final = (1 << 63) - 1
 
 
 def tdigest_error(text: str) -> Error:
@@ -83,8 +83,8 @@ class TDigest(Value, name="TDIS-TYPE"):
     """A t-digest: sorted centroids, followed by unmerged values."""
 
     __slots__ = (
-        *("compression", "compressions", "max_value", "least", "means"),
-        *("merged_count", "merged_weight", "unmerged_weight", "weights"),
+        *("compression", "compress_count", "max_value", "min_value", "means"),
+        *("merged_centroid_count", "merged_weight", "unmerged_weight", "weights"),
     )
 
     def __init__(self, compression: float = 100) -> None:
@@ -105,15 +105,17 @@ class TDigest(Value, name="TDIS-TYPE"):
 
     def reset(self) -> None:
         """Remove all values."""
-        self.least, self.max_value = _DOUBLE_MAX, -_DOUBLE_MAX
+        self.min_value, self.max_value = _DOUBLE_MAX, -_DOUBLE_MAX
         self.means, self.weights = array("d"), array("q")
-        self.merged_count = self.merged_weight = self.unmerged_weight = self.compressions = 0
+        self.merged_centroid_count = self.merged_weight = self.unmerged_weight = (
+            self.compress_count
+        ) = 0
 
     def add(self, value: float, weight: int = 1) -> None:
         """Add a value."""
         if len(self.means) >= self.capacity - 1:
             self.compress()
-        self.least, self.max_value = min(self.least, value), max(self.max_value, value)
+        self.min_value, self.max_value = min(self.min_value, value), max(self.max_value, value)
         self.means.append(value)
         self.weights.append(weight)
         self.unmerged_weight += weight
@@ -127,7 +129,7 @@ class TDigest(Value, name="TDIS-TYPE"):
 
     def compress(self) -> None:
         """Merge neighboring centroids while they represent a small fraction of all values."""
-        if self.merged_count == len(self.means):
+        if self.merged_centroid_count == len(self.means):
             return
         total = self.observation_count
         order = sorted(range(len(self.means)), key=self.means.__getitem__)
@@ -139,13 +141,13 @@ class TDigest(Value, name="TDIS-TYPE"):
         while len(means) >= self.capacity - 1:  # Only with a tiny compression and huge weights.
             scale /= 2
             means, weights = _merge_centroids(values, total, scale)
-        self.means, self.weights, self.merged_count = (
+        self.means, self.weights, self.merged_centroid_count = (
             array("d", means),
             array("q", weights),
             len(means),
         )
         self.merged_weight, self.unmerged_weight = total, 0
-        self.compressions = min(self.compressions + 1, _COMPRESSION_COUNTER_MAX)
+        self.compress_count = min(self.compress_count + 1, _COMPRESS_COUNT_MAX)
 
     # --- estimates -------------------------------------------------------------------------------
 
@@ -154,14 +156,14 @@ class TDigest(Value, name="TDIS-TYPE"):
         self.compress()
         if not self.means:
             return nan
-        if value < self.least:
+        if value < self.min_value:
             return 0.0
         if value > self.max_value:
             return 1.0
         if len(self.means) == 1:
             return 0.5
         if value < self.means[0]:
-            return self._cdf_in_tail(value, self.least, 0)
+            return self._cdf_in_tail(value, self.min_value, 0)
         if value > self.means[-1]:
             return 1 - self._cdf_in_tail(value, self.max_value, -1)
         return self._cdf_between_centroids(value)
@@ -227,9 +229,9 @@ class TDigest(Value, name="TDIS-TYPE"):
         """Return the value at a rank within the first or last centroid, or else None."""
         first, last = self.weights[0], self.weights[-1]
         if first == 2 and rank < 1:
-            return self.least
+            return self.min_value
         if first > 2 and rank < first / 2:
-            return self.least + (rank - 1) / (first / 2 - 1) * (self.means[0] - self.least)
+            return self.min_value + (rank - 1) / (first / 2 - 1) * (self.means[0] - self.min_value)
         if rank > self.merged_weight - 1:
             return self.max_value
         rest = self.merged_weight - rank
@@ -255,7 +257,7 @@ class TDigest(Value, name="TDIS-TYPE"):
         fraction = rank / self.observation_count
         self.compress()
         if len(self.means) > 1 and fraction * self.merged_weight < 1:
-            return self.least
+            return self.min_value
         return next(self.quantiles([fraction]))
 
     def trimmed_mean(self, low: float, high: float) -> float:
@@ -279,8 +281,8 @@ class TDigest(Value, name="TDIS-TYPE"):
 
     def save(self) -> Iterator[float]:
         self.compress()
-        yield from (float(self.compression), self.least, self.max_value)
-        yield from (self.capacity, self.merged_count, 0, self.compressions)
+        yield from (float(self.compression), self.min_value, self.max_value)
+        yield from (self.capacity, self.merged_centroid_count, 0, self.compress_count)
         yield from (float(self.merged_weight), 0.0)
         yield from self.means
         yield from map(float, self.weights)
@@ -295,7 +297,7 @@ class TDigest(Value, name="TDIS-TYPE"):
         ):
             raise ValueError("a digest with inconsistent parameters")
         self = cls(compression)
-        capacity, merged, _, self.compressions = [parts.integer() for _ in range(4)]
+        capacity, merged, _, self.compress_count = [parts.integer() for _ in range(4)]
         weight, _ = parts.double(), parts.double()
         if capacity != self.capacity or merged > capacity:
             raise ValueError("a digest with the wrong size")
@@ -303,8 +305,8 @@ class TDigest(Value, name="TDIS-TYPE"):
             self.means.append(parts.double())
         for _ in range(merged):
             self.weights.append(int(parts.double()))
-        self.merged_count, self.merged_weight = merged, int(weight)
-        self.least, self.max_value = min_value, max_value
+        self.merged_centroid_count, self.merged_weight = merged, int(weight)
+        self.min_value, self.max_value = min_value, max_value
         is_valid = all(map(isfinite, self.means)) and all(each > 0 for each in self.weights)
         if not is_valid or sum(self.weights) != self.merged_weight:
             raise ValueError("a digest with inconsistent centroids")

@@ -53,7 +53,7 @@ class SampleSlice(NamedTuple):
         low, high = self.values[index : index + 2]
         return low + (time - before) * (high - low) / (after - before)
 
-    def points_with_endpoints(self) -> list[tuple[int, float]]:
+    def points_with_interpolated_ends(self) -> list[tuple[int, float]]:
         """Return the samples, plus interpolated endpoints where there are samples beyond them."""
         first, last = self.start_index, self.stop_index
         points = [*zip(self.times[first:last], self.values[first:last], strict=True)]
@@ -82,7 +82,7 @@ def area_under_curve(points: Sequence[tuple[int, float]]) -> float:
 
 
 def _time_weighted_average(bucket: SampleSlice) -> float:
-    points = bucket.points_with_endpoints()
+    points = bucket.points_with_interpolated_ends()
     width = points[-1][0] - points[0][0]
     return area_under_curve(points) / width if width else bucket.values[bucket.stop_index - 1]
 
@@ -92,7 +92,7 @@ class Aggregation(NamedTuple):
 
     name: str
     #: The number that identifies it in snapshots.
-    snapshot_id: int
+    rdb_aggregation_id: int
     compute: Callable[[Sequence[float]], float]
     #: The value of an empty bucket.
     empty_value: float = nan
@@ -136,7 +136,7 @@ _AGGREGATIONS: Final = (
     Aggregation("countall", 15, len, 0.0, includes_nan=True),
 )
 AGGREGATIONS_BY_NAME: Final = {each.name.encode(): each for each in _AGGREGATIONS}
-AGGREGATIONS_BY_ID: Final = {each.snapshot_id: each for each in _AGGREGATIONS}
+AGGREGATIONS_BY_ID: Final = {each.rdb_aggregation_id: each for each in _AGGREGATIONS}
 
 
 def parse_aggregation(arg: bytes) -> Aggregation:

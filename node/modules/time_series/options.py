@@ -97,7 +97,7 @@ def _parse_ignore_option(args: ArgReader) -> tuple[int, float]:
     return time, difference
 
 
-def _parse_encoding(args: ArgReader) -> bool:
+def _parse_is_compressed(args: ArgReader) -> bool:
     encoding = args.take("unknown ENCODING parameter").lower()
     if encoding not in (b"compressed", b"uncompressed"):
         raise Error("TSDB: unknown ENCODING parameter")
@@ -113,7 +113,7 @@ def _parse_chunk_size(args: ArgReader) -> int:
 
 _OPTION_PARSERS: Final[Mapping[bytes, Callable[[ArgReader], Any]]] = {
     b"RETENTION": lambda args: args.take_integer("Couldn't parse RETENTION"),
-    b"ENCODING": _parse_encoding,
+    b"ENCODING": _parse_is_compressed,
     b"UNCOMPRESSED": lambda args: False,
     b"COMPRESSED": lambda args: True,
     b"CHUNK_SIZE": _parse_chunk_size,
@@ -226,7 +226,7 @@ class RangeQuery:
         self._is_unbounded_by_side = {b"-": start == b"-", b"+": end == b"+"}
         self.count: int | None = None
         self.includes_latest_bucket = self.includes_empty_buckets = False
-        self.filter_by_timestamps: frozenset[int] | None = None
+        self.allowed_timestamps: frozenset[int] | None = None
         self.value_bounds: tuple[float, float] | None = None
         #: All requested aggregations, and the first of them.
         self.aggregations: list[Aggregation] = []
@@ -238,14 +238,14 @@ class RangeQuery:
     def passes_filters(self, time: int, value: float) -> bool:
         """Return whether a sample passes the filters."""
         return (
-            (self.filter_by_timestamps is None or time in self.filter_by_timestamps)
+            (self.allowed_timestamps is None or time in self.allowed_timestamps)
             and (self.value_bounds is None or self.value_bounds[0] <= value <= self.value_bounds[1])
             and (self.first_aggregation is None or self.first_aggregation.includes_value(value))
         )
 
     @property
     def is_filtered(self) -> bool:
-        return self.filter_by_timestamps is not None or self.value_bounds is not None
+        return self.allowed_timestamps is not None or self.value_bounds is not None
 
 
 class _RangeOptionParser:
@@ -254,7 +254,7 @@ class _RangeOptionParser:
     def __init__(self, query: RangeQuery) -> None:
         self._range_query = query
         self._alignment: bytes | None = None
-        self._bucket_timestamp: bytes | None = None
+        self._bucket_timestamp_option: bytes | None = None
         self._bucket_duration = 0
 
     def parse_option(self, name: bytes, args: ArgReader) -> None:
@@ -271,7 +271,7 @@ class _RangeOptionParser:
                 given = args.take_until(lambda arg: parse_timestamp(arg) is None)
                 if not given:
                     raise Error("TSDB: FILTER_BY_TS one or more arguments are missing")
-                query.filter_by_timestamps = frozenset(map(int, given))
+                query.allowed_timestamps = frozenset(map(int, given))
             case b"FILTER_BY_VALUE":
                 error_message = "FILTER_BY_VALUE one or more arguments are missing"
                 low, high = (
@@ -284,10 +284,10 @@ class _RangeOptionParser:
             case b"ALIGN":
                 self._alignment = args.take("unknown ALIGN parameter").upper()
             case b"BUCKETTIMESTAMP":
-                self._bucket_timestamp = _BUCKET_POSITION_BY_KEYWORD.get(
+                self._bucket_timestamp_option = _BUCKET_POSITION_BY_KEYWORD.get(
                     args.take("unknown BUCKETTIMESTAMP parameter").upper()
                 )
-                if self._bucket_timestamp is None:
+                if self._bucket_timestamp_option is None:
                     raise Error("TSDB: unknown BUCKETTIMESTAMP parameter")
             case b"AGGREGATION":
                 error_message = "Couldn't parse AGGREGATION"
@@ -309,14 +309,14 @@ class _RangeOptionParser:
         if query.first_aggregation is None:
             if self._alignment is not None:
                 raise Error("TSDB: ALIGN parameter can only be used with AGGREGATION")
-            if query.includes_empty_buckets or self._bucket_timestamp is not None:
+            if query.includes_empty_buckets or self._bucket_timestamp_option is not None:
                 raise Error("TSDB: EMPTY and BUCKETTIMESTAMP can only be used with AGGREGATION")
             return
         query.bucket_grid = BucketGrid(self._bucket_duration, self._parse_alignment())
         query.bucket_timestamp_offset = {
             b"~": self._bucket_duration // 2,
             b"+": self._bucket_duration,
-        }.get(self._bucket_timestamp or b"", 0)
+        }.get(self._bucket_timestamp_option or b"", 0)
 
     def _parse_alignment(self) -> int:
         if self._alignment is None:

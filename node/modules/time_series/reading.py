@@ -68,7 +68,7 @@ def _open_bucket_sample(name: bytes, series: Series) -> tuple[int, float] | None
     if found is None or not found[0].times:
         return None
     source, rule = found
-    bucket_start = rule.bucket_grid.bucket_start(source.last_time)
+    bucket_start = rule.bucket_grid.bucket_start(source.last_sample_time)
     value = source.compute_bucket_value(rule, bucket_start)
     return None if value is None else (max(bucket_start, 0), value)
 
@@ -99,9 +99,9 @@ def _query_single_aggregation(name: bytes, series: Series, query: RangeQuery) ->
         samples = series.filtered_range_with_neighbors(start, end, query.passes_filters)
         if not needs_neighbors:
             samples = samples.between(start, end)
-    if query.includes_latest_bucket and end > series.last_time:
+    if query.includes_latest_bucket and end > series.last_sample_time:
         latest = _open_bucket_sample(name, series)
-        if latest is not None and max(series.last_time + 1, start) <= latest[0] <= end:
+        if latest is not None and max(series.last_sample_time + 1, start) <= latest[0] <= end:
             samples.times.append(latest[0])
             samples.values.append(latest[1])
     if aggregation is None:
@@ -121,7 +121,7 @@ def latest_sample(name: bytes, series: Series, *, is_latest: bool) -> Samples:
     """Return the latest sample, if there is one."""
     if is_latest:
         query = RangeQuery(b"-", b"+")
-        query.start, query.includes_latest_bucket = max(series.last_time, 0), True
+        query.start, query.includes_latest_bucket = max(series.last_sample_time, 0), True
         return query_samples(name, series, query).limit(1, is_reversed=True)
     return Samples(series.times[-1:], series.values[-1:])
 
@@ -219,7 +219,7 @@ def ts_info(key: Key[Series], is_debug: bool = False) -> dict[Status, Any]:
         "totalSamples": count - oldest,
         "memoryUsage": series.estimate_bytes(0),
         "firstTimestamp": series.times[oldest] if count else 0,
-        "lastTimestamp": max(series.last_time, 0),
+        "lastTimestamp": max(series.last_sample_time, 0),
         "retentionTime": settings.retention_ms,
         "chunkCount": max(-(-16 * count // settings.chunk_bytes), 1),
         "chunkSize": settings.chunk_bytes,

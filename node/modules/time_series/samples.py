@@ -65,14 +65,14 @@ class SeriesData:
         self.key_name = name
 
     @property
-    def last_time(self) -> int:
+    def last_sample_time(self) -> int:
         """The timestamp of the latest sample, or -1 if there is none."""
         return self.times[-1] if self.times else -1
 
     def first_retained_index(self) -> int:
         """Return the index of the first sample within the retention period."""
         retention_ms = self.settings.retention_ms
-        return bisect_left(self.times, self.last_time - retention_ms) if retention_ms else 0
+        return bisect_left(self.times, self.last_sample_time - retention_ms) if retention_ms else 0
 
     def filtered_range_with_neighbors(
         self,

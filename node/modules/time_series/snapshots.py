@@ -67,9 +67,9 @@ def save(series: SeriesData) -> Iterator[int | float | bytes]:
 
 def _save_rule(series: SeriesData, rule: CompactionRule) -> Iterator[int | float | bytes]:
     """Yield a rule and Redis' state for its open bucket, recomputed from the samples."""
-    grid, aggregation, last = rule.bucket_grid, rule.aggregation, series.last_time
+    grid, aggregation, last = rule.bucket_grid, rule.aggregation, series.last_sample_time
     bucket_start = grid.bucket_start(last)
-    yield from (rule.destination_key, grid.duration, grid.alignment, aggregation.snapshot_id)
+    yield from (rule.destination_key, grid.duration, grid.alignment, aggregation.rdb_aggregation_id)
     yield max(bucket_start, 0) if last >= 0 else _NO_OPEN_BUCKET
     samples = series.filtered_range_with_neighbors(
         bucket_start,
@@ -79,14 +79,12 @@ def _save_rule(series: SeriesData, rule: CompactionRule) -> Iterator[int | float
     )
     first = bisect_left(samples.times, bucket_start)
     end = bucket_start + grid.duration
-    yield from _open_bucket_state_parts(
+    yield from _save_open_bucket_state(
         aggregation, SampleSlice(*samples, first, len(samples.times), max(bucket_start, 0), end)
     )
 
 
-def _open_bucket_state_parts(
-    aggregation: Aggregation, bucket: SampleSlice
-) -> Iterator[int | float]:
+def _save_open_bucket_state(aggregation: Aggregation, bucket: SampleSlice) -> Iterator[int | float]:
     times, values = bucket.times[bucket.start_index :], bucket.values[bucket.start_index :]
     match aggregation.name:
         case "min" | "max" | "range":
@@ -99,7 +97,7 @@ def _open_bucket_state_parts(
             squares = float(sum(value * value for value in values))
             yield from (float(sum(values)), squares, len(values))
         case "twa":
-            points = bucket.points_with_endpoints() if values else []
+            points = bucket.points_with_interpolated_ends() if values else []
             yield float(area_under_curve(points))
             yield from (times[-1], values[-1]) if values else (0, 0.0)
             yield from (bucket.start_time, bucket.end_time)
@@ -153,7 +151,7 @@ def _load_rule(parts: SavedParts, version: int) -> CompactionRule:
     if version >= _NEWEST_SUPPORTED_VERSION:
         parts.uint64()
     # Skip the aggregation state, which has a fixed number of parts.
-    for _ in _open_bucket_state_parts(aggregation, SampleSlice((), (), 0, 0, 0, 0)):
+    for _ in _save_open_bucket_state(aggregation, SampleSlice((), (), 0, 0, 0, 0)):
         next(parts)
     return CompactionRule(target, aggregation, BucketGrid(duration, alignment))
 

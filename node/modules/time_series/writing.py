@@ -103,7 +103,7 @@ def _add_and_compact(
     key: Key[Series], series: Series, time: int, value: float, policy: bytes = b""
 ) -> bool:
     """Add a sample and apply the compaction rules. Return False if it is ignored."""
-    before = series.last_time
+    before = series.last_sample_time
     if not series.add_sample(time, value, policy):
         return False
     for rule in series.compaction_rules:
@@ -145,7 +145,7 @@ def ts_add(key: Key[Series], timestamp: bytes, value: bytes, *options: bytes) ->
     if series is None:
         series = Series(apply_series_options(parsed_options, SeriesSettings()), key.name)
     if not _add_and_compact(key, series, time, number, parsed_options.get(b"ON_DUPLICATE", b"")):
-        return unchanged(series.last_time)
+        return unchanged(series.last_sample_time)
     if is_new:
         key.value = series
     if timestamp == _AUTO_TIMESTAMP:
@@ -172,7 +172,7 @@ def ts_madd(samples: list[tuple[Key[Series], bytes, bytes]]) -> list[int | Error
             replies.append(failure)
             continue
         has_changed = has_changed or is_added
-        replies.append(time if is_added else key.value.last_time)
+        replies.append(time if is_added else key.value.last_sample_time)
         propagated_args += (key.name, b"%d" % time, value)
     if not has_changed:
         return unchanged(replies)
@@ -192,7 +192,7 @@ def _increment_by(
     series, is_new = key.value, key.value is None
     if series is None:
         series = Series(apply_series_options(parsed_options, SeriesSettings()), key.name)
-    if time < series.last_time:
+    if time < series.last_sample_time:
         text = "timestamp must be equal to or higher than the maximum existing timestamp"
         raise Error(text, code="TSDB:")
     value = series.values[-1] if series.values else 0.0
@@ -202,7 +202,7 @@ def _increment_by(
     if isnan(value):
         raise Error("TSDB: the result is not a number")
     if not _add_and_compact(key, series, time, value, DUPLICATE_POLICY_LAST):
-        return unchanged(series.last_time)
+        return unchanged(series.last_sample_time)
     if is_new:
         key.value = series
     if given == _AUTO_TIMESTAMP:
@@ -234,7 +234,7 @@ def ts_decrby(key: Key[Series], value: bytes, *options: bytes) -> int:
 def ts_del(key: Key[Series], start: bytes, end: bytes) -> int:
     """Deletes the samples in a time range."""
     time_range, series = parse_range_query(start, end), require_series(key)
-    retention_ms, last = series.settings.retention_ms, series.last_time
+    retention_ms, last = series.settings.retention_ms, series.last_sample_time
     if retention_ms and last > retention_ms:
         bucket_starts = [
             max(rule.bucket_grid.bucket_start(time_range.start), 0)
@@ -265,7 +265,9 @@ def _recompact_after_delete(
     first, last = rule.bucket_grid.bucket_start(start), rule.bucket_grid.bucket_start(end)
     target.delete(max(first, 0), max(last, 0))
     # This bucket is open again, and will be written when it is complete.
-    open_bucket_start = rule.bucket_grid.bucket_start(series.last_time) if series.times else first
+    open_bucket_start = (
+        rule.bucket_grid.bucket_start(series.last_sample_time) if series.times else first
+    )
     target.delete(max(open_bucket_start, 0), TIMESTAMP_MAX)
     for bucket_start in {first, last}:
         if bucket_start < open_bucket_start:

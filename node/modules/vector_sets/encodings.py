@@ -34,10 +34,10 @@ def require_numpy() -> None:
 class Float32Encoding:
     """NOQUANT: 32-bit floats."""
 
-    name, code, kind = b"f32", 0, "<f4"
+    name, rdb_code, dtype = b"f32", 0, "<f4"
 
     def encoded_row_length(self, dimensions: int) -> int:
-        """Return the number of items of type `kind` in an encoded vector."""
+        """Return the number of items of type `dtype` in an encoded vector."""
         return dimensions
 
     def encode(self, unit_vector: Any) -> tuple[Any, float]:
@@ -65,16 +65,16 @@ class Float32Encoding:
 class Int8Encoding(Float32Encoding):
     """Q8: integers from -127 to 127, relative to the largest component."""
 
-    name, code, kind = b"int8", 1, "i1"
+    name, rdb_code, dtype = b"int8", 1, "i1"
 
     def encode(self, unit_vector: Any) -> tuple[Any, float]:
         max_component = np.abs(unit_vector).max()
         if not max_component:
-            return np.zeros(len(unit_vector), self.kind), 0.0
+            return np.zeros(len(unit_vector), self.dtype), 0.0
         scaled = unit_vector * (np.float32(_INT8_MAX) / max_component)
         # Round half away from zero.
         rounded = np.trunc(scaled + np.copysign(np.float32(0.5), scaled))
-        return np.clip(rounded, -_INT8_MAX, _INT8_MAX).astype(self.kind), float(max_component)
+        return np.clip(rounded, -_INT8_MAX, _INT8_MAX).astype(self.dtype), float(max_component)
 
     def decode(self, rows: Any, dimensions: int) -> Any:
         return rows.astype("f4")
@@ -92,13 +92,13 @@ class Int8Encoding(Float32Encoding):
 class BinaryEncoding(Float32Encoding):
     """BIN: one bit per component, set if the component is positive."""
 
-    name, code, kind = b"bin", 2, "u1"
+    name, rdb_code, dtype = b"bin", 2, "u1"
 
     def encoded_row_length(self, dimensions: int) -> int:
         return -(-dimensions // _WORD_BITS) * (_WORD_BITS // 8)
 
     def encode(self, unit_vector: Any) -> tuple[Any, float]:
-        row = np.zeros(self.encoded_row_length(len(unit_vector)), self.kind)
+        row = np.zeros(self.encoded_row_length(len(unit_vector)), self.dtype)
         packed = np.packbits(unit_vector > 0, bitorder="little")
         row[: len(packed)] = packed
         return row, 0.0
@@ -127,4 +127,4 @@ ENCODINGS: Final[dict[bytes, Float32Encoding]] = {
     b"Q8": Int8Encoding(),
     b"BIN": BinaryEncoding(),
 }
-ENCODINGS_BY_CODE: Final = {encoding.code: encoding for encoding in ENCODINGS.values()}
+ENCODINGS_BY_CODE: Final = {encoding.rdb_code: encoding for encoding in ENCODINGS.values()}

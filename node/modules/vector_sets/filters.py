@@ -17,7 +17,7 @@ from ....extension import Error, parse_float
 #: All numbers are doubles, as in Redis.
 _JSON_DECODER: Final = json.JSONDecoder(parse_int=float)
 _NOT, _OPEN_PAREN, _CLOSE_PAREN = "not", "(", ")"
-_TOKENS: Final = re.compile(
+_TOKEN_PATTERN: Final = re.compile(
     r"""\s*(?:
         (?P<number>-?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?)
         | (?P<text>"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+')
@@ -27,9 +27,9 @@ _TOKENS: Final = re.compile(
     )""",
     re.VERBOSE | re.ASCII | re.DOTALL,
 )
-_END_OF_INPUT: Final = re.compile(r"\s*\Z")
+_END_OF_INPUT_PATTERN: Final = re.compile(r"\s*\Z")
 #: The text that Redis consumes before it reports an unknown token.
-_UNKNOWN_TOKEN: Final = re.compile(r"\s*[A-Za-z+\-*%/!()<>=|&]*", re.ASCII)
+_UNKNOWN_TOKEN_PATTERN: Final = re.compile(r"\s*[A-Za-z+\-*%/!()<>=|&]*", re.ASCII)
 
 
 def _parse_literal(token: str) -> float | str | None:
@@ -136,10 +136,10 @@ class FilterExpression:
         self._postfix_program: list[Any] = []
         self._operator_stack: list[str] = []
         needs_value, position = True, 0
-        while not _END_OF_INPUT.match(self._text, position):
-            found = _TOKENS.match(self._text, position)
+        while not _END_OF_INPUT_PATTERN.match(self._text, position):
+            found = _TOKEN_PATTERN.match(self._text, position)
             if found is None:
-                raise self._error(position)
+                raise self._syntax_error(position)
             kind, token = found.lastgroup, found[found.lastgroup or 0]
             if kind == "number" and not needs_value and token[0] == "-":
                 # This is a minus operator followed by a number.
@@ -161,17 +161,17 @@ class FilterExpression:
                     )
                 needs_value = False
             else:
-                raise self._error(None)
+                raise self._syntax_error(None)
             position = end
         if needs_value or _OPEN_PAREN in self._operator_stack:
-            raise self._error(None)
+            raise self._syntax_error(None)
         self._emit_pending_operators(-1)
 
-    def _error(self, position: int | None) -> Error:
+    def _syntax_error(self, position: int | None) -> Error:
         """Return the error for an unknown token at `position`, or for misplaced tokens if it is
         None.
         """
-        found = None if position is None else _UNKNOWN_TOKEN.match(self._text, position)
+        found = None if position is None else _UNKNOWN_TOKEN_PATTERN.match(self._text, position)
         rest = self._text[found.end() :] if found else ""
         return Error(f"syntax error in FILTER expression near: {rest or self._text}")
 
@@ -179,15 +179,15 @@ class FilterExpression:
         """Process an operator or parenthesis. Return whether a value must follow."""
         if token in (_NOT, _OPEN_PAREN):
             if not needs_value:
-                raise self._error(None)
+                raise self._syntax_error(None)
             self._operator_stack.append(token)
             return True
         if needs_value or (token != _CLOSE_PAREN and token not in _OPERATORS):
-            raise self._error(None)
+            raise self._syntax_error(None)
         if token == _CLOSE_PAREN:
             self._emit_pending_operators(-1)
             if not self._operator_stack:
-                raise self._error(None)
+                raise self._syntax_error(None)
             self._operator_stack.pop()
             return False
         # `2 ** 3 ** 2` is `2 ** 9`.
@@ -208,17 +208,17 @@ class FilterExpression:
         """Parse the list that starts at `position`. Return it and the position after it."""
         values: list[Any] = []
         while True:
-            found = _TOKENS.match(self._text, position)
+            found = _TOKEN_PATTERN.match(self._text, position)
             if found is None:
-                raise self._error(position)
+                raise self._syntax_error(position)
             if found["sign"] == "]":
                 return values, found.end()
             if found.lastgroup not in ("number", "text"):
-                raise self._error(position)
+                raise self._syntax_error(position)
             values.append(_parse_literal(found[found.lastgroup]))
-            separator = _TOKENS.match(self._text, found.end())
+            separator = _TOKEN_PATTERN.match(self._text, found.end())
             if separator is None or separator["sign"] not in (",", "]"):
-                raise self._error(found.end())
+                raise self._syntax_error(found.end())
             position = separator.end() if separator["sign"] == "," else found.end()
 
     def __call__(self, attributes: bytes) -> bool:

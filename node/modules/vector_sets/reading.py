@@ -76,7 +76,7 @@ def vinfo(found: VectorSet | None) -> dict[Status, Status | int] | None:
         b"max-level": 0,
         b"attributes-count": len(found.attributes),
         b"vset-uid": found.uid,
-        b"hnsw-max-node-uid": found.add_count,
+        b"hnsw-max-node-uid": found.add_or_update_count,
     }
     return {Status(name): value for name, value in properties.items()}
 

@@ -32,8 +32,8 @@ _VSIM_OPTIONS: Final = {
 }
 #: Searches that cost more than this, about a millisecond, run in a thread. The unit is one
 #: multiplication. Each element and each byte of a filter add to the cost.
-_INLINE_SEARCH_COST_MAX: Final = 4_000_000
-_ELEMENT_COST, _FILTER_BYTE_COST = 64, 1000
+_MAIN_THREAD_SEARCH_COST_MAX: Final = 4_000_000
+_SEARCH_COST_PER_ELEMENT, _SEARCH_COST_PER_FILTER_BYTE = 64, 1000
 #: The number of elements filtered at a time. Python code in a thread delays the event loop.
 _FILTER_BATCH_SIZE: Final = 128
 #: The name, score and attributes of an element.
@@ -86,8 +86,12 @@ def _find_nearest(
 ) -> Generator[Any, Any, list[_Match]]:
     """Return the best matches in a snapshot of the set, unaffected by concurrent changes."""
     accepts = None if expression is None else FilterExpression(expression)
-    cost = vector_set.dimensions + _ELEMENT_COST + _FILTER_BYTE_COST * len(expression or b"")
-    is_slow = may_use_thread and cost * len(vector_set.element_names) > _INLINE_SEARCH_COST_MAX
+    cost = (
+        vector_set.dimensions
+        + _SEARCH_COST_PER_ELEMENT
+        + _SEARCH_COST_PER_FILTER_BYTE * len(expression or b"")
+    )
+    is_slow = may_use_thread and cost * len(vector_set.element_names) > _MAIN_THREAD_SEARCH_COST_MAX
     budget().start_timeout()
     matches, has_more = list[_Match](), True
     with vector_set.snapshot() as snapshot:

@@ -17,10 +17,10 @@ from .encodings import ENCODINGS_BY_CODE, Float32Encoding, np, require_numpy
 #: The maximum number of entries in a projection matrix (64 MB).
 _PROJECTION_MATRIX_SIZE_MAX: Final = 1 << 24
 #: Object overhead per set, element and attribute, excluding vectors, strings and dicts.
-_SET_BYTES, _ELEMENT_BYTES, _ATTRIBUTE_BYTES = 720, 96, 96
-_HAS_PROJECTION, _HAS_ATTRIBUTES = 1, 2
+_SET_OVERHEAD_BYTES, _ELEMENT_OVERHEAD_BYTES, _ATTRIBUTE_OVERHEAD_BYTES = 720, 96, 96
+_RDB_FLAG_PROJECTION, _RDB_FLAG_ATTRIBUTES = 1, 2
 #: RESTORE can set the counter of additions to this value, and a larger one couldn't be loaded.
-_ADD_COUNTER_MAX: Final = (1 << 63) - 1
+_ADD_OR_UPDATE_COUNT_MAX: Final = (1 << 63) - 1
 #: Loaded vectors are sanitized in batches of this size, to limit the size of temporary copies.
 _SANITIZE_BATCH_ROWS: Final = 64
 VALID_HNSW_M: Final = range(4, 4097)
@@ -100,7 +100,7 @@ class VectorSet(Value, name="vectorset", version=1000):
             "_encoded_vectors",
             "_norms_and_max_components",
             "_name_and_attribute_bytes",
-            "add_count",
+            "add_or_update_count",
             "attributes",
             "dimensions",
         ),
@@ -124,14 +124,14 @@ class VectorSet(Value, name="vectorset", version=1000):
         self.row_index_by_name: dict[bytes, int] = {}
         self.attributes: dict[bytes, bytes] = {}
         self._encoded_vectors = np.zeros(
-            (1, encoding.encoded_row_length(dimensions)), encoding.kind
+            (1, encoding.encoded_row_length(dimensions)), encoding.dtype
         )
         self._norms_and_max_components = np.zeros((1, 2), "<f4")
         self._sorted_names: list[bytes] | None = None
         self._name_and_attribute_bytes = 0
         self._snapshots: list[VectorSetSnapshot] = []
         #: The number of times a vector was added or updated.
-        self.add_count = 0
+        self.add_or_update_count = 0
         self.uid = next(_UID_COUNTER)
 
     # --- elements --------------------------------------------------------------------------------
@@ -160,7 +160,7 @@ class VectorSet(Value, name="vectorset", version=1000):
             row,
             (norm, max_component),
         )
-        self.add_count = min(self.add_count + 1, _ADD_COUNTER_MAX)
+        self.add_or_update_count = min(self.add_or_update_count + 1, _ADD_OR_UPDATE_COUNT_MAX)
         return is_new
 
     def remove(self, name: bytes) -> bool:
@@ -241,8 +241,12 @@ class VectorSet(Value, name="vectorset", version=1000):
     # --- persistence ------------------------------------------------------------------------------
 
     def save(self) -> Iterator[int | float | bytes]:
-        yield from (self.dimensions, len(self.element_names), self.encoding.code | self.hnsw_m << 8)
-        yield _HAS_PROJECTION * (self.projection_matrix is not None) | _HAS_ATTRIBUTES
+        yield from (
+            self.dimensions,
+            len(self.element_names),
+            self.encoding.rdb_code | self.hnsw_m << 8,
+        )
+        yield _RDB_FLAG_PROJECTION * (self.projection_matrix is not None) | _RDB_FLAG_ATTRIBUTES
         if self.projection_matrix is not None:
             yield self.projection_matrix.shape[1]
             yield self.projection_matrix.tobytes()
@@ -252,7 +256,7 @@ class VectorSet(Value, name="vectorset", version=1000):
             yield self._encoded_vectors[index].tobytes()
             yield 1
             yield _UINT64_STRUCT.unpack(self._norms_and_max_components[index].tobytes())[0]
-        yield self.add_count
+        yield self.add_or_update_count
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "VectorSet":
@@ -262,17 +266,17 @@ class VectorSet(Value, name="vectorset", version=1000):
         if version not in (0, cls.module_id & 1023) or dimensions < 1 or not count:
             raise ValueError("unsupported version, or an empty set")
         projection = None
-        if flags & _HAS_PROJECTION:
+        if flags & _RDB_FLAG_PROJECTION:
             columns = parts.integer(1)
             projection = np.frombuffer(parts.string(), "<f4").reshape(dimensions, columns)
             if not np.isfinite(projection).all():
                 raise ValueError("a projection matrix that does not reduce the dimension")
         rows, sizes, names = bytearray(), bytearray(), []
         attributes: dict[bytes, bytes] = {}
-        row_bytes = encoding.encoded_row_length(dimensions) * np.dtype(encoding.kind).itemsize
+        row_bytes = encoding.encoded_row_length(dimensions) * np.dtype(encoding.dtype).itemsize
         for _ in range(count):
             name = parts.string()
-            if flags & _HAS_ATTRIBUTES and (text := parts.string()):
+            if flags & _RDB_FLAG_ATTRIBUTES and (text := parts.string()):
                 attributes[name] = text
             row, numbers = parts.string(), parts.integer(1)
             if len(row) != row_bytes:
@@ -290,11 +294,11 @@ class VectorSet(Value, name="vectorset", version=1000):
         )
         if len(self.row_index_by_name) != count:
             raise ValueError("a duplicate element")
-        self._encoded_vectors = np.frombuffer(rows, encoding.kind).reshape(count, -1)
+        self._encoded_vectors = np.frombuffer(rows, encoding.dtype).reshape(count, -1)
         self._norms_and_max_components = np.nan_to_num(
             np.frombuffer(sizes, "<f4").reshape(count, 2)
         )
-        if not encoding.code:
+        if not encoding.rdb_code:
             # Redis accepts NaN. Here, such a vector isn't similar to anything.
             for start in range(0, count, _SANITIZE_BATCH_ROWS):
                 batch = self._encoded_vectors[start : start + _SANITIZE_BATCH_ROWS]
@@ -302,7 +306,7 @@ class VectorSet(Value, name="vectorset", version=1000):
         self._name_and_attribute_bytes = sum(map(len, names))
         for name, text in attributes.items():
             self.set_attribute(name, text)
-        self.add_count = parts.integer() if version else count
+        self.add_or_update_count = parts.integer() if version else count
         return self
 
     def estimate_bytes(self, samples: int) -> int:
@@ -314,8 +318,10 @@ class VectorSet(Value, name="vectorset", version=1000):
         if self.projection_matrix is not None:
             size += self.projection_matrix.nbytes
         size += getsizeof(self.row_index_by_name) + getsizeof(self.attributes)
-        size += _ELEMENT_BYTES * len(self.element_names) + _ATTRIBUTE_BYTES * len(self.attributes)
-        return int(size) + _SET_BYTES
+        size += _ELEMENT_OVERHEAD_BYTES * len(self.element_names) + _ATTRIBUTE_OVERHEAD_BYTES * len(
+            self.attributes
+        )
+        return int(size) + _SET_OVERHEAD_BYTES
 
 
 class VectorSetSnapshot:
@@ -327,7 +333,10 @@ class VectorSetSnapshot:
 
     def __init__(self, vector_set: VectorSet, rows: Any, sizes: Any) -> None:
         self._vector_set, self._count = vector_set, len(vector_set.element_names)
-        self._rows, self._max_components = rows[: self._count], sizes[: self._count, 1]
+        self._encoded_vectors, self._largest_component_by_row = (
+            rows[: self._count],
+            sizes[: self._count, 1],
+        )
         #: Saved rows by index: the name and attributes, the row, and its largest component.
         self._preserved_rows: dict[int, tuple[tuple[bytes, bytes | None], Any, float]] = {}
 
@@ -336,8 +345,8 @@ class VectorSetSnapshot:
         if index < self._count and index not in self._preserved_rows:
             self._preserved_rows[index] = (
                 self.name_and_attributes(index),
-                self._rows[index].copy(),
-                self._max_components[index],
+                self._encoded_vectors[index].copy(),
+                self._largest_component_by_row[index],
             )
 
     def name_and_attributes(self, index: int) -> tuple[bytes, bytes | None]:
@@ -349,7 +358,9 @@ class VectorSetSnapshot:
 
     def similarity_scores(self, vector: Any) -> Any:
         """Return each element's similarity to a vector, from 0 (opposite) to 1 (same direction)."""
-        scores = self._similarity_of_rows(self._rows, self._max_components, vector)
+        scores = self._similarity_of_rows(
+            self._encoded_vectors, self._largest_component_by_row, vector
+        )
         if saved := self._preserved_rows.copy():
             _, rows, max_component = zip(*saved.values(), strict=True)
             scores[[*saved]] = self._similarity_of_rows(

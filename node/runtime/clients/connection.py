@@ -12,8 +12,8 @@ from ...platforms.polling import READABLE, WRITABLE
 from .listeners import unmap_ipv4
 
 #: Python allocates objects up to this size from its own pools, and larger ones with malloc.
-FIRST_READ_BYTES: Final = 479
-_SECOND_READ_BYTES: Final = 16 * 1024
+INITIAL_READ_SIZE_BYTES: Final = 479
+_SECOND_READ_SIZE_BYTES: Final = 16 * 1024
 _READ_MAX_BYTES: Final = 256 * 1024
 #: Limits `discard_input`, so that a client that never stops sending can still be disconnected.
 _DISCARD_READS_MAX: Final = 32
@@ -44,7 +44,6 @@ class Connection:
         "_allows_direct_io",
         "_poller",
         "descriptor",
-        "polled_events",
         "protocol_handler",
         "read_size",
         "receive",
@@ -53,6 +52,7 @@ class Connection:
         "socket",
         "unsent_bytes",
         "unsent_chunks",
+        "watched_event_mask",
     )
 
     def __init__(
@@ -66,18 +66,18 @@ class Connection:
         self.descriptor = client.fileno()
         self.protocol_handler = handler or machine
         #: Whether the core may read and write the descriptor directly. False with TLS, for example.
-        self._allows_direct_io = sockets.is_raw_socket(client)
+        self._allows_direct_io = sockets.allows_direct_descriptor_io(client)
         self.receive = client.recv
         self.send = client.send
         #: Output that the kernel has not accepted yet.
         self.unsent_chunks: deque[bytes | memoryview] = deque()
         self.unsent_bytes = 0
-        self.read_size = FIRST_READ_BYTES
+        self.read_size = INITIAL_READ_SIZE_BYTES
         self._poller = poller
         #: The events that the poller reports for the socket, or None if it isn't being polled.
-        self.polled_events: int | None = None
+        self.watched_event_mask: int | None = None
         self.session = machine.connect_client(
-            address_of(client, remote=True), address_of(client, remote=False)
+            format_socket_address(client, remote=True), format_socket_address(client, remote=False)
         )
         self.session.descriptor = self.descriptor
         if handler is None:
@@ -88,28 +88,31 @@ class Connection:
     def set_session_attached(self, is_attached: bool) -> None:
         """Become the session's transport and start being polled, or undo both."""
         self.session.transport = self if is_attached else None
-        self.update_polled_events()
+        self.update_watched_events()
 
-    def update_polled_events(self) -> None:
-        """Derive `polled_events` and `is_direct` from the state and pending input and output."""
-        session, old_events = self.session, self.polled_events
+    def update_watched_events(self) -> None:
+        """Derive `watched_event_mask` and `core_may_use_socket` from the state and pending input
+        and output.
+        """
+        session, old_events = self.session, self.watched_event_mask
         events: int | None = None
         # The poller would report a broken socket in every pass.
-        if session.state != BROKEN and session.transport is self:
+        if session.connection_state != BROKEN and session.transport is self:
             # Pause a client that has too many held replies, or too much input while it is blocked.
             is_paused = session.held_reply_bytes > HELD_REPLY_MAX_BYTES or (
-                session.wait is not None
-                and session.stream.pending_bytes > session.wait.buffered_input_max_bytes
+                session.current_wait is not None
+                and session.request_stream.pending_bytes
+                > session.current_wait.buffered_input_max_bytes
             )
-            events = READABLE if session.state == OPEN and not is_paused else 0
+            events = READABLE if session.connection_state == OPEN and not is_paused else 0
             # A client that has used up its turn continues after the others, once it is writable.
             if self.unsent_chunks or (session.has_runnable_requests and not is_paused):
                 events |= WRITABLE
         if events == old_events:
             return
-        # After a partial write, the core clears `is_direct` itself until the rest is in
+        # After a partial write, the core clears `core_may_use_socket` itself until the rest is in
         # `unsent_chunks`.
-        self.polled_events, session.is_direct = (
+        self.watched_event_mask, session.core_may_use_socket = (
             events,
             self._allows_direct_io and events == READABLE,
         )
@@ -122,35 +125,37 @@ class Connection:
             session.notify_runtime()  # Push messages may have been waiting behind held replies.
         if old_events is not None or events != READABLE:
             readable, writable = bool(events & READABLE), bool(events & WRITABLE)
-            self._poller.change(self.descriptor, writable=writable, readable=readable)
+            self._poller.change_watched_events(
+                self.descriptor, writable=writable, readable=readable
+            )
 
     @property
     def is_finished(self) -> bool:
         """Whether the connection has nothing left to do, and should be closed."""
         session = self.session
-        if session.state == OPEN or self.unsent_chunks or session.held_reply_bytes:
-            return session.state == CLOSED
-        return session.state >= DRAINING or not (
+        if session.connection_state == OPEN or self.unsent_chunks or session.held_reply_bytes:
+            return session.connection_state == CLOSED
+        return session.connection_state >= DRAINING or not (
             session.has_runnable_requests or _has_requests_surviving_hangup(session)
         )
 
     def on_eof(self) -> None:
         """Handle EOF. The client's remaining output is sent before the socket is closed."""
-        if self.session.state == OPEN:
-            self.session.state = PEER_CLOSED
-        elif not (self.polled_events or 0) & READABLE:
-            self.on_failure()  # The client has stopped reading as well.
+        if self.session.connection_state == OPEN:
+            self.session.connection_state = PEER_CLOSED
+        elif not (self.watched_event_mask or 0) & READABLE:
+            self.on_socket_error()  # The client has stopped reading as well.
 
-    def on_failure(self) -> None:
+    def on_socket_error(self) -> None:
         """Handle a failed socket. It stays open while a request is waiting for a chore."""
         session = self.session
-        session.state = (
+        session.connection_state = (
             BROKEN
-            if _has_requests_surviving_hangup(session) and session.state <= BROKEN
+            if _has_requests_surviving_hangup(session) and session.connection_state <= BROKEN
             else CLOSED
         )
         self.unsent_chunks.clear()
-        self.unsent_bytes = session.output_bytes = 0
+        self.unsent_bytes = session.buffered_output_bytes = 0
 
     def rebind_to_socket_pair(self) -> tuple[sockets.Socket, sockets.Socket]:
         """Move to a new local socket. Return the original connection and the new peer."""
@@ -164,7 +169,7 @@ class Connection:
         The size grows only one step at a time, because other clients are waiting. Larger reads
         split fewer requests, which makes parsing cheaper.
         """
-        self.read_size = max(_SECOND_READ_BYTES, min(self.read_size * 2, _READ_MAX_BYTES))
+        self.read_size = max(_SECOND_READ_SIZE_BYTES, min(self.read_size * 2, _READ_MAX_BYTES))
         try:
             return data + self.receive(self.read_size)
         except OSError:
@@ -201,10 +206,10 @@ class Connection:
 
 def _has_requests_surviving_hangup(session: Session) -> bool:
     """Return whether the client has waiting requests that must run even if it disconnects."""
-    return session.wait is not None and session.wait.survives_disconnect
+    return session.current_wait is not None and session.current_wait.survives_disconnect
 
 
-def address_of(client: sockets.Socket, *, remote: bool) -> str:
+def format_socket_address(client: sockets.Socket, *, remote: bool) -> str:
     """Return the address as in CLIENT LIST: `ip:port`, `[ip6]:port` or `path:0`."""
     try:
         name = client.getpeername() if remote else client.getsockname()

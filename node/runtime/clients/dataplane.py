@@ -1,10 +1,10 @@
 """Serve all clients of a node from one poller and one loop, without an `await` per request.
 
 The loop runs in *passes*. Each pass polls the client sockets, reads the ready ones, executes their
-requests and sends the replies, using only plain function calls. The core (`Loop.serve`) handles the
-common cases. It hands everything else back to `DataPlane._finish_pass_in_python`: listeners, TLS,
-partial requests, blocked clients and full socket buffers. The pure-Python core hands back all
-events.
+requests and sends the replies, using only plain function calls. The core
+(`Loop.serve_until_python_needed`) handles the common cases. It hands everything else back to
+`DataPlane._finish_pass_in_python`: listeners, TLS, partial requests, blocked clients and full
+socket buffers. The pure-Python core hands back all events.
 
 The loop has two entry points:
 
@@ -27,7 +27,7 @@ import trio
 
 from ...core import (
     HELD_REPLY_MAX_BYTES,
-    HOT_KEY_SAMPLE_BYTES,
+    HOT_KEY_SAMPLE_BYTES_MAX,
     IS_COMPILED,
     READS_PER_HOT_KEY_SAMPLE,
     REQUEST_POLL_LINGER_S,
@@ -68,22 +68,22 @@ class DataPlane(DataPlaneBase):
         self._client_eviction = machine.parts[ClientEviction]
         self.poller = polling.Poller()
         self.poll = self.poller.poll
-        self.epoll_fd = self.poller.epoll
+        self.epoll_fd = self.poller.epoll_fd
         self.connections: dict[int, Connection] = {}
         #: The sessions, indexed by file descriptor. The core uses this list to read most requests
         #: and send most replies without calling Python.
         self._sessions: list[Session | None] = []
-        self._loop = machine.request_loop
+        self._request_loop = machine.request_loop
         #: Called before the replies of a pass are sent, so that the writes they acknowledge can be
         #: written to disk first.
         self.before_sending_replies = None
         #: The replies that Python has produced in the current pass. The core buffers its own.
         self._buffered_replies: list[tuple[Session, bytes]] = []
         #: Whether a pass is running.
-        self._is_serving = False
+        self._is_pass_running = False
         #: Clients that need attention without having sent a request, for example because a push
         #: message is queued for them or they were unblocked.
-        self.clients_with_output = machine.clients.ready_sessions
+        self.clients_with_output = machine.clients.sessions_to_process
         #: Callbacks for sockets that are not clients: listeners, the link to a primary.
         self._reader_callbacks: dict[int, Callable[[], None]] = {}
         #: Listeners that are ignored until the next tick because we ran out of file descriptors.
@@ -97,10 +97,10 @@ class DataPlane(DataPlaneBase):
         self.scheduler = Scheduler(
             machine.chores,
             self._interrupt_core_loop,
-            lambda: self._stats.reads + self._loop.read_count,
+            lambda: self._stats.reads + self._request_loop.read_count,
         )
         logins = machine.parts[PendingLogins]
-        self._resp_logins, self._http_logins = (
+        self._resp_login_queue, self._http_login_queue = (
             LoginQueue(
                 name,
                 machine,
@@ -193,7 +193,7 @@ class DataPlane(DataPlaneBase):
         client.setblocking(False)
         connection = Connection(client, self.machine, self.poller, handler)
         self._register(connection)
-        (self._resp_logins if handler is None else self._http_logins).throttle_connection(
+        (self._resp_login_queue if handler is None else self._http_login_queue).throttle_connection(
             connection
         )
         if self.on_connection is not None:
@@ -208,12 +208,14 @@ class DataPlane(DataPlaneBase):
         connection.set_session_attached(True)
 
     def _unregister(self, connection: Connection) -> None:
-        self._loop.pause_io_threads()
+        self._request_loop.pause_io_threads()
         connection.set_session_attached(False)
         del self.connections[connection.descriptor]
         self._sessions[connection.descriptor] = None
 
-    def split_for_proxying(self, connection: Connection) -> tuple[sockets.Socket, sockets.Socket]:
+    def splice_in_proxy_sockets(
+        self, connection: Connection
+    ) -> tuple[sockets.Socket, sockets.Socket]:
         """Cut a connection in two, so that the caller can forward its data.
 
         Returns the socket that leads to the client, and the socket that leads to this node. The
@@ -234,8 +236,8 @@ class DataPlane(DataPlaneBase):
         # New threads inherit the signal mask. Block all signals for them, so that signals are
         # delivered to the main thread and wake it up.
         with signals.block_all_signals():
-            self._loop.start_io_threads(count - 1, min_ready_clients)
-        started = 1 + len(self._loop.thread_io_counts)
+            self._request_loop.start_io_threads(count - 1, min_ready_clients)
+        started = 1 + len(self._request_loop.thread_io_counts)
         if started < count:
             core = "" if IS_COMPILED else ": additional threads require the compiled core"
             self.machine.log.warning(f"{started} of {count} io-threads are running{core}")
@@ -298,7 +300,7 @@ class DataPlane(DataPlaneBase):
                 # Either the time is up or trio has work to do. Only go on if Python code has run,
                 # in which case the idle time may have changed.
                 if pending_work is None or not (
-                    any(pending_work) or self._loop.has_called_python or wants_gap
+                    any(pending_work) or self._request_loop.has_called_python or wants_gap
                 ):
                     return
                 seconds = idle_s()
@@ -336,9 +338,11 @@ class DataPlane(DataPlaneBase):
                 min(deadline_ns, scheduler.chore_due_ns()),
                 scheduler.min_traffic_gap_s(),
             )
-        self._is_serving, self.must_return_to_scheduler = True, False
+        self._is_pass_running, self.must_return_to_scheduler = True, False
         try:
-            pending_work = self._loop.serve(self, self._sessions_for_core(), deadline_ns, wait_s)
+            pending_work = self._request_loop.serve_until_python_needed(
+                self, self._sessions_core_may_serve(), deadline_ns, wait_s
+            )
             if pending_work is not None:
                 self._finish_pass_in_python(*pending_work)
             has_chores = wants_gap and bool(scheduler.waiting_chores)
@@ -350,12 +354,12 @@ class DataPlane(DataPlaneBase):
                 self._finish_pass_in_python([], [], [])
             return ([], [], []) if wants_gap and pending_work is None else pending_work
         finally:
-            self._is_serving = False
+            self._is_pass_running = False
 
     def _interrupt_core_loop(self) -> None:
         """Make the core return after the current pass, or start a pass if none is running."""
         self.must_return_to_scheduler = True
-        if not self._is_serving:
+        if not self._is_pass_running:
             self._ensure_next_pass()
 
     def _ensure_next_pass(self) -> None:
@@ -373,9 +377,11 @@ class DataPlane(DataPlaneBase):
         """Run one pass for the given events, without polling."""
         with FATAL_ON_ERROR:
             self._update_cached_time()
-            self._finish_pass_in_python(*self._loop.read(events, self._sessions_for_core()))
+            self._finish_pass_in_python(
+                *self._request_loop.read_and_run_requests(events, self._sessions_core_may_serve())
+            )
 
-    def _sessions_for_core(self) -> list[Session | None]:
+    def _sessions_core_may_serve(self) -> list[Session | None]:
         """Return the sessions that the core may serve: none if output limits are strict."""
         return [] if self._output_limits.must_check_before_sending else self._sessions
 
@@ -383,7 +389,7 @@ class DataPlane(DataPlaneBase):
         """Update the node's cached time."""
         clock, cluster = self.machine.clock, self.machine.cluster
         update_clock(clock)
-        if cluster is not None and clock.monotonic_ms > clock.tick_deadline_ms:
+        if cluster is not None and clock.monotonic_ms > clock.cluster_tick_deadline_ms:
             # The process was suspended, so other nodes may have taken over our slots. Let the
             # cluster check before we serve any request.
             cluster.tick()
@@ -397,12 +403,12 @@ class DataPlane(DataPlaneBase):
         outer_session, self._long_command_session = self._long_command_session, session
         try:
             # Finish the outer pass first, so that requests and replies stay in order.
-            unfinished, unsent = self._loop.take_pending_work(session)
+            unfinished, unsent = self._request_loop.take_pending_work(session)
             self._queue_unsent(unsent)
             self._input_returned_by_core.extend(unfinished)
             self._process_unfinished_input()
             self._send_replies()
-            self._serve_ready(
+            self._serve_ready_sockets(
                 [event for event in self.poller.poll(0) if event[0] != session.descriptor]
             )
             self._send_replies()
@@ -423,7 +429,7 @@ class DataPlane(DataPlaneBase):
         unfinished: clients whose input the core has read, but not fully processed.
         unsent: replies that the core couldn't send completely.
         """
-        loop, stats = self._loop, self._stats
+        loop, stats = self._request_loop, self._stats
         if unsent:
             self._queue_unsent(unsent)
         if unfinished or events:
@@ -432,7 +438,7 @@ class DataPlane(DataPlaneBase):
             self._input_returned_by_core.extend(unfinished)
             self._process_unfinished_input()
         if events:
-            self._serve_ready(events)
+            self._serve_ready_sockets(events)
         self._send_replies()
         if self.clients_with_output or self.scheduler.ready_callbacks:
             self.flush_woken_clients()
@@ -441,11 +447,13 @@ class DataPlane(DataPlaneBase):
             stats.hot_keys.sample(start, self.machine.gate.find_command)
         loop.hot_key_samples.clear()
         stats.reads += loop.read_count
-        stats.writes += loop.writes
+        stats.writes += loop.write_count
         stats.input_bytes += loop.input_bytes
         stats.output_bytes += loop.output_bytes
         stats.event_loop_cycles += loop.pass_count + 1
-        loop.read_count = loop.writes = loop.input_bytes = loop.output_bytes = loop.pass_count = 0
+        loop.read_count = loop.write_count = loop.input_bytes = loop.output_bytes = (
+            loop.pass_count
+        ) = 0
 
     def _process_unfinished_input(self) -> None:
         """Process the input that the core has read but not executed.
@@ -455,7 +463,9 @@ class DataPlane(DataPlaneBase):
         """
         while self._input_returned_by_core:
             session, reply, rest = self._input_returned_by_core.popleft()
-            if session.transport is None or (reply is None and session.state >= DRAINING):
+            if session.transport is None or (
+                reply is None and session.connection_state >= DRAINING
+            ):
                 continue  # The client has disconnected, or will after its last reply.
             self._client_eviction.record_buffer_growth(len(rest), session)
             handler = session.transport.protocol_handler
@@ -464,7 +474,7 @@ class DataPlane(DataPlaneBase):
             else:
                 self._buffer_reply(session, handler.process_remaining_input(session, reply, rest))
 
-    def _serve_ready(self, events: list[tuple[int, int]]) -> None:
+    def _serve_ready_sockets(self, events: list[tuple[int, int]]) -> None:
         """Handle poller events in Python: read, execute, and buffer the replies."""
         connections = self.connections
         reads = 0
@@ -475,7 +485,7 @@ class DataPlane(DataPlaneBase):
                 if on_readable is not None:
                     on_readable()
                 continue
-            if connection.session.state == CLOSED:
+            if connection.session.connection_state == CLOSED:
                 continue  # The connection is about to be closed; reading would waste memory.
             if mask != READABLE and not self._flush_and_check_readable(connection, mask):
                 continue
@@ -483,7 +493,7 @@ class DataPlane(DataPlaneBase):
                 connection.session.held_reply_bytes > HELD_REPLY_MAX_BYTES
                 and not mask & ERROR_OR_HANGUP
             ):
-                connection.update_polled_events()
+                connection.update_watched_events()
                 continue
             try:
                 data = connection.receive(connection.read_size)
@@ -509,16 +519,16 @@ class DataPlane(DataPlaneBase):
         self._reads_until_hot_key_sample -= reads
         if self._reads_until_hot_key_sample < 0:
             self._reads_until_hot_key_sample = READS_PER_HOT_KEY_SAMPLE
-            self._loop.hot_key_samples.append(data[:HOT_KEY_SAMPLE_BYTES])
+            self._request_loop.hot_key_samples.append(data[:HOT_KEY_SAMPLE_BYTES_MAX])
         stats.reads += reads
 
     def flush_woken_clients(self) -> None:
         """Run pending callbacks, send push messages and resume unblocked clients."""
         machine = self.machine
         deferred: list[Session] = []
-        while machine.clients.ready_sessions or self.scheduler.ready_callbacks:
+        while machine.clients.sessions_to_process or self.scheduler.ready_callbacks:
             self.scheduler.run_ready_callbacks()
-            awake = machine.clients.pop_ready_sessions()
+            awake = machine.clients.pop_sessions_to_process()
             for session in awake:
                 connection = session.transport
                 if connection is None:
@@ -526,45 +536,51 @@ class DataPlane(DataPlaneBase):
                 if session is self._long_command_session:
                     deferred.append(session)
                     continue
-                if session.state == CLOSED:
+                if session.connection_state == CLOSED:
                     self.close_connection(connection)
                     continue
                 if (
                     session.held_reply_bytes > HELD_REPLY_MAX_BYTES
-                    and connection.polled_events != READABLE
+                    and connection.watched_event_mask != READABLE
                 ):
                     # Push messages must wait behind the held replies, to preserve their order.
                     continue
                 if reply := connection.protocol_handler.run_backlog(session):
                     self._buffer_reply(session, reply)
-                    connection.update_polled_events()
+                    connection.update_watched_events()
                 else:
                     self._close_or_update_events(connection)
             self._send_replies()
-        machine.clients.ready_sessions.extend(deferred)
+        machine.clients.sessions_to_process.extend(deferred)
 
     # --- replies ---------------------------------------------------------------------------------
 
     def _buffer_reply(self, session: Session, reply: bytes) -> None:
         """Buffer a reply until the end of the pass."""
-        if session.wait is not None and session.transport is not None:
-            session.transport.update_polled_events()
+        if session.current_wait is not None and session.transport is not None:
+            session.transport.update_watched_events()
         if reply:
             self._buffered_replies.append((session, reply))
-        elif session.state == DRAINING and session.transport is not None:
+        elif session.connection_state == DRAINING and session.transport is not None:
             self._close_or_update_events(session.transport)
 
     def _send_replies(self) -> None:
         """Call `before_sending_replies`, then send the replies of this pass."""
-        loop, held, replies = self._loop, self._loop.held_replies, self._buffered_replies
-        if not (replies or loop.has_replies or (held is not None and held.has_released_replies)):
+        loop, held, replies = (
+            self._request_loop,
+            self._request_loop.held_replies,
+            self._buffered_replies,
+        )
+        if not (
+            replies or loop.has_unsent_replies or (held is not None and held.has_released_replies)
+        ):
             return
         if self.before_sending_replies is not None:
             self.before_sending_replies()
         # The writes of this pass are now in the AOF, so the guard can determine the offset that its
         # replies must wait for.
         if held is not None and (
-            loop.needs_guard or any(each.reply_depends_on_pass for each, _ in replies)
+            loop.needs_durability_guard or any(each.reply_depends_on_pass for each, _ in replies)
         ):
             held.end_pass()
         self._queue_unsent(loop.send())
@@ -586,9 +602,9 @@ class DataPlane(DataPlaneBase):
         unsettled: list[Connection] = []
         for session, reply in replies:
             connection = session.transport
-            if connection is None or session.state == CLOSED:
+            if connection is None or session.connection_state == CLOSED:
                 continue
-            if connection.polled_events is None:
+            if connection.watched_event_mask is None:
                 self._on_socket_failure(connection)
                 continue
             if connection.unsent_chunks:
@@ -607,8 +623,8 @@ class DataPlane(DataPlaneBase):
             if sent != len(reply):
                 self._queue_output(connection, memoryview(reply)[sent:])
             elif (
-                session.state
-                or connection.polled_events != READABLE
+                session.connection_state
+                or connection.watched_event_mask != READABLE
                 or sent > session.reply_bytes_per_turn_max
             ):
                 unsettled.append(connection)
@@ -640,8 +656,8 @@ class DataPlane(DataPlaneBase):
         """Queue output that the kernel hasn't accepted, and enforce the output buffer limit."""
         session = connection.session
         connection.queue_output(data)
-        connection.update_polled_events()
-        session.output_bytes = connection.unsent_bytes
+        connection.update_watched_events()
+        session.buffered_output_bytes = connection.unsent_bytes
         if self._output_limits.disconnect_if_exceeded(session):
             self.close_connection(connection)
         else:
@@ -658,7 +674,7 @@ class DataPlane(DataPlaneBase):
             return False
         session = connection.session
         stats = self._stats
-        sent = session.output_bytes - connection.unsent_bytes
+        sent = session.buffered_output_bytes - connection.unsent_bytes
         stats.output_bytes += sent
         session.sent_bytes += sent
         if sent and session.kind is ClientKind.NORMAL:
@@ -666,24 +682,24 @@ class DataPlane(DataPlaneBase):
             # prove that they are alive with ACKs instead.
             session.last_request_ms = self.machine.clock.unfrozen_now_ms
         stats.writes += 1
-        session.output_bytes = connection.unsent_bytes
+        session.buffered_output_bytes = connection.unsent_bytes
         if not connection.unsent_chunks:
             self._close_or_update_events(connection)
             session.notify_runtime()  # The service may have been waiting for the output to drain.
-        return session.state != CLOSED
+        return session.connection_state != CLOSED
 
     # --- closing connections ----------------------------------------------------------------------
 
     def _on_socket_failure(self, connection: Connection) -> None:
-        connection.on_failure()
+        connection.on_socket_error()
         self._close_or_update_events(connection)
 
     def _close_or_update_events(self, connection: Connection) -> None:
         """Close a connection if it is finished, and otherwise update its events."""
         if not connection.is_finished:
-            connection.update_polled_events()
+            connection.update_watched_events()
             return
-        if connection.session.state == DRAINING:
+        if connection.session.connection_state == DRAINING:
             connection.discard_input()
         self.close_connection(connection)
 
@@ -692,14 +708,14 @@ class DataPlane(DataPlaneBase):
         session = connection.session
         if session.transport is None:
             return
-        session.state = CLOSED
+        session.connection_state = CLOSED
         self._unregister(connection)
         connection.protocol_handler.disconnect_client(session)
         connection.socket.close()
 
     def close_all(self) -> None:
         """Close all connections at shutdown."""
-        self._loop.start_io_threads(0, 0)
+        self._request_loop.start_io_threads(0, 0)
         for connection in list(self.connections.values()):
             self.close_connection(connection)
         self._reader_callbacks.clear()
@@ -711,15 +727,15 @@ class DataPlane(DataPlaneBase):
         """Hold replies until `release` is called, or stop holding them if `guard` is None.
 
         Any replies that are currently held are sent immediately. If the writes they depend on may
-        not be safe, call `close_waiting_clients` first.
+        not be safe, call `close_clients_with_held_replies` first.
         """
-        held = self._loop.held_replies
-        self._loop.held_replies = None if guard is None else HeldReplies(guard)
+        held = self._request_loop.held_replies
+        self._request_loop.held_replies = None if guard is None else HeldReplies(guard)
         for connection in self.connections.values():
             session = connection.session
-            session.held_reply_pass = 0
+            session.last_held_reply_awaited_pass = 0
         if held is not None:
-            held.release_up_to(held.end_offset)
+            held.release_up_to(held.last_pass_end_offset)
             self._send_or_queue_replies(held.take_released())
 
     def release_held_replies(self, safe_offset: int) -> None:
@@ -727,19 +743,19 @@ class DataPlane(DataPlaneBase):
 
         This can be called at any time. During a pass, the replies are sent at the end of the pass.
         """
-        held = self._loop.held_replies
+        held = self._request_loop.held_replies
         if held is not None:
             held.release_up_to(safe_offset)
-            if not self._is_serving and held.has_released_replies:
+            if not self._is_pass_running and held.has_released_replies:
                 self._send_replies()
 
-    def close_waiting_clients(self) -> None:
+    def close_clients_with_held_replies(self) -> None:
         """Drop all held replies and disconnect the clients that are waiting for them.
 
         Replying with an error would be wrong, because their writes may still be committed.
         """
-        if self._loop.held_replies is not None:
-            self._loop.held_replies.discard_all()
+        if self._request_loop.held_replies is not None:
+            self._request_loop.held_replies.discard_all()
             for connection in list(self.connections.values()):
                 # `reply_depends_on_pass` covers clients served in this pass, whose replies aren't
                 # held yet.
@@ -749,4 +765,6 @@ class DataPlane(DataPlaneBase):
     @property
     def held_reply_count(self) -> int:
         """The number of held replies."""
-        return 0 if self._loop.held_replies is None else self._loop.held_replies.count
+        return (
+            0 if self._request_loop.held_replies is None else self._request_loop.held_replies.count
+        )

@@ -19,13 +19,15 @@ from ...platforms import sockets
 from ..system.tls import TlsContexts, wrap_outgoing
 
 
-async def authenticate(stream: trio.abc.Stream, introduction: OutboundHandshake) -> None:
+async def authenticate_with_cluster_secret(
+    stream: trio.abc.Stream, introduction: OutboundHandshake
+) -> None:
     """Perform the handshake for `cluster-secret` on a new connection, and close it on failure.
 
     Raises NodeAuthError or trio.BrokenResourceError.
     """
     try:
-        request = introduction.begin()
+        request = introduction.first_request()
         while request:
             await stream.send_all(request)
             line = b""
@@ -50,7 +52,7 @@ class Link:
     ) -> None:
         self._socket = plain.socket
         self._stream = stream
-        self._channel = channel or Channel()
+        self._resp_channel = channel or Channel()
         self.lock = trio.Lock()
         #: The file descriptor for `send_nowait`, or None with TLS.
         self.descriptor = self._socket.fileno() if stream is plain else None
@@ -80,7 +82,7 @@ class Link:
     ) -> "Link":
         """Like `connect`, but with mutual authentication. Also raises NodeAuthError, an OSError."""
         link = await cls.connect(*introduction.address, contexts, channel)
-        await authenticate(link._stream, introduction)
+        await authenticate_with_cluster_secret(link._stream, introduction)
         return link
 
     @classmethod
@@ -119,13 +121,13 @@ class Link:
 
     async def call(self, commands: Sequence[Command]) -> list[Reply]:
         """Send commands as a pipeline and return their replies, including error replies."""
-        ticket, data = self._channel.encode_pipeline(*commands)
+        ticket, data = self._resp_channel.encode_pipeline(*commands)
         await self._stream.send_all(data)
         while True:
             received = await self._stream.receive_some()
             if not received:
                 raise trio.BrokenResourceError("the node closed the connection")
-            for event in self._channel.receive(bytes(received)):
+            for event in self._resp_channel.receive(bytes(received)):
                 # Earlier tickets belong to callers who were cancelled.
                 if isinstance(event, PipelineReplies) and event.pipeline_id == ticket:
                     return event.replies
@@ -141,7 +143,7 @@ class Link:
         """
         if self.descriptor is None or not self.is_open:
             raise ConnectionResetError
-        ticket, data = self._channel.encode_pipeline(*commands)
+        ticket, data = self._resp_channel.encode_pipeline(*commands)
         try:
             sent = sockets.write(self.descriptor, data)
         except BlockingIOError:
@@ -157,7 +159,7 @@ class Link:
 
     def parse_replies(self, data: bytes, ticket: int) -> list[Reply] | None:
         """Parse received bytes. Return the replies once all have arrived, otherwise None."""
-        for event in self._channel.receive(data):
+        for event in self._resp_channel.receive(data):
             if isinstance(event, PipelineReplies) and event.pipeline_id == ticket:
                 return event.replies
         return None

@@ -56,7 +56,12 @@ class Acceptor:
     ) -> None:
         """`capacity` returns how many connections to accept now. The others stay in the backlog."""
         self._get_accept_capacity = capacity
-        self._listener, self._admit, self._add, self._pause = listener, admit, add, pause
+        self._listener, self._get_rejection_message, self._add_client, self._pause_listener = (
+            listener,
+            admit,
+            add,
+            pause,
+        )
         self._stats, self._config = stats, config
         self._family = int(listener.family)
         #: The `tcp-keepalive` that all waiting connections have inherited from the listener.
@@ -75,7 +80,7 @@ class Acceptor:
             else self._get_accept_capacity()
         )
         if count <= 0:
-            self._pause(self._listener.fileno())
+            self._pause_listener(self._listener.fileno())
         for _ in range(count):
             try:
                 client = sockets.accept(self._listener, self._family)
@@ -90,13 +95,13 @@ class Acceptor:
                 # We probably ran out of file descriptors. The connection stays in the backlog, so
                 # unless the listener is paused, every pass would fail on it again.
                 self._error_logger.report(failure)
-                self._pause(self._listener.fileno())
+                self._pause_listener(self._listener.fileno())
                 return
             if self._inherited_keepalive_s is None:
                 sockets.set_tcp_options(client, keepalive_s)
-            rejection = self._admit(client)
+            rejection = self._get_rejection_message(client)
             if rejection is None:
-                self._add(client)
+                self._add_client(client)
             else:
                 self._stats.connections_rejected += 1
                 with contextlib.suppress(OSError):

@@ -27,7 +27,7 @@ _CPU_ALLOWANCE_NS: Final = 5_000_000
 #: The share of a busy node's time for clients that wait for their turn.
 _WAITING_CLIENTS_CPU_SHARE: Final = 0.1
 #: This is far above `maxclients`, because more attackers must not earn a larger share.
-_UNREACHABLE_HIGH_BACKLOG: Final = 1_000_000
+_CHORE_HIGH_BACKLOG_DISABLED: Final = 1_000_000
 _READ_BYTES: Final = 16 * 1024
 #: A client counts as new until it has sent this much, because a login may take several round trips.
 _NEW_CLIENT_MAX_INPUT_BYTES: Final = 256
@@ -43,15 +43,15 @@ def drop_stalled_login(machine: Machine, close: Callable[[Connection], None]) ->
     """
     logins = machine.parts[PendingLogins]
     session = (
-        logins.resp_port_logins.maybe_replaceable_client()
-        or logins.http_port_logins.maybe_replaceable_client()
+        logins.resp_port_logins.client_to_evict_at_maxclients()
+        or logins.http_port_logins.client_to_evict_at_maxclients()
     )
     if session is not None:
         close(session.transport)
     return session is not None
 
 
-class _WaitForTurn(Wait):
+class _QueuedClientWaitState(Wait):
     """The state of a client in the queue. Its input stays in the kernel's buffer."""
 
     buffered_input_max_bytes = -1
@@ -75,18 +75,18 @@ class LoginQueue:
         """
         self.pending_logins = logins
         self.timer = machine.timer
-        self.serve_events = serve
-        self._scheduler, self._is_busy = scheduler, is_busy
+        self.serve_poller_events = serve
+        self._scheduler, self._is_in_long_command = scheduler, is_busy
         self._clients = machine.clients
-        self._waiting: OrderedDict[Session, _LoginThrottle] = OrderedDict()
+        self._waiting_clients: OrderedDict[Session, _LoginThrottle] = OrderedDict()
         self._chore = machine.chores.add(
             name,
             self._serve_waiting_clients,
-            self._waiting.__len__,
-            high_backlog=_UNREACHABLE_HIGH_BACKLOG,
+            self._waiting_clients.__len__,
+            high_backlog=_CHORE_HIGH_BACKLOG_DISABLED,
             share=_WAITING_CLIENTS_CPU_SHARE,
         )
-        self._period_ends_ns = self._spent_ns = 0
+        self._allowance_period_ends_ns = self._spent_cpu_ns = 0
 
     def throttle_connection(self, connection: Connection) -> None:
         """Apply the limits to a new connection, if it has to authenticate."""
@@ -98,30 +98,30 @@ class LoginQueue:
     def is_allowance_spent(self) -> bool:
         """Return whether clients have to wait for their turn."""
         now_ns = self.timer()
-        if now_ns >= self._period_ends_ns:
-            self._period_ends_ns, self._spent_ns = now_ns + _ALLOWANCE_PERIOD_NS, 0
+        if now_ns >= self._allowance_period_ends_ns:
+            self._allowance_period_ends_ns, self._spent_cpu_ns = now_ns + _ALLOWANCE_PERIOD_NS, 0
         # An operator must be able to log in and kill a busy script.
-        return self._spent_ns >= _CPU_ALLOWANCE_NS and not self._is_busy()
+        return self._spent_cpu_ns >= _CPU_ALLOWANCE_NS and not self._is_in_long_command()
 
     def charge_cpu_time(self, started_ns: int) -> None:
         """Subtract the time since `started_ns` from the allowance."""
-        self._spent_ns += self.timer() - started_ns
+        self._spent_cpu_ns += self.timer() - started_ns
 
     def enqueue(self, session: Session, throttle: "_LoginThrottle", *, is_new: bool) -> None:
         """Stop reading from a client until its turn. A new client skips ahead of the others."""
-        self._waiting[session] = throttle
-        self._waiting.move_to_end(session, last=not is_new)
+        self._waiting_clients[session] = throttle
+        self._waiting_clients.move_to_end(session, last=not is_new)
 
         def release() -> None:
-            del self._waiting[session]
+            del self._waiting_clients[session]
 
-        self._clients.park(session, _WaitForTurn("paused", None, bytes, release))
+        self._clients.park(session, _QueuedClientWaitState("paused", None, bytes, release))
         session.notify_runtime()
         self._chore.wake()
 
     def _serve_waiting_clients(self, is_time_up: Callable[[], bool]) -> bool:
-        while self._waiting:
-            session, throttle = next(iter(self._waiting.items()))
+        while self._waiting_clients:
+            session, throttle = next(iter(self._waiting_clients.items()))
             self._clients.unpark(session, b"")
             throttle.take_turn(is_time_up)
             if is_time_up():
@@ -129,7 +129,7 @@ class LoginQueue:
         # Yield to trio after each step. A TLS handshake needs many turns of its scheduler, and
         # would be slow if junk filled a whole time slice between any two.
         self._scheduler.call_soon()
-        return bool(self._waiting)
+        return bool(self._waiting_clients)
 
 
 class _LoginThrottle:
@@ -140,7 +140,10 @@ class _LoginThrottle:
     def __init__(self, queue: LoginQueue, connection: Connection) -> None:
         self._queue = queue
         self._connection = connection
-        self._handler, self._receive = connection.protocol_handler, connection.receive
+        self._original_handler, self._original_receive = (
+            connection.protocol_handler,
+            connection.receive,
+        )
         #: Input that has been read, but not passed to the service yet.
         self._pending_input = bytearray()
         self._received_bytes = 0
@@ -155,7 +158,7 @@ class _LoginThrottle:
         """Process the input that is left over, or else read new input."""
         self._is_turn_over = is_time_up
         try:
-            self._queue.serve_events(
+            self._queue.serve_poller_events(
                 [] if self._pending_input else [(self._connection.descriptor, READABLE)]
             )
         finally:
@@ -168,14 +171,14 @@ class _LoginThrottle:
         """
         session, queue = self._connection.session, self._queue
         if self._is_turn_over is not None or not session.awaits_login:
-            return self._receive(min(size, _READ_BYTES))
-        if session.wait is None and queue.is_allowance_spent():
+            return self._original_receive(min(size, _READ_BYTES))
+        if session.current_wait is None and queue.is_allowance_spent():
             queue.enqueue(session, self, is_new=self._is_new_client)
-        if isinstance(session.wait, _WaitForTurn):
+        if isinstance(session.current_wait, _QueuedClientWaitState):
             raise BlockingIOError
         started_ns = queue.timer()
         try:
-            return self._receive(min(size, _READ_BYTES))
+            return self._original_receive(min(size, _READ_BYTES))
         finally:
             queue.charge_cpu_time(started_ns)
 
@@ -187,24 +190,24 @@ class _LoginThrottle:
 
     def process_remaining_input(self, session: Session, reply: bytes, data: bytes) -> bytes:
         """Process the input that the core has left over."""
-        return self._handler.process_remaining_input(session, reply, data)
+        return self._original_handler.process_remaining_input(session, reply, data)
 
     def run_backlog(self, session: Session) -> bytes:
         """Continue after a wait, unless it isn't the client's turn yet."""
-        if isinstance(session.wait, _WaitForTurn):
+        if isinstance(session.current_wait, _QueuedClientWaitState):
             return b""
-        reply = self._handler.run_backlog(session)
+        reply = self._original_handler.run_backlog(session)
         return reply + self._process_pending_input(session) if self._pending_input else reply
 
     def disconnect_client(self, session: Session) -> None:
         """Release all resources of the client."""
         self._detach_from_connection()
-        self._handler.disconnect_client(session)
+        self._original_handler.disconnect_client(session)
 
     def _process_pending_input(self, session: Session) -> bytes:
         queue, replies = self._queue, list[bytes]()
-        while self._pending_input and session.awaits_login and session.wait is None:
-            if session.state >= DRAINING:
+        while self._pending_input and session.awaits_login and session.current_wait is None:
+            if session.connection_state >= DRAINING:
                 self._pending_input.clear()
             elif replies and (self._is_turn_over or queue.is_allowance_spent)():
                 queue.enqueue(session, self, is_new=self._is_new_client)
@@ -218,7 +221,7 @@ class _LoginThrottle:
             self._detach_from_connection()
             if self._pending_input:
                 replies.append(
-                    self._handler.process_input(
+                    self._original_handler.process_input(
                         session, self._take_pending_input(len(self._pending_input))
                     )
                 )
@@ -228,7 +231,7 @@ class _LoginThrottle:
         started_ns = self._queue.timer()
         found = _MATCH_NEXT_64_LINES(self._pending_input)
         chunk = self._take_pending_input(len(self._pending_input) if found is None else found.end())
-        reply = self._handler.process_input(session, chunk)
+        reply = self._original_handler.process_input(session, chunk)
         if self._is_turn_over is None and session.awaits_login:
             self._queue.charge_cpu_time(started_ns)
         return reply
@@ -240,4 +243,7 @@ class _LoginThrottle:
 
     def _detach_from_connection(self) -> None:
         """Restore the connection. This also breaks the reference cycle with it."""
-        self._connection.protocol_handler, self._connection.receive = self._handler, self._receive
+        self._connection.protocol_handler, self._connection.receive = (
+            self._original_handler,
+            self._original_receive,
+        )

@@ -39,7 +39,7 @@ class Scheduler:
         self._interrupt_data_plane = chores.on_wake = interrupt
         self._chores = chores
         self._get_read_count = count_reads
-        self._reads_at_last_gap = 0
+        self._reads_at_last_traffic_gap = 0
         #: The callbacks for the end of this pass.
         self.ready_callbacks: deque[Callable[[], object]] = deque()
         #: The chores that are waiting for a gap in client traffic.
@@ -76,7 +76,8 @@ class Scheduler:
         # Use abs(), because CONFIG RESETSTAT resets the counter.
         return (
             _TRAFFIC_GAP_MIN_S
-            if abs(self._get_read_count() - self._reads_at_last_gap) >= _BUSY_TRAFFIC_MIN_READS
+            if abs(self._get_read_count() - self._reads_at_last_traffic_gap)
+            >= _BUSY_TRAFFIC_MIN_READS
             else 0
         )
 
@@ -90,7 +91,7 @@ class Scheduler:
             self._chores.run_due()
             return
         if self.min_traffic_gap_s():
-            self._reads_at_last_gap = self._get_read_count()
+            self._reads_at_last_traffic_gap = self._get_read_count()
         self._chores.run_next()
 
     def run_ready_callbacks(self) -> None:

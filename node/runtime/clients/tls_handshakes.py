@@ -22,8 +22,8 @@ import trio
 from ...dispatch.context import Log
 from ...features.pending_logins import (
     IDLE_TLS_CONNECTION_BYTES,
+    REPLACEABLE_AFTER_MS,
     TLS_HANDSHAKE_BYTES,
-    UNAUTHENTICATED_GRACE_MS,
 )
 from ...platforms import clocks, polling, sockets, threads
 from ..system.tls import TlsSocket
@@ -35,7 +35,7 @@ _HANDSHAKE_INPUT_MAX_BYTES: Final = 128 * 1024
 #: The input buffer of a connection never shrinks below this.
 _CHUNK_BYTES: Final = 16 * 1024
 #: A regular handshake takes at most this many steps. Further ones don't get priority.
-_PRIORITY_HANDSHAKE_STEPS_MAX: Final = 3
+_STEPS_WITH_PRIORITY_MAX: Final = 3
 #: The number of peers that are processed per turn.
 _PEERS_PER_TURN: Final = 16
 _TIMEOUT_CHECK_INTERVAL_S: Final = 0.5
@@ -118,15 +118,12 @@ class TlsHandshakeQueue:
     def drop_stalled(self) -> bool:
         """Disconnect the oldest peer if it has had enough time, and return whether it had."""
         oldest = next(iter(self._by_descriptor.values()), None)
-        if (
-            oldest is None
-            or clocks.monotonic() - oldest.started_s < UNAUTHENTICATED_GRACE_MS / 1000
-        ):
+        if oldest is None or clocks.monotonic() - oldest.started_s < REPLACEABLE_AFTER_MS / 1000:
             return False
         self._fail(oldest, ConnectionAbortedError("another client needs the connection"))
         return True
 
-    def begin(
+    def start_handshake(
         self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
     ) -> None:
         """Start a handshake with a new peer, as the server."""
@@ -156,11 +153,11 @@ class TlsHandshakeQueue:
                 for ready, _ in events[start : start + _PEERS_PER_TURN]:
                     handshake = self._by_descriptor.get(ready)
                     if handshake is not None:
-                        with self._contain_bugs(handshake):
+                        with self._drop_on_unexpected_error(handshake):
                             self._receive(handshake)
                 await trio.lowlevel.checkpoint()
 
-    def _contain_bugs(self, handshake: _Handshake) -> BugContainment:
+    def _drop_on_unexpected_error(self, handshake: _Handshake) -> BugContainment:
         return BugContainment(self._log, partial(self._drop, handshake))
 
     def _receive(self, handshake: _Handshake) -> None:
@@ -175,7 +172,7 @@ class TlsHandshakeQueue:
         # the worker thread is using the buffers.
         self._poller.forget(handshake.peer_socket.fileno())
         handshake.is_polled = False
-        if 0 < handshake.step_count < _PRIORITY_HANDSHAKE_STEPS_MAX:
+        if 0 < handshake.step_count < _STEPS_WITH_PRIORITY_MAX:
             # Otherwise, a burst of new clients would displace handshakes that are almost done.
             self._handshakes_with_input.appendleft(handshake)
         else:
@@ -189,7 +186,7 @@ class TlsHandshakeQueue:
                 await self._ready_event.wait()
             handshake = self._handshakes_with_input.popleft()
             if not handshake.is_over:
-                with self._contain_bugs(handshake):
+                with self._drop_on_unexpected_error(handshake):
                     await self._run_handshake_step(handshake)
 
     async def _run_handshake_step(self, handshake: _Handshake) -> None:

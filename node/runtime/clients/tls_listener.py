@@ -53,7 +53,7 @@ class TlsServer:
         self._config = self._machine.config
         self._admission_check = admit
         self._files = TlsFiles(self._config, self._machine.parts[RequestStats])
-        self._reloader: CredentialReloader | None = None
+        self._certificate_reloader: CredentialReloader | None = None
         self._listeners: list[sockets.Socket] = []
         self._bound_hosts_and_port: tuple[tuple[str, ...], int] = ((), 0)
         self._nursery: trio.Nursery | None = None
@@ -66,7 +66,7 @@ class TlsServer:
 
     def add_handshake_queue(self, limit: Callable[[], int]) -> TlsHandshakeQueue:
         """Return a separate queue of handshakes for a port, which the caller must run."""
-        handshakes = TlsHandshakeQueue(self._log, self._on_failure, limit)
+        handshakes = TlsHandshakeQueue(self._log, self._log_handshake_failure, limit)
         self._handshake_queues.append(handshakes)
         self._machine.parts[PendingLogins].memory_usage_callbacks.append(handshakes.used_bytes)
         return handshakes
@@ -106,11 +106,15 @@ class TlsServer:
         self._watch_files()
 
     def _watch_files(self) -> None:
-        if self._reloader is None and self._nursery is not None and self.contexts is not None:
-            self._reloader = CredentialReloader(
+        if (
+            self._certificate_reloader is None
+            and self._nursery is not None
+            and self.contexts is not None
+        ):
+            self._certificate_reloader = CredentialReloader(
                 self._files, self._machine, self._plane.flush_woken_clients
             )
-            self._nursery.start_soon(self._reloader.run)
+            self._nursery.start_soon(self._certificate_reloader.run)
 
     def _reload_contexts(self) -> str | None:
         try:
@@ -179,7 +183,9 @@ class TlsServer:
             try:
                 await trio.lowlevel.wait_readable(listener)
                 for _ in range(_ACCEPT_BATCH_SIZE):
-                    self.begin(self.handshake_queue, listener.accept()[0], self._register_client)
+                    self.start_handshake(
+                        self.handshake_queue, listener.accept()[0], self._register_client
+                    )
             except trio.ClosedResourceError:
                 return
             except (BlockingIOError, ConnectionError):
@@ -188,7 +194,7 @@ class TlsServer:
                 failures.report(failure)
                 await trio.sleep(_ACCEPT_ERROR_PAUSE_S)
 
-    def begin(
+    def start_handshake(
         self,
         handshakes: TlsHandshakeQueue,
         peer: sockets.Socket,
@@ -203,7 +209,9 @@ class TlsServer:
             machine.parts[RequestStats].connections_rejected += 1
             peer.close()
             return
-        handshakes.begin(peer, self.contexts.server, partial(self._finish_handshake, on_done))
+        handshakes.start_handshake(
+            peer, self.contexts.incoming_clients, partial(self._finish_handshake, on_done)
+        )
 
     def _drop_stalled_peer(self) -> bool:
         """Disconnect a peer that is slow to authenticate, and return whether there was one."""
@@ -216,7 +224,7 @@ class TlsServer:
         update_clock(self._machine.clock)
         on_done(client)
 
-    def _on_failure(self, failure: OSError) -> None:
+    def _log_handshake_failure(self, failure: OSError) -> None:
         self._log.verbose(f"Error accepting a client connection: {failure}")
 
     def _register_client(self, client: TlsSocket) -> None:

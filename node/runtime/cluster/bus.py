@@ -30,7 +30,7 @@ from ..system.log import RedisLog
 from ..system.nodes_file import NodesFile
 from ..system.tls import TlsContexts, wrap_incoming, wrap_outgoing
 from .bus_budget import IDLE_LINK_BYTES, BudgetedStream, UnidentifiedLinkBudget
-from .bus_secret import ONLY_PEER_HAS_SECRET, BusAuthenticator
+from .bus_secret import ONLY_PEER_HAS_SECRET_REASON, BusAuthenticator
 
 _CHUNK_BYTES: Final = 64 * 1024
 #: The maximum number of links from peers that have not identified themselves as members. A new one
@@ -51,7 +51,7 @@ class BusLink:
 
     def __init__(self, link_id: int) -> None:
         self.link_id = link_id
-        self.outgoing: list[bytes] = []
+        self.outgoing_packets: list[bytes] = []
         self.outgoing_bytes = 0
         self.output_event = trio.Event()
         self.cancel_scope = trio.CancelScope()
@@ -67,15 +67,15 @@ class BusLink:
 
     def flush(self) -> None:
         """Send as much as possible without blocking. Do nothing on an encrypted link."""
-        if self.unencrypted_socket is None or self.is_sending or not self.outgoing:
+        if self.unencrypted_socket is None or self.is_sending or not self.outgoing_packets:
             return
-        data = b"".join(self.outgoing)
+        data = b"".join(self.outgoing_packets)
         try:
             sent = sockets.write(self.unencrypted_socket.fileno(), data)
         except OSError:
             # If there is an error, the link's task will handle it.
             return
-        self.outgoing[:] = [data[sent:]] if sent < len(data) else []
+        self.outgoing_packets[:] = [data[sent:]] if sent < len(data) else []
         self.outgoing_bytes -= sent
 
 
@@ -97,7 +97,7 @@ class Bus:
         self._authenticator = BusAuthenticator(machine.config, log)
         machine.config.on_change("cluster-secret", self._apply_secrets)
         self._unidentified_link_budget = UnidentifiedLinkBudget()
-        machine.parts[PendingLogins].memory_usage_callbacks.append(self._unidentified_links_memory)
+        machine.parts[PendingLogins].memory_usage_callbacks.append(self._unidentified_links_bytes)
         self.buffer_limit_exceeded_count = 0
         #: Returns the current TLS contexts, or None without encryption.
         self.tls_contexts: Callable[[], TlsContexts | None] = _no_tls_contexts
@@ -172,7 +172,7 @@ class Bus:
             )
             link.cancel_scope.cancel()
             return
-        link.outgoing.append(data)
+        link.outgoing_packets.append(data)
         link.outgoing_bytes += len(data)
         link.output_event.set()
 
@@ -211,9 +211,11 @@ class Bus:
                 self._log.notice(f"Cannot resolve {host}: {failure}")
             callback(ips[0] if ips else "")
 
-        self.resolve_all(host, take_first)
+        self.resolve_all_addresses(host, take_first)
 
-    def resolve_all(self, host: str, callback: Callable[[Sequence[str], str], None]) -> None:
+    def resolve_all_addresses(
+        self, host: str, callback: Callable[[Sequence[str], str], None]
+    ) -> None:
         """Resolve a hostname, and call `callback` with all addresses and an error message."""
         assert self._nursery is not None
         self._nursery.start_soon(self._resolve, host, callback)
@@ -296,7 +298,7 @@ class Bus:
             return None
         return link.outgoing_bytes + (0 if link.reader is None else link.reader.buffered_bytes)
 
-    def _unidentified_links_memory(self) -> int:
+    def _unidentified_links_bytes(self) -> int:
         link_bytes = IDLE_LINK_BYTES + (TLS_HANDSHAKE_BYTES if self.tls_contexts() else 0)
         return (
             len(self._unidentified_link_budget) * link_bytes
@@ -381,8 +383,8 @@ class Bus:
             if isinstance(found, bytes):
                 return found
             link.signer = found
-            link.outgoing[:] = map(found.sign, link.outgoing)
-            link.outgoing_bytes = sum(map(len, link.outgoing))
+            link.outgoing_packets[:] = map(found.sign, link.outgoing_packets)
+            link.outgoing_bytes = sum(map(len, link.outgoing_packets))
             return b""
         return None
 
@@ -423,8 +425,8 @@ class Bus:
                 # Try a direct write first. `send_all` yields, so a long command could start while
                 # the link is busy and can't be flushed.
                 link.flush()
-                data = b"".join(link.outgoing)
-                link.outgoing.clear()
+                data = b"".join(link.outgoing_packets)
+                link.outgoing_packets.clear()
                 if not data:
                     link.output_event = trio.Event()
                     continue
@@ -457,7 +459,7 @@ class Bus:
             except BadPacket as bad:
                 self._log.verbose(f"Bad packet on the cluster bus: {bad.reason}")
                 if data.startswith(MAGIC):
-                    self._authenticator.log_rejection(link.log_name, ONLY_PEER_HAS_SECRET)
+                    self._authenticator.log_rejection(link.log_name, ONLY_PEER_HAS_SECRET_REASON)
                 return
             reader.limits = self._frame_limits(link)
 

@@ -68,15 +68,15 @@ class BudgetedStream(trio.abc.Stream):
         """
         self.socket = stream.socket
         self._stream, self._budget = stream, budget
-        self._scope, self._get_buffer_bytes = scope, get_buffer_bytes
+        self._link_cancel_scope, self._get_buffer_bytes = scope, get_buffer_bytes
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Receive data, and wait for the link's turn to process it."""
         size_bytes = self._get_buffer_bytes()
         if size_bytes is None:
-            self._budget.remove_link(self._scope)
+            self._budget.remove_link(self._link_cancel_scope)
             return await self._stream.receive_some(max_bytes)
-        self._budget.record_size(self._scope, size_bytes)
+        self._budget.record_size(self._link_cancel_scope, size_bytes)
         try:
             data = await self._stream.receive_some(min(max_bytes or _READ_BYTES, _READ_BYTES))
         except trio.BrokenResourceError:
@@ -95,5 +95,5 @@ class BudgetedStream(trio.abc.Stream):
 
     async def aclose(self) -> None:
         """Close the socket."""
-        self._budget.remove_link(self._scope)
+        self._budget.remove_link(self._link_cancel_scope)
         await self._stream.aclose()

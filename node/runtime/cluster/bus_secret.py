@@ -29,9 +29,9 @@ _WARNINGS_PER_PERIOD_MAX: Final = 10
 _PEER_CLOSED_MESSAGE: Final = "the peer closed the connection, probably because"
 #: Only warn once a peer has been closing connections for this long. A single disconnect may just
 #: mean that the peer is shutting down.
-_WARN_AFTER_DISCONNECTS_FOR_S: Final = 0.5
-_PEER_HAS_NO_SECRET: Final = "it has no cluster-secret (Redis and Valkey have none)"
-ONLY_PEER_HAS_SECRET: Final = "it has a cluster-secret, and this node has none"
+_DISCONNECT_WARNING_DELAY_S: Final = 0.5
+_PEER_HAS_NO_SECRET_REASON: Final = "it has no cluster-secret (Redis and Valkey have none)"
+ONLY_PEER_HAS_SECRET_REASON: Final = "it has a cluster-secret, and this node has none"
 
 
 class BusAuthenticator:
@@ -47,7 +47,7 @@ class BusAuthenticator:
     async def authenticate_outbound(self, stream: trio.abc.Stream) -> Signer:
         """Perform the handshake on an outbound link. Raise SignatureError on failure."""
         nonce = entropy.random_bytes(NONCE_BYTES)
-        eof_message = f"{_PEER_CLOSED_MESSAGE} {_PEER_HAS_NO_SECRET}"
+        eof_message = f"{_PEER_CLOSED_MESSAGE} {_PEER_HAS_NO_SECRET_REASON}"
         greeting = await _send_and_receive(
             stream, MAGIC + nonce, len(MAGIC) + NONCE_BYTES, eof_message
         )
@@ -70,7 +70,7 @@ class BusAuthenticator:
         if start == limits.SIGNATURE:
             if accepts_link(self._config.cluster_secrets, is_signed=False):
                 return start
-            raise SignatureError(_PEER_HAS_NO_SECRET)
+            raise SignatureError(_PEER_HAS_NO_SECRET_REASON)
         if start != MAGIC:
             raise SignatureError("the peer is not a cluster node")
         nonce = entropy.random_bytes(NONCE_BYTES)
@@ -83,7 +83,7 @@ class BusAuthenticator:
     def _apply_current_secrets(self, signer: Signer) -> Signer:
         """Apply the current secrets, which may have changed during any await."""
         if not accepts_link(self._config.cluster_secrets, is_signed=True):
-            raise SignatureError(ONLY_PEER_HAS_SECRET)
+            raise SignatureError(ONLY_PEER_HAS_SECRET_REASON)
         signer.set_secrets(self._config.cluster_secrets)
         return signer
 
@@ -100,7 +100,7 @@ class BusAuthenticator:
         if (
             is_peer_disconnect
             and now_s
-            < self._first_disconnect_at_s.setdefault(peer, now_s) + _WARN_AFTER_DISCONNECTS_FOR_S
+            < self._first_disconnect_at_s.setdefault(peer, now_s) + _DISCONNECT_WARNING_DELAY_S
         ):
             return
         text = f"Closing the cluster bus link {peer}: {reason}."

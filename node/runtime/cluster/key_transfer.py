@@ -28,7 +28,7 @@ from ...migration.transfers import (
 from ...platforms import clocks, sockets
 from ..clients.containment import BugContainment
 from ..clients.dataplane import DataPlane
-from ..clients.link import authenticate
+from ..clients.link import authenticate_with_cluster_secret
 from ..system.clock import update_clock
 from ..system.tls import TlsContexts, dial
 
@@ -121,14 +121,14 @@ class KeySender:
 
     # --- one transfer ----------------------------------------------------------------------------
 
-    def begin(self, transfer: KeyTransfer) -> None:
+    def start_transfer(self, transfer: KeyTransfer) -> None:
         """Start a transfer."""
         self._send_channel.send_nowait(transfer)
         self._plane.scheduler.call_soon()
 
     async def _transfer(self, transfer: KeyTransfer) -> None:
         def fail(failure: str = WRITE_ERROR) -> None:
-            transfer.failure = transfer.failure or failure
+            transfer.error_message = transfer.error_message or failure
 
         # The transfer outlives its client, and must be finished, or its keys would stay locked.
         with BugContainment(self._machine.log, fail), self._plane.scheduler.prioritize_trio_tasks():
@@ -163,7 +163,9 @@ class KeySender:
                 await trio.aclose_forcefully(connection.stream)
             raise
         # After an error, it is unknown which database is selected.
-        connection.selected_db = transfer.target_db_index if transfer.failure is None else None
+        connection.selected_db = (
+            transfer.target_db_index if transfer.error_message is None else None
+        )
         connection.last_used_s = clocks.monotonic()
         if self.count_connections() >= _CACHED_CONNECTIONS_MAX:
             await trio.aclose_forcefully(connection.stream)
@@ -203,7 +205,7 @@ class KeySender:
                 host, port = address if introduction is None else introduction.address
                 stream = await dial(host, port, self._tls_contexts(), resets_on_close=True)
                 if introduction is not None:
-                    await authenticate(stream, introduction)
+                    await authenticate_with_cluster_secret(stream, introduction)
                 return _Connection(stream)
         except NodeAuthError as failure:
             self._machine.log.warning(f"MIGRATE failed. {failure}")
@@ -240,14 +242,14 @@ class KeySender:
                 raise _TransferError(READ_ERROR, may_retry=False) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 raise _TransferError(
-                    READ_ERROR, may_retry=conversation.has_no_key_replies
+                    READ_ERROR, may_retry=conversation.is_before_first_key_reply
                 ) from None
             try:
                 for line in lines.feed(data):
                     conversation.on_reply_line(line)
             except _TransferError as failure:
                 raise _TransferError(
-                    failure.failure, may_retry=conversation.has_no_key_replies
+                    failure.failure, may_retry=conversation.is_before_first_key_reply
                 ) from None
 
     # --- blocking transfers -----------------------------------------------------------------------
@@ -260,15 +262,15 @@ class KeySender:
             with closing(sockets.connect_blocking(*address, timeout_s)) as raw:
                 sockets.reset_on_close(raw)
                 contexts = self._tls_contexts()
-                target = contexts.client.wrap_socket(raw) if contexts else raw
+                target = contexts.outgoing.wrap_socket(raw) if contexts else raw
                 target.settimeout(timeout_s)
                 self._transfer_blocking(transfer, target)
         except (TimeoutError, sockets.ResolutionError, UnicodeError):
-            transfer.failure = transfer.failure or CONNECT_ERROR
+            transfer.error_message = transfer.error_message or CONNECT_ERROR
         except OSError:
-            transfer.failure = transfer.failure or WRITE_ERROR
+            transfer.error_message = transfer.error_message or WRITE_ERROR
         except _TransferError as failure:
-            transfer.failure = transfer.failure or failure.failure
+            transfer.error_message = transfer.error_message or failure.failure
 
     def _transfer_blocking(self, transfer: KeyTransfer, target: sockets.Socket) -> None:
         conversation = self._new_migrate_exchange(transfer, None)

@@ -13,7 +13,7 @@ from ..clients.dataplane import DataPlane
 from ..system.clock import update_clock
 from .slot_link import SlotLink, SlotLinkError
 
-_RETRY_S: Final = 1.0
+_FETCH_RETRY_DELAY_S: Final = 1.0
 #: Other shards may be restarting too. If all attempts fail, `clustrio cluster check` reports the
 #: missing libraries.
 _FETCH_ATTEMPTS_MAX: Final = 60
@@ -46,7 +46,7 @@ class LibraryFetcher:
             for _ in range(_FETCH_ATTEMPTS_MAX):
                 if not (problem := await self._fetch()):
                     break
-                await trio.sleep(_RETRY_S)
+                await trio.sleep(_FETCH_RETRY_DELAY_S)
             else:
                 self._machine.log.warning(
                     f"Cannot copy the function libraries from another shard: {problem}. "
@@ -98,7 +98,7 @@ class LibraryFetcher:
         if restored.libraries:
             functions.replace_with(restored)
             effects.dirty += 1
-            effects.propagate_before(0, (b"FUNCTION", b"RESTORE", payload, b"FLUSH"))
+            effects.propagate_before_current(0, (b"FUNCTION", b"RESTORE", payload, b"FLUSH"))
             effects.deliver()
             self._plane.flush_woken_clients()
             self._machine.log.notice("Copied the function libraries from another shard.")

@@ -28,6 +28,6 @@ def start_planning(machine: Machine, bus: Bus, set_aside: SetAsideStorage) -> No
     assert machine.cluster is not None
     guard = machine.parts.construct(NodeDataGuard, set_aside)
     host = machine.parts.construct(
-        NodePlannerHost, guard, machine.parts.construct(RestoreFence), bus.resolve_all
+        NodePlannerHost, guard, machine.parts.construct(RestoreFence), bus.resolve_all_addresses
     )
     machine.cluster.attach_planner(machine.parts.construct(NodePlanning, host), guard)

@@ -29,7 +29,7 @@ _RECEIVE_BYTES: Final = 64 * 1024
 CONNECTION_LOST_MESSAGE: Final = "Connection lost to target"
 TARGET_TIMEOUT_MESSAGE: Final = "The target is not responding"
 #: If this much of the send window is free, more than one chunk is sent per reply.
-_MULTI_CHUNK_MIN_FREE_WINDOW: Final = 2 * CHUNK_BYTES
+_EXTRA_CHUNK_WINDOW_MIN_BYTES: Final = 2 * CHUNK_BYTES
 
 #: Returns the arguments of the next chunk, or an empty list if there is nothing left to send.
 ChunkSource = Callable[[], list[bytes]]
@@ -57,12 +57,12 @@ class SlotLink:
     def __init__(self, plane: DataPlane, stream: trio.abc.Stream, job: SlotMigrationJob) -> None:
         self._plane = plane
         self._stream = stream
-        self._reader = hiredis.Reader()
+        self._reply_parser = hiredis.Reader()
         self._job = job
         #: The sizes of the chunks in flight, and when each was sent.
         self._chunks_in_flight: deque[tuple[int, float]] = deque()
         self._last_reply_at_s = 0.0
-        self._window = SendWindow()
+        self._send_window = SendWindow()
 
     async def close(self) -> None:
         """Close the connection."""
@@ -77,7 +77,7 @@ class SlotLink:
 
     async def receive_control_message(self) -> bytes:
         """Wait for the next message from a Valkey node, and return the name of its step."""
-        while (message := self._reader.gets()) is False:
+        while (message := self._reply_parser.gets()) is False:
             try:
                 data = await self._stream.receive_some(_RECEIVE_BYTES)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
@@ -93,12 +93,12 @@ class SlotLink:
         """Send all chunks, and wait until the target has confirmed them."""
         if isinstance(self._stream, trio.SocketStream):
             descriptor = self._stream.socket.fileno()
-            await _DirectChunkSender(self, self._plane, descriptor, chunk_source).run()
+            await _DataPlaneChunkSender(self, self._plane, descriptor, chunk_source).run()
             return
         with self._plane.scheduler.prioritize_trio_tasks():
             while (data := self.maybe_next_chunk(chunk_source)) is not None:
                 await self.send(data)
-                await self._wait_for_chunk_acks(self._window.limit_bytes)
+                await self._wait_for_chunk_acks(self._send_window.limit_bytes)
                 # No sleep is needed, because the data plane limits how long other tasks run.
                 await trio.lowlevel.checkpoint()
             await self._wait_for_chunk_acks(0)
@@ -108,7 +108,7 @@ class SlotLink:
     @property
     def free_window_bytes(self) -> int:
         """The free space in the send window. A chunk can be sent unless this is negative."""
-        return self._window.limit_bytes - self._job.unacknowledged_bytes
+        return self._send_window.limit_bytes - self._job.unacknowledged_bytes
 
     @property
     def is_job_finished(self) -> bool:
@@ -142,7 +142,7 @@ class SlotLink:
     def process_replies(self, data: bytes) -> None:
         """Process replies to chunks; raises SlotLinkError."""
         self._feed_reply_parser(data)
-        while (reply := self._reader.gets()) is not False:
+        while (reply := self._reply_parser.gets()) is not False:
             self._check_reply(reply)
             self._on_chunk_acknowledged()
 
@@ -150,12 +150,12 @@ class SlotLink:
         size, sent_s = self._chunks_in_flight.popleft()
         self._last_reply_at_s = now_s = clocks.monotonic()
         self._job.unacknowledged_bytes -= size
-        self._window.on_chunk_acked(size, now_s - sent_s)
+        self._send_window.on_chunk_acked(size, now_s - sent_s)
 
     def _feed_reply_parser(self, data: bytes) -> None:
         if not data:
             raise LinkLostError(CONNECTION_LOST_MESSAGE)
-        self._reader.feed(data)
+        self._reply_parser.feed(data)
 
     def _check_reply(self, reply: object) -> bytes | int:
         self._job.last_ack_ms = unix_time_us() // 1000
@@ -184,7 +184,7 @@ class SlotLink:
             self._on_chunk_acknowledged()
 
     async def _receive_reply(self) -> bytes | int:
-        while (reply := self._reader.gets()) is False:
+        while (reply := self._reply_parser.gets()) is False:
             try:
                 with trio.fail_after(REPLY_TIMEOUT_S):
                     data = await self._stream.receive_some(_RECEIVE_BYTES)
@@ -196,7 +196,7 @@ class SlotLink:
         return self._check_reply(reply)
 
 
-class _DirectChunkSender:
+class _DataPlaneChunkSender:
     """Sends chunks over an unencrypted socket, within the passes of the data plane.
 
     Its task handles only rare situations: the first chunk, a full kernel buffer, and a window that
@@ -266,7 +266,7 @@ class _DirectChunkSender:
             or (
                 link.are_all_chunks_acked
                 if self._chunk_source is None
-                else link.free_window_bytes >= _MULTI_CHUNK_MIN_FREE_WINDOW
+                else link.free_window_bytes >= _EXTRA_CHUNK_WINDOW_MIN_BYTES
             )
         ):
             self._wakeup_event.set()

@@ -21,15 +21,15 @@ class RetryBackoff:
     def __init__(self, machine: Machine, timeout_s: float = STEP_RETRY_TIMEOUT_MS / 1000) -> None:
         self._machine = machine
         self._deadline_s = trio.current_time() + timeout_s
-        self._pause_s = _RETRY_DELAY_MIN_S
+        self._next_delay_s = _RETRY_DELAY_MIN_S
         update_clock(machine.clock)
 
     async def wait_before_retry(self, reason: str) -> None:
         """Wait for the next attempt. After too many, raise SlotLinkError with the last refusal."""
         if trio.current_time() >= self._deadline_s:
             raise SlotLinkError(reason)
-        await trio.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, _RETRY_DELAY_MAX_S)
+        await trio.sleep(self._next_delay_s)
+        self._next_delay_s = min(2 * self._next_delay_s, _RETRY_DELAY_MAX_S)
         update_clock(self._machine.clock)
 
 

@@ -25,7 +25,7 @@ from ...formats.rdb import RdbDialect
 from ...machine import Machine
 from ...migration.checks import migration_unavailable_reason
 from ...migration.coordinator import SlotMigrationCoordinator
-from ...migration.exports import CHUNK_SCALE_WHILE_PAUSED, SlotExport
+from ...migration.exports import PAUSED_CHUNK_SIZE_FACTOR, SlotExport
 from ...migration.handover import DURABILITY_MISMATCH_MESSAGE, DurableHandovers
 from ...migration.jobs import (
     WRITES_PAUSED_MESSAGE,
@@ -38,7 +38,7 @@ from ...platforms import clocks
 from ...replication.replica import MYID_UNAVAILABLE_ERRORS
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
-from ..clients.link import authenticate
+from ..clients.link import authenticate_with_cluster_secret
 from ..system.clock import update_clock
 from ..system.tls import TlsContexts, dial
 from .libraries import LibraryFetcher
@@ -61,7 +61,7 @@ _CATCH_UP_ROUNDS_MAX: Final = 8
 _DIRTY_KEY_SHRINK_RATIO: Final = 0.8
 #: How long requests for the slots are held while the outcome of a handover is unknown. This isn't
 #: configurable, because reopening the slots too early would lose writes.
-_UNKNOWN_HANDOVER_PAUSE_MAX_S: Final = 5.0
+_UNCONFIRMED_HANDOVER_WAIT_MAX_S: Final = 5.0
 _EPOCH_AGREEMENT_ATTEMPTS: Final = 10
 _EPOCH_RETRY_DELAY_S: Final = 0.02
 _RETRY_DELAY_S: Final = 0.1
@@ -89,7 +89,7 @@ async def _try_syncslots_step(link: SlotLink, *args: bytes) -> str | None:
 async def _send_dirty_keys(export: SlotExport, link: SlotLink) -> None:
     """Send changed keys, until the target has confirmed all of them."""
     while export.dirty_count:
-        await link.send_chunks(partial(export.next_chunk, CHUNK_SCALE_WHILE_PAUSED))
+        await link.send_chunks(partial(export.next_chunk, PAUSED_CHUNK_SIZE_FACTOR))
 
 
 class SlotSender:
@@ -109,7 +109,7 @@ class SlotSender:
         machine.parts[SlotMigrationCoordinator].set_transport(self)
         self._library_fetcher = LibraryFetcher(machine, plane, self._connect)
 
-    def begin(self, job: SlotMigrationJob) -> None:
+    def start_job(self, job: SlotMigrationJob) -> None:
         """Start an export, or ask the source of an import to start one."""
         self._send_channel.send_nowait(job)
 
@@ -128,7 +128,7 @@ class SlotSender:
                 return
             try:
                 await (
-                    self._export
+                    self._run_export_job
                     if job.direction is MigrationDirection.EXPORT
                     else self._run_import_job
                 )(job)
@@ -136,11 +136,11 @@ class SlotSender:
                 pass
             except SlotLinkError as failure:
                 update_clock(self._machine.clock)
-                migration.fail(job, str(failure))
+                migration.fail_job(job, str(failure))
             except Exception as failure:
                 self._machine.log.exception("A slot migration failed", failure)
                 update_clock(self._machine.clock)
-                migration.fail(job, "Internal error")
+                migration.fail_job(job, "Internal error")
             self._plane.flush_woken_clients()
 
     # --- the connection --------------------------------------------------------------------------
@@ -151,7 +151,7 @@ class SlotSender:
         assert cluster is not None
         is_export = job.direction is MigrationDirection.EXPORT
         role, node_id = ("target", job.target_id) if is_export else ("source", job.source_id)
-        node = cluster.core.state.maybe_member(node_id)
+        node = cluster.core.state.find_member(node_id)
         if node is None or not node.ip:
             raise SlotLinkError(f"The {role} node is unknown")
         address = Address(node.ip, node.port)
@@ -159,7 +159,7 @@ class SlotSender:
             with trio.fail_after(REPLY_TIMEOUT_S):
                 stream = await dial(*address, self._tls_contexts())
                 if nodes := node_auth_if_required(self._machine.parts):
-                    await authenticate(
+                    await authenticate_with_cluster_secret(
                         stream, nodes.start_handshake(node_id, address, LOGIN_AS_NODE)
                     )
                     return SlotLink(self._plane, stream, job)
@@ -237,7 +237,7 @@ class SlotSender:
 
     # --- one job ---------------------------------------------------------------------------------
 
-    async def _export(self, job: SlotMigrationJob) -> None:
+    async def _run_export_job(self, job: SlotMigrationJob) -> None:
         migration, backoff = (
             self._machine.parts[SlotMigrationCoordinator],
             RetryBackoff(self._machine),
@@ -263,11 +263,11 @@ class SlotSender:
             else:
                 raise SlotLinkError(DURABILITY_MISMATCH_MESSAGE)
             if not is_clustrio_target:
-                export = migration.open_export(job, RdbDialect.VALKEY)
+                export = migration.start_reading_slots(job, RdbDialect.VALKEY)
                 await ValkeyTransfer(self._machine, job, export, link).run(self._handover_lock)
                 return
             libraries = await self._send_libraries(job, link, [])
-            export = migration.open_export(job)
+            export = migration.start_reading_slots(job)
             await self._copy_keys(job, export, link)
             # Clients only load libraries on nodes that have slots, so the target may have missed
             # some during the copy.
@@ -441,7 +441,7 @@ class SlotSender:
         if reason is not None:
             raise SlotLinkError(reason)
         # Return errors to clients from now on, rather than blocking them indefinitely.
-        self._machine.parts[SlotMigrationCoordinator].release_export(job)
+        self._machine.parts[SlotMigrationCoordinator].release_export_resources(job)
         self._plane.flush_woken_clients()
         await trio.sleep_forever()
 
@@ -465,8 +465,8 @@ class SlotSender:
         if job.has_ended:
             return True
         update_clock(self._machine.clock)
-        deadline_s = trio.current_time() + _UNKNOWN_HANDOVER_PAUSE_MAX_S
-        reason = migration.grant_handover(job, int(_UNKNOWN_HANDOVER_PAUSE_MAX_S * 2000))
+        deadline_s = trio.current_time() + _UNCONFIRMED_HANDOVER_WAIT_MAX_S
+        reason = migration.grant_handover(job, int(_UNCONFIRMED_HANDOVER_WAIT_MAX_S * 2000))
         if reason == WRITES_PAUSED_MESSAGE:
             raise SlotLinkError(WRITES_PAUSED_MESSAGE)
         if reason is not None:
@@ -518,4 +518,4 @@ class SlotSender:
         if outcome == JobState.SUCCESS.value.encode():
             migration.complete_export(job, epoch)
         elif outcome is not None:
-            migration.fail(job, "The target lost the data it had received")
+            migration.fail_job(job, "The target lost the data it had received")

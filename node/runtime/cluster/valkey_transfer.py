@@ -9,10 +9,10 @@ import trio
 from ...data.propagation import encode_command
 from ...machine import Machine
 from ...migration.coordinator import SlotMigrationCoordinator
-from ...migration.exports import CHUNK_SCALE_WHILE_PAUSED, SlotExport
+from ...migration.exports import PAUSED_CHUNK_SIZE_FACTOR, SlotExport
 from ...migration.jobs import JobState, SlotMigrationJob
 from ...migration.valkey import (
-    ACK,
+    ACK_CONTROL_MESSAGE,
     ACK_INTERVAL_MS,
     FAILOVER_GRANTED,
     PAUSED_CONTROL_MESSAGE,
@@ -31,7 +31,7 @@ _DIRTY_KEYS_BEFORE_PAUSE_MAX: Final = 64
 _CATCH_UP_ROUNDS_MAX: Final = 8
 #: How long requests for the slots are held while the outcome of a handover is unknown. This isn't
 #: configurable, because reopening the slots too early would lose writes.
-_UNKNOWN_HANDOVER_PAUSE_MAX_S: Final = 5.0
+_UNCONFIRMED_HANDOVER_WAIT_MAX_S: Final = 5.0
 
 
 class ValkeyTransfer:
@@ -41,9 +41,9 @@ class ValkeyTransfer:
         self, machine: Machine, job: SlotMigrationJob, export: SlotExport, link: SlotLink
     ) -> None:
         self._machine = machine
-        self._migration = machine.parts[SlotMigrationCoordinator]
+        self._coordinator = machine.parts[SlotMigrationCoordinator]
         self._job = job
-        self._export = export
+        self._slot_export = export
         self._link = link
         self._send_lock = trio.Lock()
         self._control_message_events = {REQUEST_PAUSE: trio.Event(), REQUEST_FAILOVER: trio.Event()}
@@ -53,7 +53,7 @@ class ValkeyTransfer:
         async with contextlib.AsyncExitStack() as stack:
             try:
                 # The target expects an ACK before anything else.
-                await self._write(encode_control_message(ACK))
+                await self._write(encode_control_message(ACK_CONTROL_MESSAGE))
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._receive_control_messages)
                     nursery.start_soon(self._send_heartbeats)
@@ -78,7 +78,7 @@ class ValkeyTransfer:
     async def _receive_control_messages(self) -> None:
         while True:
             name = await self._link.receive_control_message()
-            if name != ACK:
+            if name != ACK_CONTROL_MESSAGE:
                 event = self._control_message_events.get(name)
                 if event is None or event.is_set():
                     raise SlotLinkError(f"Unexpected message from the target: {name.decode()}")
@@ -89,7 +89,7 @@ class ValkeyTransfer:
             await trio.sleep(ACK_INTERVAL_MS / 1000)
             # Shield the write, because a partial message would corrupt the next one.
             with trio.CancelScope(shield=True):
-                await self._write(encode_control_message(ACK))
+                await self._write(encode_control_message(ACK_CONTROL_MESSAGE))
 
     async def _write(self, data: bytes) -> None:
         async with self._send_lock:
@@ -112,14 +112,14 @@ class ValkeyTransfer:
 
     async def _copy_keys(self) -> None:
         """Send all keys once, then those that have changed, until few are left."""
-        export = self._export
+        export = self._slot_export
         while not export.has_read_all_slots:
             update_clock(self._machine.clock)
             await self._send_chunk(export.next_chunk())
         await self._write(encode_control_message(SNAPSHOT_END))
         export.force_select_db()
         await self._wait_for_control_message(REQUEST_PAUSE)
-        self._migration.set_active_job_state(self._job, JobState.STREAMING)
+        self._coordinator.set_active_job_state(self._job, JobState.STREAMING)
         previous_dirty_count = math.inf
         for _ in range(_CATCH_UP_ROUNDS_MAX):
             if not _DIRTY_KEYS_BEFORE_PAUSE_MAX < export.dirty_count < previous_dirty_count:
@@ -133,11 +133,11 @@ class ValkeyTransfer:
         """Hold all requests for the slots, and send the remaining keys."""
         while True:
             update_clock(self._machine.clock)
-            if self._migration.pause_slot_requests(self._job):
+            if self._coordinator.pause_slot_requests(self._job):
                 break
             await trio.sleep(0.005)
         try:
-            with trio.fail_after(self._migration.handover_pause_max_s):
+            with trio.fail_after(self._coordinator.handover_pause_max_s):
                 await self._send_dirty_keys()
                 await self._write(encode_control_message(PAUSED_CONTROL_MESSAGE))
                 await self._wait_for_control_message(REQUEST_FAILOVER)
@@ -147,18 +147,18 @@ class ValkeyTransfer:
             raise SlotLinkError("The handover took too long") from None
 
     async def _send_dirty_keys(self) -> None:
-        while self._export.dirty_count:
-            await self._send_chunk(self._export.next_chunk(CHUNK_SCALE_WHILE_PAUSED))
+        while self._slot_export.dirty_count:
+            await self._send_chunk(self._slot_export.next_chunk(PAUSED_CHUNK_SIZE_FACTOR))
 
     async def _grant_slots(self) -> None:
         """Let the target take the slots. The job ends when the bus reports the new owner."""
-        migration, job = self._migration, self._job
+        migration, job = self._coordinator, self._job
         update_clock(self._machine.clock)
         if (
-            refusal := migration.grant_handover(job, int(_UNKNOWN_HANDOVER_PAUSE_MAX_S * 2000))
+            refusal := migration.grant_handover(job, int(_UNCONFIRMED_HANDOVER_WAIT_MAX_S * 2000))
         ) is not None:
             raise SlotLinkError(refusal)
         with contextlib.suppress(LinkLostError):  # The target may have received it anyway.
             await self._write(encode_control_message(FAILOVER_GRANTED))
-        await trio.sleep(_UNKNOWN_HANDOVER_PAUSE_MAX_S)
+        await trio.sleep(_UNCONFIRMED_HANDOVER_WAIT_MAX_S)
         await reclaim_slots(self._machine, job, job.handover_epoch)

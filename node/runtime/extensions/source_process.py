@@ -31,7 +31,7 @@ class SourceWorkerSupervisor:
         self._log = log
         machine = plane.machine
         extension_names = [
-            args[0] for name, args in machine.config.unhandled_lines if name == "extension"
+            args[0] for name, args in machine.config.lines_without_handler if name == "extension"
         ]
         self._worker_args = [
             directory,
@@ -41,9 +41,9 @@ class SourceWorkerSupervisor:
         if machine.config.enable_debug_command == "yes":
             self._worker_args.insert(0, "--show-errors")
         for source in DECLARED_SOURCES:
-            machine.parts[SourceLoads].declare(source.pattern.text, source.client_timeout_ms)
+            machine.parts[SourceLoads].declare_source(source.pattern.text, source.client_timeout_ms)
             if source.writer_function is not None:
-                machine.parts[WriteBehindQueue].declare(
+                machine.parts[WriteBehindQueue].declare_target(
                     source.pattern.text, source.save_timeout_ms, source.can_map_to_row
                 )
         self._connection_count = _CONCURRENT_KEY_LOADS + sum(
@@ -55,7 +55,7 @@ class SourceWorkerSupervisor:
         pause_s = _RESTART_DELAY_MIN_S
         while True:
             started_s = trio.current_time()
-            code = await self._run_once()
+            code = await self._run_worker_until_exit()
             if trio.current_time() - started_s > _RESTART_DELAY_MAX_S:
                 pause_s = _RESTART_DELAY_MIN_S
             self._log.warning(
@@ -65,7 +65,7 @@ class SourceWorkerSupervisor:
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, _RESTART_DELAY_MAX_S)
 
-    async def _run_once(self) -> int:
+    async def _run_worker_until_exit(self) -> int:
         # The process exits when this socket is closed, which also happens if the node is killed.
         lifeline, child_lifeline = sockets.open_pair()
         with lifeline, child_lifeline:
@@ -102,6 +102,6 @@ class SourceWorkerSupervisor:
         session.address = session.local_address = _PLACEHOLDER_CLIENT_ADDRESS
         session.acl_user = self._plane.machine.parts[Accounts].internal_user
         session.authenticated, session.name = True, b"clustrio-source"
-        session.stream.on_authenticated()
+        session.request_stream.on_authenticated()
         session.reevaluate_gating()
         return worker_end

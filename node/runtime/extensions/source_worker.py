@@ -38,10 +38,10 @@ _CHUNK_BYTES: Final = 1 << 16
 _WRITE_FAILURES_PER_ROUND_MAX: Final = 12
 _BACKOFF_MAX_MS: Final = 600_000
 _CHANGE_POLL_INTERVAL_MIN_S: Final = 0.05
-_RETRY_S: Final = 1.0
+_RETRY_DELAY_S: Final = 1.0
 _BLOCKING_READ_TIMEOUT_MS: Final = 1_000
 
-Source = SourceFunction[..., Any]
+AnySourceFunction = SourceFunction[..., Any]
 #: Awaits a result if it is a coroutine.
 ResultAwaiter = Callable[[Any], Any]
 
@@ -62,7 +62,7 @@ class NodeConnection:
         while isinstance(reply := self.call(*command), hiredis.ReplyError):
             if not str(reply).startswith(("LOADING", "CLUSTERDOWN")):
                 print(f"the node rejected SOURCE {command[1]!s}: {reply}", flush=True)
-            clocks.sleep(_RETRY_S)
+            clocks.sleep(_RETRY_DELAY_S)
         return reply
 
     def call(self, *command: Argument) -> Any:
@@ -93,19 +93,19 @@ class MissingKeyLoader:
     def __init__(
         self,
         node: NodeConnection,
-        sources: Sequence[Source],
+        sources: Sequence[AnySourceFunction],
         await_result: ResultAwaiter,
         *,
         shows_errors: bool = False,
     ) -> None:
         self._node_connection = node
         self._reveals_error_messages = shows_errors
-        self._sources = sources
+        self._source_functions = sources
         self._await_result = await_result
 
     def run(self) -> None:
         """Load keys until the node closes the connection."""
-        patterns = [each.pattern.text for each in self._sources]
+        patterns = [each.pattern.text for each in self._source_functions]
         while True:
             for key, token in self._node_connection.call_with_retry("SOURCE", "SERVE", *patterns):
                 reply = self._node_connection.call(*self.load_key(key, token))
@@ -116,7 +116,7 @@ class MissingKeyLoader:
 
     def load_key(self, key: bytes, token: bytes) -> Command:
         """Load a key, and return the command that reports the result to the node."""
-        source = find_source_for_key(self._sources, key)
+        source = find_source_for_key(self._source_functions, key)
         if source is None:
             return ("SOURCE", "FILL", key, token, FAILURE_TTL_MS)
         try:
@@ -142,14 +142,14 @@ class WriteBehindWorker:
     def __init__(
         self,
         node: NodeConnection,
-        source: Source,
+        source: AnySourceFunction,
         await_result: ResultAwaiter,
         *,
         shows_errors: bool = False,
     ) -> None:
         self._node_connection = node
         self._reveals_error_messages = shows_errors
-        self._source = source
+        self._source_function = source
         self._await_result = await_result
         #: The current backoff for each key whose change the database has rejected, in milliseconds.
         self._backoff_ms_by_key: dict[bytes, int] = {}
@@ -157,8 +157,8 @@ class WriteBehindWorker:
 
     def run(self) -> None:
         """Write changes until the node closes the connection."""
-        source = self._source
-        args = (source.pattern.text, source.write_delay_ms, source.batch)
+        source = self._source_function
+        args = (source.pattern.text, source.write_delay_ms, source.write_batch_size)
         # If clients wait for confirmation, block on the node instead of polling.
         block_args = ("BLOCK", _BLOCKING_READ_TIMEOUT_MS) if source.save_timeout_ms else ()
         while True:
@@ -170,7 +170,7 @@ class WriteBehindWorker:
                     self.reject_keys_without_row([each[:2] for each in changes]), version
                 )
             if self._failure_count >= _WRITE_FAILURES_PER_ROUND_MAX:
-                clocks.sleep(_RETRY_S)
+                clocks.sleep(_RETRY_DELAY_S)
             elif self._failure_count or not (changes or block_args):
                 clocks.sleep(min(max(source.write_delay_ms / 2000, _CHANGE_POLL_INTERVAL_MIN_S), 1))
 
@@ -182,7 +182,7 @@ class WriteBehindWorker:
         The node rejects writes to unmapped keys such as user:x, but may still hold some from before
         the source function was changed. They must not block the other changes.
         """
-        unmapped = {key for key, _ in changes if not self._source.can_map_to_row(key)}
+        unmapped = {key for key, _ in changes if not self._source_function.can_map_to_row(key)}
         if not unmapped:
             return changes
         print(
@@ -198,7 +198,7 @@ class WriteBehindWorker:
         """Write a batch. If the database rejects it, split it in half and retry."""
         if not changes or self._failure_count >= _WRITE_FAILURES_PER_ROUND_MAX:
             return
-        source = self._source
+        source = self._source_function
         try:
             values = {
                 source.key_to_writer_arg(key): _value_of_change(payload) for key, payload in changes
@@ -226,7 +226,7 @@ class WriteBehindWorker:
 
     def _ttl_ms(self, payload: bytes) -> int:
         try:
-            return self._source.encode_with_ttl(payload[1:])[1] if payload else 1
+            return self._source_function.encode_with_ttl(payload[1:])[1] if payload else 1
         except Exception:
             # `ttl` may expect the type that the source function returns, but clients can store
             # anything. Use a short TTL, so that the next reader reloads the row.
@@ -239,7 +239,7 @@ def _value_of_change(payload: bytes) -> bytes | None:
     return payload[1:] if payload else None
 
 
-def make_result_awaiter(stack: ExitStack, sources: Sequence[Source]) -> ResultAwaiter:
+def make_result_awaiter(stack: ExitStack, sources: Sequence[AnySourceFunction]) -> ResultAwaiter:
     """Return a function that runs coroutines in one asyncio loop, as database drivers need."""
     if not any(each.is_async for each in sources):
         return lambda result: result
@@ -260,7 +260,7 @@ def main(args: Sequence[str]) -> None:
     """Load the extensions, and serve the node until it exits."""
     shows_errors = args[0] == "--show-errors"
     args = args[shows_errors:]
-    lifeline, *connections = sockets.receive_passed()
+    lifeline, *connections = sockets.receive_inherited_sockets()
     threads.start(partial(_exit_when_node_exits, lifeline), "lifeline")
     for stream in (sys.stdout, sys.stderr):
         # The node decodes the output as UTF-8, which isn't the default on Windows.
@@ -270,13 +270,13 @@ def main(args: Sequence[str]) -> None:
     # data directory.
     directory = files.absolute_path(args[0])
     try:
-        files.enter_directory(directory)
+        files.change_directory(directory)
     except OSError as failure:
         print(
             f"relative paths are resolved from {files.working_directory()}: {failure}", flush=True
         )
     config = Config()
-    config.unhandled_lines += [("extension", [name]) for name in args[1:]]
+    config.lines_without_handler += [("extension", [name]) for name in args[1:]]
     load_extensions(config, directory)
     with ExitStack() as stack:
         await_result = make_result_awaiter(stack, DECLARED_SOURCES)

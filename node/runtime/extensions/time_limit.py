@@ -35,23 +35,23 @@ class ExtensionWatchdog:
         self._node_thread_cpu_clock = clocks.cpu_clock_of_this_thread()
         #: The number of the command to interrupt, and the most recently sampled command and line.
         self._overdue_command_number = 0
-        self._last_sampled_number_and_line: tuple[int, int | None] = (0, None)
+        self._last_sampled_command_and_line: tuple[int, int | None] = (0, None)
 
     def start(self) -> None:
         """Start the watchdog for the current thread."""
         running = THREAD_STATE.running_command
         running.is_run_time_monitored = True
-        interrupt: Callable[[RunningCommand], None] = self._raise_in_node_thread
+        interrupt: Callable[[RunningCommand], None] = self._raise_timeout_in_node_thread
         if threads.is_main_thread():
             signals.set_alarm_handler(self._on_signal)
-            interrupt = _send_signal
+            interrupt = _send_alarm_signal
         threads.start(partial(self._watch, running, interrupt), "extension guard")
 
-    def slow_function_line(self, number: int) -> int | None:
+    def slow_function_line_number(self, number: int) -> int | None:
         """Return the line at which the given command was last sampled, if any."""
         return (
-            self._last_sampled_number_and_line[1]
-            if self._last_sampled_number_and_line[0] == number
+            self._last_sampled_command_and_line[1]
+            if self._last_sampled_command_and_line[0] == number
             else None
         )
 
@@ -62,8 +62,8 @@ class ExtensionWatchdog:
         while True:
             clocks.sleep(_SAMPLE_INTERVAL_S)
             now, before_s, cpu_s = clocks.monotonic(), cpu_s, self._node_thread_cpu_clock()
-            if running.command_number != number:
-                number, since, spent_s = running.command_number, now, 0.0
+            if running.command_serial != number:
+                number, since, spent_s = running.command_serial, now, 0.0
             elif running.function is None:
                 if now - since > _WATCHDOG_IDLE_TIMEOUT_S:
                     running.is_run_time_monitored = False
@@ -75,7 +75,7 @@ class ExtensionWatchdog:
                 continue
             # Don't store the frame, or it would keep the command's values alive after a DEL.
             line = _current_line(sys._current_frames().get(self._node_thread_id), function.__code__)
-            self._last_sampled_number_and_line = number, line
+            self._last_sampled_command_and_line = number, line
             limit_s = self._config.extension_time_limit / 1000
             if limit_s and spent_s >= limit_s:
                 self._overdue_command_number, spent_s = number, 0.0
@@ -85,7 +85,7 @@ class ExtensionWatchdog:
         if self._can_interrupt(THREAD_STATE.running_command, frame):
             raise TimeLimitError
 
-    def _raise_in_node_thread(self, running: RunningCommand) -> None:
+    def _raise_timeout_in_node_thread(self, running: RunningCommand) -> None:
         if self._can_interrupt(running, sys._current_frames().get(self._node_thread_id)):
             threads.raise_in_thread(self._node_thread_id, TimeLimitError)
 
@@ -97,18 +97,18 @@ class ExtensionWatchdog:
             or session is None
             # A replica must finish every command that its primary has executed.
             or session.context.clock.is_replaying
-            or running.command_number != self._overdue_command_number
+            or running.command_serial != self._overdue_command_number
             or running.index_update_budget is not None
         ):
             return False
         if _current_line(frame, function.__code__) is None:
             return False
         # Don't interrupt a nested command, or replicas wouldn't receive its partial changes.
-        running.timed_out_command_number = self._overdue_command_number
+        running.timed_out_command_serial = self._overdue_command_number
         return not running.is_in_nested_command
 
 
-def _send_signal(_: RunningCommand) -> None:
+def _send_alarm_signal(_: RunningCommand) -> None:
     signals.send_alarm_to_main_thread()
 
 

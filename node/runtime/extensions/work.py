@@ -19,7 +19,7 @@ from ...extensions.execution import CallError, Error
 from ...extensions.work import NO_OP_YIELD_JOB, AllShardsRequest, DoneCallback, ThreadJob
 from ..clients.containment import FATAL_ON_ERROR, ClientTasks
 from ..clients.dataplane import DataPlane
-from ..clients.inner_link import InProcessLink
+from ..clients.in_process_link import InProcessLink
 from ..clients.link import Link
 from ..system.clock import update_clock
 from ..system.threads import WorkerThreadPool
@@ -48,7 +48,7 @@ class ExtensionJobRunner:
     """Runs the extension jobs of one node."""
 
     def __init__(self, plane: DataPlane, contexts: Callable[[], TlsContexts | None]) -> None:
-        self._plane, self._contexts = plane, contexts
+        self._plane, self._get_tls_contexts = plane, contexts
         self._machine = plane.machine
         self._threads = WorkerThreadPool(plane, "extension", self._machine.config.extension_workers)
         self._queued_job_count = 0
@@ -56,7 +56,7 @@ class ExtensionJobRunner:
         self._commands_ready_to_resume: deque[tuple[DoneCallback, Any, BaseException | None]] = (
             deque()
         )
-        self._chore = self._machine.chores.add(
+        self._resume_chore = self._machine.chores.add(
             "extensions",
             self._resume_next_command,
             self._commands_ready_to_resume.__len__,
@@ -76,7 +76,7 @@ class ExtensionJobRunner:
             while self._links:
                 self._links.popitem()[1].close()
 
-    def begin(
+    def start_job(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         """Start the job and call `done` when it finishes. Raise CommandError if overloaded."""
@@ -84,19 +84,19 @@ class ExtensionJobRunner:
             raise _QUEUE_FULL_ERROR
         finish = partial(self._schedule_resume, done)
         if isinstance(job, AllShardsRequest):
-            self._tasks.start(session, partial(self._run_shard_request, session, job, done))
+            self._tasks.start(session, partial(self._run_all_shards_request, session, job, done))
             self._plane.scheduler.call_soon()
         elif job is NO_OP_YIELD_JOB:
             finish(None, None)
         else:
-            self._threads.begin(partial(job.function, *job.arguments), finish)
+            self._threads.submit(partial(job.function, *job.arguments), finish)
         self._queued_job_count += 1
 
     def _schedule_resume(
         self, done: DoneCallback, result: Any, failure: BaseException | None
     ) -> None:
         self._commands_ready_to_resume.append((done, result, failure))
-        self._chore.wake()
+        self._resume_chore.wake()
 
     def _resume_next_command(self, is_time_up: Callable[[], bool]) -> bool:
         """Resume only one command, because a single command may use up the chore's time slice."""
@@ -107,7 +107,7 @@ class ExtensionJobRunner:
         self._plane.scheduler.call_soon()
         return bool(self._commands_ready_to_resume)
 
-    async def _run_shard_request(
+    async def _run_all_shards_request(
         self, session: Session, request: AllShardsRequest, done: DoneCallback
     ) -> None:
         replies, failure = None, None
@@ -217,10 +217,10 @@ class ExtensionJobRunner:
         login = []
         if nodes := node_auth_if_required(self._machine.parts):
             link = await Link.connect_authenticated(
-                nodes.start_handshake_at(address, LOGIN_AS_NODE), self._contexts()
+                nodes.start_handshake_at(address, LOGIN_AS_NODE), self._get_tls_contexts()
             )
         else:
-            link = await Link.connect(*address, self._contexts())
+            link = await Link.connect(*address, self._get_tls_contexts())
             if config.masterauth:
                 login = ["AUTH", config.masteruser or "default", config.masterauth]
         (reply,) = await link.call([["HELLO", 3, *login]])

@@ -21,7 +21,7 @@ from ...dispatch.registry import Command
 from ...features.blocking import parse_seconds_timeout_as_ms
 from ...machine import Machine
 from ...resp.encoder import Resp2, integer
-from .splitting import NULL_REPLY_PREFIXES, Args, RequestPart, RequestPlan, propagate_errors
+from .splitting import NULL_REPLY_PREFIXES, Args, RequestPart, RequestPlan, merger_with_error_check
 
 _MULTI_KEY_READ_COMMANDS: Final = frozenset(
     {
@@ -49,7 +49,7 @@ _POP_COMMAND_ARG_POSITIONS: Final[dict[str, tuple[int | None, int | None]]] = {
 }
 #: The timeout sent to the node that has elements. It is short because another client may pop them
 #: first.
-_SHORT_BLOCK_TIMEOUT: Final = b"0.001"
+_SHORT_BLOCKING_POP_TIMEOUT: Final = b"0.001"
 #: The bounds of the polling interval while all keys are empty.
 _POLL_INTERVAL_MIN_MS: Final = 10
 _POLL_INTERVAL_MAX_MS: Final = 100
@@ -125,11 +125,11 @@ def _plan_on_scratch_server(
         storing = (b"RESTORE", target, b"0", _bulk_string_content(result), b"REPLACE")
         request = (b"DEL", target) if result.startswith(NULL_REPLY_PREFIXES) else storing
         return RequestPlan(
-            [RequestPart(key_slot(target), [request])], propagate_errors(lambda _: reply)
+            [RequestPart(key_slot(target), [request])], merger_with_error_check(lambda _: reply)
         )
 
     return RequestPlan(
-        [_single_key_read_part(b"DUMP", key) for key in keys], propagate_errors(work)
+        [_single_key_read_part(b"DUMP", key) for key in keys], merger_with_error_check(work)
     )
 
 
@@ -158,7 +158,7 @@ def _plan_copy(args: Args) -> RequestPlan | None:
 
     return RequestPlan(
         [_single_key_read_part(b"DUMP", source), _single_key_read_part(b"PTTL", source)],
-        propagate_errors(copy),
+        merger_with_error_check(copy),
     )
 
 
@@ -182,14 +182,16 @@ class _CrossNodePop:
         if timeout is not None:
             timeout_ms = parse_seconds_timeout_as_ms(args[timeout], clock.now_ms)
             self._deadline_ms = clock.unfrozen_now_ms + timeout_ms if timeout_ms else None
-            self._args[timeout] = _SHORT_BLOCK_TIMEOUT
+            self._args[timeout] = _SHORT_BLOCKING_POP_TIMEOUT
 
     def plan_existence_check(self, pause_ms: int = 0) -> RequestPlan:
         """Return the step that checks which keys exist."""
         parts = [_single_key_read_part(b"EXISTS", key) for key in self._keys]
-        return RequestPlan(parts, propagate_errors(self._pop_first_existing_key), pause_ms)
+        return RequestPlan(
+            parts, merger_with_error_check(self._plan_pop_from_existing_key), pause_ms
+        )
 
-    def _pop_first_existing_key(self, counts: list[bytes]) -> bytes | RequestPlan:
+    def _plan_pop_from_existing_key(self, counts: list[bytes]) -> bytes | RequestPlan:
         for key, count in zip(self._keys, counts, strict=True):
             if count != integer(0):
                 return RequestPlan(

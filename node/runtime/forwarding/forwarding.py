@@ -41,7 +41,7 @@ from ...errors import WRONG_PASSWORD, CommandError, RedirectError
 from ...features.watching import WatchedKeys, remote_watched_keys
 from ..clients.containment import ClientTasks
 from ..clients.dataplane import DataPlane
-from ..clients.inner_link import InProcessLink
+from ..clients.in_process_link import InProcessLink
 from ..clients.link import Link
 from ..system.clock import update_clock
 from ..system.tls import TlsContexts
@@ -99,7 +99,7 @@ class Forwarder:
         self._own_address = own_address
         self._request_planner = planner
         self._scratch_server: ScratchServer | None = None
-        self._gate = machine.gate
+        self._command_gate = machine.gate
         self._clients = machine.clients
         self._watched_keys = machine.parts[WatchedKeys]
         self.tasks = ClientTasks(plane.flush_woken_clients)
@@ -127,9 +127,9 @@ class Forwarder:
             raise CommandError(
                 b"ERR The channel belongs to another node: use SUBSCRIBE, or a cluster-aware client"
             )
-        if session.queue is None:
+        if session.multi_queue is None:
             call = ForwardedRequest(command, args, suppresses_reply)
-        elif Trait.RUNS_TRANSACTION not in command.traits or session.queue_broken:
+        elif Trait.RUNS_TRANSACTION not in command.traits or session.is_multi_aborted:
             if applies_to_all_nodes(command.spec):
                 raise CommandError(
                     b"ERR '%b' runs on all nodes, so it can't be part of a transaction"
@@ -160,19 +160,19 @@ class Forwarder:
         *,
         suppresses_reply: bool,
     ) -> ForwardedRequest:
-        assert session.queue is not None
+        assert session.multi_queue is not None
         watched, watch = remote_watched_keys(session), session.feature_state(ClientWatchState)
         if watch is not None and watch.existed_by_watched_key:
             raise CROSS_SLOT
-        transaction = self._request_planner.split_transaction(session.queue, watched)
+        transaction = self._request_planner.split_transaction(session.multi_queue, watched)
         discard_transaction(session)
         return ForwardedRequest(command, args, suppresses_reply, transaction, bool(watched))
 
     def _next_remote_requests(self, session: Session) -> Iterator[ForwardedRequest]:
         """Yield the next requests in the pipeline, as long as they are for other nodes."""
-        for _ in range(min(BATCH_REQUESTS_MAX, len(session.backlog))):
-            args = session.backlog[0]
-            command = self._gate.find_command(args[0]) if args else None
+        for _ in range(min(BATCH_REQUESTS_MAX, len(session.request_backlog))):
+            args = session.request_backlog[0]
+            command = self._command_gate.find_command(args[0]) if args else None
             if (
                 command is None
                 or command.subcommands
@@ -183,9 +183,11 @@ class Forwarder:
             ):
                 return
             try:
-                self._gate.rerun_checks((CheckStep.RIGHTS, CheckStep.ROUTE), session, command, args)
+                self._command_gate.rerun_checks(
+                    (CheckStep.RIGHTS, CheckStep.ROUTE), session, command, args
+                )
             except RedirectError:
-                del session.backlog[0]
+                del session.request_backlog[0]
                 yield ForwardedRequest(command, args, NoReply in session.features)
             except CommandError:
                 return
@@ -411,7 +413,7 @@ class Forwarder:
                 link = await self._get_or_open_link(session, links, address)
                 was_sent = True
                 replies = await link.call(commands)
-                if address in links.nodes_without_script_marks:
+                if address in links.nodes_not_marking_script_errors:
                     replies = await add_script_error_marks(
                         link, [step.commands for step in steps], replies
                     )
@@ -471,9 +473,9 @@ class Forwarder:
             link.close()
             raise
         if SCRIPT_ERROR_MARK_HELLO_FIELD.encode() in _encode_reply(replies[0]):
-            links.nodes_without_script_marks.discard(address)
+            links.nodes_not_marking_script_errors.discard(address)
         else:
-            links.nodes_without_script_marks.add(address)
+            links.nodes_not_marking_script_errors.add(address)
         return link
 
 

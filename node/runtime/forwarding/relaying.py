@@ -34,7 +34,7 @@ from ...features.watching import remote_watched_keys
 from ...platforms import sockets
 from ..clients.containment import ClientTasks, contain_client_bugs
 from ..clients.dataplane import DataPlane
-from ..clients.inner_link import InProcessLink
+from ..clients.in_process_link import InProcessLink
 from ..clients.link import Link
 from .script_errors import runs_script, strip_script_error_mark
 from .splitting import RequestPlan, can_block
@@ -78,7 +78,7 @@ class ForwardingLinks(ClientFeature):
     #: The connections on which the client is watching keys.
     links_with_watched_keys: dict[Address, Link | InProcessLink] = field(factory=dict)
     #: The nodes that don't mark the errors of scripts; see `script_errors.py`.
-    nodes_without_script_marks: set[Address] = field(factory=set)
+    nodes_not_marking_script_errors: set[Address] = field(factory=set)
 
     def on_stop(self, session: Session) -> None:
         """Close the connections when the client disconnects or is reset."""
@@ -121,7 +121,7 @@ class RelayBatch:
     #: The encoded replies, with None for requests that are still unanswered.
     replies: list[bytes | None] = field(factory=list)
     #: The connection, descriptor and ticket for each node that hasn't replied yet.
-    unanswered_nodes: dict[Address, tuple[Link, int, int]] = field(factory=dict)
+    link_by_pending_node: dict[Address, tuple[Link, int, int]] = field(factory=dict)
     deadline_ms: int = 0
     is_finished: bool = False
     #: The scope of the task that retries, if there is one.
@@ -146,12 +146,12 @@ class Relay:
         self._gate, self._clients, self._clock = machine.gate, machine.clients, machine.clock
         #: Returns whether a slot definitely belongs to another node.
         self._is_remote_slot = is_remote_slot
-        self._tasks, self._retry = tasks, retry
+        self._tasks, self._retry_batch = tasks, retry
         self._reply_timeout_ms = reply_timeout_ms
         #: Caches whether each command is simple, by full name.
-        self._is_simple_by_command: dict[str, bool] = {}
+        self._is_relayable_by_command: dict[str, bool] = {}
         self._unsent_batches: list[RelayBatch] = []
-        self._in_flight: set[RelayBatch] = set()
+        self._batches_in_flight: set[RelayBatch] = set()
         machine.tick_callbacks.append(self._drop_timed_out_links)
         machine.gate.set_fast_forwarder(self.try_forward)
 
@@ -161,13 +161,13 @@ class Relay:
         if (
             links is None
             or links.links_with_watched_keys
-            or session.queue is not None
+            or session.multi_queue is not None
             or NoReply in session.features
             or self._topology.is_outdated
             or not links.matches_session_state(session)
         ):
             return False
-        slot = self._slot_of_simple_request(command, args)
+        slot = self._slot_if_relayable(command, args)
         address = self._connected_slot_owner(links, slot, args)
         if slot is None or address is None:
             return False
@@ -179,11 +179,11 @@ class Relay:
         self._unsent_batches.append(batch)
         return True
 
-    def _slot_of_simple_request(self, command: registry.Command, args: list[bytes]) -> int | None:
+    def _slot_if_relayable(self, command: registry.Command, args: list[bytes]) -> int | None:
         """Return the slot of a request, or None if the request isn't simple."""
-        is_simple = self._is_simple_by_command.get(command.full_name)
+        is_simple = self._is_relayable_by_command.get(command.full_name)
         if is_simple is None:
-            is_simple = self._is_simple_by_command[command.full_name] = (
+            is_simple = self._is_relayable_by_command[command.full_name] = (
                 command.key_finder is not None
                 and not command.traits & {Trait.NOT_QUEUED_IN_MULTI, Trait.ALLOWED_WHILE_SUBSCRIBED}
                 and not can_block(command.spec)
@@ -202,8 +202,8 @@ class Relay:
             return None
         address = self._topology.owner(slot)
         if (
-            links.nodes_without_script_marks
-            and address in links.nodes_without_script_marks
+            links.nodes_not_marking_script_errors
+            and address in links.nodes_not_marking_script_errors
             and runs_script(args)
         ):
             return None  # Only `Forwarder` can find out where an error comes from.
@@ -221,20 +221,20 @@ class Relay:
                     self._send_batch(batch)
 
     def _send_batch(self, batch: RelayBatch) -> None:
-        if batch.session.backlog:
+        if batch.session.request_backlog:
             self._add_pipelined_requests(batch)
         batch.deadline_ms = self._clock.monotonic_ms + self._reply_timeout_ms()
         batch.replies = [None] * len(batch.requests)
-        self._in_flight.add(batch)
+        self._batches_in_flight.add(batch)
         for address in dict.fromkeys(batch.addresses):
             self._send_batch_to_node(batch, address)
-        if not batch.unanswered_nodes:
+        if not batch.link_by_pending_node:
             self._resume_or_retry(batch)
 
     def _add_pipelined_requests(self, batch: RelayBatch) -> None:
         """Add the next requests of a pipeline, as long as they are simple, too."""
         session, gate = batch.session, self._gate
-        for args in session.backlog[: BATCH_REQUESTS_MAX - 1]:
+        for args in session.request_backlog[: BATCH_REQUESTS_MAX - 1]:
             command = gate.find_command(args[0]) if args else None
             if (
                 command is None
@@ -242,11 +242,11 @@ class Relay:
                 or not command.spec.accepts_arg_count(len(args))
             ):
                 break
-            slot = self._slot_of_simple_request(command, args)
+            slot = self._slot_if_relayable(command, args)
             address = self._connected_slot_owner(batch.links, slot, args)
             if slot is None or address is None:
                 break
-            if gate.authorize is not None:
+            if gate.acl_check is not None:
                 try:
                     gate.rerun_checks((CheckStep.RIGHTS,), session, command, args)
                 except CommandError:
@@ -254,7 +254,7 @@ class Relay:
             batch.requests.append(ForwardedRequest(command, args))
             batch.slots.append(slot)
             batch.addresses.append(address)
-        del session.backlog[: len(batch.requests) - 1]
+        del session.request_backlog[: len(batch.requests) - 1]
 
     def _send_batch_to_node(self, batch: RelayBatch, address: Address) -> None:
         link = batch.links.link_by_address[address]
@@ -272,7 +272,7 @@ class Relay:
             return
         if rest:
             self._tasks.start(batch.session, partial(link.send_remaining, rest))
-        batch.unanswered_nodes[address] = link, descriptor, ticket
+        batch.link_by_pending_node[address] = link, descriptor, ticket
         self._plane.add_reader(descriptor, partial(self._on_readable, batch, address))
 
     # --- receiving -------------------------------------------------------------------------------
@@ -282,7 +282,7 @@ class Relay:
             self._receive(batch, address)
 
     def _receive(self, batch: RelayBatch, address: Address) -> None:
-        link, descriptor, ticket = batch.unanswered_nodes[address]
+        link, descriptor, ticket = batch.link_by_pending_node[address]
         try:
             data = sockets.read(descriptor, _READ_BYTES)
             if not data:
@@ -296,9 +296,9 @@ class Relay:
             if replies is None:
                 return
             self._plane.remove_reader(descriptor)
-            del batch.unanswered_nodes[address]
+            del batch.link_by_pending_node[address]
             self._record_replies(batch, address, replies)
-        if not batch.unanswered_nodes:
+        if not batch.link_by_pending_node:
             self._resume_or_retry(batch)
 
     def _record_replies(self, batch: RelayBatch, address: Address, replies: list[Reply]) -> None:
@@ -321,7 +321,7 @@ class Relay:
 
     def _on_node_lost(self, batch: RelayBatch, address: Address) -> None:
         """Handle a node that has closed the connection or isn't responding."""
-        _, descriptor, _ = batch.unanswered_nodes.pop(address)
+        _, descriptor, _ = batch.link_by_pending_node.pop(address)
         self._plane.remove_reader(descriptor)
         batch.links.close_link(address)
         self._topology.deprioritize(address)
@@ -331,10 +331,10 @@ class Relay:
 
     def _resume_or_retry(self, batch: RelayBatch) -> None:
         """Resume the client, or retry the requests that have no reply."""
-        self._in_flight.discard(batch)
+        self._batches_in_flight.discard(batch)
         if None in batch.replies:
             batch.retry_scope = trio.CancelScope()
-            self._tasks.start(batch.session, partial(self._retry, batch, batch.retry_scope))
+            self._tasks.start(batch.session, partial(self._retry_batch, batch, batch.retry_scope))
         else:
             resume_client(self._clients, batch.session, batch.replies)
 
@@ -343,9 +343,9 @@ class Relay:
     def _drop_timed_out_links(self) -> None:
         """Drop the links to nodes that don't answer."""
         now_ms = self._clock.monotonic_ms
-        for batch in [each for each in self._in_flight if each.deadline_ms < now_ms]:
+        for batch in [each for each in self._batches_in_flight if each.deadline_ms < now_ms]:
             with contain_client_bugs(batch.session):
-                for address in list(batch.unanswered_nodes):
+                for address in list(batch.link_by_pending_node):
                     self._on_node_lost(batch, address)
                 self._resume_or_retry(batch)
 
@@ -354,12 +354,12 @@ class Relay:
         batch.is_finished = True
         if batch.retry_scope is not None:
             batch.retry_scope.cancel()
-        self._in_flight.discard(batch)
-        if batch.unanswered_nodes:
+        self._batches_in_flight.discard(batch)
+        if batch.link_by_pending_node:
             # The connections can't be reused while replies are in flight.
-            for _, descriptor, _ in batch.unanswered_nodes.values():
+            for _, descriptor, _ in batch.link_by_pending_node.values():
                 self._plane.remove_reader(descriptor)
-            batch.unanswered_nodes.clear()
+            batch.link_by_pending_node.clear()
             batch.links.close()
 
 

@@ -16,7 +16,7 @@ import hiredis
 from ...client.channel import Command, Reply
 from ...client.cluster_request import is_final_error, parse_redirect
 from ...dispatch.checks import SCRIPT_ERROR_MARK
-from ..clients.inner_link import InProcessLink
+from ..clients.in_process_link import InProcessLink
 from ..clients.link import Link
 
 _SCRIPT_COMMANDS: Final = frozenset(
@@ -59,14 +59,14 @@ async def add_script_error_marks(
         if not is_final_error(str(reply)):
             # The node routes this request like the original, but no script can choose its reply.
             *_, refusal = await link.call([*before, [request[0], b"", *request[2:]]])
-            if isinstance(refusal, hiredis.ReplyError) and _is_same_node_rejection(
+            if isinstance(refusal, hiredis.ReplyError) and _is_equivalent_rejection(
                 str(refusal), str(reply)
             ):
                 marked[index] = refusal
     return marked
 
 
-def _is_same_node_rejection(refusal: str, original: str) -> bool:
+def _is_equivalent_rejection(refusal: str, original: str) -> bool:
     # A redirect can change in the meantime, for example from ASK to MOVED.
     return refusal == original or (
         not is_final_error(refusal) and parse_redirect(original, "") is not None

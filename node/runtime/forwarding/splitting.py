@@ -100,7 +100,7 @@ def _concatenate_arrays(replies: list[bytes]) -> bytes:
     return array([element for reply in replies for element in split_raw_elements(reply)])
 
 
-def propagate_errors(merge: ReplyMerger) -> ReplyMerger:
+def merger_with_error_check(merge: ReplyMerger) -> ReplyMerger:
     """Wrap a merge function so that it returns the first error reply, if there is one."""
 
     def merge_or_fail(replies: list[bytes]) -> bytes | RequestPlan:
@@ -109,14 +109,18 @@ def propagate_errors(merge: ReplyMerger) -> ReplyMerger:
     return merge_or_fail
 
 
-_NO_COMMAND_TIP_POLICY: Final = ""
+_UNSPECIFIED_POLICY: Final = ""
 _MERGERS_BY_RESPONSE_POLICY: Final[dict[str, ReplyMerger]] = {
-    "agg_sum": propagate_errors(lambda replies: integer(sum(_parse_integer_replies(replies)))),
-    "agg_min": propagate_errors(lambda replies: integer(min(_parse_integer_replies(replies)))),
-    "agg_logical_and": propagate_errors(_merge_logical_and),
-    "all_succeeded": propagate_errors(_first_reply),
+    "agg_sum": merger_with_error_check(
+        lambda replies: integer(sum(_parse_integer_replies(replies)))
+    ),
+    "agg_min": merger_with_error_check(
+        lambda replies: integer(min(_parse_integer_replies(replies)))
+    ),
+    "agg_logical_and": merger_with_error_check(_merge_logical_and),
+    "all_succeeded": merger_with_error_check(_first_reply),
     "one_succeeded": _first_successful_reply,
-    _NO_COMMAND_TIP_POLICY: propagate_errors(_concatenate_arrays),
+    _UNSPECIFIED_POLICY: merger_with_error_check(_concatenate_arrays),
 }
 
 
@@ -125,7 +129,7 @@ _MERGERS_BY_RESPONSE_POLICY: Final[dict[str, ReplyMerger]] = {
 
 def _command_tip_policy(spec: CommandSpec, kind: str) -> str:
     found = [tip.partition(":")[2] for tip in spec.tips if tip.startswith(kind)]
-    return found[0] if found else _NO_COMMAND_TIP_POLICY
+    return found[0] if found else _UNSPECIFIED_POLICY
 
 
 def applies_to_all_nodes(spec: CommandSpec) -> bool:
@@ -137,7 +141,7 @@ def applies_to_all_nodes(spec: CommandSpec) -> bool:
         not spec.key_specs
         and Flag.ADMIN not in spec.flags
         and spec.group not in ("connection", "cluster")
-        and _command_tip_policy(spec, "request_policy") != _NO_COMMAND_TIP_POLICY
+        and _command_tip_policy(spec, "request_policy") != _UNSPECIFIED_POLICY
         and (
             _command_tip_policy(spec, "response_policy") in _MERGERS_BY_RESPONSE_POLICY
             or spec.full_name in _PLANNER_BY_SPECIAL_COMMAND
@@ -212,7 +216,7 @@ def _split_by_slot(command: Command, args: Args) -> RequestPlan:
         for slot, key_indexes in indexes_by_slot.items()
     ]
     policy = _command_tip_policy(command.spec, "response_policy")
-    if policy != _NO_COMMAND_TIP_POLICY:
+    if policy != _UNSPECIFIED_POLICY:
         return RequestPlan(parts, _MERGERS_BY_RESPONSE_POLICY[policy])
     order = [index for key_indexes in indexes_by_slot.values() for index in key_indexes]
 
@@ -221,7 +225,7 @@ def _split_by_slot(command: Command, args: Args) -> RequestPlan:
         found = [element for reply in replies for element in split_raw_elements(reply)]
         return array([each for _, each in sorted(zip(order, found, strict=True))])
 
-    return RequestPlan(parts, propagate_errors(in_order))
+    return RequestPlan(parts, merger_with_error_check(in_order))
 
 
 def split_transaction(
@@ -258,7 +262,9 @@ def _plan_randomkey(args: Args, primaries: Sequence[int], rng: RandomGenerator) 
             [each for each in replies if not each.startswith(NULL_REPLY_PREFIXES)] or replies
         )
 
-    return RequestPlan([RequestPart(slot, [args]) for slot in primaries], propagate_errors(pick))
+    return RequestPlan(
+        [RequestPart(slot, [args]) for slot in primaries], merger_with_error_check(pick)
+    )
 
 
 def _plan_scan(args: Args, primaries: Sequence[int], rng: RandomGenerator) -> RequestPlan:
@@ -284,7 +290,7 @@ def _plan_node_scan(
         return array([bulk(b"%d" % after), array(found)])
 
     command = [args[0], b"%d" % node_cursor, *args[2:]]
-    return RequestPlan([RequestPart(slot, [command])], propagate_errors(add))
+    return RequestPlan([RequestPart(slot, [command])], merger_with_error_check(add))
 
 
 #: With fewer keys than this, SCAN continues on the next node immediately, so that a small dataset

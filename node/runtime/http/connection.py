@@ -49,7 +49,7 @@ _LINGER_MS: Final = 1_000
 #: How much a client may send while an earlier request is being answered.
 _PIPELINED_BYTES_MAX: Final = 2 * requests.BODY_BYTES_MAX
 #: The same limit for unauthenticated clients, and the largest body accepted from them.
-_UNAUTHENTICATED_INPUT_MAX: Final = 16 * 1024
+_UNAUTHENTICATED_BYTES_MAX: Final = 16 * 1024
 #: Once the responses reach this size, they are sent before more requests are answered.
 _RESPONSE_BATCH_BYTES: Final = 64 * 1024
 _CONNECTION_ERRORS: Final = (
@@ -84,7 +84,7 @@ class HttpConnection:
         self._get_tls_contexts = maybe_contexts
         self._client_eviction = machine.parts[ClientEviction]
         self._request_stream = HttpRequestStream(
-            requests.BODY_BYTES_MAX, _UNAUTHENTICATED_INPUT_MAX
+            requests.BODY_BYTES_MAX, _UNAUTHENTICATED_BYTES_MAX
         )
         #: Parses the replies of the local node.
         self._reply_parser = hiredis.Reader(notEnoughData=...)
@@ -92,10 +92,10 @@ class HttpConnection:
         self._credentials: Credentials | None = None
         self._node_links = HttpNodeLinks(machine.parts, maybe_contexts)
         #: The current or last request.
-        self._request = Request("GET", "/")
+        self._current_request = Request("GET", "/")
         #: The most recently accepted headers, and the caller parsed from them.
         self._last_accepted_headers: Mapping[str, str] = {}
-        self._client_headers = requests.ClientHeaders()
+        self._parsed_client_headers = requests.ClientHeaders()
         #: The generator for a request that has to wait. It yields until the node sends more data.
         self._suspended_response_generator: ResponseGenerator | None = None
         #: Whether the last response has been written.
@@ -122,10 +122,10 @@ class HttpConnection:
     def process_input(self, session: Session, data: bytes) -> bytes:
         """Answer the requests in the received bytes."""
         with contain_client_bugs(session):
-            return self._receive(session, data)
+            return self._process_received_data(session, data)
         return b""
 
-    def _receive(self, session: Session, data: bytes) -> bytes:
+    def _process_received_data(self, session: Session, data: bytes) -> bytes:
         self._last_received_ms = self._machine.clock.monotonic_ms
         session.non_resp_read_fast_path = None
         if self._has_sent_final_response:
@@ -133,18 +133,18 @@ class HttpConnection:
             # response.
             return b""
         conversation = self._request_stream
-        conversation.receive(data)
+        conversation.buffer_input(data)
         response = b""
-        if self._suspended_response_generator is None and not session.output_bytes:
+        if self._suspended_response_generator is None and not session.buffered_output_bytes:
             response = self._handle_requests(session)
             self._enable_get_fast_path(session)
         elif conversation.unparsed_bytes > (
-            _PIPELINED_BYTES_MAX if session.authenticated else _UNAUTHENTICATED_INPUT_MAX
+            _PIPELINED_BYTES_MAX if session.authenticated else _UNAUTHENTICATED_BYTES_MAX
         ):
             session.close(after_reply=False)
         else:
-            session.stream.set_non_resp_pending_bytes(conversation.incomplete_request_bytes)
-        if session.stream.pending_bytes:
+            session.request_stream.set_non_resp_pending_bytes(conversation.incomplete_request_bytes)
+        if session.request_stream.pending_bytes:
             self._client_eviction.record_buffer_growth(len(data))
         return response
 
@@ -163,7 +163,7 @@ class HttpConnection:
         if self._has_sent_final_response:
             return b""
         if self._suspended_response_generator is None:
-            return b"" if session.output_bytes else self._handle_requests(session)
+            return b"" if session.buffered_output_bytes else self._handle_requests(session)
         if self._machine.clock.monotonic_ms - self._request_or_idle_start_ms > _RESPONSE_TIMEOUT_MS:
             return self._final_error_response(
                 http_error_from_reply("TRYAGAIN the node is not responding")
@@ -184,7 +184,7 @@ class HttpConnection:
         """Enforce the timeouts. Called once a second."""
         now_ms = self._machine.clock.monotonic_ms
         if (
-            session.output_bytes
+            session.buffered_output_bytes
             and session.sent_bytes > self._sent_bytes_at_last_check
             and not self.is_waiting_for_node
         ):
@@ -197,7 +197,7 @@ class HttpConnection:
         elif elapsed_ms > _CLIENT_TIMEOUT_MS or (
             self._has_sent_final_response
             and now_ms - self._last_received_ms > _LINGER_MS
-            and not session.output_bytes
+            and not session.buffered_output_bytes
         ):
             session.close(after_reply=False)
 
@@ -205,8 +205,8 @@ class HttpConnection:
 
     def _handle_requests(self, session: Session) -> bytes:
         """Answer complete requests until one has to wait."""
-        if session.stream.pending_bytes:
-            session.stream.set_non_resp_pending_bytes(0)
+        if session.request_stream.pending_bytes:
+            session.request_stream.set_non_resp_pending_bytes(0)
         responses: list[bytes] = []
         response_bytes = 0
         while self._suspended_response_generator is None and not self._has_sent_final_response:
@@ -226,14 +226,16 @@ class HttpConnection:
             responses.append(response)
             response_bytes += len(response)
         if self._request_stream.incomplete_request_bytes:
-            session.stream.set_non_resp_pending_bytes(self._request_stream.incomplete_request_bytes)
+            session.request_stream.set_non_resp_pending_bytes(
+                self._request_stream.incomplete_request_bytes
+            )
         return b"".join(responses)
 
     def _next_request(self, session: Session) -> Request | None:
         """Return the next complete request, if any. Raise HttpError on a fatal error."""
         conversation = self._request_stream
         while (request := conversation.next_request()) is None:
-            headers = conversation.unchecked_headers
+            headers = conversation.headers_awaiting_body_approval
             if headers is None:
                 return None
             self._check_credentials(session, headers)
@@ -245,7 +247,7 @@ class HttpConnection:
         if self._admission_error is not None:
             raise self._admission_error
         caller, accounts = requests.parse_client_headers_untrusted(headers), self._machine.accounts
-        if not caller.has_local_host_header and self._is_in_protected_mode():
+        if not caller.is_host_localhost_or_ip and self._is_in_protected_mode():
             raise requests.non_local_host_error()
         if caller.credentials is None:
             if not accounts.allows_passwordless_login:
@@ -254,21 +256,23 @@ class HttpConnection:
             raise http_error_from_reply(WRONG_PASSWORD.text.decode())
         # AUTH only runs once the body has arrived, but the body must already count toward
         # `maxmemory-clients`.
-        session.stream.on_authenticated()
+        session.request_stream.on_authenticated()
 
     def _answer(self, session: Session, request: Request) -> bytes:
         """Return the response to a request, or b"" if the request has to wait."""
         # An idle client must not keep its last value in memory.
-        is_long = len(request.body) > _UNAUTHENTICATED_INPUT_MAX
-        self._request = evolve(request, body=b"") if is_long else request
+        is_long = len(request.body) > _UNAUTHENTICATED_BYTES_MAX
+        self._current_request = evolve(request, body=b"") if is_long else request
         # Make redirects contain the ports that the links to other nodes use.
         session.uses_tls = self._machine.config.tls_cluster
         try:
             if request.headers is not self._last_accepted_headers:
-                self._client_headers = requests.parse_client_headers_untrusted(request.headers)
+                self._parsed_client_headers = requests.parse_client_headers_untrusted(
+                    request.headers
+                )
                 self._last_accepted_headers = request.headers
-            caller = self._client_headers
-            if not caller.has_local_host_header and self._is_in_protected_mode():
+            caller = self._parsed_client_headers
+            if not caller.is_host_localhost_or_ip and self._is_in_protected_mode():
                 raise requests.non_local_host_error()
             operation = requests.parse_request_untrusted(request, caller)
         except HttpError as refusal:
@@ -310,7 +314,10 @@ class HttpConnection:
             is_loading=machine.loading.is_active,
             has_disk_error=machine.persistence.rejects_writes,
             is_cluster_down=cluster is not None
-            and (not cluster.routing_state.is_healthy or cluster.durable_shard.has_disputed_slots),
+            and (
+                not cluster.routing_state.is_cluster_state_ok
+                or cluster.durable_shard.has_disputed_slots
+            ),
             is_stale=replication.primary is not None
             and not replication.is_link_up
             and not machine.config.replica_serve_stale_data,
@@ -318,14 +325,14 @@ class HttpConnection:
 
     def _enable_get_fast_path(self, session: Session) -> None:
         """Let the core answer requests that differ from the last one only in the key."""
-        ending = self._request_stream.last_head_after_target
+        ending = self._request_stream.last_request_bytes_after_url
         if (
             ending is not None
             and self._suspended_response_generator is None
             and not self._has_sent_final_response
-            and self._request.method == "GET"
-            and self._request.headers is self._last_accepted_headers
-            and self._client_headers.credentials == self._credentials
+            and self._current_request.method == "GET"
+            and self._current_request.headers is self._last_accepted_headers
+            and self._parsed_client_headers.credentials == self._credentials
         ):
             session.non_resp_read_fast_path = (
                 requests.GET_REQUEST_PREFIX,
@@ -339,11 +346,13 @@ class HttpConnection:
         Return None to use the slow path.
         """
         self._request_or_idle_start_ms = self._last_received_ms = self._machine.clock.monotonic_ms
-        replies, caller = self._parse_replies(data), self._client_headers
+        replies, caller = self._parse_replies(data), self._parsed_client_headers
         if are_successful_get_replies(replies) and (
-            caller.has_local_host_header or not self._is_in_protected_mode()
+            caller.is_host_localhost_or_ip or not self._is_in_protected_mode()
         ):
-            return self._encode_response(build_get_response(caller, *replies), self._request)
+            return self._encode_response(
+                build_get_response(caller, *replies), self._current_request
+            )
         return None
 
     def _is_in_protected_mode(self) -> bool:
@@ -363,15 +372,15 @@ class HttpConnection:
         return b""
 
     def _encode_and_count_response(self, session: Session, response: Response) -> bytes:
-        data = self._encode_response(response, self._request)
+        data = self._encode_response(response, self._current_request)
         if session.awaits_login:
             self._unauthenticated_response_bytes += len(data)
             if self._unauthenticated_response_bytes > UNAUTHENTICATED_REPLIES_MAX_BYTES:
                 # `PortPendingLogins` is about to close the connection. Without notice, a health
                 # checker would send its next request on it, and count a failure.
-                self._request = evolve(self._request, keep_alive=False)
-                data = self._encode_response(response, self._request)
-        if not self._request.keep_alive:
+                self._current_request = evolve(self._current_request, keep_alive=False)
+                data = self._encode_response(response, self._current_request)
+        if not self._current_request.keep_alive:
             self._has_sent_final_response = True
             session.close(after_reply=True)
         return data
@@ -480,7 +489,7 @@ class HttpNodeLinks:
     """The connections to other nodes for one HTTP client, logged in as the same user."""
 
     def __init__(self, parts: NodeParts, maybe_contexts: Callable[[], TlsContexts | None]) -> None:
-        self._node_components = parts
+        self._machine_parts = parts
         self._get_tls_contexts = maybe_contexts
         self._links: dict[Address, Link] = {}
         self._is_closed = False
@@ -498,7 +507,7 @@ class HttpNodeLinks:
             contexts = self._get_tls_contexts()
             try:
                 link, login = await Link.connect_for_client(
-                    self._node_components, address, credentials, contexts
+                    self._machine_parts, address, credentials, contexts
                 )
             except UnknownUserError:
                 raise http_error_from_reply(WRONG_PASSWORD.text.decode()) from None

@@ -75,7 +75,7 @@ class HttpPort:
 
     def _accept(self, client: sockets.Socket) -> None:
         if self._plane.machine.config.tls_http:
-            self._tls.begin(self._tls_handshake_queue, client, self._add_connection)
+            self._tls.start_handshake(self._tls_handshake_queue, client, self._add_connection)
         else:
             self._add_connection(client)
 

@@ -42,9 +42,9 @@ class AofFiles:
     """The append-only files of one node. Paths are relative to `dir`, the working directory."""
 
     def __init__(self, machine: Machine, disk: Disk) -> None:
-        self._machine, self._state = machine, machine.persistence
+        self._machine, self._persistence_state = machine, machine.persistence
         self.disk, self._debug_switches = disk, machine.parts[DebugSwitches]
-        self.lock = FileLock(machine.log)
+        self.file_lock = FileLock(machine.log)
         self.buffer = AofBuffer(machine.clock)
         self.manifest = Manifest(machine.config.appendfilename)
         #: The descriptor of the current incremental file, if any.
@@ -59,7 +59,7 @@ class AofFiles:
         self._incremental_file_bytes = 0
         self._is_synced = True
         self._last_sync_s = clocks.monotonic()
-        self._write_postponer = AofWritePostponer(self._state, machine.log)
+        self._write_postponer = AofWritePostponer(self._persistence_state, machine.log)
         self._last_error_logged_s = -math.inf
         #: The offsets of the AOF and of the replication stream after the last complete write.
         self.written_aof_and_repl_offsets = (0, 0)
@@ -80,7 +80,7 @@ class AofFiles:
         return os.path.join(self._machine.config.appenddirname, name)
 
     @property
-    def temporary_increment_path(self) -> str:
+    def temporary_incremental_path(self) -> str:
         """The file for commands after the AOF is enabled and before the first rewrite ends."""
         return self.path_in_aof_directory(f"temp-{self.manifest.appendfilename}.incr")
 
@@ -93,7 +93,7 @@ class AofFiles:
         with contextlib.suppress(OSError):  # The code that uses the directory reports the error.
             self.disk.make_directory(config.appenddirname)
         path = files.absolute_path(self.path_in_aof_directory(config.appendfilename))
-        if not self.lock.acquire(path):
+        if not self.file_lock.acquire(path):
             text = f"The append-only file {path} is already used by another server."
             raise BlockingIOError(errno.EAGAIN, f"{text} {SEPARATE_DIRECTORIES_HINT}")
 
@@ -191,8 +191,8 @@ class AofFiles:
             # The previous process may have been killed before it synced its last writes.
             self.disk.sync(descriptor)
         self._update_total_size()
-        self._state.aof_base_bytes = self._state.aof_bytes
-        self._state.aof_state = AofState.ON
+        self._persistence_state.aof_base_bytes = self._persistence_state.aof_bytes
+        self._persistence_state.aof_state = AofState.ON
         self.remove_history_files()
 
     def _write_base(self, path: str) -> None:
@@ -206,7 +206,7 @@ class AofFiles:
     def _switch_to_file(self, descriptor: int) -> None:
         self.retire_incremental_file()
         self.incremental_file_descriptor = descriptor
-        self._incremental_file_bytes = files.open_file_size(descriptor)
+        self._incremental_file_bytes = files.size_of_open_file(descriptor)
         self._last_sync_s = clocks.monotonic()
         self.written_stream_position = self.synced_stream_position = None
         self.buffer.start_file()
@@ -223,7 +223,7 @@ class AofFiles:
     def _update_total_size(self) -> None:
         """Recompute the total size of the files in the manifest."""
         entries = self.manifest.files()
-        self._state.aof_bytes = sum(
+        self._persistence_state.aof_bytes = sum(
             file_size_or_zero(self.path_in_aof_directory(each.name)) for each in entries
         )
 
@@ -234,10 +234,10 @@ class AofFiles:
         """
         directory, log = self._machine.config.appenddirname, self._machine.log
         self.disk.make_directory(directory)
-        if self._state.aof_state is AofState.OFF:
+        if self._persistence_state.aof_state is AofState.OFF:
             return None
-        if self._state.aof_state is AofState.WAITS_FOR_REWRITE:
-            path = self.temporary_increment_path
+        if self._persistence_state.aof_state is AofState.WAITS_FOR_REWRITE:
+            path = self.temporary_incremental_path
             log.notice(f"Creating AOF incr file {os.path.basename(path)} on background rewrite")
             self._switch_to_file(self.disk.open(path, _APPEND_FLAGS | os.O_TRUNC))
             return None
@@ -248,14 +248,14 @@ class AofFiles:
         log.notice(f"Creating AOF incr file {increment.name} on background rewrite")
         return increment
 
-    def switch_to_increment(self, increment: NewIncrementalAof) -> None:
+    def switch_to_incremental_file(self, increment: NewIncrementalAof) -> None:
         """Write further commands to a file that has been prepared. Raises OSError."""
         descriptor = increment.install()
         self.manifest = increment.manifest
         self.unsynced_directory = self._machine.config.appenddirname
         self._switch_to_file(descriptor)
 
-    def start_from_snapshot(self, snapshot: str, close: Callable[[int], None]) -> str:
+    def start_with_snapshot_as_base(self, snapshot: str, close: Callable[[int], None]) -> str:
         """Start a new AOF, using a synced snapshot of the current data as its base.
 
         Return the new path of the snapshot. On OSError, the old AOF stays in use.
@@ -270,7 +270,7 @@ class AofFiles:
         increment = self.path_in_aof_directory(manifest.add_incremental_file())
         disk.rename(snapshot, base)
         try:
-            header = self.buffer.shard_header()
+            header = self.buffer.encode_shard_header()
             if header:
                 # Without the header, a member that crashed now would restart with no log and
                 # couldn't vote.
@@ -285,8 +285,8 @@ class AofFiles:
         log.notice(f"Started a new AOF with base file {base}")
         self._switch_to_file(descriptor)
         self._update_total_size()
-        self._state.aof_base_bytes = self._state.aof_bytes
-        self._state.aof_state = AofState.ON
+        self._persistence_state.aof_base_bytes = self._persistence_state.aof_bytes
+        self._persistence_state.aof_state = AofState.ON
         self.record_synced((self.buffer.total_appended_bytes, self._machine.replication.offset))
         self.remove_history_files(close)
         return base
@@ -297,7 +297,7 @@ class AofFiles:
         This runs in a thread while the current increment is being written, which is safe because
         both manifests list that increment.
         """
-        state, disk, log = self._state, self.disk, self._machine.log
+        state, disk, log = self._persistence_state, self.disk, self._machine.log
         manifest = self.manifest.copy()
         name = manifest.add_base_file(is_snapshot, node_id_of(self._machine))
         path = self.path_in_aof_directory(name)
@@ -312,10 +312,10 @@ class AofFiles:
         try:
             if is_waiting:
                 increment = manifest.add_incremental_file()
-                disk.rename(self.temporary_increment_path, self.path_in_aof_directory(increment))
+                disk.rename(self.temporary_incremental_path, self.path_in_aof_directory(increment))
                 log.notice(
                     "Successfully renamed the temporary AOF incr file "
-                    f"{os.path.basename(self.temporary_increment_path)} into {increment}"
+                    f"{os.path.basename(self.temporary_incremental_path)} into {increment}"
                 )
             self.save_manifest(manifest)
         except OSError:
@@ -327,7 +327,7 @@ class AofFiles:
 
     def on_base_installed(self) -> None:
         """Finish installing the base, in the main thread."""
-        state = self._state
+        state = self._persistence_state
         if state.aof_state is AofState.WAITS_FOR_REWRITE:
             state.aof_state = AofState.ON
             # Data synced so far only counts as durable after another fsync under the file's final
@@ -338,7 +338,7 @@ class AofFiles:
 
     def _on_auto_gc_config_change(self) -> None:
         # A running rewrite owns the manifest, and removes obsolete files when it finishes.
-        if not self._state.is_rewriting:
+        if not self._persistence_state.is_rewriting:
             self.remove_history_files()
 
     def remove_history_files(self, close: Callable[[int], None] | None = None) -> None:
@@ -372,12 +372,12 @@ class AofFiles:
         descriptor = self.incremental_file_descriptor
         if descriptor is None:
             return
-        policy = self._state.fsync_policy
-        in_thread = self._syncs_in_thread(policy, force)
+        policy = self._persistence_state.fsync_policy
+        in_thread = self._should_fsync_in_thread(policy, force)
         if self.buffer.is_empty and not self._unwritten_chunks:
             # Data that is waiting for the fsync thread isn't on disk yet either.
             is_pending = (
-                self._state.must_fsync_always
+                self._persistence_state.must_fsync_always
                 and force
                 and (self.is_fsync_requested or self.is_syncing)
             )
@@ -429,7 +429,7 @@ class AofFiles:
         chunks.clear()
         self._unwritten_bytes = 0
         self._incremental_file_bytes += written
-        state = self._state
+        state = self._persistence_state
         state.aof_bytes += written
         self.written_aof_and_repl_offsets = (
             buffer.total_drained_bytes,
@@ -466,9 +466,9 @@ class AofFiles:
             self._unwritten_chunks = [b"".join(self._unwritten_chunks)[written:]]
             self._unwritten_bytes -= written
         self._incremental_file_bytes += written
-        self._state.aof_bytes += written
-        self._state.aof_write_error = error
-        self._state.update_write_rejection()
+        self._persistence_state.aof_bytes += written
+        self._persistence_state.aof_write_error = error
+        self._persistence_state.update_write_rejection()
 
     def _log_error(self, text: str) -> None:
         now_s = clocks.monotonic()
@@ -476,7 +476,7 @@ class AofFiles:
             self._last_error_logged_s = now_s
             self._machine.log.warning(text)
 
-    def _syncs_in_thread(self, policy: str, force: bool) -> bool:
+    def _should_fsync_in_thread(self, policy: str, force: bool) -> bool:
         """Return whether each write is synced by the fsync thread."""
         if self.buffer.shard_stream is not None:
             return policy == "always" and not force
@@ -492,7 +492,7 @@ class AofFiles:
         is_exempt = (
             self._machine.config.no_appendfsync_on_rewrite and self.buffer.shard_stream is None
         )
-        if is_exempt and self._state.background_save is not None:
+        if is_exempt and self._persistence_state.background_save is not None:
             return
         if policy == "always" and not in_thread:
             started_ns = self._machine.timer()
@@ -525,25 +525,31 @@ class AofFiles:
 
     def record_synced(self, offsets: tuple[int, int]) -> None:
         """Record how much data is durable. Nothing is durable until the first rewrite finishes."""
-        if self._state.aof_state is AofState.ON and offsets[0] >= self._state.fsynced_aof_position:
-            self._state.fsynced_aof_position, self._state.fsynced_repl_offset = offsets
-            self._state.on_aof_synced()
+        if (
+            self._persistence_state.aof_state is AofState.ON
+            and offsets[0] >= self._persistence_state.fsynced_aof_position
+        ):
+            (
+                self._persistence_state.fsynced_aof_position,
+                self._persistence_state.fsynced_repl_offset,
+            ) = offsets
+            self._persistence_state.on_aof_synced()
 
     def on_synced(self, error: str | None, offsets: tuple[int, int]) -> None:
         """Record the result of an fsync. May raise FatalDiskError."""
-        if error is not None and self._state.fsync_policy == "always":
+        if error is not None and self._persistence_state.fsync_policy == "always":
             raise fatal_fsync_error(error)
         if self.incremental_file_descriptor is None:
             return  # The file was closed in the meantime, so no later fsync could clear an error.
         if error is not None:
             self._is_synced = False
             self._machine.log.warning(f"Fail to fsync the AOF file: {error}.")
-        elif offsets[0] > self._state.fsynced_aof_position:
+        elif offsets[0] > self._persistence_state.fsynced_aof_position:
             # An equal mark may predate a full sync, and have an offset of the former history.
             self.record_synced(offsets)
-        if error != self._state.aof_sync_error:
-            self._state.aof_sync_error = error
-            self._state.update_write_rejection()
+        if error != self._persistence_state.aof_sync_error:
+            self._persistence_state.aof_sync_error = error
+            self._persistence_state.update_write_rejection()
 
     def close(self) -> None:
         """Close all files, and discard the pending data and the errors of those files."""
@@ -555,5 +561,5 @@ class AofFiles:
             self.incremental_file_descriptor = None
         self._unwritten_chunks, self._unwritten_bytes = [], 0
         self.buffer.drain()
-        self._state.aof_write_error = self._state.aof_sync_error = None
-        self._state.update_write_rejection()
+        self._persistence_state.aof_write_error = self._persistence_state.aof_sync_error = None
+        self._persistence_state.update_write_rejection()

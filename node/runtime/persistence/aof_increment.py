@@ -27,14 +27,14 @@ class NewIncrementalAof:
         self._temporary_manifest_path = os.path.join(directory, f"temp-{manifest.file_name}")
         #: The old increment's descriptor. It stays open until `install`, or until the rewrite is
         #: stopped.
-        self._old_descriptor = old_descriptor
+        self._old_incremental_descriptor = old_descriptor
         self._new_descriptor: int | None = None
 
     def sync_old_and_create_files(self) -> None:
         """Sync the old increment and create the new files. This runs in a thread."""
         disk = self._disk
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_TRUNC
-        disk.sync(self._old_descriptor)
+        disk.sync(self._old_incremental_descriptor)
         self._new_descriptor = disk.open(os.path.join(self._directory, self.name), flags)
         write_file(
             disk, self._temporary_manifest_path, [self.manifest.encode()], incremental_fsync=False
@@ -42,7 +42,7 @@ class NewIncrementalAof:
         # After a power failure, the manifest must not name files that don't exist.
         disk.sync_directory(self._directory)
         # Sync again, because a lot of data may have been written during the first, slow fsync.
-        disk.sync(self._old_descriptor)
+        disk.sync(self._old_incremental_descriptor)
 
     def install(self) -> int:
         """Replace the manifest and return the new increment's file descriptor.
@@ -50,7 +50,7 @@ class NewIncrementalAof:
         The caller must sync the directory.
         """
         assert self._new_descriptor is not None
-        self._disk.sync(self._old_descriptor)
+        self._disk.sync(self._old_incremental_descriptor)
         self._disk.rename(
             self._temporary_manifest_path, os.path.join(self._directory, self.manifest.file_name)
         )

@@ -68,10 +68,10 @@ class AofSyncer:
         self._is_closed = False
         #: The end of the file when the current fsync started.
         self._offsets_at_fsync_start = (0, 0)
-        self._position_at_fsync_start: StreamPosition | None = None
-        self._file_count_at_fsync_start = 0
+        self._stream_position_at_fsync_start: StreamPosition | None = None
+        self._file_generation_at_fsync_start = 0
         self._position_reported_to_shard: StreamPosition | None = None
-        self._position_recorded_at_s = 0.0
+        self._repl_offset_recorded_at_s = 0.0
 
     def flush_before_replies(self) -> None:
         """Flush the buffer at the end of a pass."""
@@ -86,11 +86,11 @@ class AofSyncer:
             self._files.flush(force=force)
         except FatalDiskError as failure:
             self._exit_now(failure)
-        self._report_written_to_shard()
+        self._report_log_progress_to_shard()
         if self._files.is_fsync_requested or self._files.holds_replies_until_fsync:
             self.start_background_fsync()
 
-    def _report_written_to_shard(self) -> None:
+    def _report_log_progress_to_shard(self) -> None:
         """Report to a durable shard how much of its log is written, or synced if required."""
         files, stream = self._files, self._files.buffer.shard_stream
         if stream is None:
@@ -113,12 +113,12 @@ class AofSyncer:
             or position in (None, files.buffer.last_recorded_position)
             or not (
                 is_last
-                or clocks.monotonic() - self._position_recorded_at_s
+                or clocks.monotonic() - self._repl_offset_recorded_at_s
                 >= _RECORD_REPL_OFFSET_INTERVAL_S
             )
         ):
             return
-        self._position_recorded_at_s = clocks.monotonic()
+        self._repl_offset_recorded_at_s = clocks.monotonic()
         files.buffer.append_stream_position(position)
         self.flush(is_last)
 
@@ -156,11 +156,11 @@ class AofSyncer:
             return
         files.is_fsync_requested, files.is_syncing = False, True
         self._persistence_state.pending_fsyncs += 1
-        self._offsets_at_fsync_start, self._position_at_fsync_start = (
+        self._offsets_at_fsync_start, self._stream_position_at_fsync_start = (
             files.written_aof_and_repl_offsets,
             files.written_stream_position,
         )
-        self._file_count_at_fsync_start = files.buffer.started_file_count
+        self._file_generation_at_fsync_start = files.buffer.started_file_count
         descriptors, files.old_descriptors_to_sync = files.old_descriptors_to_sync, []
         if files.incremental_file_descriptor is not None:
             descriptors.append(files.disk.duplicate_descriptor(files.incremental_file_descriptor))
@@ -168,7 +168,7 @@ class AofSyncer:
         if self._is_closed:
             self._on_synced(job(), None)
         else:
-            self._thread.begin(job, self._on_synced)
+            self._thread.submit(job, self._on_synced)
 
     def _on_synced(self, result: tuple[str | None, int], bug: BaseException | None) -> None:
         if bug is not None:
@@ -180,9 +180,12 @@ class AofSyncer:
             files.on_synced(error, self._offsets_at_fsync_start)
         except FatalDiskError as failure:
             self._exit_now(failure)
-        if error is None and self._file_count_at_fsync_start == files.buffer.started_file_count:
+        if (
+            error is None
+            and self._file_generation_at_fsync_start == files.buffer.started_file_count
+        ):
             files.synced_stream_position, files.unsynced_directory = (
-                self._position_at_fsync_start,
+                self._stream_position_at_fsync_start,
                 None,
             )
         if files.holds_replies_until_fsync:

@@ -52,12 +52,12 @@ class BackgroundSaver:
         self._thread: WorkerThreadPool | None = WorkerThreadPool(plane, "save", 1)
         self._current_run: _SnapshotRun | None = None
         #: Held by the thread while it installs a file.
-        self.install_lock = threads.Lock()
+        self.file_install_lock = threads.Lock()
         machine.snapshots.set_spill_function(
             SpillFiles(machine, disk, self.close_file_in_background)
         )
 
-    def begin(
+    def start_run(
         self, kind: BackgroundSaveKind, on_end: CompletionCallback, *, feeds_replicas: bool = False
     ) -> None:
         """Start a run.
@@ -74,17 +74,17 @@ class BackgroundSaver:
         assert run is not None
 
         def work() -> None:
-            with self.install_lock:
+            with self.file_install_lock:
                 if not run.is_finished:
                     job()
 
-        self._submit(run, work, callback)
+        self._submit_job_to_thread(run, work, callback)
 
     def stream_snapshot(self, layout: SnapshotLayout, on_step: Callable[[], None]) -> Snapshot:
         """Start the snapshot. The caller must consume its bytes and then call `finish`."""
         run = self._current_run
         assert run is not None
-        run.snapshot = self._machine.snapshots.begin(layout, on_step)
+        run.snapshot = self._machine.snapshots.start_snapshot(layout, on_step)
         self._machine.persistence.track_snapshot_progress(run.snapshot)
         return run.snapshot
 
@@ -109,7 +109,7 @@ class BackgroundSaver:
         except OSError as failure:
             # Report the error asynchronously, after the command has replied, like any other
             # failure.
-            self._submit(run, tuple, partial(self.finish, failure))
+            self._submit_job_to_thread(run, tuple, partial(self.finish, failure))
             return
         self.stream_snapshot(layout, partial(self._submit_batches, run, install))
 
@@ -122,13 +122,15 @@ class BackgroundSaver:
             batch := snapshot.take_batch(WRITE_BATCH_BYTES)
         ):
             run.queued_batch_count += 1
-            self._submit(
+            self._submit_job_to_thread(
                 run, partial(file.write, batch), partial(self._on_batch_written, run, install)
             )
         if snapshot.failure is not None:
             self.finish(snapshot.failure)
-        elif snapshot.is_fully_read and not run.queued_batch_count:
-            self._submit(run, partial(self._sync_and_install_file, run, file, install), self.finish)
+        elif snapshot.is_output_fully_taken and not run.queued_batch_count:
+            self._submit_job_to_thread(
+                run, partial(self._sync_and_install_file, run, file, install), self.finish
+            )
 
     def _on_batch_written(self, run: _SnapshotRun, install: Callable[[str], None]) -> None:
         run.queued_batch_count -= 1
@@ -139,12 +141,12 @@ class BackgroundSaver:
         self, run: _SnapshotRun, file: FileWriter, install: Callable[[str], None]
     ) -> None:
         file.sync()
-        with self.install_lock:
+        with self.file_install_lock:
             if not run.is_finished:
                 install(file.path)
                 run.is_file_installed = True
 
-    def _submit(
+    def _submit_job_to_thread(
         self, run: _SnapshotRun, job: Callable[[], object], callback: Callable[[], None]
     ) -> None:
         def work() -> None:
@@ -163,16 +165,16 @@ class BackgroundSaver:
                 self.finish(failure)
 
         assert self._thread is not None
-        self._thread.begin(work, done)
+        self._thread.submit(work, done)
 
     def finish(self, failure: BaseException | None = None) -> None:
         """End the run, if there is one. Afterwards, its file is either installed or deleted."""
         run, self._current_run = self._current_run, None
         if run is None:
             return
-        with self.install_lock:
+        with self.file_install_lock:
             run.is_finished = True
-        if run.snapshot is not None and not run.snapshot.is_fully_read:
+        if run.snapshot is not None and not run.snapshot.is_output_fully_taken:
             run.snapshot.abort()
             self._machine.snapshots.wake()
         if run.file is not None:
@@ -190,7 +192,7 @@ class BackgroundSaver:
         if self._thread is None:
             files.close(descriptor)
         else:
-            self._thread.begin(partial(files.close, descriptor), lambda *_: None)
+            self._thread.submit(partial(files.close, descriptor), lambda *_: None)
 
     def close(self) -> None:
         """Stop the thread and then the run, so that the run can't submit more jobs."""

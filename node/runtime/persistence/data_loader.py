@@ -14,19 +14,19 @@ from ...protocol_events import PersistenceStep
 from ..system.disk import file_size_or_zero
 from ..system.log import RedisLog
 from .aof_files import AofFiles
+from .compression_pacing import compress_loaded_values
 from .file_loader import LoadError, load_aof, load_snapshot
-from .pacing import compress_loaded_values
 from .set_aside import SetAsideFiles
 from .temporary_files import remove_stale_temporary_files
 
 #: How long to load before clients and the bus get their turn.
 _LOADING_SLICE_S: Final = 0.005
 #: If loading takes less than this, it finishes before the node accepts connections.
-_BLOCKING_LOAD_MAX_S: Final = 0.03
+_LOAD_BEFORE_SERVING_MAX_S: Final = 0.03
 #: How long a primary with unreadable files waits to detect that it has been replaced. This is long
 #: enough to connect to the other nodes, but doesn't delay a failover much.
-_DETECT_REPLACEMENT_WAIT_S: Final = 2.0
-_REPLACEMENT_POLL_INTERVAL_S: Final = 0.05
+_OWN_DEMOTION_WAIT_S: Final = 2.0
+_DEMOTION_POLL_INTERVAL_S: Final = 0.05
 
 
 class DataLoader:
@@ -66,8 +66,8 @@ class DataLoader:
             except (LoadError, ManifestError) as failure:
                 # Operators and tools look for the cause at the end of the log.
                 self._log.warning(str(failure))
-                await self._wait_to_detect_replacement(on_slow_or_done)
-                if not self._try_start_empty():
+                await self._wait_for_own_demotion(on_slow_or_done)
+                if not self._try_set_aside_corrupt_files():
                     return False
             if config.appendonly:
                 self.aof_files.open_at_start()
@@ -79,7 +79,7 @@ class DataLoader:
                 machine.loading.end()
         return True
 
-    async def _wait_to_detect_replacement(self, on_slow_or_done: Callable[[], None]) -> None:
+    async def _wait_for_own_demotion(self, on_slow_or_done: Callable[[], None]) -> None:
         """Give a primary with `cluster-join` time to detect that it has been replaced.
 
         If it exited immediately, its nodes.conf would still list it as a primary, so it would fail
@@ -93,16 +93,16 @@ class DataLoader:
         # Clients and replicas must not see the incomplete data.
         machine.loading.begin(0, "corrupt files")
         on_slow_or_done()
-        with trio.move_on_after(_DETECT_REPLACEMENT_WAIT_S):
+        with trio.move_on_after(_OWN_DEMOTION_WAIT_S):
             while cluster.my_primary_id is None:  # noqa: ASYNC110
-                await trio.sleep(_REPLACEMENT_POLL_INTERVAL_S)
+                await trio.sleep(_DEMOTION_POLL_INTERVAL_S)
         if cluster.my_primary_id is None:
             self._log.warning(
                 "This primary cannot load its files (see above) and is exiting. Repair the files, "
                 "or restart the node after a replica has taken over."
             )
 
-    def _try_start_empty(self) -> bool:
+    def _try_set_aside_corrupt_files(self) -> bool:
         """On a replica with `cluster-join`, move unreadable files aside. May raise OSError.
 
         Return False on other nodes, whose files may be worth repairing before the node starts
@@ -113,16 +113,16 @@ class DataLoader:
         if cluster is None or cluster.data_guard is None or cluster.my_primary_id is None:
             return False
         cluster.durable_shard.on_log_discarded()
-        snapshot = self._set_aside_files.save(None)
+        snapshot = self._set_aside_files.save_keys(None)
         corrupt = config.appenddirname if config.appendonly else config.dbfilename
         # The lock file is in the AOF's directory, and must not be moved with it.
-        self.aof_files.lock.release()
+        self.aof_files.file_lock.release()
         moved = self._set_aside_files.move_corrupt_files(snapshot, corrupt)
         if config.appendonly:
             self.aof_files.acquire_lock()
         self._clear_data()
         self.aof_files.manifest = Manifest(config.appendfilename)
-        machine.persistence.on_snapshot_read(0, (), {})
+        machine.persistence.on_snapshot_loaded(0, (), {})
         self._log.warning(
             "This replica cannot load its files, so it starts empty and syncs with its primary. "
             f"It has moved {corrupt} to {moved}, and set aside the readable keys in "
@@ -157,7 +157,7 @@ class DataLoader:
     async def _load_in_time_slices(
         self, steps: Iterator[None], on_slow_or_done: Callable[[], None]
     ) -> None:
-        slice_ends = clocks.monotonic() + _BLOCKING_LOAD_MAX_S
+        slice_ends = clocks.monotonic() + _LOAD_BEFORE_SERVING_MAX_S
         context, effects = self._machine.parts[NodeContext], self._machine.keyspace.effects
         dirty_before = effects.dirty
         for _ in steps:

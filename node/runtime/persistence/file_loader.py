@@ -32,7 +32,7 @@ _CHUNK_BYTES: Final = 64 * 1024
 #: The chunk size when `key-load-delay` is set, for tests.
 _KEY_LOAD_DELAY_CHUNK_BYTES: Final = 512
 #: Enough bytes to distinguish a snapshot from commands.
-_SIGNATURE_BYTES: Final = 9
+_RDB_SIGNATURE_BYTES: Final = 9
 _SKIP_REFUSED_KEYS_HINT: Final = " To start without such keys, set rdb-skip-refused-keys to yes."
 
 
@@ -66,7 +66,7 @@ def _read_snapshot(
     machine: Machine, file: IO[bytes], path: str, drop_expired: bool, replaces: bool
 ) -> Iterator[bytes]:
     """Load a snapshot; the last item yielded is the input read beyond its end."""
-    total_bytes = files.open_file_size(file.fileno())
+    total_bytes = files.size_of_open_file(file.fileno())
     sink = KeyspaceSink(
         machine.keyspace,
         now_ms=machine.clock.now_ms,
@@ -76,10 +76,10 @@ def _read_snapshot(
         replaces_existing_keys=replaces,
     )
     options = ReadOptions(
-        collection_limits=machine.keyspace.limits,
+        collection_limits=machine.keyspace.encoding_limits,
         check_checksum=machine.config.rdbchecksum,
         database_count=machine.keyspace.database_count,
-        total_bytes=total_bytes,
+        snapshot_size_bytes=total_bytes,
         skips_unsupported_values=machine.config.rdb_skip_refused_keys,
     )
     reader = SnapshotReader(options, sink)
@@ -114,7 +114,7 @@ def _read_snapshot(
     )
     # Replicas that continue from this snapshot have to delete both kinds of keys.
     missing = [*sink.expired_keys, *((database, key) for database, key, _ in sink.unsupported_keys)]
-    machine.persistence.on_snapshot_read(sink.loaded_count, missing, sink.aux_fields)
+    machine.persistence.on_snapshot_loaded(sink.loaded_count, missing, sink.aux_fields)
     yield reader.trailing_data
 
 
@@ -142,7 +142,7 @@ def load_aof(machine: Machine, manifest: Manifest, directory: str, disk: Disk) -
 def _load_aof_file(
     machine: Machine, file: IO[bytes], path: str, disk: Disk, *, can_truncate: bool
 ) -> Iterator[None]:
-    head = file.read(_SIGNATURE_BYTES)
+    head = file.read(_RDB_SIGNATURE_BYTES)
     file.seek(0)
     rest = b""
     offset = 0
@@ -169,15 +169,15 @@ class _AofReplayer:
         self._command_replayer = machine.parts.construct(CommandReplayer, ClientKind.NORMAL)
         #: The offset at which the last transaction starts.
         self._transaction_start_offset = 0
-        self._position_reader = machine.persistence.aof_position_reader
+        self._position_annotation_reader = machine.persistence.aof_position_reader
         #: The offset after the last position line. A member of a durable shard truncates the file
         #: here.
-        self._offset_after_position_line = 0
+        self._last_position_annotation_end = 0
 
     def replay_all(self, chunk: bytes, offset: int) -> Iterator[None]:
         """Run all commands; `chunk` has already been read, and starts at `offset`."""
-        reader = AofReader(offset, with_annotations=self._position_reader is not None)
-        self._offset_after_position_line = offset
+        reader = AofReader(offset, with_annotations=self._position_annotation_reader is not None)
+        self._last_position_annotation_end = offset
         file = self._file
         try:
             while chunk or (chunk := file.read(_CHUNK_BYTES)):
@@ -191,15 +191,15 @@ class _AofReplayer:
         except AofFormatError as failure:
             self._truncate_corrupt_tail(failure.offset)
             # The data no longer matches any replication offset that the files have recorded.
-            self._machine.persistence.on_aof_read(b"")
+            self._machine.persistence.on_aof_file_loaded(b"")
             return
         except OSError as failure:
             raise LoadError(
                 f"Unrecoverable error reading the append only file {self._path}: {failure.strerror}"
             ) from None
         if reader.last_command_end_offset != offset:
-            self._machine.persistence.on_aof_read(reader.trailing_annotation)
-        positions = self._position_reader
+            self._machine.persistence.on_aof_file_loaded(reader.trailing_annotation)
+        positions = self._position_annotation_reader
         if positions is not None and positions.last_stream_position is not None:
             if positions.has_pending_commands or reader.incomplete_command_bytes:
                 if not self._can_truncate:
@@ -209,8 +209,8 @@ class _AofReplayer:
                     f"The end of {self._path} was never acknowledged, and is dropped"
                 )
                 positions.discard_pending()
-                self._machine.persistence.loaded_history.discard_after_last_position()
-                self._truncate(self._offset_after_position_line)
+                self._machine.persistence.loaded_history_reader.discard_after_last_position()
+                self._truncate(self._last_position_annotation_end)
         elif self._command_replayer.in_transaction:
             self._machine.log.warning(
                 f"Revert incomplete MULTI/EXEC transaction from AOF file {self._path}"
@@ -222,13 +222,15 @@ class _AofReplayer:
     def _apply_commands(self, reader: AofReader, commands: list[list[bytes]]) -> None:
         replay, ready = self._command_replayer, commands
         if self._machine.cluster is not None:
-            self._machine.persistence.loaded_history.on_aof_entries(reader.last_parsed_entries)
-        if self._position_reader is not None:
-            ready = self._position_reader.feed_entries(commands)
+            self._machine.persistence.loaded_history_reader.on_aof_entries(
+                reader.last_parsed_entries
+            )
+        if self._position_annotation_reader is not None:
+            ready = self._position_annotation_reader.feed_entries(commands)
             last = _last_matching_index(commands, is_position_line)
             if last >= 0:
                 is_end = last + 1 == len(commands)
-                self._offset_after_position_line = (
+                self._last_position_annotation_end = (
                     reader.last_command_end_offset if is_end else reader.offset_of_command(last + 1)
                 )
         apply = replay.apply
@@ -239,7 +241,9 @@ class _AofReplayer:
         except ReplayError as failure:
             index = _last_matching_index(commands, lambda each: each is args)
             offset = (
-                reader.offset_of_command(index) if index >= 0 else self._offset_after_position_line
+                reader.offset_of_command(index)
+                if index >= 0
+                else self._last_position_annotation_end
             )
             raise LoadError(
                 f"{failure} reading the append only file {self._path} at offset {offset}"
@@ -271,7 +275,7 @@ class _AofReplayer:
         # A member of a durable shard may have acknowledged the writes in the tail, and its vote
         # must not count as if it still had them.
         config = self._machine.config
-        is_durable = config.cluster_durable or self._position_reader is not None
+        is_durable = config.cluster_durable or self._position_annotation_reader is not None
         limit_bytes = config.aof_load_corrupt_tail_max_size
         if is_durable or not self._can_truncate or lost_bytes >= limit_bytes:
             hint = f", or set aof-load-corrupt-tail-max-size to {lost_bytes + 1}"

@@ -14,7 +14,7 @@ from typing import Final
 from ...config import Config
 from ...formats.manifest import ManifestError
 from ...machine import Machine
-from ...persistence.aof_positions import ShardStream
+from ...persistence.aof_positions import DurableShardLog
 from ...persistence.status import AofState, BackgroundSaveKind
 from ...platforms import clocks, process
 from ...platforms import files as file_system
@@ -54,11 +54,11 @@ class ServerPersistence:
         self.disk = disk or Disk()
         self.background_saver = BackgroundSaver(machine, plane, self.disk)
         self.aof_files = AofFiles(machine, self.disk)
-        self._snapshot_lock = FileLock(log)
+        self._snapshot_file_lock = FileLock(log)
         #: Before startup, enabling the AOF doesn't open it.
         self._is_started = False
         #: The AOF and replication offsets at the start of the last rewrite.
-        self._rewrite_start_offsets = (0, 0)
+        self._offsets_at_rewrite_start = (0, 0)
         self.set_aside_files = SetAsideFiles(machine, self.aof_files)
         self._loader = DataLoader(machine, self.aof_files, self.set_aside_files, log)
         self._syncer = AofSyncer(machine, plane, self.aof_files)
@@ -94,8 +94,8 @@ class ServerPersistence:
         """Lock the snapshot file as long as there are save points. Return an error on failure."""
         config = self._machine.config
         if not config.save or config.is_sentinel:
-            self._snapshot_lock.release()
-        elif not self._snapshot_lock.acquire(config.dbfilename):
+            self._snapshot_file_lock.release()
+        elif not self._snapshot_file_lock.acquire(config.dbfilename):
             path = file_system.absolute_path(config.dbfilename)
             return f"The snapshot file {path} is already used by another server"
         return None
@@ -129,7 +129,7 @@ class ServerPersistence:
             self._syncer.record_replication_offset()
         if (
             self._persistence_state.is_aof_buffer_full
-            and self._machine.replication.ignores_disk_errors
+            and self._machine.replication.replicates_despite_aof_errors
         ):
             self._log.warning(
                 "The AOF can't be written, but replica-ignore-disk-write-errors is enabled. "
@@ -154,22 +154,22 @@ class ServerPersistence:
             self._log.warning(f"Write error saving DB on disk: {failure.strerror}")
             return False
         self._log.notice("DB saved on disk")
-        self._persistence_state.snapshots.count += 1
-        self._persistence_state.on_saved()
+        self._persistence_state.rdb_save_stats.count += 1
+        self._persistence_state.on_foreground_saved()
         return True
 
     def start_background_save(self) -> bool:
         """Start a BGSAVE. Return False if a snapshot or rewrite is already running."""
         if self._persistence_state.background_save is not None:
             return False
-        self._persistence_state.snapshots.count += 1
+        self._persistence_state.rdb_save_stats.count += 1
         self.save_in_background()
         return True
 
     def save_in_background(self, on_end: Callable[[bool], object] = bool) -> None:
         """Start writing a snapshot file. `on_end` is called with whether it succeeded."""
         config = self._machine.config
-        self.background_saver.begin(
+        self.background_saver.start_run(
             BackgroundSaveKind.SNAPSHOT, partial(self._on_background_save_ended, on_end)
         )
         self._log.notice("Background saving started")
@@ -212,7 +212,7 @@ class ServerPersistence:
             state.rewrite_stats.record_failure()
             return False
         state.rewrite_stats.count += 1
-        self.background_saver.begin(
+        self.background_saver.start_run(
             BackgroundSaveKind.REWRITE, partial(self._on_rewrite_ended, increment)
         )
         self._log.notice("Background append only file rewriting started")
@@ -222,7 +222,7 @@ class ServerPersistence:
         else:
             self.background_saver.run_preparation_job(
                 increment.sync_old_and_create_files,
-                partial(self._switch_increment_and_write_base, increment),
+                partial(self._switch_aof_file_and_write_base, increment),
             )
         return True
 
@@ -233,17 +233,17 @@ class ServerPersistence:
             # them twice.
             raise OSError(0, self._persistence_state.aof_write_error)
 
-    def _switch_increment_and_write_base(self, increment: NewIncrementalAof) -> None:
+    def _switch_aof_file_and_write_base(self, increment: NewIncrementalAof) -> None:
         """Switch to the new increment, and start the snapshot at exactly the same point."""
         if self._machine.keyspace.effects.nesting_depth:
             # A long-running script is only partly executed, so try again later.
             self.background_saver.run_preparation_job(
                 partial(clocks.sleep, _BUSY_SCRIPT_RETRY_S),
-                partial(self._switch_increment_and_write_base, increment),
+                partial(self._switch_aof_file_and_write_base, increment),
             )
             return
         self._flush_aof_or_raise()
-        self.aof_files.switch_to_increment(increment)
+        self.aof_files.switch_to_incremental_file(increment)
         self._write_aof_base()
 
     def _write_aof_base(self) -> None:
@@ -254,7 +254,7 @@ class ServerPersistence:
             # one.
             self._syncer.record_replication_offset(is_last=True)
         self._syncer.start_background_fsync()
-        self._rewrite_start_offsets = (
+        self._offsets_at_rewrite_start = (
             files.buffer.total_appended_bytes,
             machine.replication.offset,
         )
@@ -281,7 +281,7 @@ class ServerPersistence:
             self._machine.observers.notify(PersistenceStep.REWRITE_FINISHED)
             # The new base makes all data up to the start of the rewrite durable, regardless of
             # `appendfsync`.
-            self.aof_files.record_synced(self._rewrite_start_offsets)
+            self.aof_files.record_synced(self._offsets_at_rewrite_start)
             return
         was_ordered = isinstance(failure, SnapshotCanceledError)
         if not was_ordered:
@@ -298,7 +298,7 @@ class ServerPersistence:
             # Nothing is usable yet, so the next attempt starts from scratch.
             self._set_aof_recording(False)
             self.aof_files.close()
-            temporary = self.aof_files.temporary_increment_path
+            temporary = self.aof_files.temporary_incremental_path
             self._log.notice(f"Removing the temp incr aof file {os.path.basename(temporary)}")
             self.disk.unlink_ignoring_errors(temporary)
             state.rewrite_stats.schedule()
@@ -368,7 +368,7 @@ class ServerPersistence:
             return "cluster-durable needs the append-only file"
         if not is_enabled:
             self.stop_aof()
-            self.aof_files.lock.release()
+            self.aof_files.file_lock.release()
             return None
         if not self._is_started:
             return None  # Not running yet: the AOF is opened at startup.
@@ -433,7 +433,7 @@ class ServerPersistence:
             return snapshot
         if snapshot is not None:
             try:
-                snapshot = self.aof_files.start_from_snapshot(
+                snapshot = self.aof_files.start_with_snapshot_as_base(
                     snapshot, self.background_saver.close_file_in_background
                 )
             except OSError as failure:
@@ -450,7 +450,7 @@ class ServerPersistence:
             state.rewrite_stats.schedule()
         return snapshot
 
-    def set_shard_stream(self, stream: ShardStream | None) -> None:
+    def set_shard_stream(self, stream: DurableShardLog | None) -> None:
         """Record the positions of a durable shard, which holds replies itself. None stops this."""
         self.aof_files.buffer.set_shard_stream(stream)
         self._syncer.set_reply_holding(self._plane.before_sending_replies is not None)
@@ -493,7 +493,7 @@ class ServerPersistence:
         self._flush_aof(True)
         files = self.aof_files
         directory = self._machine.config.appenddirname
-        with self.background_saver.install_lock:
+        with self.background_saver.file_install_lock:
             is_loaded = self._loader.reload_blocking(
                 partial(load_aof, self._machine, files.manifest, directory, self.disk), True
             )
@@ -547,5 +547,5 @@ class ServerPersistence:
             self._flush_aof(True)
             self._syncer.record_replication_offset(is_last=True)
         self.aof_files.close()
-        self.aof_files.lock.release()
-        self._snapshot_lock.release()
+        self.aof_files.file_lock.release()
+        self._snapshot_file_lock.release()

@@ -38,7 +38,9 @@ class SetAsideFiles:
         self._machine, self._aof, self._disk = machine, aof, aof.disk
         self._files_may_exist = True
 
-    def save(self, slots: Collection[int] | None, keys: Collection[bytes] | None = None) -> str:
+    def save_keys(
+        self, slots: Collection[int] | None, keys: Collection[bytes] | None = None
+    ) -> str:
         """Write the keys that match both filters, and return the path. Raises OSError.
 
         Like SAVE, this blocks the node. It only happens after a failure.

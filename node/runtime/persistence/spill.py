@@ -41,7 +41,7 @@ class SpillFiles:
     """
 
     def __init__(self, machine: Machine, disk: Disk, close: Callable[[int], None]) -> None:
-        self._machine, self._disk, self._close = machine, disk, close
+        self._machine, self._disk, self._close_descriptor = machine, disk, close
         #: A weak reference to the current file. Only the functions that read its blocks keep it
         #: alive.
         self._current_file_weakref: Callable[[], _SpillFile | None] = lambda: None
@@ -55,7 +55,7 @@ class SpillFiles:
             self._disk.write_all(file.descriptor, block)
         except OSError as failure:
             self._current_file_weakref = lambda: None
-            self._warn(failure)
+            self._log_spill_failure(failure)
             return None
         file.size_bytes += len(block)
         return partial(file.read, file.size_bytes - len(block), len(block))
@@ -63,12 +63,12 @@ class SpillFiles:
     def _create(self) -> _SpillFile:
         path = temporary_spill_path(self._machine.config.dbfilename, process.current_pid())
         file = _SpillFile(self._disk.create(path, 0o600))
-        weakref.finalize(file, self._close, file.descriptor)
+        weakref.finalize(file, self._close_descriptor, file.descriptor)
         self._disk.unlink(path)
         self._current_file_weakref = weakref.ref(file)
         return file
 
-    def _warn(self, failure: OSError) -> None:
+    def _log_spill_failure(self, failure: OSError) -> None:
         now_ms = self._machine.clock.now_ms
         if abs(now_ms - self._last_warning_ms) > _WARN_EVERY_MS:
             self._last_warning_ms = now_ms

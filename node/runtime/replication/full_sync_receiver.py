@@ -30,7 +30,7 @@ from ...platforms import files, process, threads
 from ...replication.replica import EOF_MARK_BYTES, FullResync, LinkError, SnapshotFraming
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
-from ..persistence.pacing import compress_loaded_values
+from ..persistence.compression_pacing import compress_loaded_values
 from ..persistence.persistence import ServerPersistence
 from ..persistence.snapshots import temporary_full_sync_path
 from ..system.log import RedisLog
@@ -165,7 +165,7 @@ class FullSyncReceiver:
         def sync() -> None:
             descriptor = disk.open(path, os.O_RDWR)
             try:
-                if files.open_file_size(descriptor) > size_bytes:
+                if files.size_of_open_file(descriptor) > size_bytes:
                     disk.truncate(descriptor, size_bytes)
                 disk.sync(descriptor)
             finally:
@@ -224,10 +224,10 @@ class FullSyncReceiver:
             sink, reader = self._make_reader(probe, lambda _: None)
             reader.feed(file.read())
             reader.finish()
-        if not sink.loaded_count and self._rejects_empty_snapshot(resync):
+        if not sink.loaded_count and self._must_reject_empty_snapshot(resync):
             self._reject_empty_primary(resync)
 
-    def _rejects_empty_snapshot(self, resync: FullResync) -> bool:
+    def _must_reject_empty_snapshot(self, resync: FullResync) -> bool:
         """Return whether an empty snapshot must not replace this node's data.
 
         An empty snapshot is accepted if the primary has deleted everything, if the local data
@@ -237,7 +237,9 @@ class FullSyncReceiver:
         machine, cluster = self._machine, self._machine.cluster
         if cluster is None or machine.replication.durable_hooks is not None:
             return False
-        if includes_all_writes(self._primary_history(resync), machine.replication.lineage.history):
+        if includes_all_writes(
+            self._history_of_primary(resync), machine.replication.lineage.history
+        ):
             return False
         # A node that can set its keys aside only takes over if it is at least as far in the stream.
         should_fail_over = (
@@ -247,17 +249,17 @@ class FullSyncReceiver:
         return (
             machine.config.cluster_refuse_empty_primary
             and (should_fail_over or cluster.data_guard is None)
-            and cluster.has_keys_of_primary()
+            and cluster.has_keys_in_primary_slots()
             and (machine.replication.is_synced or not cluster.has_previous_primary_data)
             and machine.replication.ids.replid != resync.replid
         )
 
-    def _primary_history(self, resync: FullResync) -> History:
+    def _history_of_primary(self, resync: FullResync) -> History:
         return history_up_to(
-            self._machine.replication.sending_primary_lineage(resync), resync.offset
+            self._machine.replication.full_sync_source_lineage(resync), resync.offset
         )
 
-    async def _set_aside_old_data(self, resync: FullResync) -> None:
+    async def _set_aside_diverged_writes(self, resync: FullResync) -> None:
         """Set aside the writes that the primary doesn't have. Raises LinkError if that fails."""
         guard = None if self._machine.cluster is None else self._machine.cluster.data_guard
         if guard is None:
@@ -268,7 +270,7 @@ class FullSyncReceiver:
         # This node may have been promoted in the meantime.
         await trio.lowlevel.checkpoint_if_cancelled()
         reason = "a full sync is about to replace them"
-        if not guard.prepare_to_discard_keys(reason, source=self._primary_history(resync)):
+        if not guard.prepare_to_discard_keys(reason, source=self._history_of_primary(resync)):
             raise LinkError("The full sync is postponed until the old data can be set aside.")
 
     def _reject_empty_primary(self, resync: FullResync) -> NoReturn:
@@ -295,7 +297,7 @@ class FullSyncReceiver:
             flags_of=declared_flags,
         )
         options = ReadOptions(
-            collection_limits=machine.keyspace.limits,
+            collection_limits=machine.keyspace.encoding_limits,
             # A complete snapshot on disk has already been checked.
             check_checksum=machine.config.rdbchecksum and not self.is_snapshot_on_disk,
             database_count=keyspace.database_count,
@@ -307,11 +309,11 @@ class FullSyncReceiver:
     ) -> str | None:
         """Replace the data with the snapshot, which is also in `file`. See `_start_replicating`."""
         machine = self._machine
-        await self._set_aside_old_data(resync)
+        await self._set_aside_diverged_writes(resync)
         self._log.notice("MASTER <-> REPLICA sync: Flushing old data")
         self._stop_persistence()
         if machine.replication.durable_hooks is not None:
-            machine.replication.durable_hooks.on_data_flushed()
+            machine.replication.durable_hooks.on_data_dropped_for_full_sync()
         self._clear_data()
         machine.loading.begin(total_bytes, "primary")
         try:
@@ -326,7 +328,7 @@ class FullSyncReceiver:
         """Free the old data first, so that the node doesn't need memory for both datasets."""
         machine = self._machine
         garbage, started_s = machine.parts[NodeContext].lazy_free, trio.current_time()
-        while garbage.is_busy or machine.snapshots.current_snapshot is not None:
+        while garbage.has_pending_objects or machine.snapshots.current_snapshot is not None:
             # Don't yield right away, so that loading a small snapshot is invisible to clients.
             machine.chores.run_next()
             if trio.current_time() - started_s >= _FREE_OLD_DATA_SLICE_S:
@@ -365,9 +367,9 @@ class FullSyncReceiver:
         try:
             with machine.parts[NodeContext].load_compressor.using_keyspace(new_keyspace):
                 sink, file = await self._load(chunks, new_keyspace, functions, file)
-                if not sink.loaded_count and self._rejects_empty_snapshot(resync):
+                if not sink.loaded_count and self._must_reject_empty_snapshot(resync):
                     self._reject_empty_primary(resync)
-                await self._set_aside_old_data(resync)
+                await self._set_aside_diverged_writes(resync)
         except BaseException:
             # A keyspace contains reference cycles, so dropping it doesn't free its keys.
             for database in new_keyspace.existing_databases():
@@ -432,8 +434,10 @@ class FullSyncReceiver:
         for warning in sink.warnings():
             self._log.warning(warning)
         database = sink.aux_fields.get(b"repl-stream-db", b"0")
-        machine.persistence.on_snapshot_read(sink.loaded_count, sink.expired_keys, sink.aux_fields)
-        machine.replication.on_full_sync(resync, int(database) if database.isdigit() else 0)
+        machine.persistence.on_snapshot_loaded(
+            sink.loaded_count, sink.expired_keys, sink.aux_fields
+        )
+        machine.replication.on_full_sync_loaded(resync, int(database) if database.isdigit() else 0)
         # Do this before clients can write, because the old AOF is older than the snapshot.
         return self._persistence.restart_aof(file)
 

@@ -29,7 +29,7 @@ _CHUNK_BYTES: Final = 256 * 1024
 #: The limit for unsent output, above which no further piece is read.
 _UNSENT_BYTES_MAX: Final = 1024 * 1024
 _DRAIN_POLL_INTERVAL_S: Final = 0.005
-_CATCH_UP_PAUSE_S: Final = 0.001
+_STALLED_REPLICA_POLL_MIN_S: Final = 0.001
 _SNAPSHOT_DUE_POLL_INTERVAL_S: Final = 0.05
 
 
@@ -100,7 +100,9 @@ class FullSyncSender:
             pause_s = (
                 0
                 if has_capacity
-                else min(max(_CATCH_UP_PAUSE_S, 1.1 * pause_s), _SNAPSHOT_DUE_POLL_INTERVAL_S)
+                else min(
+                    max(_STALLED_REPLICA_POLL_MIN_S, 1.1 * pause_s), _SNAPSHOT_DUE_POLL_INTERVAL_S
+                )
             )
             await trio.sleep(pause_s)
 
@@ -161,7 +163,9 @@ class FullSyncSender:
         where = "replicas sockets" if is_diskless else "disk"
         self._log.notice(f"Starting BGSAVE for SYNC with target: {where}")
         # No command may run between this point and the start of the snapshot.
-        self._replication.start_snapshot(peers, self._machine.snapshots.spill_to_disk)
+        self._replication.on_full_sync_snapshot_started(
+            peers, self._machine.snapshots.spill_to_disk
+        )
         if is_diskless:
             is_complete = await self._send_diskless(peers)
         elif is_complete := await self._save_snapshot_file(peers):
@@ -203,12 +207,12 @@ class FullSyncSender:
             state.record_background_save_end()
             self._snapshot_progress_event.set()
 
-        self._saver.begin(BackgroundSaveKind.SNAPSHOT, on_end, feeds_replicas=True)
+        self._saver.start_run(BackgroundSaveKind.SNAPSHOT, on_end, feeds_replicas=True)
         run, snapshot = state.background_save, self._saver.stream_snapshot(layout, on_step)
         try:
             await self._send_chunk(peers, b"$EOF:%b\r\n" % mark)
             while self._connected_replicas(peers) and not (
-                snapshot.is_fully_read or snapshot.is_aborted
+                snapshot.is_output_fully_taken or snapshot.is_aborted
             ):
                 if chunk := snapshot.take_batch(_CHUNK_BYTES):
                     self._machine.snapshots.wake()
@@ -222,9 +226,9 @@ class FullSyncSender:
             self._log.warning(f"Can't create the snapshot: {describe_failure(snapshot.failure)}")
         elif not (count := len(self._connected_replicas(peers))):
             self._log.warning("Diskless rdb transfer, last replica dropped, stopping the snapshot.")
-        elif snapshot.is_fully_read:
+        elif snapshot.is_output_fully_taken:
             self._log.notice(f"Diskless rdb transfer, done, {count} replicas still up.")
-        return snapshot.is_fully_read
+        return snapshot.is_output_fully_taken
 
     async def _await_progress(self) -> None:
         """Wait for snapshot progress, with a timeout so that lost replicas are detected."""
@@ -261,7 +265,7 @@ class FullSyncSender:
         try:
             # Blocking reads are fine, since the file was just written and is in the page cache.
             with files.open_for_reading(path) as file:
-                size = files.open_file_size(file.fileno())
+                size = files.size_of_open_file(file.fileno())
                 for peer in peers:
                     peer.state = ReplicaState.SENDING_SNAPSHOT_FILE
                 await self._send_chunk(peers, b"$%d\r\n" % size)

@@ -20,7 +20,7 @@ from typing import Final
 
 import trio
 
-from ....gossip.fencing import ACK_INTERVAL_MS
+from ....gossip.fencing import REPLICA_ACK_INTERVAL_MS
 from ...data.load_compression import StreamThrottle
 from ...dispatch.session import ClientKind, Session
 from ...formats.aof_reader import min_size_to_complete_command, parse_command_at
@@ -29,7 +29,7 @@ from ...persistence.replay import CommandReplayer, ReplayError
 from ...platforms import sockets
 from ...replication.replica import LinkError
 from ..clients.dataplane import DataPlane
-from ..persistence.pacing import compress_loaded_values
+from ..persistence.compression_pacing import compress_loaded_values
 from ..system.clock import update_clock
 
 #: The maximum size of a read; clients wait while it is applied.
@@ -38,14 +38,17 @@ _READ_BYTES: Final = 32 * 1024
 _HELD_INPUT_MAX_BYTES: Final = 8 * 1024 * 1024
 #: A member of a durable shard only lets compression delay its stream by 1/N of the node timeout,
 #: because the primary's lease depends on timely acknowledgments.
-_NODE_TIMEOUT_TO_DELAY_RATIO: Final = 8
+_NODE_TIMEOUT_TO_MAX_PAUSE_RATIO: Final = 8
 #: The commands in a stream that don't count as writes in the data history.
 _NON_WRITE_COMMANDS: Final = (b"PING", b"REPLCONF", b"CLUSTER")
 
 
 def is_blocked_by_full_aof_buffer(machine: Machine) -> bool:
     """Return whether a replica must not receive writes until its AOF buffer has been written."""
-    return machine.persistence.is_aof_buffer_full and not machine.replication.ignores_disk_errors
+    return (
+        machine.persistence.is_aof_buffer_full
+        and not machine.replication.replicates_despite_aof_errors
+    )
 
 
 class StreamApplier:
@@ -70,10 +73,10 @@ class StreamApplier:
         self._held_input = bytearray()
         #: Whether the next command has to wait for a snapshot, and whether that wait is over.
         self._is_waiting_for_snapshot = False
-        self._snapshot_saved_value_event = trio.Event()
+        self._snapshot_wait_over_event = trio.Event()
         self._read_throttle = StreamThrottle()
         #: The total length of the pauses since the last time that a read emptied the socket.
-        self._total_pause_ms = 0
+        self._pause_ms_since_caught_up = 0
 
     def apply(self, data: bytes) -> bool:
         """Process input, and return whether to send an acknowledgment to the primary.
@@ -106,15 +109,15 @@ class StreamApplier:
         """
         machine = self._machine
         if size_bytes < _READ_BYTES // 4:
-            self._total_pause_ms = 0
+            self._pause_ms_since_caught_up = 0
         is_full = machine.keyspace.budget.used_bytes > machine.config.maxmemory
         if not (is_full and self._session.context.compression.is_behind):
             return 0
-        max_ms = machine.config.cluster_node_timeout // _NODE_TIMEOUT_TO_DELAY_RATIO
-        if machine.replication.is_durable_member and self._total_pause_ms >= max_ms:
+        max_ms = machine.config.cluster_node_timeout // _NODE_TIMEOUT_TO_MAX_PAUSE_RATIO
+        if machine.replication.is_durable_member and self._pause_ms_since_caught_up >= max_ms:
             return 0
         pause_ms = self._read_throttle.pause_ms_after_input(size_bytes)
-        self._total_pause_ms += pause_ms
+        self._pause_ms_since_caught_up += pause_ms
         return pause_ms
 
     async def pause_for_compression(self, max_ms: int) -> None:
@@ -133,12 +136,14 @@ class StreamApplier:
         # Catch up gradually, but faster than the input arrives.
         return self._apply_held_input(4 * _READ_BYTES, may_wait=may_wait)
 
-    async def resume_after_snapshot_waits(self, acknowledge: Callable[[], Awaitable[None]]) -> None:
+    async def run_resume_after_snapshot_loop(
+        self, acknowledge: Callable[[], Awaitable[None]]
+    ) -> None:
         """Apply the held input whenever a snapshot has saved the awaited value."""
         machine = self._machine
         while True:
-            await self._snapshot_saved_value_event.wait()
-            self._snapshot_saved_value_event, self._is_waiting_for_snapshot = trio.Event(), False
+            await self._snapshot_wait_over_event.wait()
+            self._snapshot_wait_over_event, self._is_waiting_for_snapshot = trio.Event(), False
             while machine.replication.primary is self._primary:
                 update_clock(machine.clock)
                 wants_ack = self.apply_pending()
@@ -173,7 +178,7 @@ class StreamApplier:
     def _must_wait_for_snapshot(self, args: list[bytes]) -> bool:
         requests = self._replayer.commands_to_run(args)
         return self._machine.snapshots.maybe_wait_for_large_values(
-            self._session.db, requests, self._snapshot_saved_value_event.set
+            self._session.db, requests, self._snapshot_wait_over_event.set
         )
 
     def _apply_chunks(self, *, may_wait: bool) -> bool:
@@ -240,7 +245,7 @@ class StreamApplier:
             or machine.replication.is_durable_member
         ):
             return False
-        self._ack_due_ms = now_ms + ACK_INTERVAL_MS
+        self._ack_due_ms = now_ms + REPLICA_ACK_INTERVAL_MS
         return True
 
 
@@ -259,25 +264,25 @@ class DirectStreamReader:
         self._applier = applier
         self._send_ack = acknowledge
         #: Set when the link has failed or the stream has to pause.
-        self._interrupted_event = trio.Event()
-        self._pause_ms = 0
+        self._failure_or_pause_event = trio.Event()
+        self._compression_pause_ms = 0
         self._failure: Exception | None = None
 
     async def run(self) -> None:
         """Apply the stream until the link fails with LinkError, OSError or ReplayError."""
         while True:
-            self._interrupted_event = trio.Event()
+            self._failure_or_pause_event = trio.Event()
             self._plane.add_reader(self._descriptor, self._on_readable)
             try:
-                await self._interrupted_event.wait()
+                await self._failure_or_pause_event.wait()
             finally:
                 self._plane.remove_reader(self._descriptor)
             if self._failure is not None:
                 raise self._failure
-            await self._applier.pause_for_compression(self._pause_ms)
+            await self._applier.pause_for_compression(self._compression_pause_ms)
 
     def _on_readable(self) -> None:
-        if self._plane.is_in_long_command or self._interrupted_event.is_set():
+        if self._plane.is_in_long_command or self._failure_or_pause_event.is_set():
             return
         try:
             data = sockets.read(self._descriptor, _READ_BYTES)
@@ -285,12 +290,12 @@ class DirectStreamReader:
                 raise LinkError("Connection with master lost.")
             if self._applier.apply(data):
                 self._send_ack()
-            self._pause_ms = self._applier.compression_pause_ms(len(data))
-            if self._pause_ms:
-                self._interrupted_event.set()
+            self._compression_pause_ms = self._applier.compression_pause_ms(len(data))
+            if self._compression_pause_ms:
+                self._failure_or_pause_event.set()
                 self._plane.scheduler.call_soon()
         except BlockingIOError:
             return
         except (OSError, LinkError, ReplayError) as failure:
             self._failure = failure
-            self._interrupted_event.set()
+            self._failure_or_pause_event.set()

@@ -34,7 +34,7 @@ from ...replication.replica import (
     parse_snapshot_header,
 )
 from ..clients.dataplane import DataPlane
-from ..clients.link import authenticate
+from ..clients.link import authenticate_with_cluster_secret
 from ..persistence.persistence import ServerPersistence
 from ..system.clock import update_clock
 from ..system.garbage import collect_young_garbage
@@ -50,7 +50,7 @@ _PRIMARY_ADDRESS_TAKEN_MESSAGE: Final = (
 )
 _RECONNECT_DELAY_S: Final = 1.0
 _ACK_INTERVAL_S: Final = 1.0
-_VERIFY_POLL_INTERVAL_S: Final = 0.05
+_VERIFY_PRIMARY_POLL_INTERVAL_S: Final = 0.05
 _RECEIVE_BYTES: Final = 64 * 1024
 _LINE_MAX_BYTES: Final = 2048
 _LINK_ERROR_TYPES: Final = (LinkError, OSError, trio.BrokenResourceError, trio.TooSlowError)
@@ -168,7 +168,7 @@ class ReplicaLink:
         #: Whether the latest link was opened without the handshake for `cluster-secret`.
         self._skipped_secret_handshake = False
         #: The displaced primary that has been reported in the log.
-        self._logged_displaced_primary_id: str | None = None
+        self._address_taken_logged_for_id: str | None = None
         self._machine.config.on_change("repl-timeout", self._on_repl_timeout_change)
         self._machine.config.on_change("cluster-secret", self._on_cluster_secret_change)
 
@@ -229,10 +229,10 @@ class ReplicaLink:
     def _must_wait_for_disk(self) -> bool:
         guard = None if self._machine.cluster is None else self._machine.cluster.data_guard
         return is_blocked_by_full_aof_buffer(self._machine) or (
-            guard is not None and guard.is_backing_off
+            guard is not None and guard.is_backing_off_after_disk_error
         )
 
-    def _maybe_displaced_primary_id(self) -> str | None:
+    def _primary_id_if_address_taken(self) -> str | None:
         """Return the ID of the primary if another node now answers at its address."""
         cluster = self._machine.cluster
         if (
@@ -245,14 +245,14 @@ class ReplicaLink:
         return primary_id if cluster.replication_address_of(primary_id) is None else None
 
     async def _connect_and_replicate(self, primary: PrimaryAddress) -> None:
-        reported_id, self._logged_displaced_primary_id = (
-            self._logged_displaced_primary_id,
-            self._maybe_displaced_primary_id(),
+        reported_id, self._address_taken_logged_for_id = (
+            self._address_taken_logged_for_id,
+            self._primary_id_if_address_taken(),
         )
-        if self._logged_displaced_primary_id is not None:
-            if self._logged_displaced_primary_id != reported_id:
+        if self._address_taken_logged_for_id is not None:
+            if self._address_taken_logged_for_id != reported_id:
                 self._log.warning(
-                    _PRIMARY_ADDRESS_TAKEN_MESSAGE.format(self._logged_displaced_primary_id)
+                    _PRIMARY_ADDRESS_TAKEN_MESSAGE.format(self._address_taken_logged_for_id)
                 )
             return
         self._log.notice(f"Connecting to MASTER {primary.host}:{primary.port}")
@@ -314,7 +314,9 @@ class ReplicaLink:
             raise LinkError("The shard has no primary")
         address = Address(primary.host, primary.port)
         with trio.fail_after(self._machine.config.repl_timeout):
-            await authenticate(stream, nodes.start_handshake(primary_id, address, LOGIN_AS_NODE))
+            await authenticate_with_cluster_secret(
+                stream, nodes.start_handshake(primary_id, address, LOGIN_AS_NODE)
+            )
 
     async def _sync_and_apply_stream(self, connection: _PrimaryConnection) -> None:
         replication = self._replication
@@ -357,7 +359,7 @@ class ReplicaLink:
             if cluster is None or replication.durable_hooks
             else cluster.routing_state.primary_id
         )
-        if self._maybe_displaced_primary_id() is not None:
+        if self._primary_id_if_address_taken() is not None:
             raise LinkError(f"The primary {primary_id} no longer has this address")
         update_clock(self._machine.clock)
         connected_ms = self._machine.clock.monotonic_ms
@@ -379,7 +381,7 @@ class ReplicaLink:
             is_failover=replication.is_failing_over,
             member=replication.durable_hooks,
         )
-        await connection.send(handshake.begin())
+        await connection.send(handshake.build_first_command())
         while True:
             answer = handshake.on_line(await connection.read_line())
             if isinstance(answer, PartialResync | FullResync):
@@ -409,7 +411,7 @@ class ReplicaLink:
             while cluster.replication_address_of(primary_id) == self._replication.primary:
                 if cluster.has_received_message_since(primary_id, connected_ms):
                     return
-                await trio.sleep(_VERIFY_POLL_INTERVAL_S)
+                await trio.sleep(_VERIFY_PRIMARY_POLL_INTERVAL_S)
         raise LinkError(f"The node at this address may not be the primary {primary_id}")
 
     # --- a full sync -----------------------------------------------------------------------------
@@ -456,7 +458,8 @@ class ReplicaLink:
                     lambda: self._check_timeout_and_send_ack(connection, applier),
                 )
                 nursery.start_soon(
-                    applier.resume_after_snapshot_waits, lambda: connection.send(self._encode_ack())
+                    applier.run_resume_after_snapshot_loop,
+                    lambda: connection.send(self._encode_ack()),
                 )
                 while connection.has_read_ahead or connection.descriptor is None:
                     data = await connection.read_chunk()
@@ -500,7 +503,7 @@ class ReplicaLink:
             # Old primaries ignore everything after the first offset.
             args += (b"FACK", b"%d" % self._fsynced_offset())
         member = self._replication.durable_hooks
-        return encode_command(args) + (b"" if member is None else member.current_ack())
+        return encode_command(args) + (b"" if member is None else member.build_ack_command())
 
     def _fsynced_offset(self) -> int:
         """Return the replication offset that has been synced to the local disk."""

@@ -37,7 +37,7 @@ class SystemClock(Clock):
 
     def read_monotonic_ms(self) -> int:
         """Return the current monotonic time, including time that the machine was suspended."""
-        return clocks.elapsed_ns() // 1_000_000
+        return clocks.monotonic_with_suspend_ns() // 1_000_000
 
 
 class EmbeddedClock(SystemClock):
@@ -55,19 +55,21 @@ class EmbeddedClock(SystemClock):
         self._monotonic_to_unix_offset_us = self.unix_time_us() - clocks.monotonic_ns() // 1000
         self.refresh_time()
 
-    def _steady_us(self) -> int:
+    def _unmocked_unix_time_us(self) -> int:
         return self._monotonic_to_unix_offset_us + clocks.monotonic_ns() // 1000
 
     def unix_time_us(self) -> int:
         """Return the current Unix time in microseconds."""
         return (
-            unix_time_us() if self.follows_mocked_time else self._steady_us()
+            unix_time_us() if self.follows_mocked_time else self._unmocked_unix_time_us()
         ) + self.advanced_by_ms * 1000
 
     def refresh_time(self) -> None:
         """Read both `now_ms` and `unfrozen_now_ms`."""
         self.now_ms = self.unix_time_us() // 1000
-        self.test_time_shift_ms = self.now_ms - self.advanced_by_ms - self._steady_us() // 1000
+        self.test_time_shift_ms = (
+            self.now_ms - self.advanced_by_ms - self._unmocked_unix_time_us() // 1000
+        )
 
 
 def update_clock(clock: Clock) -> None:

@@ -24,7 +24,7 @@ class DiskFiles:
 
     def change_directory(self, path: str) -> str:
         """Change the working directory and return its absolute path."""
-        files.enter_directory(path)
+        files.change_directory(path)
         return files.working_directory()
 
     def is_valid_file_name(self, name: str) -> bool:

@@ -12,7 +12,7 @@ from ...dispatch.acl.userfile import PasswordHashes, UserFileError, read_passwor
 from ...machine import Machine
 from ...platforms import files
 from .config_files import replace_file
-from .reloading import Credential, CredentialError, read_file
+from .reloading import CredentialError, ReloadableCredential, read_file
 
 
 class ServerAclFile:
@@ -126,13 +126,13 @@ class WatchedClusterSecrets:
         return partial(self._config.set_secrets_from_file, contents)
 
 
-def load_credential_files(machine: Machine) -> list[Credential[Any]]:
+def load_credential_files(machine: Machine) -> list[ReloadableCredential[Any]]:
     """Load the configured files, and return the credentials to watch.
 
     On ConfigError, the server must not start.
     """
     config, accounts = machine.config, machine.accounts
-    watched: list[Credential[Any]] = []
+    watched: list[ReloadableCredential[Any]] = []
     accounts.read_password_file = _read_bytes
     try:
         if config.aclfile:

@@ -39,25 +39,30 @@ class YoungGenerationCollector:
     replaces_automatic_gc: ClassVar[bool] = False
 
     def __init__(self, chores: Chores, effects: Effects) -> None:
-        self._effects = effects
+        self._write_effects = effects
         #: The number of changes when the young objects were last counted.
         self._write_count_at_last_check = 0
         chores.add(
-            "garbage_collection", self._step, self._backlog, high_backlog=_COLLECTION_THRESHOLD
+            "garbage_collection",
+            self._collect_if_due,
+            self._young_object_estimate,
+            high_backlog=_COLLECTION_THRESHOLD,
         )
 
-    def _backlog(self) -> int:
+    def _young_object_estimate(self) -> int:
         """Return an upper estimate of the number of young objects, or 0 if it is small.
 
         Python decrements its count whenever an object is freed, even an old one. In a full cache,
         the count stays near zero while millions of young values replace old ones, so the number of
         changes is added to it.
         """
-        estimate = gc.get_count()[0] + abs(self._effects.dirty - self._write_count_at_last_check)
+        estimate = gc.get_count()[0] + abs(
+            self._write_effects.dirty - self._write_count_at_last_check
+        )
         return estimate if estimate > _COLLECTION_THRESHOLD and self.replaces_automatic_gc else 0
 
-    def _step(self, is_time_up: Callable[[], bool]) -> bool:
-        self._write_count_at_last_check = self._effects.dirty
+    def _collect_if_due(self, is_time_up: Callable[[], bool]) -> bool:
+        self._write_count_at_last_check = self._write_effects.dirty
         if (
             gc.get_count()[0] > _COLLECTION_THRESHOLD
             or len(gc.get_objects(0)) > _COLLECTION_THRESHOLD

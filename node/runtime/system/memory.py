@@ -17,7 +17,7 @@ _EVICTION_POLL_INTERVAL_S: Final = 0.02
 _TRIM_COOLDOWN_FACTOR: Final = 10
 #: A thread's stack usually takes 8 MB, which the C library keeps. With less than this available, it
 #: could use up the reserve that writes depend on.
-_TRIM_THREAD_MIN_FREE_BYTES: Final = 64 << 20
+_TRIM_THREAD_HEADROOM_MIN_BYTES: Final = 64 << 20
 
 
 class MemoryMonitor:
@@ -52,17 +52,17 @@ class MemoryMonitor:
                 await trio.sleep(_EVICTION_POLL_INTERVAL_S)
             else:
                 await sleep_until_tick()
-            if clocks.monotonic() >= next_trim_at_s and self._resident_memory.should_trim(
+            if clocks.monotonic() >= next_trim_at_s and self._resident_memory.should_trim_heap(
                 grown_bytes(), _now_ms()
             ):
                 took_s = await self._trim_heap_in_thread()
                 next_trim_at_s = clocks.monotonic() + _TRIM_COOLDOWN_FACTOR * took_s
-                self._resident_memory.record_trim(grown_bytes())
+                self._resident_memory.record_heap_trim(grown_bytes())
             self._resident_memory.adjust_data_limit(grown_bytes(), _now_ms())
 
     async def _trim_heap_in_thread(self) -> float:
         """Trim in a thread. Clients are still served, unless they need the C heap."""
-        if not can_get_memory(_TRIM_THREAD_MIN_FREE_BYTES):
+        if not can_get_memory(_TRIM_THREAD_HEADROOM_MIN_BYTES):
             return _measure_cpu_time(process.release_free_memory)
         try:
             return await threads.run_in_thread(_measure_cpu_time, process.release_free_memory)

@@ -26,7 +26,7 @@ class AofPositionFile:
         self._path = f"{nodes_path}.position"
         self._boot_id, self._disk, self._log = boot_id, disk, log
         self._descriptor: int | None = None
-        self._has_failed = False
+        self._has_last_write_failed = False
 
     def read(self) -> tuple[LogPosition, bool]:
         """Return the recorded position, and whether it is guaranteed to be the latest."""
@@ -54,14 +54,14 @@ class AofPositionFile:
                 self._descriptor = self._disk.open(self._path, os.O_WRONLY | os.O_CREAT)
             self._disk.overwrite_file_start(self._descriptor, text.encode())
         except OSError as failure:
-            if not self._has_failed:
+            if not self._has_last_write_failed:
                 self._log.warning(
                     f"Cannot write {self._path}: {failure.strerror}. Until that works again, a "
                     "truncated AOF may go unnoticed."
                 )
-            self._has_failed = True
+            self._has_last_write_failed = True
         else:
-            self._has_failed = False
+            self._has_last_write_failed = False
 
     def close(self) -> None:
         """Release the descriptor."""

@@ -28,7 +28,7 @@ class CredentialError(Exception):
     """A credential file is unreadable or invalid. The message never contains a secret."""
 
 
-class Credential(Protocol[T]):
+class ReloadableCredential(Protocol[T]):
     """A kind of credential that comes from files. `T` represents their contents."""
 
     #: The name in log messages, INFO and metrics.
@@ -59,7 +59,7 @@ class CredentialReloader:
     """Keeps one kind of credential up to date. `flush` disconnects the clients that were closed."""
 
     def __init__(
-        self, credential: Credential[T], machine: Machine, flush: Callable[[], object]
+        self, credential: ReloadableCredential[T], machine: Machine, flush: Callable[[], object]
     ) -> None:
         self._credential = credential
         self._machine = machine
@@ -104,9 +104,9 @@ class CredentialReloader:
             self._disconnect_closed_clients()
             self._reload_stats.count += 1
             self._machine.log.notice(f"Reloaded the credentials ({credential.kind}).")
-        elif self._reload_stats.error:
+        elif self._reload_stats.current_error:
             self._machine.log.notice(f"The credential files ({credential.kind}) are valid again.")
-        self._reload_stats.error = ""
+        self._reload_stats.current_error = ""
 
     async def _report_if_hung(self) -> None:
         # The read isn't abandoned, because each further attempt would leak another thread.
@@ -114,8 +114,8 @@ class CredentialReloader:
         self._record_failure(f"reading the files takes more than {READ_TIMEOUT_S:g} seconds")
 
     def _record_failure(self, reason: str) -> None:
-        if reason != self._reload_stats.error:
-            self._reload_stats.error = reason
+        if reason != self._reload_stats.current_error:
+            self._reload_stats.current_error = reason
             self._reload_stats.failure_count += 1
             self._machine.log.warning(
                 f"Cannot reload the credentials ({self._credential.kind}), so the previous ones "

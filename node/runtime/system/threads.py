@@ -69,7 +69,7 @@ class WorkerThreadPool:
         self._unfinished_job_count = 0
         self._loop_waker: LoopWaker | None = None
 
-    def begin(self, job: Callable[[], Any], done: DoneCallback) -> None:
+    def submit(self, job: Callable[[], Any], done: DoneCallback) -> None:
         """Run a job in a thread; the loop calls `done` with its result or its failure."""
         self._loop_waker = wakeup = self._loop_waker or LoopWaker(self._plane)
         self._pool.grow_to(min(self._unfinished_job_count + 1, self._max_threads))

@@ -50,11 +50,11 @@ class TlsContexts:
     """The TLS contexts for both directions."""
 
     #: For incoming connections of clients.
-    server: ssl.SSLContext
+    incoming_clients: ssl.SSLContext
     #: For incoming connections on the cluster bus.
-    bus: ssl.SSLContext
+    incoming_bus: ssl.SSLContext
     #: For outgoing connections, on the bus and to a primary.
-    client: ssl.SSLContext
+    outgoing: ssl.SSLContext
     #: Returns the name that the certificate of a host must have, if `client` verifies names.
     expected_hostname_for: Callable[[str], str] | None = None
 
@@ -81,10 +81,10 @@ def make_contexts(config: Config) -> TlsContexts:
             "tls-replication or tls-auth-clients are enabled!"
         )
     return TlsContexts(
-        server=_server_context(config, _CLIENT_VERIFY_MODES[config.tls_auth_clients]),
+        incoming_clients=_server_context(config, _CLIENT_VERIFY_MODES[config.tls_auth_clients]),
         # The bus has no login, so the certificate is what identifies a peer as a node.
-        bus=_server_context(config, ssl.CERT_REQUIRED),
-        client=_client_context(config),
+        incoming_bus=_server_context(config, ssl.CERT_REQUIRED),
+        outgoing=_client_context(config),
     )
 
 
@@ -188,7 +188,7 @@ async def wrap_incoming(
     """Perform a handshake with a peer on the bus; raises BrokenResourceError or TooSlowError."""
     # As with HTTPS, allow peers to disconnect without a close_notify alert.
     return await _handshake_or_close(
-        trio.SSLStream(stream, contexts.bus, server_side=True, https_compatible=True)
+        trio.SSLStream(stream, contexts.incoming_bus, server_side=True, https_compatible=True)
     )
 
 
@@ -198,7 +198,7 @@ async def wrap_outgoing(
     """Perform a handshake as the client; raises trio.BrokenResourceError or TooSlowError."""
     name = None if contexts.expected_hostname_for is None else contexts.expected_hostname_for(host)
     return await _handshake_or_close(
-        trio.SSLStream(stream, contexts.client, server_hostname=name, https_compatible=True)
+        trio.SSLStream(stream, contexts.outgoing, server_hostname=name, https_compatible=True)
     )
 
 
@@ -260,20 +260,20 @@ class TlsSocket(sockets.Socket):
         super().__init__(fileno=descriptor)
         self.setblocking(False)
         self._tls = tls
-        self._incoming = incoming
-        self._outgoing = outgoing
+        self._incoming_bio = incoming
+        self._outgoing_bio = outgoing
         #: Encrypted bytes that the kernel has not accepted yet.
         self._unsent = memoryview(b"")
         #: The number of plaintext bytes that are already encrypted in `_unsent`, but were reported
         #: as unsent. This makes the caller retry; otherwise, nothing would wait for the socket to
         #: become writable.
-        self._buffered_plaintext_bytes = 0
+        self._already_encrypted_bytes = 0
         self._is_at_eof = False
 
     @property
     def has_data_after_handshake(self) -> bool:
         """Whether data arrived together with the end of the handshake."""
-        return bool(self._incoming.pending or self._tls.pending())
+        return bool(self._incoming_bio.pending or self._tls.pending())
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         """Return all available plaintext, which may be more than `size` bytes."""
@@ -283,10 +283,10 @@ class TlsSocket(sockets.Socket):
             pass
         else:
             self._is_at_eof = self._is_at_eof or not data
-            self._incoming.write(data)
+            self._incoming_bio.write(data)
         chunks: list[bytes] = []
         try:
-            while self._incoming.pending or self._tls.pending():
+            while self._incoming_bio.pending or self._tls.pending():
                 chunk = self._tls.read(_CHUNK_BYTES)
                 if not chunk:
                     self._is_at_eof = True
@@ -294,7 +294,7 @@ class TlsSocket(sockets.Socket):
                 chunks.append(chunk)
         except ssl.SSLWantReadError:
             pass
-        if self._outgoing.pending:
+        if self._outgoing_bio.pending:
             # Send a TLS protocol message, such as a key update.
             with contextlib.suppress(BlockingIOError, InterruptedError):
                 self._flush()
@@ -309,9 +309,9 @@ class TlsSocket(sockets.Socket):
 
         If some are left, the next call must start with exactly those bytes.
         """
-        already_encrypted_bytes = self._buffered_plaintext_bytes
+        already_encrypted_bytes = self._already_encrypted_bytes
         self._flush()
-        self._buffered_plaintext_bytes = 0
+        self._already_encrypted_bytes = 0
         if already_encrypted_bytes == len(data):
             return already_encrypted_bytes
         taken = already_encrypted_bytes + self._tls.write(
@@ -320,14 +320,14 @@ class TlsSocket(sockets.Socket):
         try:
             self._flush()
         except (BlockingIOError, InterruptedError):
-            self._buffered_plaintext_bytes = 1
+            self._already_encrypted_bytes = 1
             return taken - 1
         return taken
 
     def _flush(self) -> None:
         """Send all encrypted bytes, or raise BlockingIOError and keep the rest."""
-        if self._outgoing.pending:
-            self._unsent = memoryview(bytes(self._unsent) + self._outgoing.read())
+        if self._outgoing_bio.pending:
+            self._unsent = memoryview(bytes(self._unsent) + self._outgoing_bio.read())
         while self._unsent:
             self._unsent = self._unsent[super().send(self._unsent) :]
 

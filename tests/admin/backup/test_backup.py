@@ -277,7 +277,7 @@ def test_backup_is_point_in_time_consistent_under_load_and_slot_migration(
         fill_cluster(source, 2000)
         outcome = backup_and_restore(source, cluster, 2000, run, str(tmp_path), "keys")
     assert outcome.missing_keys == 0
-    assert outcome.first - outcome.second in (0, 1), outcome
+    assert outcome.first_counter_value - outcome.second_counter_value in (0, 1), outcome
 
 
 def test_backup_saves_keys_of_durable_shard(tmp_path: Path) -> None:

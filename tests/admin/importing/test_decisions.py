@@ -7,7 +7,7 @@ from attrs import evolve
 
 from clustrio.tools.admin.failures import ClassifiedAdminError
 from clustrio.tools.admin.importing import backlog as limits
-from clustrio.tools.admin.importing.backlog import UNKNOWN_TIME, Backlog, batch_by_size
+from clustrio.tools.admin.importing.backlog import UNKNOWN_PAST_TIME, Backlog, batch_by_size
 from clustrio.tools.admin.importing.marker import (
     ImportMarker,
     SourceShard,
@@ -24,11 +24,11 @@ def _poll(backlog: Backlog, now: int, **calls: int) -> None:
 
 def _synced_backlog() -> Backlog:
     """Return a backlog whose first pass is complete, as of time 2."""
-    backlog = Backlog(UNKNOWN_TIME, has_tracking=True)
+    backlog = Backlog(UNKNOWN_PAST_TIME, has_tracking=True)
     _poll(backlog, 1)
     backlog.full_scan_schedule.start()
     _poll(backlog, 2)
-    assert backlog.synced_up_to_time == UNKNOWN_TIME
+    assert backlog.synced_up_to_time == UNKNOWN_PAST_TIME
     backlog.full_scan_schedule.finish()
     return backlog
 

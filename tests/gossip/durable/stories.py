@@ -26,7 +26,7 @@ from clustrio.gossip.durable.membership_changes import (
     SetWitness,
     ShardChange,
 )
-from clustrio.gossip.durable.messages import Attach
+from clustrio.gossip.durable.messages import AttachRequest
 from clustrio.gossip.durable.turn import Event
 from clustrio.tools.laboratory.sim.durable.moves import migrate_slots
 from clustrio.tools.laboratory.sim.durable.node import ClientReply, Envelope, Node
@@ -138,16 +138,18 @@ class Story:
 
     def _send_request(self, names: list[str], number: int | None) -> None:
         world = self.world
-        world.send_request(world.last_serial + 1, world.node(names[0]), int(names[1]), number)
+        world.send_request(
+            world.last_request_serial + 1, world.node(names[0]), int(names[1]), number
+        )
 
     def on_write(self, names: list[str], options: dict[str, str]) -> str:
-        self.world.last_written_number += 1
-        self._send_request(names, self.world.last_written_number)
-        return f"client {self.world.last_serial} appends {self.world.last_written_number}"
+        self.world.last_appended_number += 1
+        self._send_request(names, self.world.last_appended_number)
+        return f"client {self.world.last_request_serial} appends {self.world.last_appended_number}"
 
     def on_read(self, names: list[str], options: dict[str, str]) -> str:
         self._send_request(names, None)
-        return f"client {self.world.last_serial}"
+        return f"client {self.world.last_request_serial}"
 
     # ---- faults ----
 
@@ -202,7 +204,7 @@ class Story:
         node, network = self.world.node(names[0]), self.world.network
 
         def through(source: object, target: object, message: object) -> object:
-            is_attach = isinstance(message, Envelope) and isinstance(message.message, Attach)
+            is_attach = isinstance(message, Envelope) and isinstance(message.message, AttachRequest)
             return None if is_attach and target is node else message
 
         network.transform_message = through
@@ -211,9 +213,9 @@ class Story:
 
     def on_fill(self, names: list[str], options: dict[str, str]) -> None:
         node = self.world.node(names[0])
-        assert node.member is not None
+        assert node.consensus_member is not None
         node.disk_delay_ms = 1 << 40
-        node.member.set_disk_writable(is_writable=False)
+        node.consensus_member.set_disk_writable(is_writable=False)
 
     def on_heal(self, names: list[str], options: dict[str, str]) -> None:
         self.world.network.heal_all()
@@ -222,8 +224,8 @@ class Story:
 
     def _change(self, name: str, change: ShardChange) -> str | None:
         node = self.world.node(name)
-        assert node.member is not None
-        refusal, outputs = node.member.apply_config_change(change, node.now)
+        assert node.consensus_member is not None
+        refusal, outputs = node.consensus_member.apply_config_change(change, node.now)
         node.apply_outputs(outputs)
         return refusal
 
@@ -247,21 +249,23 @@ class Story:
 
     def on_claim(self, names: list[str], options: dict[str, str]) -> None:
         node = self.world.node(names[0])
-        assert node.member is not None
-        node.apply_outputs(node.member.check_slot_conflict(names[1], node.now))
+        assert node.consensus_member is not None
+        node.apply_outputs(node.consensus_member.check_slot_conflict(names[1], node.now))
 
     def on_resign(self, names: list[str], options: dict[str, str]) -> str | None:
         node = self.world.node(names[0])
-        assert node.member is not None
-        has_resigned, outputs = node.member.transfer_leadership_to(names[1], node.now)
+        assert node.consensus_member is not None
+        has_resigned, outputs = node.consensus_member.transfer_leadership_to(names[1], node.now)
         node.apply_outputs(outputs)
         return None if has_resigned else "refused"
 
     def on_takeover(self, names: list[str], options: dict[str, str]) -> None:
         node = self.world.node(names[0])
-        assert node.member is not None
-        config = node.member.state.config
-        node.apply_outputs(node.member.become_sole_member(config.slots if config else 0, node.now))
+        assert node.consensus_member is not None
+        config = node.consensus_member.state.config
+        node.apply_outputs(
+            node.consensus_member.become_sole_member(config.slots if config else 0, node.now)
+        )
 
     def on_move(self, names: list[str], options: dict[str, str]) -> None:
         keys = [int(name) for name in names[2:]]
@@ -286,15 +290,15 @@ def _format_event(event: Event | Reply | Broken | Stopped) -> str:
 
 
 def _format_node(node: Node) -> str:
-    if node.member is None:
+    if node.consensus_member is None:
         return ""
-    state = node.member.state
+    state = node.consensus_member.state
     role = state.role.value if node.is_up else "down"
     parts = [node.name, role, f"term={state.term}", f"log={state.log_end}"]
     if state.primary_state is not None and node.is_up:
         parts += [
             f"committed={state.primary_state.commit_offset}",
-            f"members={','.join(node.members)}",
+            f"members={','.join(node.shard_member_names)}",
         ]
     if state.is_log_incomplete:
         parts.append("incomplete")

@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.gossip.durable.core import Member
 from clustrio.gossip.durable.messages import (
-    Attached,
+    AttachReply,
     Heartbeat,
     HeartbeatReply,
     HigherTerm,
@@ -119,12 +119,12 @@ def test_follower_keeps_lagging_link_if_data_arrives_or_bus_is_also_silent() -> 
     def is_kept(step_ms: int, *, has_traffic: bool) -> bool:
         follower = make_member(HardState(promised_term=1))
         follower.step("b", Heartbeat(1, 0), 0)
-        follower.step("b", Attached(1, 100, 100), 0)
+        follower.step("b", AttachReply(1, 100, 100), 0)
         for now in range(step_ms, 5_000, step_ms):
             if has_traffic:
                 follower.on_replication_traffic(now)
-            follower.step("b", Heartbeat(1, now, log_end=10**9, acked_offset=100), now)
-        return follower.state.is_attached
+            follower.step("b", Heartbeat(1, now, log_end=10**9, receiver_acked_offset=100), now)
+        return follower.state.is_attached_to_primary
 
     assert not is_kept(125, has_traffic=False)
     assert is_kept(125, has_traffic=True)
@@ -139,7 +139,7 @@ def test_former_primary_keeps_fsyncing_until_witness_knows_new_primary() -> None
     config = ShardConfig(ConfigVersion(1, 1), ("a", "b"), 1, Witness("w", ConfigVersion(1, 1)))
     follower.state.config_history = (ConfigEntry(0, 10, config),)
     follower.step("b", Heartbeat(2, 0, is_witness_acked=False), 1)
-    follower.step("b", Attached(2, 100, 100), 2)
+    follower.step("b", AttachReply(2, 100, 100), 2)
     assert follower.state.hard_state.requires_fsync
     follower.step("b", Heartbeat(2, 5, is_witness_acked=True), 6)
     saved = follower.on_log_written(100, 7).state_to_save
@@ -152,7 +152,7 @@ def test_late_pre_vote_does_not_elect_reloading_or_incomplete_member(is_reloadin
     candidate = make_member(HardState(promised_term=1))
     assert candidate.tick(1).messages_to_send
     if is_reloading:
-        candidate.begin_reload()
+        candidate.on_data_reload_started()
     else:
         candidate.mark_log_incomplete(2)
     candidate.step("b", Vote(0, 1), 3)

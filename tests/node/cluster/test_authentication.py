@@ -56,7 +56,7 @@ def run_handshake(
     introduction: OutboundHandshake, link: MemoryClient, tamper: Callable[[bytes], bytes] = bytes
 ) -> list[bytes]:
     """Run a handshake, and return its four messages."""
-    messages, request = [], introduction.begin()
+    messages, request = [], introduction.first_request()
     while request:
         messages += [request, tamper(reply_to(link, tamper(request)))]
         request = introduction.on_line(messages[-1])
@@ -196,7 +196,7 @@ def test_node_auth_rejects_replayed_handshake_messages(source: Member, target: M
 
 def test_node_auth_challenge_allows_only_one_attempt(source: Member, target: Member) -> None:
     link, introduction = target.connect(), source.start_handshake(target)
-    proof = introduction.on_line(reply_to(link, introduction.begin()))
+    proof = introduction.on_line(reply_to(link, introduction.first_request()))
     assert "WRONGPASS" in link.call("AUTH", "CLUSTER-NODE", "PROOF", "00")
     assert reply_to(link, proof) == b"-ERR syntax error"
 
@@ -204,7 +204,7 @@ def test_node_auth_challenge_allows_only_one_attempt(source: Member, target: Mem
 def test_node_auth_rejects_proof_made_for_cluster_bus(source: Member, target: Member) -> None:
     link, greeting = (
         target.connect(),
-        source.start_handshake(target).begin().split(b"\r\n")[-2],
+        source.start_handshake(target).first_request().split(b"\r\n")[-2],
     )
     challenge = link.call("AUTH", "CLUSTER-NODE", "GREETING", greeting)
     signer = Signer(bytes.fromhex(greeting[:32].decode()), bytes.fromhex(challenge[:32]), True)
@@ -217,7 +217,7 @@ def test_node_auth_rejects_peer_that_reflects_or_omits_its_proof(
     source: Member, target: Member, verdict: bytes | None
 ) -> None:
     introduction = source.start_handshake(target)
-    own_nonce = introduction.begin().split(b"\r\n")[-2][:32]
+    own_nonce = introduction.first_request().split(b"\r\n")[-2][:32]
     own_proof = introduction.on_line(b"+%b 7" % own_nonce).split(b"\r\n")[-2]
     with pytest.raises(NodeAuthError) as failure:
         introduction.on_line(verdict or b"+" + own_proof)

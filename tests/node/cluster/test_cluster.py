@@ -45,7 +45,7 @@ def replica_of_peer() -> MemoryNode:
     node = MemoryNode(cluster_enabled="yes")
     stored = StoredCluster(nodes, current_epoch=1, last_vote_epoch=0)
     cluster = node.machine.enable_cluster_mode(SilentBus(), stored)
-    cluster.routing_state.is_healthy = True
+    cluster.routing_state.is_cluster_state_ok = True
     return node
 
 
@@ -72,7 +72,9 @@ def test_cluster_setslot_flushes_bus_before_replying() -> None:
     """
     node, bus = MemoryNode(cluster_enabled="yes"), RecordingBus()
     cluster = node.machine.enable_cluster_mode(bus, TWO_PRIMARY_CLUSTER)
-    header = GossipTurn(cluster.core.state, cluster.core.config, Random(1), cluster, 0).header()
+    header = GossipTurn(
+        cluster.core.state, cluster.core.config, Random(1), cluster, 0
+    ).build_header()
     ping = Ping(evolve(header, sender=PEER_ID, config_epoch=2, current_epoch=2))
     cluster.process_bus_input(LinkAccepted(-1, "127.0.0.1", "127.0.0.1"))
     cluster.process_bus_input(MessageReceived(-1, ping))

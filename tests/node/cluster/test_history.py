@@ -59,7 +59,7 @@ def restarted_primary(
     stored = StoredCluster(nodes, epoch, 0, extra_vars=(("history-starts", starts),))
     cluster = node.machine.enable_cluster_mode(SilentBus(), stored)
     node.machine.keyspace.database(0).set(b"key", b"value")
-    node.machine.persistence.loaded_history.on_aof_entries(entries)
+    node.machine.persistence.loaded_history_reader.on_aof_entries(entries)
     cluster.history.restore()
     return node, cluster
 
@@ -94,10 +94,10 @@ def check_history_can_be_stored_and_sent(node: MemoryNode, cluster: Cluster) -> 
 def test_first_write_after_restart_starts_history_branch_in_later_term() -> None:
     node, cluster = restarted_primary(history_entry(STORED_RECORD))
     tick_until_serving(node, cluster)
-    assert cluster.history_tip() == STORED_RECORD.history[-1]
+    assert cluster.history_tip() == STORED_RECORD.history_to_last_write[-1]
     assert node.call("SET", "key", "new") == "OK"
     old, new = node.machine.replication.lineage.history
-    assert (old, new[:2]) == (STORED_RECORD.history[-1], (3, 2))
+    assert (old, new[:2]) == (STORED_RECORD.history_to_last_write[-1], (3, 2))
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ def test_replconf_history_fails_until_restarted_primary_is_serving() -> None:
     replication = node.machine.replication
     offer = request_history_offer(node, b"?:-1")
     assert offer == (replication.ids.replid, 101, replication.lineage.history_record)
-    assert offer.branch_starts_at_history(STORED_RECORD.history)
+    assert offer.is_branch_start_history(STORED_RECORD.history_to_last_write)
 
 
 def test_no_full_sync_skip_offered_if_replica_can_resume_or_backlog_is_short() -> None:
@@ -224,7 +224,7 @@ def test_fuzzed_psync_replies_abort_handshake_or_leave_valid_history(seed: int) 
         except LinkError:
             continue
         if isinstance(result, FullResync):
-            replication.on_full_sync(result)
+            replication.on_full_sync_loaded(result)
         else:
             assert isinstance(result, PartialResync)
             replication.on_partial_resync(result)
@@ -246,7 +246,9 @@ class SetAsideInMemory:
     def __init__(self) -> None:
         self._paths: list[str] = []
 
-    def save(self, slots: Collection[int] | None, keys: Collection[bytes] | None = None) -> str:
+    def save_keys(
+        self, slots: Collection[int] | None, keys: Collection[bytes] | None = None
+    ) -> str:
         self._paths.append(f"set-aside/{len(self._paths)}.rdb")
         return self._paths[-1]
 
@@ -275,7 +277,7 @@ def test_full_sync_sets_aside_data_missing_on_source_despite_stale_status(
         files,
     )
     # The source sent this status before it restarted, when it still had every write of its branch.
-    status = NodeReport(history=STORED_RECORD.lineage)
+    status = NodeReport(data_history=STORED_RECORD.lineage)
     guard.cluster_members = [
         Member(PEER_ID, "source", PEER_ID, SlotSet.full(), NodeAvailability.UP, status)
     ]

@@ -18,7 +18,7 @@ def attach_replica(pair: MigrationPair, *capabilities: str) -> MemoryClient:
     client.send_undecoded(("PSYNC", "?", "-1"))
     replication = pair.a.machine.replication
     peer = replication.replicas[-1]
-    replication.start_snapshot([peer])
+    replication.on_full_sync_snapshot_started([peer])
     replication.put_replica_online(peer)
     client.session.outbox.clear()
     return client
@@ -98,7 +98,7 @@ def test_new_replica_receives_migrating_slot_state_after_full_sync(pair: Migrati
     late.send_undecoded(("PSYNC", "?", "-1"))
     replication = pair.a.machine.replication
     peer = replication.replicas[-1]
-    replication.start_snapshot([peer])
+    replication.on_full_sync_snapshot_started([peer])
     late.session.outbox.clear()
     replication.put_replica_online(peer)
     assert b"MIGRATING" in take_outbox_bytes(late)

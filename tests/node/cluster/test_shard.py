@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.gossip.durable.encoding import encode_shard_config
 from clustrio.gossip.durable.membership_changes import AddShardSlots
-from clustrio.gossip.durable.messages import Attach, Attached, Heartbeat, HigherTerm, Vote
+from clustrio.gossip.durable.messages import AttachReply, AttachRequest, Heartbeat, HigherTerm, Vote
 from clustrio.gossip.durable.records import ConfigEntry, ConfigVersion, ShardConfig
 from clustrio.gossip.durable.wire import encode_message
 from clustrio.gossip.nodes_conf import StoredCluster, decode_nodes_conf, encode_nodes_conf
@@ -205,9 +205,13 @@ def test_durable_member_ignores_out_of_range_values_in_bus_messages(node: Memory
     assert shard.member is not None
     shard.on_aof_written(node.machine.replication.offset)
     state, term = shard.member.state, shard.promised_term + 1
-    for message in (Vote(0, (1 << 63) - 1), Heartbeat(term, 1), Attached(term, 1, 1)):
+    for message in (Vote(0, (1 << 63) - 1), Heartbeat(term, 1), AttachReply(term, 1, 1)):
         shard.bus.receive(other, f"{shard.shard_id} {encode_message(message)}".encode())
-    assert (state.highest_seen_term, state.primary_id, state.is_attached) == (0, other, False)
+    assert (state.highest_seen_term, state.primary_id, state.is_attached_to_primary) == (
+        0,
+        other,
+        False,
+    )
 
 
 def test_new_aof_starts_with_shard_records_received_after_full_sync(node: MemoryNode) -> None:
@@ -275,7 +279,7 @@ def test_eviction_policy_in_durable_mode_logs_warning(node: MemoryNode) -> None:
 
 
 def test_replconf_primary_id_rejects_id_of_another_node(node: MemoryNode) -> None:
-    request = ("attach", f"{'e' * 40} {encode_message(Attach(0, ()))}")
+    request = ("attach", f"{'e' * 40} {encode_message(AttachRequest(0, ()))}")
     refusal = node.connect().call("REPLCONF", "primary-id", "f" * 40, *request)
     assert refusal == "ERR This node has a different ID"
     assert node.call("REPLCONF", "primary-id", node.call("CLUSTER", "MYID")) == "OK"

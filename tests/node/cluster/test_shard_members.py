@@ -68,7 +68,7 @@ class DurableTestNode(ClusteredNode):
             for node in self.nodes.values():
                 if node.replica_of == self.id:
                     shard.handle_message(
-                        node.node_id, messages.HeartbeatReply(term, shard.now_ms(), 2000)
+                        node.node_id, messages.HeartbeatReply(term, shard.read_monotonic_ms(), 2000)
                     )
                     shard.handle_message(node.node_id, messages.Ack(term, offset, True))
                 elif node.node_id != self.id:

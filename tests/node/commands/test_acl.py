@@ -85,16 +85,16 @@ def test_auth_fails_if_default_user_has_no_password(node: MemoryNode) -> None:
 
 def test_acl_checks_are_skipped_while_all_users_are_unrestricted() -> None:
     node = node_without_effect_recording()
-    assert node.machine.gate.authorize is None
+    assert node.machine.gate.acl_check is None
     client = login(node, "+@all ~* &*")
-    assert node.machine.gate.authorize is None
+    assert node.machine.gate.acl_check is None
     both = (client.session, node.session)
-    assert [session.gated for session in both] == [False, False]
+    assert [session.must_use_gate for session in both] == [False, False]
     node.call("ACL", "SETUSER", "alice", "-get")
-    assert [session.rights is None for session in both] == [False, True]
+    assert [session.always_allowed_commands is None for session in both] == [False, True]
     node.call("ACL", "SETUSER", "alice", "+@all")
-    assert [session.gated for session in both] == [False, False]
-    assert node.machine.gate.authorize is None
+    assert [session.must_use_gate for session in both] == [False, False]
+    assert node.machine.gate.acl_check is None
 
 
 def test_acl_denies_forbidden_keys_and_commands_with_noperm(node: MemoryNode) -> None:

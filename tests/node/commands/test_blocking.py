@@ -30,7 +30,11 @@ def node() -> Iterator[MemoryNode]:
     for session in list(node.machine.clients.sessions.values()):
         node.machine.clients.disconnect(session)
     blocked = node.machine.parts[BlockedClients]
-    assert (blocked._waiters, blocked._ready_keys, blocked._wake_on_delete_count) == ({}, {}, 0)
+    assert (blocked._waiters, blocked._ready_keys, blocked._wake_on_delete_waiter_count) == (
+        {},
+        {},
+        0,
+    )
     assert blocked not in node.machine.keyspace.effects.consumers
     assert node.machine.gate.after_top_level_command is None
 

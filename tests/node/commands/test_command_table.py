@@ -24,7 +24,7 @@ from clustrio.node.dispatch.registry import (
 from clustrio.node.dispatch.unsupported import UNSUPPORTED_COMMANDS
 from clustrio.node.extensions.declaring import EXTENSION_COMMAND_GROUP
 from clustrio.node.resp.encoder import RESP2, RESP3
-from clustrio.slots.keyspec import BeginIndex, KeySpec, keynum_spec, single_key_spec
+from clustrio.slots.keyspec import BeginAtIndex, KeySpec, keynum_spec, single_key_spec
 
 from ...support.engines import NEWEST_ENGINES, REDIS_8_8
 from ...support.memory_node import DecodedReply, DecodedSet, Failure, MemoryNode, decode_replies
@@ -256,7 +256,7 @@ def test_command_argument_declarations_are_consistent_with_arity(spec: CommandSp
 @pytest.mark.parametrize("spec", COMMAND_SPECS.values(), ids=COMMAND_SPECS)
 def test_key_spec_positions_come_after_command_name(spec: CommandSpec) -> None:
     for keys in spec.key_specs:
-        if isinstance(keys.begin_search, BeginIndex):
+        if isinstance(keys.begin_search, BeginAtIndex):
             assert keys.begin_search.position >= (2 if spec.parent else 1)
 
 

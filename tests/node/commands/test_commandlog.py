@@ -62,7 +62,7 @@ def test_commandlog_records_large_replies_but_not_requests_inside_scripts() -> N
 def test_commandlog_large_request_is_off_by_default_and_obeys_max_len() -> None:
     node = node_without_effect_recording()
     node.call("SET", "k", _LARGE_VALUE)
-    assert not node.session.gated
+    assert not node.session.must_use_gate
     assert node.call("COMMANDLOG", "LEN", "large-request") == 0
     settings = ("commandlog-request-larger-than", 0, "commandlog-large-request-max-len", 2)
     assert node.call("CONFIG", "SET", *settings) == "OK"
@@ -73,7 +73,7 @@ def test_commandlog_large_request_is_off_by_default_and_obeys_max_len() -> None:
     node.call("COMMANDLOG", "RESET", "large-request")
     node.call("SET", "k", _LARGE_VALUE)
     assert node.call("COMMANDLOG", "LEN", "large-request") == 0
-    assert not node.session.gated
+    assert not node.session.must_use_gate
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def test_debug_pause_cron_still_times_out_blocked_clients() -> None:
     node.call("DEBUG", "PAUSE-CRON", 1)
     node.advance(5000)
     node.tick()
-    assert waiting.session.wait is None
+    assert waiting.session.current_wait is None
     assert (waiting.session.is_closing_now, node.session.is_closing_now) == (False, False)
     assert node.machine.keyspace.database(0).key_count() == 1
     node.call("DEBUG", "PAUSE-CRON", 0)

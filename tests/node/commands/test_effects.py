@@ -70,7 +70,7 @@ def test_replica_matches_primary_after_random_commands(
         node.advance(random.randrange(3))
         replica.machine.clock.now_ms = node.machine.clock.now_ms + REPLICATION_DELAY_MS
         node.send(step.command)
-        if node.session.wait is not None:
+        if node.session.current_wait is not None:
             writer.call("XADD", "s", "*", "wakes", "you")
             node.advance(1)
             node.tick()

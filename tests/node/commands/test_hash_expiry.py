@@ -259,7 +259,7 @@ def test_active_expiry_deletes_many_hash_fields_in_batches(node: MemoryNode) -> 
 
 def test_hash_fields_are_not_deleted_while_active_expiry_is_disabled(node: MemoryNode) -> None:
     node.call("HPEXPIRE", "h", 100, "FIELDS", 1, "a")
-    node.machine.parts[DebugSwitches].active_expiry = False
+    node.machine.parts[DebugSwitches].is_active_expiry_enabled = False
     node.advance(100)
     node.take_batches()
     node.tick()

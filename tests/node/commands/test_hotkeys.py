@@ -77,7 +77,7 @@ def test_hotkeys_stops_after_duration_and_restores_fast_path() -> None:
     for waited_ms, is_gated in ((1999, True), (1, False)):
         node.advance(waited_ms)
         node.tick()
-        assert node.session.gated == is_gated
+        assert node.session.must_use_gate == is_gated
     node.advance(5000)
     node.call("GET", "c")
     found = hotkeys_results(node)

@@ -151,7 +151,7 @@ def test_info_latencystats_follows_latency_tracking_config(node: MemoryNode) -> 
 
 def test_info_reports_connected_and_blocked_clients_and_their_buffers(node: MemoryNode) -> None:
     other = node.connect()
-    other.session.output_bytes = 500
+    other.session.buffered_output_bytes = 500
     waiting = node.connect()
     assert waiting.send(("BLPOP", "q", 10)) == []
     found = info(node, "clients")
@@ -240,7 +240,7 @@ def test_info_net_byte_totals_include_disconnected_clients(node: MemoryNode) -> 
 
 
 def test_info_registry_can_add_and_override_fields(node: MemoryNode) -> None:
-    node.machine.parts[InfoRegistry].add(
+    node.machine.parts[InfoRegistry].add_provider(
         "replication", lambda: [("role", "slave"), ("master_host", "h")]
     )
     found = info(node, "replication")

@@ -99,8 +99,8 @@ def test_memory_is_accounted_for_moved_and_copied_keys() -> None:
         node.call(*random.choice((("DEL", name, other), ("SWAPDB", 0, 1), ("PERSIST", name))))
     keyspace = node.machine.keyspace
     measured = keyspace.budget.used_bytes
-    keyspace.set_memory_measuring(False)
-    keyspace.set_memory_measuring(True)
+    keyspace.set_collection_accounting(False)
+    keyspace.set_collection_accounting(True)
     assert measured == keyspace.budget.used_bytes > 0
     node.call("FLUSHALL")
     assert keyspace.budget.used_bytes == 0

@@ -78,7 +78,7 @@ def test_memory_doctor_detects_fragmentation_peak_and_client_buffers(
         node.call("SET", "other", b"x" * peak_extra)
         node.call("MEMORY", "STATS")
         node.call("DEL", "other")
-    node.session.output_bytes = waiting
+    node.session.buffered_output_bytes = waiting
     reply = node.call("MEMORY", "DOCTOR")
     assert finding in reply
     assert reply.count(b" * ") == (0 if finding.startswith(b"No memory problems") else 1)

@@ -171,19 +171,19 @@ def test_monitor_clients_receive_same_lines_until_reset_or_disconnect() -> None:
 def test_monitor_disables_fast_path_only_while_active() -> None:
     node = node_without_effect_recording()
     monitor_client = node.connect()
-    gated = [node.session.gated]
+    gated = [node.session.must_use_gate]
     monitor_client.call("MONITOR")
-    gated.append(node.session.gated)
+    gated.append(node.session.must_use_gate)
     monitor_client.send(("RESET",))
-    gated.append(node.session.gated)
+    gated.append(node.session.must_use_gate)
     assert gated == [False, True, False]
 
 
 def test_monitor_client_is_woken_once_per_pipeline() -> None:
     node, monitor_client = node_with_monitor()
-    node.machine.clients.ready_sessions.clear()
+    node.machine.clients.sessions_to_process.clear()
     node.send(*[("PING",)] * 10)
-    assert node.machine.clients.ready_sessions == [monitor_client.session]
+    assert node.machine.clients.sessions_to_process == [monitor_client.session]
     assert len(take_monitor_lines(monitor_client)) == 10
 
 

@@ -8,10 +8,10 @@ from ...support.memory_node import MemoryNode
 def test_subscriber_is_woken_once_for_multiple_messages(node: MemoryNode) -> None:
     subscriber = node.connect()
     subscriber.call("SUBSCRIBE", "a")
-    node.machine.clients.ready_sessions.clear()
+    node.machine.clients.sessions_to_process.clear()
     for _ in range(3):
         node.call("PUBLISH", "a", "x")
-    assert node.machine.clients.ready_sessions == [subscriber.session]
+    assert node.machine.clients.sessions_to_process == [subscriber.session]
     assert len(subscriber.take_pushed()) == 3
 
 

@@ -147,7 +147,7 @@ def test_pipelined_sets_apply_in_order_clear_ttl_and_count_changes(node: MemoryN
 
 
 @pytest.mark.parametrize("name", ["GET", "SET"])
-def test_get_or_set_pipeline_handles_request_with_different_arity(
+def test_pipeline_of_gets_or_sets_handles_one_request_with_different_arity(
     node: MemoryNode, name: str
 ) -> None:
     node.set_effect_recording(False)

@@ -195,7 +195,7 @@ def test_effect_recording_stops_when_last_tracking_client_leaves() -> None:
     assert two.call("RESET") == "RESET"
     assert not is_observed(node)
     assert node.machine.gate.after_each_command is None
-    assert not node.session.gated
+    assert not node.session.must_use_gate
     three = tracking_client(node, "BCAST")
     node.machine.clients.disconnect(three.session)
     assert not is_observed(node)
@@ -232,10 +232,10 @@ def test_client_tracking_rejects_invalid_or_conflicting_options(options: str, te
 
 def test_maxmemory_clients_evicts_largest_evictable_client_first(node: MemoryNode) -> None:
     large, small, no_evict_client = node.connect(), node.connect(), node.connect()
-    large.session.output_bytes = 3_000_000
-    small.session.output_bytes = 1_000_000
+    large.session.buffered_output_bytes = 3_000_000
+    small.session.buffered_output_bytes = 1_000_000
     no_evict_client.call("CLIENT", "NO-EVICT", "ON")
-    no_evict_client.session.output_bytes = 9_000_000
+    no_evict_client.session.buffered_output_bytes = 9_000_000
     node.tick()
     assert not any(each.session.is_closing_now for each in (large, small, no_evict_client))
     node.call("CONFIG", "SET", "maxmemory-clients", "2mb")
@@ -247,8 +247,8 @@ def test_maxmemory_clients_evicts_largest_evictable_client_first(node: MemoryNod
 
 def test_maxmemory_clients_accepts_percentage_of_maxmemory(node: MemoryNode) -> None:
     large, small = node.connect(), node.connect()
-    large.session.output_bytes = 3_000_000
-    small.session.output_bytes = 1_000_000
+    large.session.buffered_output_bytes = 3_000_000
+    small.session.buffered_output_bytes = 1_000_000
     node.call("CONFIG", "SET", "maxmemory-clients", "5%")
     node.tick()
     # Without maxmemory, a percentage imposes no limit.

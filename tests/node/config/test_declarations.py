@@ -34,7 +34,7 @@ def test_directive_declaration_is_consistent_and_default_round_trips(
 ) -> None:
     assert directive.attribute_name == directive.name.replace("-", "_")
     assert directive.doc.endswith((".", ".)")) == directive.is_supported
-    text = directive.value_kind.format_for_get(directive.default)
+    text = directive.value_kind.format_for_config_get(directive.default)
     args = text.split(" ") if directive.value_kind.takes_multiple_args else [text]
     if directive.name != "replicaof":
         assert directive.parse(args, directive.default) == directive.default

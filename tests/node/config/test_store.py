@@ -10,7 +10,7 @@ from clustrio.node.config import (
     ConfigFileError,
     HostAndPort,
     MemoryOrPercent,
-    OutputLimit,
+    OutputBufferLimit,
     SavePoint,
     UnreadableFileError,
 )
@@ -74,12 +74,12 @@ def test_loaded_config_values_have_parsed_types() -> None:
     assert assert_type(config.replicaof, HostAndPort | None) == HostAndPort("10.0.0.1", 6379)
     assert assert_type(config.appendonly, bool) is True
     assert assert_type(config.logfile, str) == "a b"
-    assert config.output_buffer_limit("pubsub") == OutputLimit(1 << 20, 2 << 20, 3)
-    assert config.output_buffer_limit("replica") == OutputLimit(256 << 20, 64 << 20, 60)
+    assert config.output_buffer_limit("pubsub") == OutputBufferLimit(1 << 20, 2 << 20, 3)
+    assert config.output_buffer_limit("replica") == OutputBufferLimit(256 << 20, 64 << 20, 60)
     assert (
         config.output_buffer_limit("master")
         == config.output_buffer_limit("normal")
-        == OutputLimit(0, 0, 0)
+        == OutputBufferLimit(0, 0, 0)
     )
 
 
@@ -284,7 +284,7 @@ def test_user_and_rename_command_lines_go_to_hook_or_other_lines() -> None:
     config.set_line_handler("user", add_user)
     config.load("USER a on nopass\nrename-command GET ''\n")
     assert users == [["a", "on", "nopass"]]
-    assert config.unhandled_lines == [("rename-command", ["GET", ""])]
+    assert config.lines_without_handler == [("rename-command", ["GET", ""])]
     with pytest.raises(ConfigFileError, match="line 1: Error in user declaration 'x'"):
         config.load("user b x")
 

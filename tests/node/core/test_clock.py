@@ -65,14 +65,14 @@ def test_clock_advances_during_long_pipeline_of_fast_commands(node: MemoryNode) 
 
 def test_a_blocking_command_never_times_out_early(node: MemoryNode) -> None:
     node.send_undecoded(("BLPOP", "queue", 1))
-    wait = node.session.wait
+    wait = node.session.current_wait
     assert wait is not None
     assert wait.deadline_ms is not None
     # The command may have arrived at the very end of a millisecond.
     for late_ms, remaining in ((0, wait), (1, None)):
         node.clock.now_ms = wait.deadline_ms + late_ms
         node.machine.clients.expire_waits()
-        assert node.session.wait is remaining
+        assert node.session.current_wait is remaining
 
 
 def test_clock_is_frozen_during_transaction(node: MemoryNode) -> None:

@@ -35,7 +35,7 @@ needs_compiled = pytest.mark.skipif(not core.IS_COMPILED, reason="there is no co
 def core_module(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
     """Return the module of the core under test."""
     if request.param == "compiled without C calls":
-        monkeypatch.setattr(dictionaries, "library_path", lambda: "")
+        monkeypatch.setattr(dictionaries, "zstd_library_path", lambda: "")
     return plain if request.param == "pure" else core
 
 
@@ -102,7 +102,7 @@ def test_too_short_too_long_and_random_strings_stay_uncompressed(
 
 def test_nothing_is_compressed_while_memory_is_plentiful(core_module: Any) -> None:
     store = new_store(core_module)
-    store.codec.compress_above_bytes = _UNLIMITED_BYTES
+    store.codec.compress_above_used_bytes = _UNLIMITED_BYTES
     values = fill_with_samples(store, 50)
     fill_with_samples(store, 50)
     assert store.codec.compressions == 0
@@ -113,7 +113,7 @@ def test_nothing_is_compressed_while_memory_is_plentiful(core_module: Any) -> No
 def test_compression_round_changes_only_memory_usage(core_module: Any, tag: bytes) -> None:
     store = new_store(core_module)
     store.set_access_metric(core.TRACK_LAST_ACCESS)
-    store.codec.compress_above_bytes = _UNLIMITED_BYTES
+    store.codec.compress_above_used_bytes = _UNLIMITED_BYTES
     values = fill_with_samples(store, 200, tag)
     store.clock.now_ms += 7000
     store.begin_saving()
@@ -130,7 +130,7 @@ def test_compression_round_changes_only_memory_usage(core_module: Any, tag: byte
 
 def test_reads_store_hot_keys_decompressed_but_rarely_cold_keys(core_module: Any) -> None:
     store = new_store(core_module)
-    store.codec.decompress_below_bytes = _UNLIMITED_BYTES
+    store.codec.decompress_below_used_bytes = _UNLIMITED_BYTES
     values = fill_with_samples(store, 800)
     assert all(store.get(key) == value for key, value in values.items())
     assert 20 < store.codec.thaws < 80
@@ -143,7 +143,7 @@ def test_reads_store_hot_keys_decompressed_but_rarely_cold_keys(core_module: Any
 
 def test_frequently_overwritten_key_is_stored_uncompressed(core_module: Any) -> None:
     store = new_store(core_module)
-    store.codec.decompress_below_bytes = _UNLIMITED_BYTES
+    store.codec.decompress_below_used_bytes = _UNLIMITED_BYTES
     for number in range(1000):
         store.set(b"k", sample_text(number))
     assert store.codec.compressions < 200
@@ -157,7 +157,9 @@ def test_hot_key_stays_compressed_without_free_memory_or_with_no_touch(
     store = new_store(core_module)
     store.set(b"k", sample_text(1))
     store.is_no_touch = reason == "no-touch"
-    store.codec.decompress_below_bytes = _UNLIMITED_BYTES if store.is_no_touch else store.used_bytes
+    store.codec.decompress_below_used_bytes = (
+        _UNLIMITED_BYTES if store.is_no_touch else store.used_bytes
+    )
     for _ in range(300):
         store.get(b"k")
     assert store.saved_bytes(b"k") > 0
@@ -328,7 +330,7 @@ def test_modified_hash_stays_compressed_only_while_memory_is_tight() -> None:
     store_compressed(node, database, "hash")
     assert node.call("HDEL", "k", _SAMPLE_STRINGS[0]) == 1
     assert database.saved_bytes(b"k") > 0
-    database.codec.decompress_below_bytes = _UNLIMITED_BYTES
+    database.codec.decompress_below_used_bytes = _UNLIMITED_BYTES
     assert node.call("HDEL", "k", _SAMPLE_STRINGS[2]) == 1
     assert database.saved_bytes(b"k") == 0
 
@@ -367,7 +369,7 @@ def test_sort_by_limits_memory_used_for_decompressed_weights() -> None:
 def test_nodes_share_no_buffers_while_zstd_releases_the_gil(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(dictionaries, "library_path", lambda: "")
+    monkeypatch.setattr(dictionaries, "zstd_library_path", lambda: "")
     (node, database), other = compressing_node(), node_without_effect_recording()
     force_compression(database.codec)
 

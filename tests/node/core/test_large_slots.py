@@ -117,7 +117,7 @@ def test_snapshot_of_growing_slot_saves_each_original_key_once(seed: int) -> Non
     saved: list[bytes] = []
     position, added = 0, _KEY_COUNT
     while True:
-        _, _, items, position = store.save_keys(_SLOT, position, None, 100_000, True)
+        _, _, items, position = store.read_snapshot_batch(_SLOT, position, None, 100_000, True)
         saved += [key for key, _, _ in items]
         if not position:
             break
@@ -184,7 +184,7 @@ def test_snapshot_is_point_in_time_while_slot_tables_split_and_merge(seed: int) 
     store.begin_saving()
     position, added = 0, _KEY_COUNT
     while True:
-        _, _, items, position = store.save_keys(_SLOT, position, None, 10_000, True)
+        _, _, items, position = store.read_snapshot_batch(_SLOT, position, None, 10_000, True)
         for key, value, _ in items:
             store.mark_saved(key)
             saved.append((key, value))

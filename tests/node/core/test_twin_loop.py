@@ -300,14 +300,14 @@ def test_acl_is_enforced_without_python_check_for_allowed_commands() -> None:
     client = node.connect()
     assert client.call("AUTH", "app", "") == "OK"
     checked = []
-    authorize = node.machine.gate.authorize
+    authorize = node.machine.gate.acl_check
     assert authorize is not None
 
     def record(session: Session, command: Command, args: list[bytes]) -> None:
         checked.append(args[0])
         authorize(session, command, args)
 
-    node.machine.gate.authorize = record
+    node.machine.gate.acl_check = record
     assert [client.call("SET", "a", 1), client.call("GET", "a")] == ["OK", b"1"]
     assert not checked
     assert str(client.call("DEL", "a")).startswith("NOPERM")

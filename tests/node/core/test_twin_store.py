@@ -124,7 +124,7 @@ def test_compiled_store_matches_pure_store_on_random_calls(
     stores = []
     for kind, core in ((PureCoreStore, plain), (CompiledStore, compiled)):
         effects = core.EffectsBase()
-        effects.wants_events = effects.wants_misses = bool(number % 2)
+        effects.wants_events = effects.wants_miss_and_new_events = bool(number % 2)
         stores.append(kind(core.ClockBase(1000), effects, core.MemoryBudget(), number))
     # Only one store compresses, so that the other provides the expected results.
     compressing = stores[number // 2 % 2]
@@ -151,15 +151,15 @@ def test_compiled_store_matches_pure_store_on_random_calls(
                 store.clock.is_replaying = store.clock.now_ms % 7 == 0
         assert stores[0].volatile_key_count == stores[1].volatile_key_count, (name, arguments)
     assert sorted_entries(stores[0]) == sorted_entries(stores[1])
-    uncounted = [sorted(map(repr, store.uncounted_collections(1000))) for store in stores]
+    uncounted = [sorted(map(repr, store.collections_not_in_used_bytes(1000))) for store in stores]
     if compressing.codec is not None:
         # An edited string is counted once it has been compressed.
         uncounted = [[text for text in each if "bytearray" not in text] for each in uncounted]
     assert uncounted[0] == uncounted[1]
-    assert all(store.uncounted_collections(0) == [] for store in stores)
+    assert all(store.collections_not_in_used_bytes(0) == [] for store in stores)
     assert [store.hits for store in stores] == [stores[0].hits] * 2
     for store in stores:
-        store.take_slots()
+        store.remove_keys_of_slots()
         assert (store.used_bytes, store.budget.used_bytes) == (0, 0)
     if compressing.codec is not None:
         assert compressing.codec.compressions

@@ -120,7 +120,9 @@ def _pending_entries(group: Any, consumer: Any) -> list[Any]:
     group.seek_pending(0, LARGEST_ID, consumer)
     while group.next_pending():
         owner = group.current_entry_owner.name
-        found.append((group.current_pending_id, owner, group.delivered_at_ms, group.delivery_count))
+        found.append(
+            (group.current_pending_id, owner, group.current_delivered_at_ms, group.delivery_count)
+        )
     return found
 
 

@@ -99,7 +99,7 @@ def test_vectors_reject_wrong_sizes_and_tolerate_invalid_row_indexes(core: Any) 
 
 
 @pytest.mark.parametrize("size", [8, 64, 72, 200, 4096])
-def test_compare_rows_computes_dot_products_and_hamming_distances(
+def test_dot_products_with_rows_computes_products_and_hamming_distances(
     core: Any, size: int, seed: int
 ) -> None:
     random = Random(seed)

@@ -34,7 +34,7 @@ def large_hash(count: int = LAZYFREE_MIN_ELEMENTS) -> HashValue:
 
 def free_all(garbage: LazyFree) -> int:
     for ticks in range(100_000):
-        if not garbage.is_busy:
+        if not garbage.has_pending_objects:
             return ticks
         garbage.step(lambda: True)
     raise AssertionError("there is no end to it")
@@ -117,7 +117,7 @@ def test_del_unlink_and_rename_lazily_free_only_large_values(words: tuple[str, .
         node.session.db.set(b"k", ListValue([b"x" * 500] * count))
         node.call(*words)
         garbage = node.machine.parts[NodeContext].lazy_free
-        assert garbage.is_busy is is_handed_over
+        assert garbage.has_pending_objects is is_handed_over
         assert garbage.pending_element_count == (count if is_handed_over else 0)
 
 
@@ -151,7 +151,7 @@ def test_flushdb_and_flushall_free_all_keys_lazily(name: str) -> None:
     garbage = node.machine.parts[NodeContext].lazy_free
     assert garbage.pending_element_count == 100
     node.call("SET", "new", "v")
-    while garbage.is_busy:
+    while garbage.has_pending_objects:
         node.tick()
     assert node.call("KEYS", "*") == [b"new"]
     assert garbage.pending_element_count == 0

@@ -26,7 +26,7 @@ CREATE_COMMANDS = (
 
 def pack_all(node: MemoryNode) -> None:
     """Pack every collection that is currently unpacked."""
-    packer = node.machine.keyspace.packer
+    packer = node.machine.keyspace.collection_packer
     packer.set_unpacked_max(0)
     packer.step(lambda: False)
     packer.set_unpacked_max(None)
@@ -86,7 +86,7 @@ def test_small_json_documents_are_packed_into_allocator_pages() -> None:
     node.call("PEXPIRE", "small", 1000)
     used_bytes, usage = budget.used_bytes, node.call("MEMORY", "USAGE", "small")
     pack_all(node)
-    assert len(database.uncounted_collections(3)) == 1
+    assert len(database.collections_not_in_used_bytes(3)) == 1
     assert budget.used_bytes != used_bytes
     assert (node.call("MEMORY", "USAGE", "small"), node.call("PTTL", "small")) == (usage, 1000)
     node.call("DEL", "small", "longest", "large")

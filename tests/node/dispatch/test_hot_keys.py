@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from clustrio.node.core import HOT_KEY_SAMPLE_BYTES
+from clustrio.node.core import HOT_KEY_SAMPLE_BYTES_MAX
 from clustrio.node.dispatch.hot_keys import HotKeys
 
 from ...support.memory_node import MemoryNode
@@ -14,7 +14,7 @@ FIND_COMMAND = MemoryNode().machine.gate.find_command
 
 
 def sampled_request_prefix(*args: str) -> bytes:
-    return encode_command([arg.encode() for arg in args])[:HOT_KEY_SAMPLE_BYTES]
+    return encode_command([arg.encode() for arg in args])[:HOT_KEY_SAMPLE_BYTES_MAX]
 
 
 def test_hot_key_is_detected_among_many_cold_keys() -> None:

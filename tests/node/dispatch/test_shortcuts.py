@@ -73,7 +73,7 @@ class ObstacleScenario:
             self.session.authenticated = False
             self.session.reevaluate_gating()
         elif self.obstacle == "snapshot":
-            machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
+            machine.snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
         return None
 
 
@@ -136,7 +136,7 @@ def _send_http_request(scenario: ObstacleScenario, request: bytes) -> bytes:
     def exchange(start: bytes) -> bytes:
         theirs.sendall(start + b" HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n")
         plane.run_one_pass(plane.poller.poll(60))
-        return b"" if scenario.session.wait else theirs.recv(10_000)
+        return b"" if scenario.session.current_wait else theirs.recv(10_000)
 
     with closing(theirs):
         try:

@@ -91,7 +91,7 @@ def connect_as_restricted_user(node: InMemoryShard) -> MemoryClient:
 @contextmanager
 def assert_no_forbidden_reads() -> Iterator[None]:
     """Fail if a forbidden index or series is read."""
-    complete, read = Index.finish_indexing, list[bytes]()
+    complete, read = Index.finish_initial_scan, list[bytes]()
 
     def note_index(index: Index) -> Any:
         read.extend(index.prefixes)
@@ -102,7 +102,7 @@ def assert_no_forbidden_reads() -> Iterator[None]:
         return getattr(reading, name)(key, *rest, **more)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Index, "finish_indexing", note_index)
+        patch.setattr(Index, "finish_initial_scan", note_index)
         for name in ("query_samples", "latest_sample"):
             patch.setattr(multi_series, name, partial(note_series, name))
         yield

@@ -262,7 +262,7 @@ def test_time_limit_lets_called_command_finish_but_rejects_later_calls() -> None
     def set_slowly(session: Session, args: list[bytes]) -> bytes:
         session.db.set(args[1], args[2])
         if args[2] == b"3":
-            guard._overdue_command_number = THREAD_STATE.running_command.command_number
+            guard._overdue_command_number = THREAD_STATE.running_command.command_serial
             guard._on_signal(sys._getframe())
         session.db.record_change(args[1], "$", b"set")
         return b"+OK\r\n"
@@ -339,7 +339,10 @@ def test_extension_watchdog_holds_no_reference_to_deleted_value(
         pile.numbers.append(1)
         running = THREAD_STATE.running_command
         wait_for(
-            lambda: running.watchdog and running.watchdog.slow_function_line(running.command_number)
+            lambda: (
+                running.watchdog
+                and running.watchdog.slow_function_line_number(running.command_serial)
+            )
         )
         return 1
 

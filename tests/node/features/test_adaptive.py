@@ -66,7 +66,7 @@ def miss_ratio_curve(node: MemoryNode) -> MissRatioCurve:
 def test_adaptive_eviction_miss_ratio_is_near_or_below_lru(name: str) -> None:
     trace: Trace = trace_of(name)
     lru, own = (
-        measure_miss_ratio(cache_node(f"allkeys-{policy}"), trace.requests)
+        measure_miss_ratio(cache_node(f"allkeys-{policy}"), trace.requested_keys)
         for policy in ("lru", "adaptive")
     )
     assert miss_ratio_lower_bounds(trace, [LIMIT_BYTES])[0] <= own
@@ -76,7 +76,7 @@ def test_adaptive_eviction_miss_ratio_is_near_or_below_lru(name: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("event", ["restart", "failover", "slot move"])
 def test_adaptive_eviction_matches_lru_after_restart_failover_or_migration(event: str) -> None:
-    requests = trace_of("zipf").requests
+    requests = trace_of("zipf").requested_keys
 
     def misses_after(policy: str) -> float:
         old, new = cache_node(policy), cache_node(policy)
@@ -155,10 +155,10 @@ def test_ghost_entries_start_at_first_eviction_and_count_toward_maxmemory() -> N
     write_filler_keys(node, 200)
     policy = node.machine.keyspace.adaptive_policy
     assert policy is not None
-    assert policy.ghost_bytes == 0
+    assert policy.ghost_table_bytes == 0
     node.call("SELECT", 1)
     write_filler_keys(node, 1000)
-    assert 0 < policy.ghost_bytes <= 0.03 * 300_000
+    assert 0 < policy.ghost_table_bytes <= 0.03 * 300_000
     assert abs(int(info(node, "memory")["used_memory"]) - 300_000) < 1000
     node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     assert node.machine.keyspace.adaptive_policy is None
@@ -171,7 +171,7 @@ def test_compiled_adaptive_policy_matches_python_implementation() -> None:
         policy.resize_ghost_table(4096)
         sample.fit_sampling_rate(100_000, 100, 400_000)
         results: list[object] = []
-        for key in trace_of("zipf").requests[:8000]:
+        for key in trace_of("zipf").requested_keys[:8000]:
             identity = (key + 1) * 0x9E3779B97F4A7C15 % (1 << 63)
             sample.on_read(identity, key % 3 == 0)
             sample.on_use(identity, key % 200)
@@ -199,7 +199,7 @@ def test_miss_ratio_curve_predicts_misses_at_other_cache_sizes(name: str) -> Non
     curves = {}
     for multiple in (0.5, 1, 2):
         node = cache_node("allkeys-lru", int(multiple * LIMIT_BYTES / 2))
-        measure_miss_ratio(node, trace_of(name).requests)
+        measure_miss_ratio(node, trace_of(name).requested_keys)
         curves[multiple] = miss_ratio_curve(node)
     predicted = dict(curves[1].points)
     assert predicted == pytest.approx(

@@ -258,11 +258,11 @@ class FilledNode(CompressionNode):
         self.machine.process_input(self.session, data)
         self.peak_bytes = max(self.peak_bytes, self.used_bytes)
         for _ in range(100_000):
-            if self.session.wait is None:
+            if self.session.current_wait is None:
                 return
             self.finish_jobs()
             self.machine.chores.run_next()
-            for session in self.machine.clients.pop_ready_sessions():
+            for session in self.machine.clients.pop_sessions_to_process():
                 self.machine.run_backlog(session)
         raise AssertionError("the requests wait forever")
 

@@ -106,7 +106,7 @@ class CompressionNode(MemoryNode):
 
     def resume(self) -> list[DecodedReply]:
         """Return the replies of the clients that no longer wait."""
-        awake = self.machine.clients.pop_ready_sessions()
+        awake = self.machine.clients.pop_sessions_to_process()
         return [reply for each in awake for reply in decode_replies(self.machine.run_backlog(each))]
 
     def call_and_wait(self, request: Request) -> DecodedReply:
@@ -329,7 +329,7 @@ def test_storing_hot_values_uncompressed_never_causes_rejected_writes() -> None:
     for _ in range(4):
         node.call("MGET", *range(most * 7 // 8))
         node.send(*(("STRLEN", number) for number in range(most * 7 // 8)))
-    assert node.codec.thaws
+    assert node.codec.hot_decompressions
     node.send_fast(set_requests(range(most * 7 // 8, most * 99 // 100)))
 
 
@@ -352,7 +352,7 @@ def test_hot_keys_are_not_decompressed_on_every_read(make: Callable[[], Compress
     for _ in range(100):
         node.send_undecoded(*reads)
         node.finish_background_work()
-    assert node.codec.expansions <= 500
+    assert node.codec.decompressions <= 500
 
 
 # --- data that fits -------------------------------------------------------------------------------

@@ -47,7 +47,7 @@ def test_client_output_buffers_cause_eviction_but_replica_buffers_do_not(
     node.call("SET", "k", "v")
     slow = node.connect()
     slow.session.kind = kind
-    slow.session.output_bytes = 200_000
+    slow.session.buffered_output_bytes = 200_000
     node.advance(100)
     node.tick()
     assert node.call("DBSIZE") == left
@@ -56,7 +56,7 @@ def test_client_output_buffers_cause_eviction_but_replica_buffers_do_not(
 def test_disconnected_client_buffers_stop_counting_toward_maxmemory() -> None:
     node = MemoryNode(maxmemory=100_000)
     slow = node.connect()
-    slow.session.output_bytes = 200_000
+    slow.session.buffered_output_bytes = 200_000
     node.advance(100)
     node.tick()
     assert node.call("SET", "k", "v") == OOM
@@ -242,7 +242,7 @@ def test_pipelined_and_single_requests_behave_identically_at_maxmemory(
     nodes = [MemoryNode(maxmemory=250_000, maxmemory_policy=policy) for _ in range(2)]
     for node in nodes:
         node.set_effect_recording(is_observed)
-        node.machine.gate.set_required_for_all("test", False)
+        node.machine.gate.require_gate_for_all_clients("test", False)
     single, piped = nodes
     alone = [single.call(*request) for request in requests]
     together = []
@@ -252,8 +252,8 @@ def test_pipelined_and_single_requests_behave_identically_at_maxmemory(
     for node in nodes:
         database = node.machine.keyspace.database(0)
         measured = database.used_bytes
-        node.machine.keyspace.set_memory_measuring(False)
-        node.machine.keyspace.set_memory_measuring(True)
+        node.machine.keyspace.set_collection_accounting(False)
+        node.machine.keyspace.set_collection_accounting(True)
         assert database.used_bytes == measured
         assert 220_000 < measured < 250_200
         volatile = [key for key, _, expire_at_ms in database.items() if expire_at_ms is not None]

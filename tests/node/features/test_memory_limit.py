@@ -24,7 +24,7 @@ def test_memory_limit_subtracts_overhead_and_allows_overdraft() -> None:
     limit = MemoryLimit(budget)
     limit.set_maxmemory(1000)
     limit.set_overhead(MemoryOverhead(1, 2, 4, 8))
-    limit.set_unaccounted(100)
+    limit.set_unaccounted_bytes(100)
     assert (budget.is_limited, budget.limit_bytes) == (True, 885)
     budget.used_bytes = 2000
     limit.allow_overdraft()
@@ -57,7 +57,7 @@ def _used_bytes(node: MemoryNode) -> int:
 def test_client_buffers_count_toward_maxmemory_after_clock_goes_back() -> None:
     node = MemoryNode(maxmemory="1mb")
     node.advance(-3_600_000)
-    node.connect().session.output_bytes = 2 * MB
+    node.connect().session.buffered_output_bytes = 2 * MB
     node.tick()
     assert node.call("SET", "key", "value").startswith("OOM")
 
@@ -107,7 +107,7 @@ def test_field_ttl_index_is_swept_faster_only_while_hashes_are_deleted(
         index.schedule(b"%d" % number, number)
         if deletes:
             alive.discard(b"%d" % (number - 500))
-        while index.entries_to_sweep >= 16:
+        while index.sweep_backlog >= 16:
             index.sweep_obsolete(16, alive.__contains__)
             visits += 16
     assert visits <= most_visits
@@ -149,7 +149,7 @@ def test_flushall_restarts_aof_rewrite_that_pins_much_of_maxmemory(
     writes = [("SET", number, bytes(10_000)) for number in range(count)]
     node.send(*writes)
     persistence.record_background_save_start(BackgroundSaveKind.REWRITE)
-    snapshot = node.machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
+    snapshot = node.machine.snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple)
     persistence.track_snapshot_progress(snapshot)
     node.files.stop_saving = snapshot.abort
     assert node.send(("FLUSHALL",), *writes) == ["OK"] * (count + 1)

@@ -208,33 +208,36 @@ def test_removing_maxmemory_immediately_ends_oom_rejections() -> None:
 
 def test_heap_trim_is_requested_when_unaccounted_memory_grows() -> None:
     resident = MemoryNode().machine.parts[ResidentMemory]
-    assert not resident.should_trim(3 * MB, 0)
-    assert resident.should_trim(50 * MB, 0)
-    resident.record_trim(40 * MB)
-    assert not any(resident.should_trim(size_mb * MB, 0) for size_mb in (43, 20))
-    assert resident.should_trim(30 * MB, 0)
+    assert not resident.should_trim_heap(3 * MB, 0)
+    assert resident.should_trim_heap(50 * MB, 0)
+    resident.record_heap_trim(40 * MB)
+    assert not any(resident.should_trim_heap(size_mb * MB, 0) for size_mb in (43, 20))
+    assert resident.should_trim_heap(30 * MB, 0)
 
 
 def test_heap_trim_for_small_gain_requires_rss_above_maxmemory() -> None:
     resident = MemoryNode(maxmemory="100mb").machine.parts[ResidentMemory]
-    assert resident.should_trim(200 * MB, 0)
-    resident.record_trim(90 * MB)
-    assert not resident.should_trim(103 * MB, 0)
-    assert resident.should_trim(105 * MB, 0)
+    assert resident.should_trim_heap(200 * MB, 0)
+    resident.record_heap_trim(90 * MB)
+    assert not resident.should_trim_heap(103 * MB, 0)
+    assert resident.should_trim_heap(105 * MB, 0)
 
 
 def test_heap_trim_is_repeated_if_it_ran_before_memory_was_freed() -> None:
     node = MemoryNode(maxmemory="100mb")
     resident = node.machine.parts[ResidentMemory]
     node.send(*(("SET", number, "") for number in range(1000)), ("FLUSHALL", "ASYNC"))
-    assert resident.should_trim(110 * MB, 0)
-    resident.record_trim(110 * MB)
-    assert not resident.should_trim(110 * MB, 100)
+    assert resident.should_trim_heap(110 * MB, 0)
+    resident.record_heap_trim(110 * MB)
+    assert not resident.should_trim_heap(110 * MB, 100)
     node.tick()
-    assert resident.should_trim(110 * MB, 200)
-    resident.record_trim(110 * MB)
+    assert resident.should_trim_heap(110 * MB, 200)
+    resident.record_heap_trim(110 * MB)
     # Freeing a buffer isn't reported, so the trim is also repeated periodically.
-    assert [resident.should_trim(110 * MB, now_ms) for now_ms in (9000, 11_000)] == [False, True]
+    assert [resident.should_trim_heap(110 * MB, now_ms) for now_ms in (9000, 11_000)] == [
+        False,
+        True,
+    ]
 
 
 class _FloodedNode:
@@ -252,10 +255,12 @@ class _FloodedNode:
         return self.node.machine.keyspace.budget.used_bytes + hidden_mb * MB
 
     def should_trim(self, hidden_mb: int) -> bool:
-        return self._resident.should_trim(self._resident_bytes(hidden_mb), self.node.clock.now_ms)
+        return self._resident.should_trim_heap(
+            self._resident_bytes(hidden_mb), self.node.clock.now_ms
+        )
 
     def record_trimmed(self, hidden_mb: int) -> None:
-        self._resident.record_trim(self._resident_bytes(hidden_mb))
+        self._resident.record_heap_trim(self._resident_bytes(hidden_mb))
 
 
 def test_memory_freed_by_unauthenticated_peers_evicts_nothing_before_trim() -> None:
@@ -268,7 +273,7 @@ def test_memory_freed_by_unauthenticated_peers_evicts_nothing_before_trim() -> N
 @pytest.mark.parametrize(
     ("after_trim_mb", "later_mb", "data_mb"), [(20, 20, 35), (28, 28, 28), (0, 12, 28)]
 )
-def test_only_fragmentation_from_connection_flood_is_exempt_after_trim(
+def test_data_limit_ignores_only_login_flood_fragmentation_after_heap_trim(
     after_trim_mb: int, later_mb: int, data_mb: int
 ) -> None:
     flooded = _FloodedNode()

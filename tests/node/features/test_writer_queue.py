@@ -59,7 +59,7 @@ class SlowEvictionNode(MemoryNode):
         return self.proceed()
 
     def proceed(self) -> dict[int, list[DecodedReply]]:
-        awake = self.machine.clients.pop_ready_sessions()
+        awake = self.machine.clients.pop_sessions_to_process()
         return {each.id: decode_replies(self.machine.run_backlog(each)) for each in awake}
 
 
@@ -142,8 +142,8 @@ def test_input_buffer_of_queued_writer_stays_bounded() -> None:
                 with suppress(BlockingIOError):
                     rest = rest[client.socket.send(rest) :]
                 run_pass(plane)
-            assert client.session.stream.pending_bytes < 2 * MB
-            waited += client.session.wait is not None
+            assert client.session.request_stream.pending_bytes < 2 * MB
+            waited += client.session.current_wait is not None
             node.machine.chores["writers"].step(bool)
             plane.flush_woken_clients()
             received += client.read_available()
@@ -218,10 +218,10 @@ def test_writer_queue_bounds_pending_bytes_across_many_connections() -> None:
         clients[-1].send(("SET", f"large:{number}", bytes(100_000)))
         if number % 100 == 0:
             node.run_queue_step()
-    waiting_count = sum(each.session.wait is not None for each in clients)
+    waiting_count = sum(each.session.current_wait is not None for each in clients)
     assert 0 < waiting_count * 100_000 < 5 * MB
     assert node.machine.keyspace.budget.used_bytes < 33 * MB
-    while any(each.session.wait is not None for each in clients):
+    while any(each.session.current_wait is not None for each in clients):
         node.machine.chores["eviction"].step(bool)
         node.run_queue_step()
     assert info(node, "commandstats")["cmdstat_set"].endswith("rejected_calls=0,failed_calls=0")

@@ -22,7 +22,7 @@ def test_aof_manifest_round_trips_redis_format() -> None:
     assert manifest.base == ManifestEntry("appendonly.aof.2.base.rdb", 2, "b")
     assert [each.sequence for each in manifest.incremental_files] == [2, 3]
     assert [each.name for each in manifest.history_files] == ["appendonly.aof.1.incr.aof"]
-    assert (manifest.base_sequence, manifest.increment_sequence) == (2, 3)
+    assert (manifest.base_sequence, manifest.incremental_file_sequence) == (2, 3)
     assert manifest.encode() == REDIS_MANIFEST
 
 

@@ -25,7 +25,7 @@ _CHUNKED = _PUT + b"Transfer-Encoding: chunked\r\n\r\n"
 def _connection_with_input(data: bytes, *, piecewise: bool = False) -> HttpRequestStream:
     conversation = HttpRequestStream(_BODY_BYTES_MAX)
     for chunk in [data[at : at + 1] for at in range(len(data))] if piecewise else [data]:
-        conversation.receive(chunk)
+        conversation.buffer_input(chunk)
     return conversation
 
 
@@ -72,7 +72,7 @@ def test_identical_http_header_blocks_are_parsed_once() -> None:
     ]
     conversation, requests = HttpRequestStream(_BODY_BYTES_MAX), []
     for data in repeated:
-        conversation.receive(data)
+        conversation.buffer_input(data)
         while (request := conversation.next_request()) is not None:
             requests.append(request)
     headers = {"host": "h", "accept": "a"}
@@ -86,9 +86,9 @@ def test_http_body_that_matches_cached_request_is_read_as_body() -> None:
     plain = _GET + b"\r\n"
     conversation = _connection_with_input(plain)
     _next_request(conversation)
-    conversation.receive(_PUT + b"Content-Length: %d\r\n\r\n" % len(plain))
+    conversation.buffer_input(_PUT + b"Content-Length: %d\r\n\r\n" % len(plain))
     assert conversation.next_request() is None
-    conversation.receive(plain)
+    conversation.buffer_input(plain)
     request = _next_request(conversation)
     assert (request.method, request.body) == ("PUT", plain)
     assert conversation.next_request() is None
@@ -97,7 +97,7 @@ def test_http_body_that_matches_cached_request_is_read_as_body() -> None:
 def test_http_request_line_after_blank_line_is_not_cached_as_header() -> None:
     conversation = _connection_with_input(b"\r\n" + _GET + b"\r\n")
     _next_request(conversation)
-    conversation.receive(_GET.partition(b"\r\n")[0] + b"\r\n" + _GET + b"\r\n")
+    conversation.buffer_input(_GET.partition(b"\r\n")[0] + b"\r\n" + _GET + b"\r\n")
     with pytest.raises(HttpError):
         conversation.next_request()
 
@@ -123,7 +123,7 @@ def test_expect_100_continue_gets_one_interim_response() -> None:
     assert conversation.next_request() is None
     assert conversation.interim_response() == b"HTTP/1.1 100 Continue\r\n\r\n"
     assert conversation.interim_response() == b""
-    conversation.receive(b"a")
+    conversation.buffer_input(b"a")
     assert _next_request(conversation).body == b"a"
 
 
@@ -204,9 +204,9 @@ def test_malformed_or_ambiguous_http_requests_are_rejected(data: bytes, piecewis
 def test_overlong_http_line_is_rejected_with_431(start: bytes) -> None:
     conversation = _connection_with_input(start)
     for _ in range(REQUEST_HEAD_BYTES_MAX // 1000):
-        conversation.receive(b"a" * 1000)
+        conversation.buffer_input(b"a" * 1000)
     assert conversation.next_request() is None
-    conversation.receive(b"a" * 1000)
+    conversation.buffer_input(b"a" * 1000)
     with pytest.raises(HttpError) as caught:
         conversation.next_request()
     assert caught.value.status == 431

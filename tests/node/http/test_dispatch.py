@@ -224,7 +224,7 @@ def test_http_batch_follows_moved_and_ask_redirects() -> None:
                 else -1
             )
         dispatch.on_batch_replies(message, replies)
-    assert seen == {TargetNode(), TargetNode(_OTHER), TargetNode(_OTHER, is_asking=True)}
+    assert seen == {TargetNode(), TargetNode(_OTHER), TargetNode(_OTHER, needs_asking=True)}
     items = json.loads(dispatch.response().body)["items"]
     for key, item in zip(keys, items, strict=True):
         assert item["value"] == ("there" if key_slot(key) < SLOT_COUNT // 2 else "here")

@@ -163,7 +163,7 @@ def test_invalid_http_requests_are_rejected_with_status_and_hint(
     ],
 )
 def test_only_loopback_host_header_counts_as_local_caller(host: str, is_local: bool) -> None:
-    assert parse_client_headers_untrusted({"host": host}).has_local_host_header == is_local
+    assert parse_client_headers_untrusted({"host": host}).is_host_localhost_or_ip == is_local
 
 
 def test_cross_origin_http_requests_are_rejected() -> None:

@@ -54,7 +54,7 @@ class DurablePair(MigrationPair):
         self.job = self.a.requested_jobs[-1]
         self.job.target_shard_id = self.b.cluster.durable_shard.shard_id
         assert self.establish(self.job.name, 0, 99) == self.job.target_shard_id.encode()
-        self.export = self.a.migration.open_export(self.job)
+        self.export = self.a.migration.start_reading_slots(self.job)
         self.send_all_chunks()
 
     def give_slots(self) -> None:
@@ -112,7 +112,7 @@ def test_durable_handover_commits_on_source_before_target_serves_slots(pair: Dur
     assert (stored_items(pair.a), stored_items(pair.b)) == ({}, keys)
     assert pair.job.state is pair.b.last_job(MigrationDirection.IMPORT).state is JobState.SUCCESS
     # A successor must not find keys that this primary has deleted.
-    assert not pair.a.cluster.trimmer.pending_key_count
+    assert not pair.a.cluster.slot_trimmer.pending_key_count
 
 
 def test_requests_are_held_during_durable_handover_then_redirected(pair: DurablePair) -> None:
@@ -154,7 +154,7 @@ def test_durable_handover_rolls_back_if_target_lost_copied_keys(
     assert pair.get_from_both_nodes() == [b"3", "MOVED"]
     assert (len(stored_items(pair.a)), stored_items(pair.b)) == (10, {})
     assert pair.job.state is JobState.FAILED
-    assert not pair.b.cluster.trimmer.pending_key_count
+    assert not pair.b.cluster.slot_trimmer.pending_key_count
 
 
 def test_new_primary_keeps_keys_of_handover_that_target_may_decline(

@@ -111,10 +111,10 @@ def test_migration_source_propagates_unlink_for_migrated_keys() -> None:
 def test_migrated_keys_are_deleted_before_their_slots_are_imported_back() -> None:
     pair = pair_with_keys_sent()
     pair.hand_over()
-    assert pair.a.cluster.trimmer.pending_key_count == 10
+    assert pair.a.cluster.slot_trimmer.pending_key_count == 10
     pair.a.take_batches()
     back = pair.a.connect()
     args = ("ESTABLISH", "SOURCE", pair.b.id, "NAME", "0" * 40, "SLOTSRANGE", 0, 99)
     assert back.call("CLUSTER", "SYNCSLOTS", *args) == "OK"
-    assert pair.a.cluster.trimmer.pending_key_count == 0
+    assert pair.a.cluster.slot_trimmer.pending_key_count == 0
     assert pair.a.take_propagated()

@@ -235,7 +235,7 @@ def test_steps_of_canceled_slot_migration_raise_error() -> None:
     migration = pair.a.migration
     for step in (
         lambda: migration.set_active_job_state(pair.job, JobState.SNAPSHOTTING),
-        lambda: migration.open_export(pair.job),
+        lambda: migration.start_reading_slots(pair.job),
         lambda: migration.pause_slot_requests(pair.job),
         lambda: migration.grant_handover(pair.job, 5000),
     ):
@@ -436,7 +436,7 @@ def test_slot_import_fails_when_target_aof_buffer_is_full() -> None:
     assert not pair.b.last_job(MigrationDirection.IMPORT).has_ended
     pair.b.files.aof_buffer_bytes = lambda: AOF_BUFFER_MAX_BYTES + 1
     pair.b.tick()
-    assert "cannot write its AOF" in pair.b.last_job(MigrationDirection.IMPORT).message
+    assert "cannot write its AOF" in pair.b.last_job(MigrationDirection.IMPORT).error_message
 
 
 def migration_stats(pair: MigrationPair, *, of_target: bool = False) -> dict[str, int]:

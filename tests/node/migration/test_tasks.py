@@ -32,7 +32,7 @@ def send_keys(pair: MigrationPair) -> None:
     assert request_export(pair, pair.b.requested_jobs[-1]) == "OK"
     pair.job = pair.a.requested_jobs[-1]
     assert establish_import(pair, pair.job) == "OK"
-    pair.export = pair.a.migration.open_export(pair.job)
+    pair.export = pair.a.migration.start_reading_slots(pair.job)
     pair.send_all_chunks()
 
 
@@ -81,9 +81,9 @@ def test_migration_cancel_on_source_is_ignored_after_handover_is_granted(
 def test_migration_retry_keeps_task_id_but_gets_new_job_name(pair: MigrationPair) -> None:
     send_keys(pair)
     first = pair.b.requested_jobs[-1]
-    pair.a.migration.fail(pair.job, "Lost")
+    pair.a.migration.fail_job(pair.job, "Lost")
     assert request_export(pair, first) == Failure("ERR Lost")
-    pair.b.migration.fail(first, "Lost")
+    pair.b.migration.fail_job(first, "Lost")
     assert b"migration_active_tasks:1" in pair.b.call("CLUSTER", "INFO")
     advance_one_second(pair.b)
     assert pair.b.requested_jobs[-1].name != first.name
@@ -98,7 +98,7 @@ def test_migration_retry_keeps_task_id_but_gets_new_job_name(pair: MigrationPair
 
 
 def test_failed_migration_task_is_canceled_when_slots_change_owner(pair: MigrationPair) -> None:
-    pair.b.migration.fail(pair.b.requested_jobs[-1], "Lost")
+    pair.b.migration.fail_job(pair.b.requested_jobs[-1], "Lost")
     pair.b.add_peer(ClusteredNode(2), range(100))
     advance_one_second(pair.b)
     assert latest_task_status(pair.b)[b"last_error"].startswith(

@@ -17,7 +17,7 @@ class FakeTransport:
     """A transport that records transfers instead of sending them."""
 
     def __init__(self, transfers: list[KeyTransfer]) -> None:
-        self.begin: Callable[[KeyTransfer], None] = transfers.append
+        self.start_transfer: Callable[[KeyTransfer], None] = transfers.append
         self.run_blocking: Callable[[KeyTransfer], None] = transfers.append
 
     def count_connections(self) -> int:
@@ -43,7 +43,7 @@ class MigrateSourceNode(MemoryNode):
 
     def finish(self, transfer: KeyTransfer, *arrived: bytes, failure: str | None = None) -> None:
         transfer.confirmed_keys += arrived
-        transfer.failure = failure
+        transfer.error_message = failure
         self.machine.parts[KeyTransfers].finish(transfer)
 
 
@@ -102,7 +102,7 @@ def test_commands_on_key_being_migrated_wait_for_transfer(request_: tuple[Comman
     assert is_blocked(other)
     node.finish(transfer)
     assert not is_blocked(other)
-    assert other.session.backlog == [
+    assert other.session.request_backlog == [
         [str(arg).encode() for arg in request_],
         [b"PING"],
     ]
@@ -141,10 +141,10 @@ def test_clients_wait_only_for_migrate_of_keys_they_use() -> None:
     for_b.send(("GET", "b"))
     for_all.send(("FLUSHDB",))
     node.finish(first, b"a")
-    waits = [client.session.wait is not None for client in (for_a, for_b, for_all)]
+    waits = [client.session.current_wait is not None for client in (for_a, for_b, for_all)]
     assert waits == [False, True, True]
     node.finish(second, b"b")
-    assert all(client.session.wait is None for client in (for_b, for_all))
+    assert all(client.session.current_wait is None for client in (for_b, for_all))
     assert node.machine.gate.postpone_check is None
 
 
@@ -158,10 +158,10 @@ def test_finishing_migrate_does_not_release_paused_writers() -> None:
     writer.send(("SET", "c", "1"))
     reader.send(("GET", "a"))
     node.finish(transfer, b"a")
-    assert reader.session.wait is None
-    assert writer.session.wait is not None
+    assert reader.session.current_wait is None
+    assert writer.session.current_wait is not None
     node.machine.parts[RequestHolds].resume("test")
-    assert writer.session.wait is None
+    assert writer.session.current_wait is None
 
 
 def test_migrate_completes_after_its_client_disconnects() -> None:
@@ -180,7 +180,7 @@ def test_client_that_disconnects_while_waiting_for_migrate_is_not_woken() -> Non
     other.send(("GET", "a"))
     node.machine.clients.disconnect(other.session)
     node.finish(transfer, b"a")
-    assert node.machine.clients.ready_sessions == [node.session]
+    assert node.machine.clients.sessions_to_process == [node.session]
 
 
 def test_node_demoted_during_migrate_keeps_its_keys() -> None:
@@ -215,10 +215,10 @@ def test_blocked_clients_are_served_only_after_migrate_finishes() -> None:
     node.call("SET", "d", 1)
     transfer = node.begin("d")
     node.connect().call("RPUSH", "list", 1)
-    assert other.session.wait is not None
+    assert other.session.current_wait is not None
     node.finish(transfer, b"d")
     node.tick()
-    assert other.session.wait is None
+    assert other.session.current_wait is None
 
 
 # --- the conversation
@@ -257,7 +257,7 @@ def test_migrate_auth_error_fails_every_key() -> None:
     for line in (b"-WRONGPASS no", b"+OK", b"+OK", b"+OK"):
         conversation.on_reply_line(line)
     transfer = conversation._transfer
-    assert transfer.failure == "ERR Target instance replied with error: WRONGPASS no"
+    assert transfer.error_message == "ERR Target instance replied with error: WRONGPASS no"
     assert transfer.confirmed_keys == []
     assert conversation.outstanding_replies == 0
 
@@ -268,7 +268,10 @@ def test_migrate_reports_first_error_and_records_transferred_keys() -> None:
     for line in (b"+OK", b"-BUSYKEY there", b"-OOM full"):
         conversation.on_reply_line(line)
     assert conversation._transfer.confirmed_keys == [b"a"]
-    assert conversation._transfer.failure == "ERR Target instance replied with error: BUSYKEY there"
+    assert (
+        conversation._transfer.error_message
+        == "ERR Target instance replied with error: BUSYKEY there"
+    )
 
 
 def test_migrate_sends_remaining_ttl_and_skips_expired_keys() -> None:

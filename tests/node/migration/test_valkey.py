@@ -124,7 +124,7 @@ def test_export_to_valkey_converts_chunks_to_commands_that_recreate_keys() -> No
     expected = stored_items(pair.a).keys()
     args = ("SLOTSRANGE", 0, 99, "NODE", pair.b.id)
     assert pair.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
-    export = pair.a.migration.open_export(pair.a.requested_jobs[-1], RdbDialect.VALKEY)
+    export = pair.a.migration.start_reading_slots(pair.a.requested_jobs[-1], RdbDialect.VALKEY)
     start_valkey_import(pair)
     while chunk := export.next_chunk():
         pair.link.send(*chunk_to_commands(chunk))
@@ -141,7 +141,7 @@ def test_export_to_silent_valkey_target_reclaims_slots_with_higher_epoch() -> No
     args = ("SLOTSRANGE", 0, 99, "NODE", pair.b.id)
     assert pair.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
     job = pair.a.requested_jobs[-1]
-    pair.a.migration.open_export(job, RdbDialect.VALKEY)
+    pair.a.migration.start_reading_slots(job, RdbDialect.VALKEY)
     assert pair.a.migration.pause_slot_requests(job)
     pair.a.migration.grant_handover(job, 5000)
     # If the target took the slots, it used the next epoch.
@@ -169,9 +169,9 @@ def test_slot_import_throttles_source_while_compression_is_behind(
     assert pair.link.send(request) == replies
     monkeypatch.setattr(Compression, "is_behind", True)
     assert pair.link.send(request) == []
-    waits = [pair.link.session.wait]
+    waits = [pair.link.session.current_wait]
     pair.b.advance(100)
     pair.b.tick()
-    waits.append(pair.link.session.wait)
+    waits.append(pair.link.session.current_wait)
     assert [each is not None for each in waits] == [True, False]
     assert import_state(pair) is JobState.RECEIVING

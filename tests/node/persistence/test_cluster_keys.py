@@ -51,10 +51,10 @@ def test_loaded_keys_of_foreign_slots_are_kept_unless_node_wrote_the_rdb(
     assert table.importing == ({key_slot(FOREIGN_SLOT_KEY): OTHER_ID} if is_kept else {})
     assert table.owner(key_slot(FOREIGN_SLOT_KEY)) == OTHER_ID
     # The cluster has been healthy for a long time.
-    cluster.routing_state.is_healthy = True
+    cluster.routing_state.is_cluster_state_ok = True
     machine.clock.monotonic_ms += 10_000
     cluster.drop_foreign_keys()
-    cluster.trimmer.propagate_pending({key_slot(FOREIGN_SLOT_KEY)})
+    cluster.slot_trimmer.propagate_pending({key_slot(FOREIGN_SLOT_KEY)})
     assert machine.keyspace.database(0).exists(FOREIGN_SLOT_KEY) == is_kept
     assert machine.keyspace.database(0).exists(OWN_SLOT_KEY)
     assert machine.keyspace.database(0).exists(UNASSIGNED_SLOT_KEY)

@@ -42,7 +42,7 @@ def node() -> MemoryNode:
 
 
 def start_snapshot(node: MemoryNode, *, compress: bool = True) -> Snapshot:
-    return node.machine.snapshots.begin(RdbLayout(RdbMetadata(), compress=compress), tuple)
+    return node.machine.snapshots.start_snapshot(RdbLayout(RdbMetadata(), compress=compress), tuple)
 
 
 def finish_and_digest(snapshot: Snapshot) -> bytes:
@@ -51,7 +51,7 @@ def finish_and_digest(snapshot: Snapshot) -> bytes:
     """
     keyspace = MemoryNode().machine.keyspace
     reader = SnapshotReader(ReadOptions(), KeyspaceSink(keyspace, now_ms=0, drop_expired=False))
-    while not snapshot.is_fully_read:
+    while not snapshot.is_output_fully_taken:
         assert snapshot.failure is None
         snapshot.step()
         reader.feed(snapshot.take_ready_bytes())
@@ -67,7 +67,7 @@ def test_snapshot_blocks_only_client_that_modifies_large_value(node: MemoryNode,
     assert writer.send([name, "large", "a", "b"], ["PING"]) == []
     assert node.send(["SET", "other", 1], ["EXISTS", "large"]) == ["OK", 1]
     steps = 0
-    while writer.session.wait is not None:
+    while writer.session.current_wait is not None:
         steps += snapshot.step()
     assert steps > 2
     assert decode_replies(node.machine.run_backlog(writer.session))[1] == "PONG"
@@ -111,7 +111,7 @@ def test_transactions_and_scripts_wait_for_snapshot_of_declared_keys(
     snapshot = start_snapshot(node)
     assert len(writer.send(*requests)) == len(requests) - 1
     assert node.call("LLEN", "large") == len(_ELEMENTS)
-    while writer.session.wait is not None:
+    while writer.session.current_wait is not None:
         snapshot.step()
     assert _ELEMENTS[0] in node.machine.run_backlog(writer.session)
     assert node.call("LLEN", "large") == len(_ELEMENTS) - 1
@@ -129,7 +129,7 @@ def _waiting_transaction(node: MemoryNode) -> tuple[Snapshot, MemoryClient]:
 def test_exec_waiting_for_snapshot_fails_if_watched_key_changes(node: MemoryNode) -> None:
     snapshot, writer = _waiting_transaction(node)
     node.call("SET", "watched", 2)
-    while writer.session.wait is not None:
+    while writer.session.current_wait is not None:
         snapshot.step()
     assert decode_replies(node.machine.run_backlog(writer.session)) == [None]
     assert node.call("LLEN", "large") == len(_ELEMENTS)
@@ -144,7 +144,7 @@ def test_waiting_transaction_runs_if_snapshot_is_aborted(node: MemoryNode) -> No
 def test_exec_waiting_for_snapshot_aborts_if_node_becomes_replica(node: MemoryNode) -> None:
     snapshot, writer = _waiting_transaction(node)
     node.call("REPLICAOF", "127.0.0.1", 1)
-    while writer.session.wait is not None:
+    while writer.session.current_wait is not None:
         snapshot.step()
     assert node.machine.run_backlog(writer.session).startswith(b"-EXECABORT")
     assert node.call("LLEN", "large") == len(_ELEMENTS)
@@ -274,7 +274,7 @@ def test_unsavable_value_fails_only_the_snapshot(node: MemoryNode, is_deleted: b
         assert node.call("DEL", "odd") == 1
     node.tick()
     assert isinstance(snapshot.failure, ValueError)
-    assert not snapshot.is_fully_read
+    assert not snapshot.is_output_fully_taken
     node.call("DEL", "odd")
     assert finish_and_digest(start_snapshot(node)) == data_digest(node.machine.keyspace)
 

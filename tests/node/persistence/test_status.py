@@ -52,7 +52,7 @@ def test_save_point_triggers_after_both_time_and_change_thresholds() -> None:
     state.on_background_saved()
     assert state.dirty == 1
     assert state.last_save_s == (START_MS + 13_000) // 1000
-    assert state.snapshots.last_duration_s == 2
+    assert state.rdb_save_stats.last_duration_s == 2
 
 
 def test_info_persistence_shows_snapshot_progress() -> None:
@@ -62,7 +62,7 @@ def test_info_persistence_shows_snapshot_progress() -> None:
         node.call("SET", number, "x" * 12_000)
     state.record_background_save_start(BackgroundSaveKind.SNAPSHOT)
     state.track_snapshot_progress(
-        node.machine.snapshots.begin(RdbLayout(RdbMetadata(), compress=False), tuple)
+        node.machine.snapshots.start_snapshot(RdbLayout(RdbMetadata(), compress=False), tuple)
     )
     node.call("DEL", *range(6))
     shown = node.call("INFO", "persistence").decode().split("\r\n")
@@ -105,7 +105,7 @@ def test_writes_get_misconf_after_background_save_fails() -> None:
     for args in (("SET", "a", "b"), ("PING",)):
         assert str(node.call(*args)).startswith("MISCONF Redis is configured to save RDB")
     assert node.call("GET", "a") is None
-    state.on_saved()
+    state.on_foreground_saved()
     assert node.call("SET", "a", "b") == "OK"
     state.record_background_save_start(BackgroundSaveKind.SNAPSHOT)
     state.on_background_save_failed(was_cancelled=True)
@@ -245,7 +245,7 @@ def test_save_is_not_propagated_to_replicas() -> None:
     state = node.machine.persistence
 
     def save() -> bool:
-        state.on_saved()
+        state.on_foreground_saved()
         return True
 
     node.files.save_now = save
@@ -263,7 +263,7 @@ def test_shutdown_is_not_propagated_to_replicas() -> None:
     state = node.machine.persistence
 
     def prepare(save: bool | None, force: bool) -> bool:
-        state.on_saved()
+        state.on_foreground_saved()
         return True
 
     node.files.prepare_shutdown = prepare
@@ -280,7 +280,7 @@ def test_flushall_saves_immediately_if_save_points_are_set(points: str, saves: i
 
     def save() -> bool:
         started.append("now")
-        state.on_saved()
+        state.on_foreground_saved()
         return True
 
     node.files.save_now = save

@@ -58,7 +58,7 @@ def read_history(*parts: bytes) -> tuple[History, bool]:
     """Return an AOF's history, and whether the file has more writes. Chunks must not matter."""
     whole, in_parts = load_aof([b"".join(parts)])[0], load_aof(parts)[0]
     assert vars(whole) == vars(in_parts)
-    return whole.record.history, whole.command_bytes_after_record > 0
+    return whole.record.history_to_last_write, whole.command_bytes_after_record > 0
 
 
 def offset_line(branch: str, offset: int) -> bytes:
@@ -106,7 +106,7 @@ def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: b
     assert len(replication.lineage.history) == 3
     for size in range(len(data) + 1):
         found, count = load_aof([data[:size]])
-        claimed = counts[found.record.history]
+        claimed = counts[found.record.history_to_last_write]
         assert claimed <= count, size
         assert (found.command_bytes_after_record > 0) == (claimed < count), size
     assert (found.record, found.command_bytes_after_record) == (
@@ -157,14 +157,14 @@ def test_legacy_aof_offset_annotations_are_converted_to_history() -> None:
 
 def test_aof_offset_advanced_only_by_pings_keeps_stored_history() -> None:
     assert read_history(RECORD.encode_aof_line(), offset_line(BRANCH_X, 114)) == (
-        RECORD.history,
+        RECORD.history_to_last_write,
         False,
     )
 
 
 def test_aof_writes_by_older_version_extend_stored_history() -> None:
     found = read_history(RECORD.encode_aof_line(), ENCODED_SET_COMMAND, offset_line(BRANCH_Y, 133))
-    assert found == ((*RECORD.history, BranchTip(3, 1, 133, BRANCH_Y)), False)
+    assert found == ((*RECORD.history_to_last_write, BranchTip(3, 1, 133, BRANCH_Y)), False)
 
 
 @pytest.mark.parametrize("offset", [33, 100])
@@ -207,7 +207,7 @@ def test_malformed_history_record_yields_empty_history(text: bytes) -> None:
 def test_rdb_without_history_derives_it_from_replication_id() -> None:
     reader, aux_fields = HistoryReader(), {b"repl-id": b"b" * 40, b"repl-offset": b"114"}
     reader.on_snapshot(aux_fields)
-    assert (reader.record.history, reader.has_stored_history) == (
+    assert (reader.record.history_to_last_write, reader.has_stored_history) == (
         (BranchTip(0, 0, 114, BRANCH_Y),),
         False,
     )

@@ -14,7 +14,7 @@ def test_stream_for_syncing_replica_is_spilled_out_of_memory() -> None:
     node = MemoryNode(repl_backlog_size=16384, client_output_buffer_limit="replica 0 0 0")
     replication = node.machine.replication
     client, peer = attach_replica(node, online=False)
-    replication.start_snapshot([peer], lambda block: lambda: block)
+    replication.on_full_sync_snapshot_started([peer], lambda block: lambda: block)
     take_outbox_bytes(client)
     start_offset = replication.offset
     for number in range(60):
@@ -45,9 +45,9 @@ def test_total_net_repl_output_bytes_counts_bytes_sent_to_replicas(node: MemoryN
     node.call("SET", "key", "value")
     first = replication.offset
     assert sent_bytes() == first > 0
-    peer.session.output_bytes = 10
+    peer.session.buffered_output_bytes = 10
     assert sent_bytes() == first - 10
-    peer.session.output_bytes = 0
+    peer.session.buffered_output_bytes = 0
     node.machine.clients.disconnect(client.session)
     node.call("SET", "key", "value")
     assert sent_bytes() == first
@@ -56,7 +56,7 @@ def test_total_net_repl_output_bytes_counts_bytes_sent_to_replicas(node: MemoryN
     assert sent_bytes() == replication.offset
     # After a full sync, the offsets belong to a different history.
     replication.replicate_from("10.0.0.1", 7000)
-    replication.on_full_sync(FullResync(b"e" * 40, 1_000_000))
+    replication.on_full_sync_loaded(FullResync(b"e" * 40, 1_000_000))
     assert sent_bytes() < 1000
     node.call("CONFIG", "RESETSTAT")
     assert sent_bytes() == 0
@@ -71,16 +71,16 @@ def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
     for number in range(100):
         node.call("SET", "key", f"<{number}>".ljust(100_000))
         sent += take_outbox_bytes(client)
-        peer.session.output_bytes = len(sent)
+        peer.session.buffered_output_bytes = len(sent)
     assert int(info(node, "memory")["mem_total_replication_buffers"]) < 6_000_000
     assert peer.session.unsent_bytes == replication.offset - start_offset
-    peer.session.output_bytes = 0
+    peer.session.buffered_output_bytes = 0
     while peer.has_spooled_stream:
         peer.send_spooled_chunks()
     node.call("SET", "key", "<100>")
     assert [*map(int, re.findall(rb"<(\d+)>", sent + take_outbox_bytes(client)))] == [*range(101)]
     # The output limit covers the spool, too.
-    peer.session.output_bytes = 5_000_000
+    peer.session.buffered_output_bytes = 5_000_000
     for _ in range(9):
         node.call("SET", "key", bytes(1_000_000))
     node.tick()

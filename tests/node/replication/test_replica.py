@@ -36,7 +36,7 @@ def new_handshake(
 
 def test_replica_handshake_sends_ping_auth_replconf_and_psync() -> None:
     handshake = new_handshake("secret", resume_point=(REPLID, 42))
-    assert handshake.begin() == encode_request("PING")
+    assert handshake.build_first_command() == encode_request("PING")
     assert handshake.on_line(b"") == b""
     sent = handshake.on_line(b"-NOAUTH Authentication required.")
     assert sent == (
@@ -66,8 +66,8 @@ def test_only_durable_replica_continues_handshake_after_misconf() -> None:
         new_handshake(resume_point=None),
         new_handshake(resume_point=None, member=Member()),
     )
-    ordinary.begin()
-    durable.begin()
+    ordinary.build_first_command()
+    durable.build_first_command()
     with pytest.raises(LinkError, match="MISCONF"):
         ordinary.on_line(refusal)
     sent = durable.on_line(refusal)
@@ -77,7 +77,7 @@ def test_only_durable_replica_continues_handshake_after_misconf() -> None:
 
 def test_cluster_replica_sends_node_id_in_handshake() -> None:
     handshake = new_handshake(resume_point=None, node_id="e" * 40)
-    handshake.begin()
+    handshake.build_first_command()
     sent = handshake.on_line(b"+PONG")
     assert isinstance(sent, bytes)
     assert encode_request("REPLCONF", "set-cluster-node-id", "e" * 40) in sent
@@ -102,7 +102,7 @@ def test_replica_parses_valid_psync_replies_and_rejects_others(
     line: bytes, expected: object
 ) -> None:
     handshake = new_handshake(resume_point=None, is_failover=True)
-    handshake.begin()
+    handshake.build_first_command()
     handshake.on_line(b"+PONG")
     handshake.on_line(b"+OK")
     handshake.on_line(b"+OK")
@@ -190,14 +190,14 @@ def test_replica_handshake_fails_on_postponed_or_malformed_history_offer(reply: 
 @pytest.mark.parametrize("line", [b"-MASTERDOWN", b"-LOADING", b"$5"])
 def test_replica_handshake_fails_on_bad_reply_to_ping(line: bytes) -> None:
     handshake = new_handshake(resume_point=None)
-    handshake.begin()
+    handshake.build_first_command()
     with pytest.raises(LinkError):
         handshake.on_line(line)
 
 
 def test_replica_handshake_fails_on_wrong_password() -> None:
     handshake = new_handshake("wrong", resume_point=None)
-    handshake.begin()
+    handshake.build_first_command()
     handshake.on_line(b"-NOAUTH x")
     with pytest.raises(LinkError, match="Unable to AUTH"):
         handshake.on_line(b"-WRONGPASS x")
@@ -242,7 +242,7 @@ def test_replica_handshake_verifies_node_id_of_primary(
     handshake = Handshake(
         ReplicaHandshakeParams(None, None, 7001, None, "e" * 40, REPLID.decode()), None
     )
-    handshake.begin()
+    handshake.build_first_command()
     handshake.on_line(b"+PONG")
     while handshake.current_step is not HandshakeStep.PRIMARY_ID:
         assert handshake.on_line(b"+OK") == b""

@@ -37,7 +37,7 @@ def test_replicas_share_one_encoding_of_each_command(node: MemoryNode) -> None:
 def test_replication_stream_is_buffered_until_full_sync_completes(node: MemoryNode) -> None:
     client, peer = attach_replica(node, online=False)
     node.call("SET", "early", "1")
-    node.machine.replication.start_snapshot([peer])
+    node.machine.replication.on_full_sync_snapshot_started([peer])
     identity = node.machine.replication.ids.replid
     offset = node.machine.replication.offset
     assert take_outbox_bytes(client) == b"+FULLRESYNC %b %d\r\n" % (identity, offset)
@@ -55,9 +55,9 @@ def test_replication_stream_is_buffered_until_full_sync_completes(node: MemoryNo
 def test_replica_output_buffer_limit_is_at_least_backlog_size() -> None:
     node = MemoryNode(repl_backlog_size=50_000, client_output_buffer_limit="replica 10000 0 0")
     _, peer = attach_replica(node)
-    peer.session.output_bytes = 50_000
+    peer.session.buffered_output_bytes = 50_000
     assert not node.machine.parts[OutputLimits].disconnect_if_exceeded(peer.session)
-    peer.session.output_bytes = 50_001
+    peer.session.buffered_output_bytes = 50_001
     assert node.machine.parts[OutputLimits].disconnect_if_exceeded(peer.session)
 
 
@@ -119,7 +119,7 @@ def test_replica_that_flushed_data_for_full_sync_counts_as_empty(node: MemoryNod
         assert data_age_known_and_synced(replication) == (False, False)
         assert replication.resume_point() is None
     # The next snapshot is complete.
-    replication.on_full_sync(FullResync(b"f" * 40, 2000))
+    replication.on_full_sync_loaded(FullResync(b"f" * 40, 2000))
     replication.on_link_state(LinkState.CONNECTED)
     assert data_age_known_and_synced(replication) == (True, True)
     # Drop the data again, and this time promote the replica manually.
@@ -134,7 +134,7 @@ def test_replica_that_flushed_data_for_full_sync_counts_as_empty(node: MemoryNod
 
 def test_replica_starts_new_backlog_after_full_sync(node: MemoryNode) -> None:
     replication = make_synced_replica(node, 1000)
-    replication.on_full_sync(FullResync(b"f" * 40, 2000))
+    replication.on_full_sync_loaded(FullResync(b"f" * 40, 2000))
     replication.on_link_state(LinkState.CONNECTED)
     assert node.call("REPLICAOF", "NO", "ONE") == "OK"
     node.call("SET", "k", "v")
@@ -220,7 +220,7 @@ def test_min_replicas_to_write_rejects_writes_without_good_replicas() -> None:
 def test_replica_loading_rdb_stays_online_while_it_sends_keepalives() -> None:
     node = MemoryNode(min_replicas_to_write=1, min_replicas_max_lag=20, repl_timeout=15)
     client, peer = attach_replica(node, online=False)
-    node.machine.replication.start_snapshot([peer])
+    node.machine.replication.on_full_sync_snapshot_started([peer])
     assert "state=wait_bgsave," in info(node, "replication")["slave0"]
     peer.state = ReplicaState.WAITS_FOR_ACK
     for _ in range(3):
@@ -282,7 +282,7 @@ def test_pipelined_writes_are_replicated_with_correct_select() -> None:
     node = node_without_effect_recording()
     client, _ = attach_replica(node)
     writer = node.connect()
-    assert not writer.session.gated
+    assert not writer.session.must_use_gate
     writer.send(*[("SET", f"k{number}", "v") for number in range(40)])
     writer.send(("SELECT", 3), *[("SET", "k", "v")] * 40)
     sent = take_outbox_bytes(client)
@@ -321,7 +321,7 @@ def test_replica_pings_continue_during_client_pause_but_not_failover() -> None:
 def test_soft_output_limit_applies_to_stream_buffered_during_full_sync(node: MemoryNode) -> None:
     assert node.call("CONFIG", "SET", "client-output-buffer-limit", "replica 0 100 2") == "OK"
     client, peer = attach_replica(node, online=False)
-    node.machine.replication.start_snapshot([peer])
+    node.machine.replication.on_full_sync_snapshot_started([peer])
     take_outbox_bytes(client)
     node.call("SET", "k", "v" * 200)
     for _ in range(3):

@@ -24,7 +24,7 @@ def parse_with_exact_parser(data: bytes) -> ParseResult:
     parser.feed(data)
     requests: list[list[bytes]] = []
     try:
-        while (request := parser.gets(LIMIT)) is not False:
+        while (request := parser.next_request(LIMIT)) is not False:
             if request:
                 requests.append(request)
     except ProtocolError as failure:

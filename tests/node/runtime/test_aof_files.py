@@ -35,7 +35,7 @@ def simulate_rewrite(files: AofFiles) -> None:
     increment = files.plan_new_incremental_file()
     assert increment is not None
     increment.sync_old_and_create_files()
-    files.switch_to_increment(increment)
+    files.switch_to_incremental_file(increment)
     increment.delete_unless_installed()
     Path("temp.aof").write_bytes(b"base")
     files.install_base("temp.aof", is_snapshot=True)
@@ -57,7 +57,7 @@ def test_removed_aof_files_are_left_for_another_thread_to_close(files: AofFiles)
     old = {each.name for each in files.manifest.files()}
     assert len(old) == 2
     Path("copy.rdb").write_bytes(b"base")
-    files.start_from_snapshot("copy.rdb", unclosed.append)
+    files.start_with_snapshot_as_base("copy.rdb", unclosed.append)
     kept = {each.name for each in files.manifest.files()} | {files.manifest.file_name}
     assert not (kept | set(os.listdir("appendonlydir"))) & old
     assert len(unclosed) == 2
@@ -236,7 +236,7 @@ def test_old_incr_aof_is_synced_before_manifest_lists_new_one(
 
     monkeypatch.setattr(files.disk, "sync", sync)
     monkeypatch.setattr(files.disk, "rename", replace_manifest)
-    files.switch_to_increment(increment)
+    files.switch_to_incremental_file(increment)
     files.close()
     assert steps[:2] == ["sync", "rename"]
 

@@ -60,10 +60,10 @@ async def test_bus_flush_sends_in_order_regardless_of_writer_task_state(tmp_path
             nursery.start_soon(bus._write, link, stream, nursery.cancel_scope)
             # trio runs its tasks in a random order.
             for _ in range(200):
-                link.outgoing.append(b"ping ")
+                link.outgoing_packets.append(b"ping ")
                 link.output_event.set()
                 await trio.lowlevel.checkpoint()
-                link.outgoing.append(b"alive")
+                link.outgoing_packets.append(b"alive")
                 bus.flush()
                 assert theirs.recv(100) == b"ping alive"
             nursery.cancel_scope.cancel()

@@ -156,7 +156,7 @@ def test_pipeline_with_large_replies_pauses_until_client_reads(
     for _ in range(5):
         run_pass(plane)
     assert other.read_available() == b"+PONG\r\n"
-    assert client.session.output_bytes < 5_000_000
+    assert client.session.buffered_output_bytes < 5_000_000
     assert not database.exists(b"last")
     expected = b"$700000\r\n%b\r\n" % (b"x" * 700_000) * 30 + OK
     received = bytearray()
@@ -198,7 +198,7 @@ def test_soft_output_limit_disconnects_client_without_further_traffic(
     machine.keyspace.database(0).set(b"long", b"x" * (8 << 20))
     client.send(b"GET long\r\n")
     run_pass(plane)
-    assert client.session.output_bytes > 100
+    assert client.session.buffered_output_bytes > 100
     for passed_ms, is_connected in ((2000, True), (1, False)):
         machine.clock.now_ms += passed_ms
         machine.tick(lambda: False)
@@ -416,10 +416,10 @@ def test_writes_waiting_for_snapshot_run_even_if_client_disconnects(
     session = machine.connect_client("test:0", "test:0")
     for key in keys:
         machine.process_input(session, encode_command([b"EVAL", fill.encode(), b"1", key]))
-    machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
+    machine.snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple)
     client.send(b"".join(b"RPUSH %b last\r\n" % key for key in keys))
     plane.run_one_pass(plane.poller.poll(0))
-    assert client.session.wait is not None
+    assert client.session.current_wait is not None
     client.socket.shutdown(socket.SHUT_WR if takes_replies else socket.SHUT_RDWR)
     for _ in range(2):
         plane.run_one_pass(plane.poller.poll(0))

@@ -9,7 +9,7 @@ from time import monotonic, sleep
 import pytest
 
 from clustrio.gossip.limits import BUS_PORT_OFFSET
-from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ...support.platforms import IS_LINUX, limit_open_descriptors
 from ...support.raw import simple
@@ -43,7 +43,7 @@ def test_too_many_open_files_is_logged_at_most_once_per_second() -> None:
 
 @pytest.mark.parametrize("descriptors", [200, 420])
 def test_flood_of_bus_and_client_connections_leaves_fds_for_saving(descriptors: int) -> None:
-    limited = ("sh", "-c", f'ulimit -n {descriptors}; exec "$0" "$@"', *CLUSTRIO)
+    limited = ("sh", "-c", f'ulimit -n {descriptors}; exec "$0" "$@"', *CLUSTRIO_SERVER_COMMAND)
     with (
         ServerProcess(limited, ("--cluster-enabled", "yes"), name="clustrio-server") as server,
         client_of(server) as client,

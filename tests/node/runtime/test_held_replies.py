@@ -294,7 +294,7 @@ def test_discarding_held_replies_closes_their_connections(
     assert send_and_run_pass(plane, gone, "INCR n") == b""
     gone.socket.close()
     run_pass(plane)
-    plane.close_waiting_clients()
+    plane.close_clients_with_held_replies()
     plane.release_held_replies(log.end_offset)
     assert writer.socket.recv(1) == b""
     assert send_and_run_pass(plane, other, "GET n") == b"$1\r\n3\r\n"

@@ -58,9 +58,9 @@ def test_http_responses_pause_while_client_is_not_reading(client: FakeHttpClient
     client.node.call("SET", "k", _VALUE)
     sent = client.send(_request() * 20)
     assert len(_VALUE) < len(sent) < 2 * len(_VALUE)
-    client.session.output_bytes = 1  # The system has accepted all but one byte.
+    client.session.buffered_output_bytes = 1  # The system has accepted all but one byte.
     assert client.proceed() == client.send(_request()) == b""
-    client.session.output_bytes = 0
+    client.session.buffered_output_bytes = 0
     count = sent.count(b"HTTP/1.1 200")
     while sent := client.proceed():
         count += sent.count(b"HTTP/1.1 200")
@@ -108,7 +108,7 @@ def test_unauthenticated_http_client_has_smaller_pipelining_limit(client: FakeHt
     client.node.call("CONFIG", "SET", "requirepass", "secret")
     unauthenticated = FakeHttpClient(client.node)
     for each in (client, unauthenticated):
-        each.session.output_bytes = 1  # It doesn't read.
+        each.session.buffered_output_bytes = 1  # It doesn't read.
         for _ in range(20):
             assert each.send(_request() * 30) == b""
     assert unauthenticated.session.is_closing_now
@@ -214,7 +214,7 @@ def _not_ready_reason(node: MemoryNode) -> str:
 def test_server_that_cannot_save_is_neither_ready_nor_healthy() -> None:
     node = MemoryNode()
     node.call("CONFIG", "SET", "save", "3600 1")
-    node.machine.persistence.snapshots.record_failure()
+    node.machine.persistence.rdb_save_stats.record_failure()
     assert "cannot save to disk" in _not_ready_reason(node)
     assert b"cannot save" in FakeHttpClient(node).send(_request().replace(b"/cache/k", b"/health"))
 
@@ -292,9 +292,9 @@ def test_http_get_fast_path_in_core_matches_python_responses(more: bytes) -> Non
 
 def test_http_client_that_reads_response_slowly_stays_connected(client: FakeHttpClient) -> None:
     client.node.call("SET", "k", _VALUE)
-    client.session.output_bytes = len(client.send(_request()))
+    client.session.buffered_output_bytes = len(client.send(_request()))
     for _ in range(3):
-        client.session.output_bytes -= 1000
+        client.session.buffered_output_bytes -= 1000
         client.session.sent_bytes += 1000
         assert client.wait(20_000)
     assert not client.wait(31_000)
@@ -319,7 +319,7 @@ def test_last_response_to_unauthenticated_client_has_connection_close(at_once: i
         assert b"Connection: close" not in received
         received += client.send(b"GET /live HTTP/1.1\r\nHost: h\r\n\r\n" * at_once)
     assert b"Connection: close" in received.rpartition(b"HTTP/1.1 200 ")[2]
-    assert client.session.state >= DRAINING
+    assert client.session.connection_state >= DRAINING
 
 
 def test_authenticated_http_client_stays_open_after_large_responses(client: FakeHttpClient) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.node.platforms.process import cgroup_memory_limit_at_root
+from clustrio.node.platforms.process import cgroup_limit_under_fs_root
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.dev.workloads.memory.trial import MB, anonymous_memory_bytes
 
@@ -39,7 +39,7 @@ def test_lowest_cgroup_memory_limit_in_hierarchy_applies(
     for name, text in (texts | {"proc/self/cgroup": groups}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    assert cgroup_memory_limit_at_root(tmp_path) == limit
+    assert cgroup_limit_under_fs_root(tmp_path) == limit
 
 
 @pytest.mark.slow

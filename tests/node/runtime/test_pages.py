@@ -13,7 +13,7 @@ import pytest
 from clustrio.node.core import IS_COMPILED
 from clustrio.tools.dev.workloads.memory import loads
 from clustrio.tools.dev.workloads.memory.trial import MB, BenchmarkScale, TrialServer
-from clustrio.tools.local.server_process import CLUSTRIO
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ...support.platforms import IS_LINUX
 from ...support.servers import client_of, start_clustrio
@@ -40,12 +40,12 @@ _LOADS = (
 
 def test_rss_stays_near_maxmemory_when_value_sizes_and_types_change() -> None:
     limit_bytes = 100 * MB
-    with TrialServer(CLUSTRIO, BenchmarkScale(limit_bytes=limit_bytes)) as trial:
+    with TrialServer(CLUSTRIO_SERVER_COMMAND, BenchmarkScale(maxmemory_bytes=limit_bytes)) as trial:
         trial.configure("maxmemory-policy", "allkeys-random")
         trial.configure("maxmemory", limit_bytes)
-        trial.writer(loads.string_load(5000)).send_bytes(limit_bytes)
+        trial.open_load_writer(loads.string_load(5000)).send_bytes(limit_bytes)
         for load in _LOADS:
-            writer = trial.writer(load)
+            writer = trial.open_load_writer(load)
             for _ in range(6):
                 writer.send_bytes(5 * MB)
                 assert trial.bytes_above_baseline() < 1.1 * limit_bytes, load.request_template[:40]

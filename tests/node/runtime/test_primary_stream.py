@@ -194,7 +194,7 @@ def _encode_commands(*lines: str) -> bytes:
 
 def _start_snapshot_of_large_list(replica: ReplicaWithLink, applier: StreamApplier) -> Snapshot:
     applier.apply(encode_command([b"RPUSH", b"large", *[bytes(100)] * 3000]))
-    return replica.machine.snapshots.begin(RdbLayout(RdbMetadata()), tuple)
+    return replica.machine.snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple)
 
 
 @pytest.mark.parametrize("lines", [["LPOP large"], ["MULTI", "LPOP large", "EXEC"]])
@@ -211,7 +211,7 @@ async def test_replication_stream_waits_for_snapshot_to_save_large_value(
         replica.acks.append(replication.offset)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(applier.resume_after_snapshot_waits, acknowledge)
+        nursery.start_soon(applier.run_resume_after_snapshot_loop, acknowledge)
         for chunk in [*chunks, _encode_commands("REPLCONF GETACK *")]:
             applier.apply(chunk)
         await trio.testing.wait_all_tasks_blocked()

@@ -94,7 +94,7 @@ def test_empty_or_missing_password_file_never_disables_authentication(text: str 
         with pytest.raises(ConfigError, match="password file 'passwords'"):
             ManuallyPolledNode(**options)
     node.poll(passwords="old")
-    assert not node.reloads["passwords"].error
+    assert not node.reloads["passwords"].current_error
 
 
 @pytest.mark.parametrize("users", ["user a on\n", "user default on nopass +@all\n", ADMIN_ACL_LINE])
@@ -102,7 +102,7 @@ def test_requirepass_file_takes_precedence_over_acl_file(users: str) -> None:
     write_files(users=users, passwords="old")
     node = ManuallyPolledNode(aclfile="users", requirepass_file="passwords")
     node.poll(users=users + "user b on\n")
-    assert node.machine.accounts.exists(b"b")
+    assert node.machine.accounts.has_user(b"b")
     assert node.accepts_login("old")
     assert not node.accepts_login("admin")
 
@@ -129,7 +129,7 @@ def test_invalid_password_file_does_not_block_reload_of_others() -> None:
     assert node.accepts_login("a", "1")
     assert node.accepts_login("b", "3")
     assert not node.accepts_login("b", "2")
-    assert node.reloads["passwords"].error == "The password file 'a' is empty"
+    assert node.reloads["passwords"].current_error == "The password file 'a' is empty"
 
 
 def test_optional_password_file_may_be_missing_or_empty() -> None:
@@ -154,7 +154,7 @@ def test_acl_file_reload_disconnects_only_clients_of_deleted_users() -> None:
     staying.call("AUTH", "a", "1")
     leaving.call("AUTH", "b", "2")
     node.poll(users=ADMIN_ACL_LINE + "user a on password-file=late ~* +get")
-    assert "'late'" in node.reloads["aclfile"].error
+    assert "'late'" in node.reloads["aclfile"].current_error
     assert leaving.call("PING") == "PONG"
     node.poll(late="3")
     assert node.reloads["aclfile"] == CredentialReloadStats(count=1, failure_count=1)
@@ -172,7 +172,7 @@ def test_reload_rejects_truncated_or_invalid_acl_file(text: str) -> None:
     assert node.call("PING").startswith("NOAUTH")
     assert node.accepts_login("a", "1")
     assert node.reloads["aclfile"].failure_count == 1
-    assert "hunter2" not in node.reloads["aclfile"].error
+    assert "hunter2" not in node.reloads["aclfile"].current_error
 
 
 @pytest.mark.parametrize(
@@ -184,7 +184,7 @@ def test_acl_reload_without_default_user_does_not_lift_its_restrictions(
     write_files(users=f"user a on >1\nuser default {rules}\n", password="1")
     node = ManuallyPolledNode(aclfile="users", **options)
     node.poll(users="user a on >1\n")
-    assert "doesn't define the default user" in node.reloads["aclfile"].error
+    assert "doesn't define the default user" in node.reloads["aclfile"].current_error
     node.call("AUTH", "default", "1")
     assert node.call("FLUSHALL").startswith(("NOPERM", "NOAUTH"))
 
@@ -228,7 +228,7 @@ def test_unsaved_acl_users_survive_poll_after_acl_save_or_load(command: str) -> 
     node.call("ACL", "SETUSER", "unsaved")
     node.poll(a="2")
     assert node.accepts_login("a", "2")
-    assert node.machine.accounts.exists(b"unsaved")
+    assert node.machine.accounts.has_user(b"unsaved")
 
 
 def test_acl_setuser_accepts_only_already_configured_password_files() -> None:
@@ -280,7 +280,7 @@ def test_tls_reload_is_retried_until_certificate_and_key_match() -> None:
     contexts, certificates = files.contexts, records.certificates
     new.cert_chain_pems[0].write_to_path("crt")
     node.poll()
-    assert node.reloads["tls"].error
+    assert node.reloads["tls"].current_error
     assert (files.contexts, records.certificates) == (contexts, certificates)
     new.private_key_pem.write_to_path("key")
     node.poll()
@@ -326,7 +326,7 @@ async def test_hung_secret_file_read_is_reported_without_blocking_event_loop(
     state = machine.parts[RequestStats].credential_reloads["cluster_secret"]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reloader.poll)
-        while not state.error:
+        while not state.current_error:
             await trio.lowlevel.checkpoint()
         is_mounted.set()
     assert machine.config.cluster_secrets == (NEW_SECRET,)

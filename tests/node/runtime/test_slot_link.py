@@ -148,7 +148,7 @@ async def test_slot_link_with_large_window_keeps_several_chunks_in_flight(
     source.chunks = [[b"key%d" % number, b"=", value] for number in range(12)]
     async with sending(source):
         assert source.receive_chunk()[0] == b"key0"
-        source.link._window.limit_bytes = 6 * CHUNK_BYTES
+        source.link._send_window.limit_bytes = 6 * CHUNK_BYTES
         source.send_reply()
         source.run_pass()
         await trio.testing.wait_all_tasks_blocked()

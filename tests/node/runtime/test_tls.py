@@ -282,11 +282,11 @@ def test_invalid_tls_config_raises_setup_error(
 
 def test_tls_settings_are_applied_to_ssl_contexts(certificates: Certificates) -> None:
     lines = ("tls-session-caching no", "tls-prefer-server-ciphers yes", "tls-auth-clients optional")
-    server = make_contexts(make_tls_config(certificates, *lines)).server
+    server = make_contexts(make_tls_config(certificates, *lines)).incoming_clients
     assert server.options & ssl.OP_NO_TICKET
     assert server.options & ssl.OP_CIPHER_SERVER_PREFERENCE
     assert server.verify_mode is ssl.CERT_OPTIONAL
-    assert make_contexts(make_tls_config(certificates)).client.verify_mode is ssl.CERT_REQUIRED
+    assert make_contexts(make_tls_config(certificates)).outgoing.verify_mode is ssl.CERT_REQUIRED
 
 
 def test_server_fails_to_start_if_certificate_file_is_missing(
@@ -336,7 +336,7 @@ async def test_tls_port_disconnects_client_that_sends_invalid_handshake(
 async def test_pending_tls_handshakes_count_toward_maxclients(
     tmp_path: Path, certificates: Certificates, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_handshakes, "UNAUTHENTICATED_GRACE_MS", 600_000)
+    monkeypatch.setattr(tls_handshakes, "REPLACEABLE_AFTER_MS", 600_000)
     context = certificates.client_context(certificates.client)
     async with running_tls_server(tmp_path, certificates, port, "maxclients 1") as server:
         with socket.create_connection(("127.0.0.1", port)):
@@ -349,7 +349,7 @@ async def test_pending_tls_handshakes_count_toward_maxclients(
 async def test_stalled_tls_handshake_is_evicted_for_new_client_at_maxclients(
     tmp_path: Path, certificates: Certificates, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_handshakes, "UNAUTHENTICATED_GRACE_MS", 0)
+    monkeypatch.setattr(tls_handshakes, "REPLACEABLE_AFTER_MS", 0)
     async with running_tls_server(tmp_path, certificates, port, "maxclients 1") as server:
         with socket.create_connection(("127.0.0.1", port)):
             await wait_until(lambda: len(server.tls.handshake_queue) == 1)

@@ -41,7 +41,7 @@ def test_link_loss_during_valkey_failover_grant_reclaims_slots_with_new_epoch() 
     add_migrating_keys(source, 3)
     assert source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 99, "NODE", pair.b.id) == "OK"
     job, state = source.requested_jobs[-1], source.cluster.core.state
-    export = source.migration.open_export(job, RdbDialect.VALKEY)
+    export = source.migration.start_reading_slots(job, RdbDialect.VALKEY)
     # The target may have received the grant, and taken the slots with the next epoch.
     target_epoch = state.current_epoch + 1
     transfer = ValkeyTransfer(source.machine, job, export, cast("SlotLink", LinkLostAtGrant()))

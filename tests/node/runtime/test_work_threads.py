@@ -40,7 +40,7 @@ def test_thread_pool_delivers_results_and_exceptions_to_event_loop(
 ) -> None:
     (plane, threads), seen = pool, list[Any]()
     for job in (partial(int, "1"), partial(int, "x"), threading.get_ident):
-        threads.begin(job, lambda result, failure: seen.append((result, type(failure))))
+        threads.submit(job, lambda result, failure: seen.append((result, type(failure))))
         plane.run_pass()
     assert seen[:2] == [(1, type(None)), (None, ValueError)]
     assert seen[2][0] != threading.get_ident()
@@ -50,7 +50,7 @@ def test_thread_pool_wakeup_does_not_block_if_result_was_already_consumed(
     pool: tuple[FakeDataPlane, WorkerThreadPool],
 ) -> None:
     (plane, threads), seen = pool, list[Any]()
-    threads.begin(int, lambda *outcome: seen.append(outcome))
+    threads.submit(int, lambda *outcome: seen.append(outcome))
     plane.run_pass()
     assert not is_readable(plane.descriptor)
     plane.on_readable()  # This must not wait for another wakeup.
@@ -71,7 +71,7 @@ def test_thread_pool_runs_one_concurrent_job_per_thread(
         return threading.get_ident()
 
     for _ in range(6):
-        threads.begin(meet, lambda result, failure: seen.add(failure or result))
+        threads.submit(meet, lambda result, failure: seen.add(failure or result))
     for _ in range(6):
         plane.run_pass()
     assert [*map(type, seen)] == [int, int]
@@ -86,7 +86,7 @@ def test_thread_pool_discards_result_of_job_that_finishes_after_close() -> None:
         is_closed.wait(GENEROUS_TIMEOUT_S)
 
     threads = WorkerThreadPool(FakeDataPlane(), "test", 1)
-    threads.begin(work, lambda *outcome: seen.append(outcome))
+    threads.submit(work, lambda *outcome: seen.append(outcome))
     assert has_started.wait(GENEROUS_TIMEOUT_S)
     threads.close(wait=False)
     is_closed.set()

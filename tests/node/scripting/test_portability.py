@@ -3,7 +3,7 @@
 import pytest
 
 from clustrio.node.scripting import interpreter
-from clustrio.node.scripting.sources import lua_source
+from clustrio.node.scripting.lua_files import lua_source
 
 from ...support.memory_node import MemoryNode
 

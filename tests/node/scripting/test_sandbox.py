@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.node.scripting.calls import ScriptCalls
+from clustrio.node.scripting.calls import ScriptCommandRunner
 from clustrio.node.scripting.scripts import ScriptCache
 
 from ...support.memory_node import MemoryNode, node_without_effect_recording
@@ -172,7 +172,7 @@ def test_python_exception_reaches_script_as_plain_internal_error(
     def fail(*args: object) -> None:
         raise ValueError("secret")
 
-    monkeypatch.setattr(ScriptCalls, "run", fail)
+    monkeypatch.setattr(ScriptCommandRunner, "run", fail)
     monkeypatch.setattr(node.log, "exception", lambda text, failure: None)
     node.call("SCRIPT", "FLUSH")
     for catch in (

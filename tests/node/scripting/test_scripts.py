@@ -5,7 +5,7 @@ from typing import Final
 
 import pytest
 
-from clustrio.node.scripting.scripts import EVAL_SCRIPTS_MAX
+from clustrio.node.scripting.scripts import CACHED_EVAL_SCRIPTS_MAX
 
 from ...support.memory_node import Failure, MemoryNode
 
@@ -25,14 +25,14 @@ def test_script_cache_evicts_least_recently_used_eval_scripts() -> None:
     for script in (promoted, used, unused):
         node.call("EVAL", script, 0)
     node.call("SCRIPT", "LOAD", promoted)
-    for number in range(EVAL_SCRIPTS_MAX - 1):
+    for number in range(CACHED_EVAL_SCRIPTS_MAX - 1):
         assert node.call("EVAL_RO" if number % 2 else "EVAL", f"return {number}", 0) == number
         assert node.call("EVALSHA", _sha(used), 0) == b"c"
         assert node.call("EVAL", loaded, 0) == b"a"
     shas = [_sha(script) for script in (loaded, promoted, used, unused, "return 0")]
     assert node.call("SCRIPT", "EXISTS", *shas) == [1, 1, 1, 0, 1]
     assert node.call("EVALSHA", _sha(unused), 0).startswith("NOSCRIPT ")
-    assert _info_field(node, "number_of_cached_scripts") == EVAL_SCRIPTS_MAX + 2
+    assert _info_field(node, "number_of_cached_scripts") == CACHED_EVAL_SCRIPTS_MAX + 2
     assert _info_field(node, "evicted_scripts") == 1
     assert node.call("EVAL", unused, 0) == b"d"
     assert _info_field(node, "evicted_scripts") == 2

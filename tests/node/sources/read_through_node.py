@@ -58,8 +58,8 @@ class ReadThroughNode:
     def resume_clients(self) -> None:
         """Resume the clients that are no longer blocked."""
         clients = self.node.machine.clients
-        while clients.ready_sessions:
-            for session in clients.pop_ready_sessions():
+        while clients.sessions_to_process:
+            for session in clients.pop_sessions_to_process():
                 self._buffer_replies(session.id, self.node.machine.run_backlog(session))
 
     def _buffer_replies(self, session_id: int, data: bytes) -> None:

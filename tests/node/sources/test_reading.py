@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.dispatch.session import Session
 from clustrio.node.errors import RedirectError
 from clustrio.node.sources.loads import SourceLoads
-from clustrio.node.sources.reading import ReadThrough
+from clustrio.node.sources.read_through import ReadThrough
 from clustrio.slots.hashing import key_slot
 
 from ...support.clustered_node import node_serving_slots
@@ -19,7 +19,7 @@ STILL_LOADING_ERROR = Failure("TRYAGAIN the value is still being loaded")
 @pytest.mark.parametrize("is_gated", [False, True])
 def test_missing_key_is_loaded_once_for_all_waiting_clients(is_gated: bool) -> None:
     node = ReadThroughNode()
-    node.node.machine.gate.set_required_for_all("test", is_gated)
+    node.node.machine.gate.require_gate_for_all_clients("test", is_gated)
     clients = [node.get("user:7") for _ in range(100)]
     assert node.take_work() == [b"user:7"]
     assert node.fill_load("Ann") == 1

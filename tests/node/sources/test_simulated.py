@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.node.features.leases import Leases
 from clustrio.node.sources.loads import Source, SourceLoads
-from clustrio.node.sources.reading import ReadThrough
+from clustrio.node.sources.read_through import ReadThrough
 
 from .read_through_simulation import run_simulation
 
@@ -23,10 +23,10 @@ def do_nothing(*_: object) -> None:
 
 
 def start_duplicate_load(self: SourceLoads, source: Source, key: bytes) -> None:
-    source.pending_keys[key] = b"%d" % self._context.rng.getrandbits(64)
+    source.unassigned_keys[key] = b"%d" % self._context.rng.getrandbits(64)
     self._leases.on_lease_end = do_nothing
     self._leases._leases.pop((0, key), None)
-    self._leases.acquire(None, (0, key), source.pending_keys[key], 1_000)
+    self._leases.acquire(None, (0, key), source.unassigned_keys[key], 1_000)
 
 
 @pytest.mark.parametrize(

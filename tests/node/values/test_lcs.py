@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from clustrio.node.values.lcs import common_subsequence, lcs_length, table_fits_memory_limit
+from clustrio.node.values.lcs import common_subsequence, lcs_length, lcs_table_fits_max_bulk_len
 
 from .conftest import RedisOracle
 
@@ -58,7 +58,7 @@ def test_lcs_handles_long_strings() -> None:
 def test_lcs_memory_limit_counts_four_bytes_per_cell(
     left_size: int, right_size: int, expected: bool
 ) -> None:
-    assert table_fits_memory_limit(left_size, right_size, 400) is expected
+    assert lcs_table_fits_max_bulk_len(left_size, right_size, 400) is expected
 
 
 @pytest.mark.redis_model
@@ -72,6 +72,6 @@ def test_lcs_memory_limit_matches_redis(oracle: RedisOracle) -> None:
         for left_size, right_size in [(511, 511), (511, 512), (1023, 255), (1023, 256)]:
             oracle("MSET", "a", b"x" * left_size, "b", b"x" * right_size)
             accepted = oracle("LCS", "a", "b", "LEN") == min(left_size, right_size)
-            assert accepted is table_fits_memory_limit(left_size, right_size, limit)
+            assert accepted is lcs_table_fits_max_bulk_len(left_size, right_size, limit)
     finally:
         oracle("CONFIG", "SET", "proto-max-bulk-len", default[1])

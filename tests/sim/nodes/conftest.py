@@ -13,7 +13,7 @@ import pytest
 from clustrio.gossip.members import forget_node
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.nodes.cli import BUGS
-from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_DIRECTIVES, Cluster
+from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_CLUSTER_DIRECTIVES, Cluster
 from clustrio.tools.laboratory.sim.nodes.isolation import run_in_simulated_child
 
 
@@ -35,7 +35,11 @@ class SimulatedClusterFactory:
         """Return a cluster without `cluster-join`, given the number of replicas of each shard."""
         shards, spares = len(replica_counts), sum(replica_counts)
         cluster = self(
-            formed=False, shards=shards, replicas=0, spares=spares, **CLASSIC_DIRECTIVES | options
+            formed=False,
+            shards=shards,
+            replicas=0,
+            spares=spares,
+            **CLASSIC_CLUSTER_DIRECTIVES | options,
         )
         cluster.create_classic_cluster(replica_counts)
         assert cluster.run_until_healthy(), "the cluster didn't form"
@@ -77,7 +81,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
             failures.append(traceback.format_exc())
         for cluster in simulate.clusters:
             print("\n".join(cluster.log))
-            for name, crash in cluster.crashes:
+            for name, crash in cluster.uncaught_exceptions:
                 failures.append(f"{name} crashed:\n{''.join(traceback.format_exception(crash))}")
         return failures
 

@@ -14,9 +14,9 @@ from .durable import durable
 
 def offer_slot_too_early(cluster: Cluster) -> Node:
     """Offer a slot before the source's replica has the record, and return the source."""
-    source, slot = cluster.owner("b"), key_slot(b"b")
+    source, slot = cluster.owner_of_key("b"), key_slot(b"b")
     cluster.hold_packets(source, source.replicas[0], 0.35, is_bus=False)
-    target_id = cluster.owner("a").node_id
+    target_id = cluster.owner_of_key("a").node_id
     with inject_bugs(BUGS["notify_before_handover_commits"]):
         source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target_id)
         cluster.run(0.3)
@@ -45,4 +45,4 @@ def test_failed_assertion_stops_node_in_simulation(simulate: SimulatedClusterFac
     cluster = durable(simulate, 2, 1)
     source = offer_slot_too_early(cluster)
     assert not source.is_up
-    assert cluster.crashes.pop()[0] == source.name
+    assert cluster.uncaught_exceptions.pop()[0] == source.name

@@ -13,7 +13,7 @@ USERS = "default off\nuser admin on >password ~* &* +@all"
 
 
 def log_in(cluster: Cluster) -> None:
-    assert cluster.run_until(lambda: all(node.is_serving for node in cluster.nodes))
+    assert cluster.run_until(lambda: all(node.has_opened_ports for node in cluster.nodes))
     for node in cluster.nodes:
         assert node.call("AUTH", "admin", "password") == b"OK"
 
@@ -42,7 +42,7 @@ def test_cluster_secret_alone_authenticates_nodes_and_rotation_keeps_links(
     assert cluster.log_lines_containing("Connecting to MASTER") == connections
 
     assert cluster.nodes[0].call("CLUSTER", "SHAPE", 2, 2) == b"OK"
-    assert cluster.run_until(lambda: len({cluster.owner(key) for key in keys}) == 2)
+    assert cluster.run_until(lambda: len({cluster.owner_of_key(key) for key in keys}) == 2)
     assert cluster.run_until_healthy()
     assert cluster.missing_keys(keys) == []
     assert not cluster.log_lines_containing("Cannot authenticate")
@@ -52,7 +52,7 @@ def test_replicas_reconnect_as_node_user_when_cluster_secret_is_introduced(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     rotate_secrets(cluster, f'{OLD_SECRET} ""', f'"" {OLD_SECRET}', "")
     assert primary.call("CLIENT", "KILL", "USER", "(node)") == 1
     cluster.run(2)
@@ -65,7 +65,7 @@ def test_replicas_reconnect_as_node_user_when_cluster_secret_is_introduced(
 
 def test_psync_failover_is_rejected_in_cluster_mode(simulate: SimulatedClusterFactory) -> None:
     cluster = simulate(shards=1, replicas=1)
-    (replica,) = cluster.owner("key:0").replicas
+    (replica,) = cluster.owner_of_key("key:0").replicas
     identity = replica.info("replication")["master_replid"]
     assert "not allowed in cluster mode" in str(replica.call("PSYNC", identity, "x", "FAILOVER"))
     keys = cluster.write_keys(3)
@@ -76,7 +76,7 @@ def test_replconf_attach_to_durable_shard_requires_node_authentication(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_durable="yes")
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     replica_id = primary.replicas[0].call("CLUSTER", "MYID").decode()
     attach = f"{replica_id} attach {primary.info('everything')['durable_term']} -"
     assert str(primary.call("REPLCONF", "attach", attach)).startswith("NOPERM")

@@ -26,7 +26,7 @@ def test_await_restore_state_survives_restarts_and_scaling(
     cluster = cluster_awaiting_restore(
         simulate, shards=1, replicas=1, spares=2, cluster_durable=durable
     )
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     assert primary.call("CLUSTER", "RESTORE", "BEGIN") == b"OK"
     keys = cluster.write_keys(10)
     library = "#!lua name=stock\nredis.register_function('count', function() return 7 end)"
@@ -41,7 +41,7 @@ def test_await_restore_state_survives_restarts_and_scaling(
     cluster.client = cluster.new_client()
     assert all("restore" in str(node.not_ready_reason) for node in cluster.nodes)
     for request in (("GET", "key:0"), ("SET", "key:0", 1), ("EVAL", "return 1", 1, "key:0")):
-        assert "LOADING" in str(cluster.owner("key:0").call(*request))
+        assert "LOADING" in str(cluster.owner_of_key("key:0").call(*request))
     assert cluster.nodes[3].call("CLUSTER", "RESTORE", "END") == b"OK"
     assert cluster.run_until_healthy(10)
     assert cluster.missing_keys(keys) == []
@@ -51,7 +51,7 @@ def test_cluster_restore_cannot_begin_again_after_it_ended(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = cluster_awaiting_restore(simulate, shards=1, replicas=2)
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     stale = primary.replicas[0]
     primary.call("CLUSTER", "RESTORE", "BEGIN")
     cluster.isolate(stale)

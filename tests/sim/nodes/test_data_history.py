@@ -48,7 +48,7 @@ def test_newest_restarted_replica_replaces_primary_that_lost_its_disk(
         cluster_give_up=give_up,
         cluster_replicas_vote=replicas_vote,
     )
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     stale, newest = primary.replicas
     keys = cluster.write_keys(3, "old")
     _stop(cluster, stale)
@@ -61,7 +61,7 @@ def test_newest_restarted_replica_replaces_primary_that_lost_its_disk(
     if give_up == "never":
         _follow_takeover_advice(cluster, stale, newest)
     assert cluster.run_until_healthy(30)
-    assert cluster.owner("key:0") is newest
+    assert cluster.owner_of_key("key:0") is newest
     assert cluster.missing_keys(keys) == []
     assert not set_aside_files(*cluster.nodes)
 
@@ -151,7 +151,7 @@ def test_primary_restarted_from_pre_replication_snapshot_yields_to_replica(
     simulate: SimulatedClusterFactory, first_write: tuple[str, ...]
 ) -> None:
     cluster = simulate(shards=1, replicas=0, spares=1, appendonly="no", cluster_node_timeout=5000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     keys = cluster.write_keys(3, "old")
     # This key has expired when the snapshot is loaded. Deleting it must not make the data newer.
     assert cluster.call("SET", "brief", 1, "PX", 500) == b"OK"
@@ -177,7 +177,7 @@ def test_restarted_replica_is_elected_if_its_primary_does_not_return(
     cluster = simulate(spares=1, cluster_node_timeout=TIMEOUT_MS)
     keys = cluster.write_keys(20)
     cluster.run(0.5)
-    lost = cluster.owner("key:0")
+    lost = cluster.owner_of_key("key:0")
     for node in cluster.nodes:
         node.kill()
     for node in cluster.nodes:
@@ -189,7 +189,7 @@ def test_restarted_replica_is_elected_if_its_primary_does_not_return(
 
 def test_restarted_replica_without_keys_is_not_elected(simulate: SimulatedClusterFactory) -> None:
     cluster = simulate(cluster_node_timeout=TIMEOUT_MS)
-    primary = cluster.owner("{b}")
+    primary = cluster.owner_of_key("{b}")
     (replica,) = primary.replicas
     cluster.write_keys(1, "{b}")
     primary.call("FLUSHALL")
@@ -225,7 +225,7 @@ def test_replaced_primary_sets_aside_only_its_unreplicated_keys(
     simulate: SimulatedClusterFactory, tmp_path: Path, restarts: bool
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=TIMEOUT_MS)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     cluster.write_keys(10)
     cluster.run(0.5)
     replicas = primary.replicas
@@ -244,7 +244,7 @@ def test_history_written_after_restart_outranks_longer_one_of_same_epoch(
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
     cluster = simulate(shards=1, cluster_node_timeout=TIMEOUT_MS, appendonly="no")
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     cluster.write_keys(2, "old")
     assert primary.call("SAVE") == b"OK"
@@ -266,7 +266,7 @@ def test_function_load_does_not_let_restarted_primary_outrank_its_replica(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, appendonly="no", cluster_node_timeout=5000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     cluster.write_keys(3, "old")
     assert primary.call("SAVE") == b"OK"
     keys = cluster.write_keys(5)
@@ -279,7 +279,7 @@ def test_function_load_does_not_let_restarted_primary_outrank_its_replica(
     assert cluster.run_until_healthy(30)
     assert cluster.missing_keys(keys) == []
     assert "CLUSTERDOWN" in str(reply)
-    assert cluster.owner("key:0").call("FUNCTION", "LOAD", LIBRARY) == b"large"
+    assert cluster.owner_of_key("key:0").call("FUNCTION", "LOAD", LIBRARY) == b"large"
 
 
 @pytest.mark.parametrize("is_replicated", [False, True], ids=["unreplicated", "replicated"])
@@ -287,7 +287,7 @@ def test_primary_and_replica_agree_after_restart_from_flushall_snapshot(
     simulate: SimulatedClusterFactory, is_replicated: bool
 ) -> None:
     cluster = simulate(shards=1, appendonly="no", save="3600 1", cluster_node_timeout=5000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     cluster.write_keys(5, "old")
     cluster.run(0.5)
@@ -355,7 +355,7 @@ def test_restart_into_durable_mode_sets_aside_writes_missing_on_new_primary(
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=TIMEOUT_MS)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     replicas = primary.replicas
     cluster.write_keys(2, "old")
     cluster.run(2)
@@ -387,5 +387,5 @@ def test_replica_records_a_new_branch_in_its_aof_before_the_writes_of_that_branc
     assert cluster.run_until(lambda: "{b}new:0" in former.string_values(), 15)
     cluster.run(0.1)
     (aof,) = [data for path, data in former.disk.files.items() if path.endswith(".incr.aof")]
-    branch = successor.machine.replication.lineage.branch_tips[-1].branch_id
+    branch = successor.server_state_machine.replication.lineage.branch_tips[-1].branch_id
     assert aof.index(branch.encode()) < aof.index(b"{b}new:0")

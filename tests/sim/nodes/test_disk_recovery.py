@@ -54,7 +54,7 @@ def test_fsync_error_is_cleared_under_every_policy(
     simulate: SimulatedClusterFactory, role: str, policy: str
 ) -> None:
     cluster = simulate(shards=1, replicas=int(role == "replica"))
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     node = primary if role == "primary" else primary.replicas[0]
     for _ in range(2):  # The first write is synced immediately.
         cluster.call("SET", "key", "value")
@@ -69,13 +69,13 @@ def test_fsync_error_is_cleared_under_every_policy(
 
 def overfill_replica(cluster: Cluster) -> tuple[Node, Node]:
     """Write far more than the AOF buffer holds while a replica's disk is full."""
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     replica = primary.replicas[0]
     replica.disk.is_full = True
     for number in range(24):
         assert cluster.call("SET", "key", b"%d" % number + VALUE) == b"OK"
         cluster.run(0.1)
-        waiting_bytes = replica.machine.persistence.files.aof_buffer_bytes()
+        waiting_bytes = replica.server_state_machine.persistence.files.aof_buffer_bytes()
         assert waiting_bytes < AOF_BUFFER_MAX_BYTES + 3 * len(VALUE)
     return primary, replica
 
@@ -83,7 +83,7 @@ def overfill_replica(cluster: Cluster) -> tuple[Node, Node]:
 def check_recovery(cluster: Cluster, primary: Node, replica: Node) -> None:
     """Free the replica's disk, and check that its memory and its files catch up."""
     replica.disk.is_full = False
-    state = replica.machine.persistence
+    state = replica.server_state_machine.persistence
     assert cluster.run_until(lambda: replica.digest() == primary.digest(), 20)
     assert cluster.run_until(
         lambda: state.aof_state.value == "on" and not state.rejects_writes, 200

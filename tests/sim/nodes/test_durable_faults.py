@@ -26,7 +26,7 @@ def restart_all(cluster: Cluster) -> None:
 
 def test_durable_shard_elects_replica_with_all_writes(simulate: SimulatedClusterFactory) -> None:
     cluster = durable(simulate, 1, 2)
-    traffic, primary = Traffic(cluster), cluster.owner("log:0")
+    traffic, primary = Traffic(cluster), cluster.owner_of_key("log:0")
     behind, ahead = primary.replicas
     cluster.cut([primary], [behind])
     traffic.wait_for_more_writes()
@@ -55,7 +55,7 @@ def test_two_node_durable_shard_with_witness_survives_node_loss(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 1)
-    traffic, lost = Traffic(cluster), cluster.owner("log:0")
+    traffic, lost = Traffic(cluster), cluster.owner_of_key("log:0")
     traffic.wait_for_more_writes()
     lost.kill()
     successor = wait_for_new_owner(cluster, lost)
@@ -73,7 +73,7 @@ def test_two_node_durable_shard_with_witness_survives_node_loss(
 def test_durable_replica_with_full_disk_loses_no_writes(simulate: SimulatedClusterFactory) -> None:
     cluster = durable(simulate, 1, 2)
     traffic = Traffic(cluster)
-    for full in cluster.owner("log:0").replicas * 2:
+    for full in cluster.owner_of_key("log:0").replicas * 2:
         full.disk.is_full = True
         traffic.wait_for_more_writes()
         assert full.info("persistence")["aof_last_write_status"] == "err"
@@ -91,7 +91,7 @@ def test_durable_member_does_not_vote_if_power_loss_may_have_truncated_log(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 2)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     behind, ahead = primary.replicas
     cluster.cut([primary], [behind])
     keys = cluster.write_keys(3)
@@ -109,7 +109,7 @@ def test_durable_member_with_truncated_aof_is_not_elected(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 2)
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     truncated, behind = primary.replicas
     behind.kill()
     keys = cluster.write_keys(50)
@@ -132,7 +132,7 @@ def test_durable_member_resyncs_after_its_aof_is_moved_away(
 ) -> None:
     """Moving the AOF away is the fix that the log recommends for a corrupt AOF."""
     cluster = durable(simulate, 1, 2)
-    keys, member = cluster.write_keys(5), cluster.owner("key").replicas[0]
+    keys, member = cluster.write_keys(5), cluster.owner_of_key("key").replicas[0]
     member.kill()
     member.rename_aof_directory()
     member.start()
@@ -143,7 +143,7 @@ def test_durable_member_resyncs_after_its_aof_is_moved_away(
 def test_durable_replica_rejects_writes_despite_replica_read_only_no(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    replica = durable(simulate, 1, 1, replica_read_only="no").owner("key").replicas[0]
+    replica = durable(simulate, 1, 1, replica_read_only="no").owner_of_key("key").replicas[0]
     assert str(replica.call("FLUSHALL")).startswith("READONLY")
 
 
@@ -152,7 +152,7 @@ def test_durable_mode_can_be_enabled_and_disabled_at_runtime(
 ) -> None:
     # With `always`, replies are also held before and afterwards, for another reason.
     cluster = durable(simulate, 1, 2, cluster_durable="no", appendfsync="always")
-    keys, primary = cluster.write_keys(1), cluster.owner("key")
+    keys, primary = cluster.write_keys(1), cluster.owner_of_key("key")
     replicas = primary.replicas
     for node in (*replicas, primary):
         assert node.call("CONFIG", "SET", "cluster-durable", "yes") == b"OK"
@@ -172,7 +172,7 @@ def test_durable_replica_rejoins_after_primary_toggles_durable_mode(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 1)
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     primary.call("CONFIG", "SET", "cluster-durable", "no")
     assert cluster.run_until(lambda: durable_info_field(primary, "members") is None, 10)
     primary.call("CONFIG", "SET", "cluster-durable", "yes")
@@ -181,7 +181,7 @@ def test_durable_replica_rejoins_after_primary_toggles_durable_mode(
 
 def test_durable_member_restarts_empty_after_hard_reset(simulate: SimulatedClusterFactory) -> None:
     cluster = durable(simulate, 1, 2)
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     member = primary.replicas[0]
     cluster.write_keys(1)
     assert cluster.run_until(member.string_values)
@@ -199,7 +199,7 @@ def test_witness_elects_replica_when_primary_loses_inbound_traffic(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 1)
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     (replica,) = primary.replicas
     cluster.cut([node for node in cluster.nodes if node is not primary], [primary])
     assert cluster.run_until(lambda: replica.is_primary, 5)

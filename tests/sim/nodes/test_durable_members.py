@@ -73,7 +73,7 @@ def test_durable_shard_with_slots_keeps_its_data_while_quorum_is_lost(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 1, cluster_durable_witness="no")
-    keys, primary = cluster.write_keys(10), cluster.owner("key:0")
+    keys, primary = cluster.write_keys(10), cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     primary.kill()
     cluster.run(6)
@@ -109,7 +109,7 @@ def test_takeover_in_dissolved_durable_shard_stops_both_primaries_serving(
     dissolved shard.
     """
     cluster = durable(simulate, 1, 2)
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     stale = primary.replicas[0]
     assert cluster.call("SET", "key", "old") == b"OK"
     cluster.run(0.2)
@@ -146,7 +146,7 @@ def test_durable_member_that_lost_its_aof_does_not_vote_as_witness(
 ) -> None:
     """With the injected bug, the member elects its peer, which is missing an acknowledged write."""
     cluster = durable(simulate, 2, 1)
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     (behind,) = primary.replicas
     behind.kill()
     assert cluster.call("SET", "key", "acknowledged") == b"OK"
@@ -164,7 +164,7 @@ def test_former_primary_keeps_old_data_in_full_sync_only_if_memory_allows(
     simulate: SimulatedClusterFactory, is_full: bool
 ) -> None:
     cluster = durable(simulate, 1, 2, maxmemory="6mb" if is_full else "60mb", key_load_delay=20_000)
-    old = cluster.owner("key")
+    old = cluster.owner_of_key("key")
     for number in range(40):
         assert cluster.call("SETRANGE", f"key:{number}", 100_000, "x") == 100_001
     cluster.isolate(old)
@@ -186,7 +186,7 @@ def test_former_primary_keeps_old_data_in_full_sync_only_if_memory_allows(
 
 def start_full_sync(cluster: Cluster) -> tuple[Node, Node]:
     """Return the primary and its only replica, which has just started to load a snapshot."""
-    primary = cluster.owner("key")
+    primary = cluster.owner_of_key("key")
     (replica,) = primary.replicas
     replica.kill()
     # The primary restarts without a backlog, so the replica needs a full sync to get this write.
@@ -248,7 +248,7 @@ def test_keys_deleted_after_leaving_durable_shard_stay_deleted_on_restart(
     spare.terminate()
     assert cluster.run_until(lambda: not spare.is_up)
     spare.start()
-    assert cluster.run_until(lambda: spare.is_serving)
+    assert cluster.run_until(lambda: spare.has_opened_ports)
     assert spare.string_values() == {}
 
 
@@ -256,7 +256,7 @@ def test_forgotten_member_serves_once_the_other_nodes_have_accepted_it_again(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 2, cluster_replace_after=4)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     other, forgotten = primary.replicas
     cluster.isolate(forgotten)
     assert cluster.run_until(lambda: forgotten.node_id not in other.gossip_state.nodes, 30)

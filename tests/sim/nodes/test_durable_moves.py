@@ -28,8 +28,8 @@ def test_emptied_durable_shard_can_fail_over_and_import_slots_again(
     cluster = durable(simulate, 2, 2)
     traffic, first, second = (
         Traffic(cluster),
-        cluster.owner(FIRST_SHARD_KEY),
-        cluster.owner(SECOND_SHARD_KEY),
+        cluster.owner_of_key(FIRST_SHARD_KEY),
+        cluster.owner_of_key(SECOND_SHARD_KEY),
     )
     successor = first.replicas[0]
     traffic.wait_for_more_writes(60)
@@ -51,8 +51,8 @@ def test_durable_slot_migration_loses_nothing_when_either_primary_dies(
 ) -> None:
     """`tests/node/migration/test_handover.py` covers each moment of the handover."""
     cluster = durable(simulate, 2, 2)
-    traffic, lost = Traffic(cluster), cluster.owner(victim)
-    source, target = cluster.owner(FIRST_SHARD_KEY), cluster.owner(SECOND_SHARD_KEY)
+    traffic, lost = Traffic(cluster), cluster.owner_of_key(victim)
+    source, target = cluster.owner_of_key(FIRST_SHARD_KEY), cluster.owner_of_key(SECOND_SHARD_KEY)
     traffic.wait_for_more_writes(60)
     start_slot_migration(source, target, 8000)
     assert cluster.run(5, lambda: len(target.replicas[0].string_values()) == 8)

@@ -24,7 +24,7 @@ def test_plan_is_blocked_if_power_failures_leave_too_few_voters(
     cluster = durable(simulate, shards, replicas, appendfsync="everysec")
     keys = cluster.write_keys(6)
     cluster.run(3)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     members = [primary, *primary.replicas]
     failed = members if victims == "all" else members[1:]
     for node in failed:
@@ -48,7 +48,7 @@ def test_blocked_plan_advises_restarting_missing_members_before_takeover(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 2)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     replicas = primary.replicas
     for node in replicas:
         node.kill()
@@ -66,7 +66,7 @@ def test_durable_member_sets_aside_acknowledged_writes_lost_by_takeover(
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
     cluster = durable(simulate, 1, 2)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     stale, newest = primary.replicas
     cluster.write_keys(2, "old")
     cluster.run(0.5)
@@ -79,5 +79,7 @@ def test_durable_member_sets_aside_acknowledged_writes_lost_by_takeover(
     assert stale.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     cluster.write_keys(1, "new")
     primary.start()
-    assert cluster.run_until(lambda: primary.is_serving and "new:0" in primary.string_values(), 10)
+    assert cluster.run_until(
+        lambda: primary.has_opened_ports and "new:0" in primary.string_values(), 10
+    )
     assert restorable_keys(primary, tmp_path) >= set(keys)

@@ -25,7 +25,7 @@ def three_member_shard(simulate: SimulatedClusterFactory) -> tuple[Cluster, Node
     """Return a cluster with one shard, its primary and its two replicas."""
     cluster = durable(simulate, 1, 2)
     assert cluster.call("SET", KEY, "old") == b"OK"
-    primary = cluster.owner(KEY)
+    primary = cluster.owner_of_key(KEY)
     return cluster, primary, primary.replicas
 
 
@@ -50,7 +50,7 @@ def has_witness(primary: Node) -> bool:
 
 def has_lease(node: Node) -> bool:
     with node.in_process_context():
-        return node.shard.has_lease()
+        return node.shard.has_leader_lease()
 
 
 def partition_pair(cluster: Cluster, one: Node, other: Node) -> None:
@@ -127,7 +127,7 @@ def test_durable_primary_does_not_serve_first_read_after_lease_expires(
     state = primary.shard.driver.member.state.primary_state
     assert state is not None
     with primary.in_process_context():
-        remaining_ms = state.lease_expires_at - primary.shard.now_ms()
+        remaining_ms = state.lease_expires_at - primary.shard.read_monotonic_ms()
     cluster.run(remaining_ms / 1000 + 0.01)
     assert primary.is_primary
     assert isinstance(primary.call("GET", KEY), Exception)
@@ -208,7 +208,7 @@ def test_second_member_removal_is_rejected_until_first_is_committed(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 3)
-    primary = cluster.owner(KEY)
+    primary = cluster.owner_of_key(KEY)
     first, second, _ = replicas = primary.replicas
     for replica in replicas:
         cluster.hold_packets(primary, replica, 0.3, is_bus=False)
@@ -222,7 +222,7 @@ def test_durable_primary_keeps_role_during_full_sync_of_its_only_replica(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 1, key_load_delay=100_000)
-    keys, primary = cluster.write_keys(20), cluster.owner(KEY)
+    keys, primary = cluster.write_keys(20), cluster.owner_of_key(KEY)
     (replica,) = primary.replicas
     replica.kill()
     replica.rename_aof_directory()

@@ -17,7 +17,7 @@ def migrate(source: Node, target: Node, tag: str) -> SlotMigrationJob:
     slot = key_slot(tag.encode())
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id
     assert source.call(*command) == b"OK"
-    return source.machine.parts[SlotMigrationCoordinator].job_log.jobs[0]
+    return source.server_state_machine.parts[SlotMigrationCoordinator].job_log.jobs[0]
 
 
 def hash_tag_owned_by(node: Node) -> str:
@@ -91,7 +91,7 @@ def test_minority_partition_stays_down_after_setslot_adds_voter(
         cluster_node_timeout=1000,
         cluster_require_full_coverage="no",
     )
-    source = cluster.owner("b")
+    source = cluster.owner_of_key("b")
     (replica,) = source.replicas
     (spare,) = [
         node for node in cluster.nodes if node.is_primary and not node.gossip_state.myself.slot_mask
@@ -127,7 +127,7 @@ def test_replaced_primary_does_not_regain_its_slots_by_importing_another(
     cluster.heal()
     assert cluster.run_until(lambda: target.primary or replica.primary, 20)
     assert cluster.missing_keys([*keys, "{b}new"]) == []
-    assert job.message.endswith("The node is not serving (awaiting a majority), try again")
+    assert job.error_message.endswith("The node is not serving (awaiting a majority), try again")
 
 
 @pytest.mark.parametrize("kind", ["classic", "managed"])
@@ -140,7 +140,7 @@ def test_restarted_primary_exports_no_slots_before_checking_replica_data(
     else:
         cluster = simulate(shards=2, replicas=1, **options)
     keys = cluster.write_keys(3, "{b}")
-    source = cluster.owner("b")
+    source = cluster.owner_of_key("b")
     target = next(node for node in others(cluster, source) if node.gossip_state.myself.slot_mask)
     cluster.run(3)
     cluster.hold_packets(source.replicas[0], source, 1, is_bus=True)

@@ -8,7 +8,7 @@ from .conftest import SimulatedClusterFactory
 def test_cluster_survives_power_failure_and_lost_disk(simulate: SimulatedClusterFactory) -> None:
     cluster = simulate(shards=3, replicas=1, cluster_node_timeout=1000)
     keys = cluster.write_keys(60)
-    old = cluster.owner("key:0")
+    old = cluster.owner_of_key("key:0")
     (replica,) = old.replicas
     cluster.run(1)
     old.power_off()
@@ -33,7 +33,7 @@ def test_planner_promotes_replica_when_primary_loses_disk_without_quorum(
     cluster = simulate(shards=2, replicas=2, cluster_node_timeout=1000, cluster_replicas_vote="no")
     keys = cluster.write_keys(10)
     cluster.run(1)
-    cluster.owner("key:0").swap_disk()
+    cluster.owner_of_key("key:0").swap_disk()
     assert cluster.run_until_logged("takes over from", 10)
     assert cluster.run_until_healthy(15)
     assert cluster.missing_keys(keys) == []

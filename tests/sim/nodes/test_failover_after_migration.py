@@ -192,7 +192,7 @@ def test_slot_handover_waits_for_targets_reconnecting_replica(
     keys = cluster.write_keys(3, "{b}")
     cluster.run(3)
     cluster.hold_packets(replica, target, 2, is_bus=False)
-    cluster.reset_connections(target, replica)
+    cluster.reset_non_bus_connections(target, replica)
     migrate(source, target)
     assert cluster.run_until(lambda: target.owns_key("b"), 7)
     target.kill()
@@ -286,8 +286,8 @@ def test_replaced_primary_that_keeps_imported_slot_becomes_separate_shard(
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id
     assert source.call(*command) == b"OK"
     cluster.run(5)
-    assert cluster.owner("{b}") is successor
-    assert cluster.owner("{c}") is target
+    assert cluster.owner_of_key("{b}") is successor
+    assert cluster.owner_of_key("{c}") is target
     # Give the target a later term than the successor.
     target.call("CLUSTER", "BUMPEPOCH")
     target.restart()

@@ -20,7 +20,7 @@ def test_primary_behind_rejecting_firewall_loses_at_most_550_ms_of_writes(
 ) -> None:
     cluster = simulate(shards=shards, replicas=replicas, cluster_replicas_vote="yes")
     cluster.run(SETTLE_S)
-    primary = cluster.owner("log")
+    primary = cluster.owner_of_key("log")
     workload = Workload(cluster, ["log"], per_second=50)
     cluster.run(1)
     cut_at = cluster.now
@@ -42,7 +42,7 @@ def test_fencing_does_not_delay_failover_of_crashed_primary(
 ) -> None:
     cluster = simulate()
     cluster.run(SETTLE_S)
-    primary = cluster.owner("log")
+    primary = cluster.owner_of_key("log")
     (replica,) = primary.replicas
     primary.kill()
     assert cluster.run_until(lambda: replica.is_primary, 0.3)
@@ -54,7 +54,7 @@ def test_silently_partitioned_primary_stops_writes_before_election(
     cluster = simulate(cluster_node_timeout=2000, cluster_suspect_on_refusal="no")
     for _ in range(4):
         cluster.run(2.1)
-        primary = cluster.owner("log")
+        primary = cluster.owner_of_key("log")
         (replica,) = primary.replicas
         workload = Workload(cluster, ["log"], per_second=100)
         cluster.run(0.2)
@@ -78,7 +78,7 @@ def test_short_partition_delays_writes_without_errors_or_losses(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate()
-    primary = cluster.owner("log")
+    primary = cluster.owner_of_key("log")
     workload = Workload(cluster, ["log"])
     cluster.isolate(primary)
     cluster.run(0.7)

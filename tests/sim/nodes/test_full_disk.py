@@ -22,7 +22,7 @@ def test_replica_takes_over_from_primary_with_full_disk(
     cluster = simulate(
         shards=shards, replicas=replicas, cluster_durable=durable, cluster_node_timeout=3000
     )
-    primary = cluster.owner("log")
+    primary = cluster.owner_of_key("log")
     workload = Workload(cluster, ["log"])
     cluster.run(1)
     primary.disk.is_full = True
@@ -42,7 +42,7 @@ def test_reads_continue_if_primary_and_replica_disks_are_full(
 ) -> None:
     cluster = simulate(shards=3, replicas=1, cluster_node_timeout=1000)
     keys = cluster.write_keys(20)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     primary.disk.is_full = replica.disk.is_full = True
     cluster.call("SET", "key:0", "key:0")

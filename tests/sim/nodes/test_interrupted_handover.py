@@ -38,7 +38,7 @@ def test_source_keeps_its_keys_if_target_reports_failed_slot_handover(
     cluster = simulate.classic(0, 0)
     source, target = cluster.nodes
     keys = cluster.write_keys(3, "{b}")
-    interrupt_handover(cluster, lambda: cluster.reset_connections(source, target))
+    interrupt_handover(cluster, lambda: cluster.reset_non_bus_connections(source, target))
     cluster.run(1)
     assert (sorted(source.string_values()), target.string_values()) == (keys, {})
     assert cluster.missing_keys(keys) == []

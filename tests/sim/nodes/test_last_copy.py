@@ -38,7 +38,7 @@ def fill_and_pick_shard(cluster: Cluster) -> tuple[Node, Node, list[str]]:
     """Write keys, and return a primary, its replica and its keys once they are on disk."""
     cluster.write_keys(40)
     cluster.run(2)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     return primary, primary.replicas[0], list(primary.string_values())
 
 
@@ -65,7 +65,7 @@ def test_replica_swap_between_zones_never_leaves_shard_with_single_copy(
     replica.restart(availability_zone=primary.directives["availability_zone"])
 
     def has_single_copy() -> bool:
-        held = [set(node.string_values()) for node in cluster.nodes if node.is_serving]
+        held = [set(node.string_values()) for node in cluster.nodes if node.has_opened_ports]
         return any(sum(each <= other for other in held) < 2 for each in keys)
 
     assert cluster.run_until_logged("Finished with success")
@@ -132,7 +132,7 @@ def test_keys_on_reattached_disk_are_set_aside_after_slots_were_reassigned(
     assert cluster.run_until_healthy()
     node.swap_disk(disk)
     assert cluster.run_until(
-        lambda: node.is_serving and node.plan_state_and_reason[0] == "done", 90
+        lambda: node.has_opened_ports and node.plan_state_and_reason[0] == "done", 90
     )
     assert cluster.run_until(lambda: not node.string_values(), 10)
     assert restorable_keys(node, tmp_path) == keys
@@ -194,7 +194,9 @@ def test_former_primary_keeps_its_keys_while_planner_waits_for_other_nodes(
     # The former primary must find a new node at its successor's address before it is demoted.
     cluster.cut([node for node in cluster.nodes if node is not successor], [former])
     former.start()
-    assert cluster.run_until(lambda: former.is_serving and former.gossip_state.myself.is_replica, 5)
+    assert cluster.run_until(
+        lambda: former.has_opened_ports and former.gossip_state.myself.is_replica, 5
+    )
     cluster.heal()
     cluster.run(10)
     assert former.cluster_part.my_primary_id is None
@@ -251,7 +253,7 @@ def test_primary_restarted_empty_yields_to_recently_synced_replica(
     cluster.run(1)
     assert cluster.run_until_healthy()
     cluster.run(3)
-    cluster.owner("key:0").restart()
+    cluster.owner_of_key("key:0").restart()
     cluster.run(1)
     # If the empty primary accepted this write, its replica would agree to a full sync.
     cluster.call("SET", "{key:0}:new", "1")
@@ -264,7 +266,7 @@ def test_never_synced_replica_is_not_promoted_while_last_copy_is_down(
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000)
     keys = cluster.write_keys(3)
-    primary = cluster.owner(keys[0])
+    primary = cluster.owner_of_key(keys[0])
     holder, empty = primary.replicas
     assert cluster.run_until(lambda: len(holder.string_values()) == 3, 5)
     assert primary.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"

@@ -21,7 +21,7 @@ def test_cluster_with_one_or_two_shards_fails_over(
     cluster = simulate(shards=shards, replicas=replicas, cluster_node_timeout=1000)
     keys = cluster.write_keys(10)
     cluster.run(1)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     candidates = primary.replicas
     primary.power_off()
     assert cluster.run_until(lambda: any(node.owns_key("key:0") for node in candidates), 5)
@@ -34,7 +34,7 @@ def test_isolated_primary_of_small_cluster_keeps_rejecting_writes(
 ) -> None:
     options: dict[str, Any] = {"cluster_node_timeout": 1000, "cluster_replace_after": 5}
     cluster = simulate(shards=shards, replicas=replicas, **options)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     cluster.isolate(primary)
     cluster.run(12)
     assert "CLUSTERDOWN" in str(primary.call("SET", "key:0", "lost"))
@@ -47,7 +47,7 @@ def test_one_shard_with_one_replica_reports_that_it_cannot_fail_over(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=1000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     assert "no automatic failover" in str(replica.call("CLUSTER", "PLAN"))
     primary.power_off()
@@ -74,7 +74,7 @@ def test_node_is_not_forgotten_after_two_short_outages_that_are_far_apart(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000, cluster_replace_after=8)
-    replica = cluster.owner("key").replicas[0]
+    replica = cluster.owner_of_key("key").replicas[0]
     for uptime_s in (6, 0):
         replica.kill()
         cluster.run(3)
@@ -118,7 +118,7 @@ def test_unconfigured_node_does_not_join_nodes_outside_its_cluster_join(
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=1000)
     cluster.write_keys(5)
-    (node,) = cluster.owner("key:0").replicas
+    (node,) = cluster.owner_of_key("key:0").replicas
     node.directives["cluster_join"] = node.ip
     node.swap_disk()
     cluster.run(10)
@@ -132,7 +132,7 @@ def test_new_shard_receives_function_libraries(
     cluster = simulate(
         shards=1, replicas=1, spares=2, cluster_node_timeout=1000, cluster_durable=durable
     )
-    assert cluster.owner("key:0").call("FUNCTION", "LOAD", LIBRARY) == b"stock"
+    assert cluster.owner_of_key("key:0").call("FUNCTION", "LOAD", LIBRARY) == b"stock"
     cluster.nodes[0].call("CLUSTER", "SHAPE", 2, 1)
     assert cluster.run_until_healthy()
     assert all("stock" in str(node.call("FUNCTION", "LIST")) for node in cluster.nodes)
@@ -187,12 +187,12 @@ def test_dead_node_that_never_announced_its_name_does_not_block_planner(
 
 
 def node_id(node: Node) -> str:
-    assert node.machine.cluster is not None
-    return node.machine.cluster.routing_state.my_id
+    assert node.server_state_machine.cluster is not None
+    return node.server_state_machine.cluster.routing_state.my_id
 
 
 def running_export_jobs(node: Node) -> list[SlotMigrationJob]:
-    jobs = node.machine.parts[SlotMigrationCoordinator].job_log.jobs
+    jobs = node.server_state_machine.parts[SlotMigrationCoordinator].job_log.jobs
     return [job for job in jobs if job.direction is MigrationDirection.EXPORT and not job.has_ended]
 
 
@@ -229,7 +229,7 @@ def test_shard_recreated_after_losing_all_disks_receives_function_libraries(
     cluster = simulate(shards=2, replicas=1, cluster_node_timeout=1000)
     for node in cluster.nodes:
         assert not node.is_primary or node.call("FUNCTION", "LOAD", LIBRARY) == b"stock"
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     for node in (primary, *primary.replicas):
         node.swap_disk()
     assert cluster.run_until_logged("without their keys")

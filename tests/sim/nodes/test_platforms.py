@@ -84,7 +84,7 @@ def test_unsimulated_platform_function_fails_only_inside_simulation() -> None:
     with pytest.raises(
         ChildFailedError, match=r"files\.enter_directory isn't simulated: add it to"
     ):
-        run_in_simulated_child(lambda: files.enter_directory("."))
+        run_in_simulated_child(lambda: files.change_directory("."))
     assert clocks.monotonic() > 0
 
 
@@ -93,7 +93,7 @@ def test_builtin_json_module_starts_no_real_thread_in_simulation(
 ) -> None:
     # Idle threads of earlier tests may exit at any time.
     before = set(threading.enumerate())
-    node = simulate(shards=1, replicas=0).owner("key")
+    node = simulate(shards=1, replicas=0).owner_of_key("key")
     node.call("JSON.SET", "key", "$", "[1]")
     assert node.call("JSON.GET", "key") == b"[1]"
     assert set(threading.enumerate()) <= before

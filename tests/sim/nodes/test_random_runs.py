@@ -12,7 +12,7 @@ import pytest
 
 from clustrio.tools.laboratory.sim.nodes.cli import run_job, uncovered_event_kinds
 from clustrio.tools.laboratory.sim.nodes.run import RunOutcome
-from clustrio.tools.laboratory.sim.nodes.triggers import REQUIRED_EVENT_NAMES
+from clustrio.tools.laboratory.sim.nodes.triggers import COVERAGE_REQUIRED_EVENT_NAMES
 from clustrio.tools.laboratory.sim.parallel import SimulationJob
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
@@ -64,6 +64,6 @@ def test_cluster_simulation_without_faults_loses_no_writes() -> None:
 
 
 def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
-    first, second, *rest = REQUIRED_EVENT_NAMES
+    first, second, *rest = COVERAGE_REQUIRED_EVENT_NAMES
     outcomes = [RunOutcome(0, event_counts=Counter(names)) for names in ([second], rest)]
     assert uncovered_event_kinds(outcomes) == [first]

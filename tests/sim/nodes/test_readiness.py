@@ -22,7 +22,7 @@ def test_node_with_data_but_no_nodes_conf_is_blocked_and_others_stay_ready(
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=5000)
     keys = cluster.write_keys(3)
     cluster.run(1)
-    stray = cluster.owner("key:0").replicas[0]
+    stray = cluster.owner_of_key("key:0").replicas[0]
     members = [node for node in cluster.nodes if node is not stray]
     restart_without_nodes_conf(stray)
     cluster.run(3)
@@ -41,7 +41,7 @@ def test_new_node_joins_cluster_instead_of_node_that_lost_its_nodes_conf(
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000)
     cluster.write_keys(3)
     cluster.run(1)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     stray, replica = primary.replicas
     restart_without_nodes_conf(stray)
     new = cluster.add_node()
@@ -63,11 +63,11 @@ def test_replacing_machines_whenever_all_are_ready_loses_no_keys(
     options: dict[str, Any] = {"cluster_node_timeout": 1000, "cluster_replace_after": 8}
     cluster = simulate(shards=shards, replicas=1, cluster_durable=durable, **options)
     keys = cluster.write_keys(20)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     for old in (*primary.replicas, primary):
         cluster.add_node()
         assert cluster.run_until(
-            lambda: cluster.nodes[-1].is_serving and are_all_ready(cluster), 30
+            lambda: cluster.nodes[-1].has_opened_ports and are_all_ready(cluster), 30
         )
         # A dead node that is still a member could cost the cluster its majority in a later round.
         assert len(old.gossip_state.nodes) == 2 * shards + 1
@@ -84,7 +84,7 @@ def test_spare_replicates_degraded_shard_until_failed_node_returns(
     cluster = simulate(shards=3, replicas=1, spares=1, cluster_node_timeout=1000)
     cluster.write_keys(6)
     cluster.run(1)
-    primary, spare = cluster.owner("key:0"), cluster.nodes[-1]
+    primary, spare = cluster.owner_of_key("key:0"), cluster.nodes[-1]
     node = primary if role == "primary" else primary.replicas[0]
     node.power_off()
     assert cluster.run_until(lambda: "key:0" in spare.string_values(), 6)

@@ -14,7 +14,7 @@ def test_two_replicas_agree_on_which_replaces_wiped_primary(
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000, cluster_replicas_vote="no")
     keys = cluster.write_keys(10)
     cluster.run(2)
-    cluster.owner("key:0").swap_disk()
+    cluster.owner_of_key("key:0").swap_disk()
     assert cluster.run_until_logged("which is gone", 10)
     assert cluster.run_until_healthy(20)
     assert cluster.missing_keys(keys) == []
@@ -24,7 +24,7 @@ def test_primary_restarted_with_truncated_aof_yields_to_replica(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=5000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     keys = _write_then_kill(cluster, primary)
     # This is what a power failure can do to writes that weren't synced yet.
     (aof,) = [data for path, data in primary.disk.files.items() if path.endswith("incr.aof")]
@@ -38,19 +38,19 @@ def test_killed_primary_with_complete_aof_keeps_its_slots(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=5000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     keys = _write_then_kill(cluster, primary)
     primary.start()
     assert cluster.run_until_healthy(30)
     assert cluster.missing_keys(keys) == []
-    assert cluster.owner("key:0") is primary
+    assert cluster.owner_of_key("key:0") is primary
 
 
 def test_replica_partitioned_during_primary_restart_sets_aside_newer_keys(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=1000, appendonly="no")
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     cluster.write_keys(5, "old")
     assert primary.call("SAVE") == b"OK"
@@ -86,7 +86,7 @@ def test_aof_rewrite_without_rdb_preamble_writes_history_annotation(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1, aof_use_rdb_preamble="no")
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     for _ in range(2):
         cluster.write_keys(1)
         primary.call("BGREWRITEAOF")
@@ -99,7 +99,7 @@ def test_new_replicas_are_in_primarys_nodes_conf_after_power_failure(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=5000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     keys = cluster.write_keys(10)
     cluster.run(0.1)
     primary.power_off()
@@ -114,7 +114,7 @@ def test_primary_restarted_at_new_address_with_old_data_yields_to_replica(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000, appendonly="no")
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     cluster.write_keys(5, "old")
     assert primary.call("SAVE") == b"OK"
     keys = cluster.write_keys(5)
@@ -132,7 +132,7 @@ def test_restarted_replica_takes_over_with_writes_that_its_primary_lost(
     simulate: SimulatedClusterFactory, idle_s: int
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=5000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     keys = _write_then_kill(cluster, primary)
     _truncate_new_keys_from_aof(primary)
@@ -148,7 +148,7 @@ def test_replica_that_reconnects_late_sets_aside_writes_its_primary_lost(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     late, other = primary.replicas
     other.kill()
     _write_then_kill(cluster, primary)
@@ -167,7 +167,7 @@ def test_replica_with_dead_link_sets_aside_writes_its_primary_lost(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     late, other = primary.replicas
     other.kill()
     _write_past_recorded_offset(cluster)
@@ -192,7 +192,7 @@ def test_no_data_is_set_aside_if_killed_primary_lost_no_writes(
     simulate: SimulatedClusterFactory, appendfsync: str
 ) -> None:
     cluster = simulate(shards=1, replicas=1, cluster_node_timeout=5000, appendfsync=appendfsync)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     _write_then_kill(cluster, primary)
     primary.start()
     assert cluster.run_until_logged("Successful partial resynchronization", 10)
@@ -229,7 +229,7 @@ def test_replica_from_another_shard_is_not_elected_before_it_has_synced(
     cluster = simulate(shards=3, replicas=1, cluster_node_timeout=1000)
     keys = cluster.write_keys(20)
     cluster.run(2)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     foreign_replica = next(
         other for node in cluster.nodes if node is not primary for other in node.replicas

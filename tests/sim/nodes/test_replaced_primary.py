@@ -56,7 +56,7 @@ def test_replaced_primary_does_not_regain_its_slots_by_finishing_an_import(
     cluster.cut([replica], [primary])
     primary.start()
     assert cluster.run_until(
-        lambda: primary.is_serving and primary.gossip_state.unconfirmed_claims, 5
+        lambda: primary.has_opened_ports and primary.gossip_state.unconfirmed_claims, 5
     )
     assert "may have been replaced" in str(primary.call(*setslot, "NODE", primary.node_id))
     assert "may have been replaced" in str(primary.call(*setslot, "IMPORTING", source.node_id))
@@ -121,7 +121,7 @@ def test_forgotten_primary_that_returns_with_its_disk_rejects_writes(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=2, replicas=1, cluster_node_timeout=1000)
-    primary = cluster.owner(KEY)
+    primary = cluster.owner_of_key(KEY)
     old_id, shard = primary.node_id, [primary, *primary.replicas]
     disks = [node.swap_disk() for node in shard]
     others = [node for node in cluster.nodes if node not in shard]

@@ -52,7 +52,11 @@ def test_spare_replaces_retired_node_without_reducing_copies(
     )
     keys = cluster.write_keys(6)
     cluster.run(1)
-    node = cluster.owner("key:0") if role == "primary" else cluster.owner("key:0").replicas[0]
+    node = (
+        cluster.owner_of_key("key:0")
+        if role == "primary"
+        else cluster.owner_of_key("key:0").replicas[0]
+    )
     assert cluster.nodes[-1].call("CLUSTER", "RETIRE", planner_name_of(node)) == b"OK"
     assert wait_for_shape_checking_min_copies(cluster, keys, replicas + 1)
     assert cluster.run_until(lambda: is_empty_spare(node), 5)
@@ -67,12 +71,12 @@ def test_retired_node_keeps_its_data_until_it_is_replaced(
     cluster = simulate(shards=2, replicas=1, cluster_node_timeout=1000)
     keys = cluster.write_keys(6)
     cluster.run(1)
-    node = cluster.owner("key:0")
+    node = cluster.owner_of_key("key:0")
     assert node.call("CLUSTER", "RETIRE", planner_name_of(node)) == b"OK"
     cluster.run(5)
     assert node.plan_state_and_reason[0] == "needs-nodes"
     assert f"not counting the retired {planner_name_of(node)}" in node.plan_state_and_reason[1]
-    assert node.string_values() == cluster.owner("key:0").string_values()
+    assert node.string_values() == cluster.owner_of_key("key:0").string_values()
     assert node.not_ready_reason is None
     node.call("CLUSTER", "SHAPE", 1, 1)
     assert wait_for_shape_checking_min_copies(cluster, keys, 1)
@@ -94,7 +98,7 @@ def test_retired_node_gets_no_data_until_cluster_retire_undo(
         each.restart()
     node.swap_disk()
     assert cluster.run_until_healthy(30)
-    cluster.owner("key:0").replicas[0].power_off()
+    cluster.owner_of_key("key:0").replicas[0].power_off()
     assert cluster.run_until(lambda: node.plan_state_and_reason[0] == "needs-nodes", 20)
     cluster.run(3)
     assert is_empty_spare(node)

@@ -34,7 +34,7 @@ def _unverified_promotions(cluster: Cluster) -> dict[Node, int]:
 
 def _diverged_replica(cluster: Cluster) -> tuple[Node, Node, list[str]]:
     """Return a new primary, the stopped former primary, and the keys that only the latter has."""
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     cluster.write_keys(10, "shared")
     cluster.run(1)
@@ -43,7 +43,7 @@ def _diverged_replica(cluster: Cluster) -> tuple[Node, Node, list[str]]:
     cluster.run(2)
     primary.kill()
     replica.start()
-    assert cluster.run_until(lambda: replica.is_serving, 5)
+    assert cluster.run_until(lambda: replica.has_opened_ports, 5)
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     assert cluster.run_until(lambda: replica.owns_key("key:0"), 5)
     # The manual change has paused the planner.

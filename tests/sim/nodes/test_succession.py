@@ -11,7 +11,7 @@ def test_restarted_primary_waits_for_newer_replica_that_cannot_be_elected(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(appendonly="no", cluster_node_timeout=TIMEOUT_MS)
-    primary = cluster.owner("key:0")
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     cluster.write_keys(1)
     cluster.run(0.5)
@@ -31,7 +31,7 @@ def test_replica_that_never_synced_with_new_primary_starts_no_election(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(replicas=2, cluster_node_timeout=TIMEOUT_MS, cluster_give_up="never")
-    first = cluster.owner("{b}")
+    first = cluster.owner_of_key("{b}")
     stale, second = first.replicas
     cluster.write_keys(2, "{b}old")
     cluster.run(0.5)
@@ -60,17 +60,19 @@ def test_stale_replica_is_not_elected_after_its_silent_link_closes(
     simulate: SimulatedClusterFactory, times_out: bool
 ) -> None:
     cluster = simulate(cluster_node_timeout=TIMEOUT_MS, cluster_give_up="never", repl_timeout=20)
-    primary = cluster.owner("{b}")
+    primary = cluster.owner_of_key("{b}")
     (replica,) = primary.replicas
     cluster.write_keys(2, "{b}old")
     cluster.run(0.5)
     cluster.isolate(replica)
     keys = cluster.write_keys(3, "{b}")
     link_s = 25 if times_out else 6
-    is_down = cluster.run_until(lambda: not replica.machine.replication.is_link_up, link_s)
+    is_down = cluster.run_until(
+        lambda: not replica.server_state_machine.replication.is_link_up, link_s
+    )
     assert is_down == times_out
     # The queued writes must not arrive when the partition ends.
-    cluster.reset_connections(primary, replica)
+    cluster.reset_non_bus_connections(primary, replica)
     primary.kill()
     cluster.heal()
     assert not cluster.run_until(lambda: replica.is_primary, 8)
@@ -85,7 +87,7 @@ def test_stale_replica_waits_for_newer_replica_after_primary_restarts(
     cluster = simulate(
         replicas=2, appendonly="no", cluster_node_timeout=TIMEOUT_MS, cluster_give_up="never"
     )
-    primary = cluster.owner("{b}")
+    primary = cluster.owner_of_key("{b}")
     stale, newest = primary.replicas
     cluster.write_keys(2, "{b}old")
     cluster.run(0.5)
@@ -93,7 +95,7 @@ def test_stale_replica_waits_for_newer_replica_after_primary_restarts(
     cluster.run(6)
     keys = cluster.write_keys(3, "{b}")
     cluster.run(0.5)
-    cluster.reset_connections(primary, stale)
+    cluster.reset_non_bus_connections(primary, stale)
     cluster.heal()
     cluster.isolate(newest)
     primary.restart()
@@ -107,14 +109,14 @@ def test_give_up_never_prevents_electing_stale_replica_over_newer_one(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(replicas=2, cluster_node_timeout=TIMEOUT_MS, cluster_give_up="never")
-    primary = cluster.owner("{b}")
+    primary = cluster.owner_of_key("{b}")
     stale, newest = primary.replicas
     cluster.write_keys(2, "{b}")
     cluster.run(0.5)
     cluster.isolate(stale)
     primary.call("FLUSHALL")
     cluster.run(0.1)
-    cluster.reset_connections(primary, stale)
+    cluster.reset_non_bus_connections(primary, stale)
     primary.kill()
     # After a restart, a replica without keys doesn't stand for election.
     newest.restart()
@@ -165,7 +167,7 @@ def test_stale_replica_does_not_overtake_a_sibling_that_waits_for_the_primary(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(replicas=2, appendfsync="always", cluster_node_timeout=TIMEOUT_MS)
-    primary = cluster.owner("{b}")
+    primary = cluster.owner_of_key("{b}")
     stale, newest = primary.replicas
     cluster.write_keys(2, "{b}old")
     stale.kill()
@@ -190,7 +192,7 @@ def test_restarted_replica_without_cluster_join_is_elected_instead_of_older_sibl
     cluster = simulate.classic(
         2, 0, 0, cluster_node_timeout=TIMEOUT_MS, appendonly="yes", repl_diskless_sync_delay=0
     )
-    primary = cluster.owner("{b}")
+    primary = cluster.owner_of_key("{b}")
     stale, newest = primary.replicas
     cluster.write_keys(2, "{b}old")
     cluster.hold_packets(primary, stale, 60, is_bus=False)

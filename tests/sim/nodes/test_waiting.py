@@ -32,12 +32,12 @@ def test_waitaof_does_not_count_an_offset_from_before_a_full_sync(
     # An fsync of the old AOF ends after the full sync.
     delay_s, replica.thread_delay_s = replica.thread_delay_s, 0.5
     assert cluster.call("SET", "b", "y") == b"OK"
-    assert cluster.run(2, lambda: replica.machine.persistence.pending_fsyncs > 0)
+    assert cluster.run(2, lambda: replica.server_state_machine.persistence.pending_fsyncs > 0)
     replica.thread_delay_s = delay_s
     cluster.replicate(replica, primary)
     assert cluster.run_until_logged("Finished with success", 5)
-    assert replica.machine.persistence.pending_fsyncs
-    assert cluster.run_until(lambda: not replica.machine.persistence.pending_fsyncs, 5)
+    assert replica.server_state_machine.persistence.pending_fsyncs
+    assert cluster.run_until(lambda: not replica.server_state_machine.persistence.pending_fsyncs, 5)
     assert primary.call("SET", "a", "awaited") == b"OK"
     assert primary.call("WAITAOF", 0, 1, 0)[1] == 1
     assert is_in_aof(replica.disk, b"awaited", is_synced=True)

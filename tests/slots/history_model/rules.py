@@ -23,23 +23,25 @@ class Rules:
         return give_up == "auto"
 
     def rank(self, copy: Copy) -> tuple[int, ...]:
-        return promotion_rank(copy.record.history)
+        return promotion_rank(copy.record.history_to_last_write)
 
     def begin_branch(self, copy: Copy, term: Term, branch: str) -> HistoryRecord:
-        return copy.record._replace(lineage=with_branch(copy.record.history, term, branch))
+        return copy.record._replace(
+            lineage=with_branch(copy.record.history_to_last_write, term, branch)
+        )
 
     def counts_as_write(self, entry: Write | None) -> bool:
         return entry is not None
 
     def may_skip_to_branch(self, source: Copy, copy: Copy) -> bool:
-        return PrimaryHistoryReply(b"", 1, source.record).branch_starts_at_history(
-            copy.record.history
+        return PrimaryHistoryReply(b"", 1, source.record).is_branch_start_history(
+            copy.record.history_to_last_write
         )
 
     def writes_to_set_aside(self, source: Copy, copy: Copy) -> Writes:
         theirs, mine = (
             history_up_to(source.record.lineage, source.stream.offset),
-            copy.record.history,
+            copy.record.history_to_last_write,
         )
         if includes_all_writes(theirs, mine):
             return ()
@@ -90,7 +92,11 @@ class CountsPings(Rules):
 
     def writes_to_set_aside(self, source: Copy, copy: Copy) -> Writes:
         return (
-            () if includes_all_writes(source.record.history, copy.record.history) else copy.writes
+            ()
+            if includes_all_writes(
+                source.record.history_to_last_write, copy.record.history_to_last_write
+            )
+            else copy.writes
         )
 
 
@@ -98,7 +104,7 @@ class SkipsIfCovered(Rules):
     """Skip to the start of a branch with only some of the writes that came before it."""
 
     def may_skip_to_branch(self, source: Copy, copy: Copy) -> bool:
-        return includes_all_writes(source.record.lineage[:-1], copy.record.history)
+        return includes_all_writes(source.record.lineage[:-1], copy.record.history_to_last_write)
 
 
 class TrustsTruncation(Rules):

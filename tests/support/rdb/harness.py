@@ -42,7 +42,7 @@ def to_builtin_with_metadata(value: Any) -> Any:
             group.seek_pending(0, LARGEST_ID)
             while group.next_pending():
                 owner = group.current_entry_owner.name
-                times = (group.delivered_at_ms, group.delivery_count)
+                times = (group.current_delivered_at_ms, group.current_delivery_count)
                 pending.append((split_stream_id(group.current_pending_id), owner, *times))
             seen = {each.name: each.seen_time_ms for each in group.consumers.values()}
             groups.append((name, group.last_id, group.entries_read, pending, sorted(seen.items())))

@@ -20,7 +20,7 @@ from ..joining import (
 )
 from ..options import (
     add_confirmation_options,
-    command_line_with_options,
+    command_line_with_overrides,
     parse_connection_options,
     parse_new_node_address,
     seed_address,
@@ -68,7 +68,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             candidate = require_empty(node)
             screen.print_result(f"{new} joins {format_count(len(cluster.nodes), 'node')} as {role}")
         else:
-            _require_resumable_role(cluster, known, primary)
+            _require_role_matches_rerun(cluster, known, primary)
             screen.print_progress(
                 f"  {new} is already a member, as {_describe_role(cluster, known)}"
             )
@@ -109,7 +109,7 @@ def _find_existing_member(
     )
     is_seed_empty = len(cluster.nodes) == 1 and not cluster.nodes[0].nodes_line.slots
     if known is None and is_seed_empty and (len(lines) > 1 or own.slots):
-        swapped = command_line_with_options(options, new=cluster.seed, address=[options.new])
+        swapped = command_line_with_overrides(options, new=cluster.seed, address=[options.new])
         raise AdminError(
             f"the addresses are swapped: {new.address} belongs to a cluster, but {cluster.seed} "
             "doesn't",
@@ -127,7 +127,7 @@ def _describe_role(cluster: Cluster, node: Member) -> str:
     return f"a replica of {primary.name if primary else 'an unknown primary'}"
 
 
-def _require_resumable_role(cluster: Cluster, known: Member, primary: Member | None) -> None:
+def _require_role_matches_rerun(cluster: Cluster, known: Member, primary: Member | None) -> None:
     """Raise AdminError unless an interrupted run of this command could have added the member."""
     if known.is_primary and not known.nodes_line.slots:
         return

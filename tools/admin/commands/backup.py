@@ -91,7 +91,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             files = _back_up_to_location(
                 cluster_snapshot, location, directory, options.max_pause, screen
             )
-            _record_backup_on_nodes(cluster, screen)
+            _report_backup_to_nodes(cluster, screen)
         screen.print_result(f"saved in {location.describe(directory)}", "green")
         deleted, protected = (
             prune_backups(location, options.keep, directory)
@@ -113,7 +113,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     return CommandResult(True, fields)
 
 
-def _record_backup_on_nodes(cluster: Cluster, screen: CommandOutput) -> None:
+def _report_backup_to_nodes(cluster: Cluster, screen: CommandOutput) -> None:
     """Record the backup on all nodes, for monitoring. The backup is valid even if this fails."""
     for node in cluster.reachable_nodes:
         try:
@@ -161,11 +161,11 @@ def _back_up_to_directory(
             cluster_snapshot.start_snapshots(max_pause_s) as transfers,
             screen.progress_bar("saving", 0) as advance,
         ):
-            cluster_id = _maybe_cluster_id(transfers[0].owner, screen)
+            cluster_id = _maybe_cluster_id(transfers[0].primary, screen)
             for transfer in transfers:
                 host, port = transfer.source.nodes_line.address
                 # On Windows, a file name can't contain the colons of an IPv6 address.
-                name = f"redis-node-{host.replace(':', '_')}-{port}-{transfer.owner.node_id}.rdb"
+                name = f"redis-node-{host.replace(':', '_')}-{port}-{transfer.primary.node_id}.rdb"
                 paths[transfer] = directory / name
 
             def save(transfer: SnapshotTransfer) -> None:
@@ -175,9 +175,11 @@ def _back_up_to_directory(
                         advance(len(chunk), "bytes")
 
             run_concurrently(transfers, save)
-        counts = [_verify_and_count_keys(path, each.owner, screen) for each, path in paths.items()]
+        counts = [
+            _verify_and_count_keys(path, each.primary, screen) for each, path in paths.items()
+        ]
         files = [
-            _manifest_entry(each.owner, cluster_snapshot.cluster, cluster_id, path, keys)
+            _manifest_entry(each.primary, cluster_snapshot.cluster, cluster_id, path, keys)
             for (each, path), keys in zip(paths.items(), counts, strict=True)
         ]
         _check_backup_replaceable(directory, summarize_manifest(files))

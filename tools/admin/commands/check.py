@@ -41,7 +41,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         problems = find_problems(cluster, shards, with_stray_keys=options.searches)
         jobs = active_migrations(cluster)
         advice = failover_advice(cluster)
-        _add_plan_problems(cluster, problems, advice)
+        _add_planner_problems(cluster, problems, advice)
         _add_acl_and_function_problems(cluster, problems, advice)
     covered = 16_384 - len(cluster.uncovered_slots())
     primaries = [node for node in cluster.primaries if node.is_reachable or node.nodes_line.slots]
@@ -71,7 +71,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         screen.print_result(f"{each.kind}: {each.text}", "yellow")
         screen.print_result(f"  to fix this: {each.hint}")
     fields: dict[str, Json] = {
-        **node_role_fields(cluster),
+        **node_names_by_role(cluster),
         "covered_slots": covered,
         "durable": [shard.as_json() for shard in shards],
         "problems": [_problem_to_json(problem) for problem in problems],
@@ -84,7 +84,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     return CommandResult(not problems, fields)
 
 
-def _add_plan_problems(cluster: Cluster, problems: list[Problem], advice: list[Problem]) -> None:
+def _add_planner_problems(cluster: Cluster, problems: list[Problem], advice: list[Problem]) -> None:
     """Report a self-managing cluster's unfinished plan as a problem, and its warnings as advice."""
     plan = maybe_read_cluster_plan(cluster.reachable_nodes[0].connection)
     if plan is None:
@@ -149,7 +149,7 @@ def _problem_to_json(problem: Problem) -> Json:
     }
 
 
-def node_role_fields(cluster: Cluster) -> dict[str, Json]:
+def node_names_by_role(cluster: Cluster) -> dict[str, Json]:
     return {
         "primaries": [node.name for node in cluster.primaries],
         "replicas": [node.name for node in cluster.replicas],

@@ -71,7 +71,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             addresses, options.replicas, lambda each: read_location(connections[each])
         )
         nodes = {
-            address: _check_candidate(connection, plan, addresses)
+            address: _check_node_can_join(connection, plan, addresses)
             for address, connection in connections.items()
         }
         _print_plan(
@@ -88,7 +88,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     return CommandResult(True, {**fields, "dry_run": False, "created": True, "seconds": seconds})
 
 
-def _check_candidate(
+def _check_node_can_join(
     connection: Connection, plan: CreatePlan, addresses: Sequence[Address]
 ) -> JoinCandidate:
     """Check that a node is empty, or was partially configured by an interrupted run."""
@@ -214,7 +214,7 @@ def _set_epoch(candidate: JoinCandidate, epoch: int) -> None:
 
 def _add_slots(connection: Connection, slots: SlotSet) -> None:
     ends = [end for pair in slots.ranges() for end in pair]
-    if connection.supports("CLUSTER", "ADDSLOTSRANGE", *ends):
+    if connection.supports_command("CLUSTER", "ADDSLOTSRANGE", *ends):
         return
     # Fall back to ADDSLOTS for servers older than 7.0. If ADDSLOTSRANGE failed for another reason,
     # this call reports the error.

@@ -13,7 +13,7 @@ from ....node.client.nodes import myself_line
 from ..failures import AdminError, UsageError
 from ..options import (
     add_confirmation_options,
-    command_line_with_options,
+    command_line_with_overrides,
     parse_connection_options,
     seed_address,
 )
@@ -58,7 +58,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     *seeds, last = options.address or [""]
     if seeds and not (options.everyone or options.node or last.isdecimal()):
         # Otherwise, the shard that fails over would depend on which address answers first.
-        command = command_line_with_options(options, address=seeds, node=last)
+        command = command_line_with_overrides(options, address=seeds, node=last)
         raise UsageError(f"several addresses are ambiguous; choose the node with --node: {command}")
     done: list[Json] = []
     with Cluster(seed_address(options.address), parse_connection_options(options)) as cluster:

@@ -74,7 +74,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             )
             mover = SlotMover(cluster, parse_move_options(options), screen)
             Repairer(cluster, mover, screen).execute(plan.repairs)
-            moved_keys = mover.stats.keys
+            moved_keys = mover.stats.moved_key_count
             wait_for_agreement(cluster, options.timeout, screen)
         elif options.dry_run:
             for text in steps:

@@ -75,7 +75,7 @@ def _confirmation_prompt(cluster: Cluster, node: Member) -> str:
 
 def _resolve_node_id(cluster: Cluster, node_spec: str) -> str:
     """Return a node's ID, even if the node has no address and can't be contacted."""
-    seen = {node_id for node in cluster.reachable_nodes for node_id in node.lines_by_node_id}
+    seen = {node_id for node in cluster.reachable_nodes for node_id in node.cluster_view_by_node_id}
     found = [node_id for node_id in seen if node_id.startswith(node_spec.lower())]
     return found[0] if len(found) == 1 else cluster.find(node_spec).node_id
 

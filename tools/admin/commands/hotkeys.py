@@ -17,7 +17,7 @@ from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member
 
 _HOTKEY_LINE: Final = re.compile(r"^hotkey_\d+:share=([0-9.]+),key=(.*)$", re.MULTILINE)
-_SHARE_TO_BASIS_POINTS: Final = 10_000
+_BASIS_POINTS_PER_UNIT: Final = 10_000
 _EVICTION_SETTINGS: Final = ("maxmemory", "maxmemory-policy")
 
 
@@ -49,13 +49,13 @@ def _report_from_info(
     hottest = TopKeys(top)
     for node, text in zip(nodes, texts, strict=True):
         for share, key in parse_hotkeys_info(text):
-            hottest.add(round(share * _SHARE_TO_BASIS_POINTS), key, node.name)
+            hottest.add(round(share * _BASIS_POINTS_PER_UNIT), key, node.name)
     rows: list[Json] = []
     found = hottest.highest_first()
     heading = "each key's share of its node's recent requests"
     screen.print_result(heading if found else "no hot keys found", "bold")
     for units, key, node_name in found:
-        share = units / _SHARE_TO_BASIS_POINTS
+        share = units / _BASIS_POINTS_PER_UNIT
         shown = key.decode(errors="backslashreplace")
         screen.print_result(f"{share:>6.1%}  {shown}  ({node_name})")
         rows.append({"key": shown, "share": share, "counter": None, "node": node_name})

@@ -198,7 +198,7 @@ class _Importer:
         for key in keys:
             groups.setdefault(self._owner_by_slot[key_slot(key)].node_id, []).append(key)
         for node_id, group in groups.items():
-            self._migrate(self._cluster.by_id(node_id), group)
+            self._migrate(self._cluster.member_by_id(node_id), group)
 
     def _migrate(self, node: Member, keys: Sequence[bytes]) -> None:
         address = node.nodes_line.address

@@ -2,7 +2,7 @@
 
 import argparse
 
-from ..load_samples import base_node_fields, replication_lag_bytes, sample_all
+from ..load_samples import base_node_fields, replication_lag_bytes, sample_all_nodes
 from ..options import add_address_argument, open_cluster
 from ..screen import CommandOutput, CommandResult, Json, colorize_cell, format_size
 from ..topology import Cluster
@@ -15,7 +15,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def node_rows(cluster: Cluster) -> list[dict[str, Json]]:
     """Return one row per node, with each primary followed by its replicas."""
     ordered = cluster.nodes_grouped_by_shard
-    samples = sample_all(ordered, "replication")
+    samples = sample_all_nodes(ordered, "replication")
     rows: list[dict[str, Json]] = []
     for node in ordered:
         own = samples[node.node_id]

@@ -22,7 +22,7 @@ from ..options import (
     add_address_argument,
     add_confirmation_options,
     add_slot_move_options,
-    command_line_with_options,
+    command_line_with_overrides,
     non_negative_float,
     open_cluster,
     parse_move_options,
@@ -91,7 +91,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         plan = _build_plan(cluster, options)
         for node_id, excess in plan.surplus_by_node.items():
             screen.print_result(
-                f"{cluster.by_id(node_id).name}: {_describe_imbalance(excess, options.by)}"
+                f"{cluster.member_by_id(node_id).name}: {_describe_imbalance(excess, options.by)}"
             )
         show_moves(cluster, plan.moves, screen)
         fields: dict[str, Json] = {
@@ -99,7 +99,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             "by": options.by,
             "finished_slots": [repair.slot for repair in finished],
             "excess": {
-                cluster.by_id(key).name: value for key, value in plan.surplus_by_node.items()
+                cluster.member_by_id(key).name: value for key, value in plan.surplus_by_node.items()
             },
             "moves": planned_moves_json(cluster, plan.moves),
         }
@@ -117,7 +117,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 f"primaries without slots were left out: {join_node_names(skipped)}", "yellow"
             )
             screen.print_result(
-                f"next: give them slots with: {command_line_with_options(options, use_empty=True)}"
+                "next: give them slots with: "
+                f"{command_line_with_overrides(options, use_empty=True)}"
             )
         return CommandResult(True, {**fields, **move_stats_json(moved)})
 
@@ -184,7 +185,7 @@ def _slot_loads(node: Member, by: str) -> Mapping[int, float]:
 
 def _memory_per_slot(node: Member) -> Mapping[int, float]:
     """Return the memory usage per slot, estimated from key counts if the node doesn't track it."""
-    if node.connection.supports("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 0):
+    if node.connection.supports_command("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 0):
         stats = _slot_stats(node, b"memory-bytes", is_needed=False)
         if stats:
             return stats
@@ -198,7 +199,7 @@ def _memory_per_slot(node: Member) -> Mapping[int, float]:
 def _slot_stats(node: Member, name: bytes, *, is_needed: bool = True) -> Mapping[int, float]:
     args = ("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 16_383)
     loads: dict[int, float] = {}
-    if node.connection.supports(*args[:3], 0, 0):
+    if node.connection.supports_command(*args[:3], 0, 0):
         for entry in node.connection.call_list(*args):
             if not (isinstance(entry, list) and len(entry) == 2):
                 continue

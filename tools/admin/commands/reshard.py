@@ -15,7 +15,7 @@ from contextlib import contextmanager
 
 from ....slots.plan_fix import FinishMigration, SlotRepair
 from ....slots.plan_moves import SlotMove
-from ....slots.plan_reshard import plan_reshard, plan_reshard_slots
+from ....slots.plan_reshard import plan_reshard, plan_reshard_specific_slots
 from ....slots.slotset import SlotSet
 from ..failures import AdminError, UsageError, join_hint_lines
 from ..move_plans import execute_moves, move_stats_json, planned_moves_json, show_moves
@@ -24,7 +24,7 @@ from ..options import (
     add_address_argument,
     add_confirmation_options,
     add_slot_move_options,
-    command_line_with_options,
+    command_line_with_overrides,
     open_cluster,
     parse_move_options,
     positive_int,
@@ -64,7 +64,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         target = cluster.find(options.to)
         if not target.is_primary:
             primary = target.nodes_line.primary_id or ""
-            hint = f"specify its primary: {command_line_with_options(options, to=primary[:8])}"
+            hint = f"specify its primary: {command_line_with_overrides(options, to=primary[:8])}"
             raise AdminError(f"{target.name} is a replica", hint)
         migration_options = parse_move_options(options)
         finisher = SlotMover(cluster, migration_options, screen)
@@ -103,7 +103,7 @@ def _with_resume_hint(
         yield
         return
     ranges = SlotSet.of(move.slot for move in moves).text().replace(" ", ",")
-    command = command_line_with_options(options, slots=None, sources=None, slot_ranges=ranges)
+    command = command_line_with_overrides(options, slots=None, sources=None, slot_ranges=ranges)
     resume = f"to move only the remaining slots, run: {command}"
     try:
         screen.print_progress(f"if this is interrupted, continue with: {command}")
@@ -123,7 +123,7 @@ def _plan_moves(
             requested_slots = SlotSet.of_text(options.slot_ranges.replace(",", " "))
         except ValueError as failure:
             raise UsageError(f"--slot-ranges: {failure}") from None
-        return plan_reshard_slots(primaries, target.node_id, requested_slots)
+        return plan_reshard_specific_slots(primaries, target.node_id, requested_slots)
     if options.until is not None:
         slot_count = options.until - len(target.nodes_line.slots)
     else:

@@ -29,8 +29,7 @@ from ....node.formats.rdb.options import no_evict_flag_dropped_warning
 from ....slots.hashing import hash_tag_for_slot
 from ....slots.slotset import SlotSet
 from ...common.wire import Argument
-from .. import backup_definitions
-from ..backup_definitions import quote_bytes
+from .. import non_key_restore
 from ..backup_storage import (
     MANIFEST_FILE_NAME,
     PARTIAL_SUFFIX,
@@ -43,6 +42,7 @@ from ..backup_storage import (
 from ..connection import Connection
 from ..consistent_snapshot import require_stable_slot_owners
 from ..failures import AdminError, ReplyError, UsageError
+from ..non_key_restore import quote_bytes
 from ..options import add_confirmation_options, parse_connection_options, seed_address
 from ..rdb_reader import RdbFile, RdbKey
 from ..retention import find_newest_non_empty_backup
@@ -112,7 +112,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             f"{format_count(len(snapshots), 'file')} to load ({restorer.total_bytes:,} bytes)"
         )
         restorer.check_restorable()
-        steps = backup_definitions.plan_non_key_restore(
+        steps = non_key_restore.plan_non_key_restore(
             snapshots, restorer.primary_connections, restorer.should_replace
         )
         if not (options.allow_empty or any(snapshot.key_count for snapshot in snapshots)):
@@ -133,13 +133,21 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 _end_restore_mode(cluster, owners, screen)
     verb = "would be restored" if options.dry_run else "restored"
     screen.print_result(f"{format_count(restorer.restored_count, 'key')} {verb}", "green")
-    if restorer.skipped or restorer.expired:
-        screen.print_result(f"{restorer.skipped} already existed, {restorer.expired} had expired")
+    if restorer.already_existing_count or restorer.expired_count:
+        screen.print_result(
+            f"{restorer.already_existing_count} already existed, {restorer.expired_count} had "
+            "expired"
+        )
     if foreign := sum(snapshot.unowned_key_count for snapshot in snapshots):
         screen.print_result(
             f"{foreign} skipped because they were in slots that their nodes did not own"
         )
-    counts = restorer.restored_count, restorer.skipped, restorer.expired, foreign
+    counts = (
+        restorer.restored_count,
+        restorer.already_existing_count,
+        restorer.expired_count,
+        foreign,
+    )
     return CommandResult(True, _json_fields(source, options, counts, commands))
 
 
@@ -190,7 +198,7 @@ def _show_plan(
         show(f"the restore will run {format_count(len(commands), 'command')} from the backup:")
     for command in commands:
         show(f"  {command}")
-    if flagged := sum(snapshot.no_eviction_count for snapshot in snapshots):
+    if flagged := sum(snapshot.no_evict_key_count for snapshot in snapshots):
         show(f"warning: {no_evict_flag_dropped_warning(flagged)}", "yellow")
 
 
@@ -288,8 +296,8 @@ class _Restorer:
         *,
         is_awaited: bool,
     ) -> None:
-        self._nodes = owners
-        self._is_awaiting_restore = is_awaited
+        self._primaries = owners
+        self._is_cluster_awaiting_restore = is_awaited
         self._owner_by_slot = {slot: node for node in owners for slot in node.nodes_line.slots}
         self._snapshots = snapshots
         self._exit_stack = connections
@@ -298,10 +306,10 @@ class _Restorer:
         self._screen = screen
         self._supported_value_types: set[object] = set()
         self.total_bytes = sum(snapshot.path.stat().st_size for snapshot in snapshots)
-        self.restored_count = self.skipped = self.expired = 0
+        self.restored_count = self.already_existing_count = self.expired_count = 0
 
     def primary_connections(self, database: int) -> list[Connection]:
-        return [self._connection(node, database) for node in self._nodes]
+        return [self._connection(node, database) for node in self._primaries]
 
     def should_replace(self, description: str) -> bool:
         """Return whether to overwrite existing data. Raise AdminError if the user didn't choose."""
@@ -322,7 +330,7 @@ class _Restorer:
             )
             if existing:
                 self.should_replace(quote_bytes(existing[0].name))
-            self.skipped += len(existing)
+            self.already_existing_count += len(existing)
             self.restored_count += len(keys) - len(existing)
         modules = {name for snapshot in self._snapshots for name in snapshot.modules_with_aux_data}
         if modules and not self._options.skip_module_data:
@@ -332,14 +340,14 @@ class _Restorer:
             )
 
     def restore_keys(self) -> None:
-        self.restored_count = self.skipped = 0
+        self.restored_count = self.already_existing_count = 0
         for connection, keys in self._batches("restoring"):
             commands = [self._restore_command(key) for key in keys]
             for key, reply in zip(keys, connection.call_pipeline(commands), strict=True):
                 if not isinstance(reply, hiredis.ReplyError):
                     self.restored_count += 1
                 elif str(reply).startswith("BUSYKEY") and self._options.skip_existing:
-                    self.skipped += 1
+                    self.already_existing_count += 1
                 else:
                     refusal = connection.reply_error(["RESTORE"], reply)
                     raise AdminError(
@@ -364,12 +372,12 @@ class _Restorer:
 
     def verify_keys_exist(self) -> None:
         """Check that every key exists, because a full node may evict keys it has just accepted."""
-        expired, missing = self.expired, 0
+        expired, missing = self.expired_count, 0
         for connection, keys in self._batches("verifying"):
             absent = _filter_by_existence(connection, keys, exists=False)
             now_ms = _node_time_ms(connection)
             missing += sum(not key.has_expired(now_ms) for key in absent)
-        self.expired = expired
+        self.expired_count = expired
         if missing:
             raise AdminError(
                 f"{format_count(missing, 'key')} missing after the restore: evicted or deleted",
@@ -378,7 +386,7 @@ class _Restorer:
 
     def _batches(self, label: str) -> Iterator[tuple[Connection, list[RdbKey]]]:
         """Yield batches of unexpired keys, each with a connection to their node and database."""
-        self.expired = 0
+        self.expired_count = 0
         with self._screen.progress_bar(label, self.total_bytes) as advance:
             for keys in (keys for each in self._snapshots for keys in each.keys(advance)):
                 groups = defaultdict[tuple[Member, int], list[RdbKey]](list)
@@ -388,7 +396,7 @@ class _Restorer:
                     connection = self._connection(*node_and_database)
                     now_ms = _node_time_ms(connection)
                     unexpired = [key for key in group if not key.has_expired(now_ms)]
-                    self.expired += len(group) - len(unexpired)
+                    self.expired_count += len(group) - len(unexpired)
                     yield connection, unexpired
 
     def _connection(self, node: Member, database: int) -> Connection:
@@ -407,7 +415,7 @@ class _Restorer:
             # Ignore the reply: if the user isn't allowed to run this command, smaller keys can
             # still be restored.
             connection.call_pipeline([("CLIENT", "NO-EVICT", "ON")])
-            if self._is_awaiting_restore:
+            if self._is_cluster_awaiting_restore:
                 connection.call("CLUSTER", "RESTORE", "BEGIN")
             self._connections[node, database] = connection
         return self._connections[node, database]
@@ -419,7 +427,7 @@ class _Restorer:
         """
         if type(key.value) is bytes and not key.module_type_name:
             return
-        payload = key.payload()
+        payload = key.restore_payload()
         kind = (connection, key.module_type_name, payload[0], payload[_DUMP_VERSION_SLICE])
         if kind not in self._supported_value_types:
             unused = b"{%b}%b" % (hash_tag_for_slot(key.slot), secrets.token_hex().encode())
@@ -433,7 +441,7 @@ class _Restorer:
             self._supported_value_types.add(kind)
 
     def _restore_command(self, key: RdbKey) -> list[Argument]:
-        args: list[Argument] = ["RESTORE", key.name, key.expire_at_ms or 0, key.payload()]
+        args: list[Argument] = ["RESTORE", key.name, key.expire_at_ms or 0, key.restore_payload()]
         if key.expire_at_ms is not None:
             args.append("ABSTTL")
         if key.lfu_frequency is not None:

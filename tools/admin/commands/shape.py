@@ -70,7 +70,9 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         raise UsageError("--off cannot be combined with --shards or --replicas")
     kept_names: list[str] | None = options.wait_empty_except
     waits = options.wait or kept_names is not None
-    is_finished = _is_done if kept_names is None else partial(_needs_only_named_nodes, kept_names)
+    is_finished = (
+        _is_done if kept_names is None else partial(_can_remove_all_other_nodes, kept_names)
+    )
     stuck_states = ("blocked",) if kept_names is None else ("blocked", "needs-nodes", "done", "off")
     timeout_s = min(UNAVAILABLE_TIMEOUT_S, options.timeout) if waits else 0
     with Connection(seed_address(options.address), parse_connection_options(options)) as connection:
@@ -134,7 +136,7 @@ def retry_while_unavailable(
             )
             if not is_transient or time.monotonic() >= deadline:
                 raise
-            screen.show_waiting(failure.text)
+            screen.show_waiting_status(failure.text)
         connection.close()
         time.sleep(_POLL_INTERVAL_S)
 
@@ -156,7 +158,7 @@ def _is_done(plan: ClusterPlanReply) -> bool:
     return not plan.is_pending
 
 
-def _needs_only_named_nodes(names: list[str], plan: ClusterPlanReply) -> bool:
+def _can_remove_all_other_nodes(names: list[str], plan: ClusterPlanReply) -> bool:
     return plan.unremovable_node_names is not None and set(plan.unremovable_node_names) <= set(
         names
     )
@@ -180,7 +182,7 @@ def wait_for_plan(
             or now - last_progress_at > _STUCK_TIMEOUT_S
             or now - started_at > timeout_s
         ):
-            screen.show_waiting("")
+            screen.show_waiting_status("")
             return plan
-        screen.show_waiting(plan.reason)
+        screen.show_waiting_status(plan.reason)
         time.sleep(_POLL_INTERVAL_S)

@@ -16,7 +16,7 @@ from ...common.interrupts import iterate_interruptibly
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
 from ...local.state_files import running_clusters
-from ...observe.changes import ViewChange, events_between
+from ...observe.changes import ViewChange, changes_between
 from ...observe.sentences import describe_event
 from ..failures import UnreachableError
 from ..node_states import collect_node_states
@@ -77,7 +77,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         control = None if screen.is_json else find_control_client(cluster.seed)
         if control is not None:
             return CommandResult(
-                True, {"events": _print_reported_events(control, options.seconds, screen)}
+                True, {"events": _print_node_reported_events(control, options.seconds, screen)}
             )
         states = collect_node_states(cluster, {})
         screen.print_progress(f"watching {format_count(len(states), 'node')}; press Ctrl-C to stop")
@@ -90,7 +90,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 screen.print_progress(f"  {failure.text}")
                 continue
             new_states = collect_node_states(cluster, states)
-            for event in events_between(states, new_states):
+            for event in changes_between(states, new_states):
                 event_count += 1
                 _print_event(event, screen)
             states = new_states
@@ -106,7 +106,7 @@ def find_control_client(seed: Address) -> RemoteCluster | None:
     return None
 
 
-def _print_reported_events(
+def _print_node_reported_events(
     control: RemoteCluster, seconds: float | None, screen: CommandOutput
 ) -> int:
     """Print the events that nodes report, with timestamps, and return the number printed."""

@@ -14,7 +14,7 @@ from typing import Final
 from .marker import INTERNAL_KEYS
 
 #: The timestamp of work that may be arbitrarily old.
-UNKNOWN_TIME: Final = -math.inf
+UNKNOWN_PAST_TIME: Final = -math.inf
 BATCH_KEYS: Final = 256
 BATCH_BYTES: Final = 4 << 20
 #: Keys of this size are paced, because DUMP and RESTORE block the servers.
@@ -68,19 +68,19 @@ class KeyQueue:
     def __init__(self) -> None:
         #: The timestamp and the estimated size of each key.
         self.entries: dict[bytes, tuple[float, int]] = {}
-        self._bytes = 0
+        self._memory_bytes = 0
 
     @property
-    def oldest_change_at(self) -> float:
+    def pending_since(self) -> float:
         return next(iter(self.entries.values()))[0] if self.entries else math.inf
 
     def add(self, key: bytes, since: float, size: int = 0) -> bool:
         """Add a key unless it is already queued. Return False if the queue is full."""
         if key not in self.entries:
-            if self._bytes + len(key) > _TRACKED_KEYS_MAX_BYTES:
+            if self._memory_bytes + len(key) > _TRACKED_KEYS_MAX_BYTES:
                 return False
             self.entries[key] = since, size
-            self._bytes += len(key) + _ENTRY_OVERHEAD_BYTES
+            self._memory_bytes += len(key) + _ENTRY_OVERHEAD_BYTES
         return True
 
     def next_batch(self) -> list[bytes]:
@@ -90,7 +90,7 @@ class KeyQueue:
     def remove(self, keys: Iterable[bytes]) -> None:
         for key in keys:
             del self.entries[key]
-            self._bytes -= len(key) + _ENTRY_OVERHEAD_BYTES
+            self._memory_bytes -= len(key) + _ENTRY_OVERHEAD_BYTES
 
 
 class ScanSchedule:
@@ -100,18 +100,18 @@ class ScanSchedule:
         self._next_run_requested_at = self._running_since = math.inf
 
     @property
-    def oldest_change_at(self) -> float:
+    def pending_since(self) -> float:
         return min(self._next_run_requested_at, self._running_since)
 
     @property
     def is_pending(self) -> bool:
-        return self.oldest_change_at < math.inf
+        return self.pending_since < math.inf
 
     @property
     def can_start(self) -> bool:
         return self.is_pending and self._running_since == math.inf
 
-    def request(self, since: float) -> None:
+    def request_scan(self, since: float) -> None:
         self._next_run_requested_at = min(self._next_run_requested_at, since)
 
     def start(self) -> None:
@@ -128,7 +128,7 @@ class StreamChecksums:
         self.checksums: dict[tuple[int, bytes], int] = {}
         #: False if there were too many streams to remember.
         self.tracks_all_streams = True
-        self._bytes = 0
+        self._memory_bytes = 0
 
     def record(self, database: int, key: bytes, checksum: int | None) -> bool:
         """Record a key that is being copied, and return whether it is an unchanged stream.
@@ -137,14 +137,14 @@ class StreamChecksums:
         """
         before = self.checksums.pop((database, key), None)
         if before is not None:
-            self._bytes -= len(key) + _ENTRY_OVERHEAD_BYTES
+            self._memory_bytes -= len(key) + _ENTRY_OVERHEAD_BYTES
         if checksum is None:
             return False
-        if self._bytes + len(key) > _TRACKED_KEYS_MAX_BYTES:
+        if self._memory_bytes + len(key) > _TRACKED_KEYS_MAX_BYTES:
             self.tracks_all_streams = False
         else:
             self.checksums[database, key] = checksum
-            self._bytes += len(key) + _ENTRY_OVERHEAD_BYTES
+            self._memory_bytes += len(key) + _ENTRY_OVERHEAD_BYTES
         return checksum == before
 
 
@@ -156,15 +156,15 @@ class Backlog:
         self.large_keys = KeyQueue()
         self.stream_checksums = StreamChecksums()
         self.full_scan_schedule = ScanSchedule()
-        self.full_scan_schedule.request(synced_at)
+        self.full_scan_schedule.request_scan(synced_at)
         self.has_stale_libraries = False
-        self.had_blocked_clients = False
-        self._has_tracking = has_tracking
+        self.source_had_blocked_clients = False
+        self._has_client_tracking = has_tracking
         self._stream_check_schedule = ScanSchedule()
         self._unchecked_streams: list[tuple[int, bytes]] = []
         self._polled_at = synced_at
         self._command_counters: CommandCounters = {}
-        self._last_write_at = math.inf
+        self._last_source_write_at = math.inf
         self._throttled_copy_due_at = -math.inf
 
     # --- changes on the source --------------------------------------------------------------------
@@ -176,7 +176,7 @@ class Backlog:
             for key in keys
             if key not in INTERNAL_KEYS and key not in self.large_keys.entries
         ):
-            self.full_scan_schedule.request(self._polled_at)
+            self.full_scan_schedule.request_scan(self._polled_at)
 
     def record_poll(self, counters: CommandCounters, started_at: float, now: float) -> None:
         """Record the command counters, which reveal the changes that tracking doesn't report."""
@@ -186,15 +186,15 @@ class Backlog:
             names, is_reset = diff_command_counters(old, counters[node])
             used, was_reset = used | names, was_reset or is_reset
         if not before or used or was_reset:
-            self._last_write_at = now
-        if was_reset or "swapdb" in used or not self._has_tracking:
-            self.full_scan_schedule.request(self._polled_at)
+            self._last_source_write_at = now
+        if was_reset or "swapdb" in used or not self._has_client_tracking:
+            self.full_scan_schedule.request_scan(self._polled_at)
         elif any(name.startswith("x") for name in used - _TRACKED_STREAM_COMMANDS):
             (
                 self._stream_check_schedule
                 if self.stream_checksums.tracks_all_streams
                 else self.full_scan_schedule
-            ).request(self._polled_at)
+            ).request_scan(self._polled_at)
         if any(name.startswith("function") for name in used):
             self.has_stale_libraries = True
         self._polled_at = started_at
@@ -204,8 +204,8 @@ class Backlog:
 
         The source doesn't count a command while it is blocked, or if its client disconnects.
         """
-        if self.had_blocked_clients:
-            self._stream_check_schedule.request(self._last_write_at)
+        if self.source_had_blocked_clients:
+            self._stream_check_schedule.request_scan(self._last_source_write_at)
 
     # --- scheduling -------------------------------------------------------------------------------
 
@@ -213,7 +213,7 @@ class Backlog:
         """Add a dirty key to the queue of paced keys."""
         since, _ = self.dirty_keys.entries[key]
         if not self.large_keys.add(key, since, size):
-            self.full_scan_schedule.request(since)
+            self.full_scan_schedule.request_scan(since)
 
     def next_stream_batch(self) -> Sequence[tuple[int, bytes]]:
         """Return the next streams to check. Call `finish_stream_batch()` once they are copied."""
@@ -239,17 +239,17 @@ class Backlog:
 
     @property
     def synced_up_to_time(self) -> float:
-        """The time before which all writes have reached the target, or `UNKNOWN_TIME`."""
+        """The time before which all writes have reached the target, or `UNKNOWN_PAST_TIME`."""
         work = (
             self.dirty_keys,
             self.large_keys,
             self._stream_check_schedule,
             self.full_scan_schedule,
         )
-        return min(self._polled_at, *(each.oldest_change_at for each in work))
+        return min(self._polled_at, *(each.pending_since for each in work))
 
     @property
-    def keys_waiting(self) -> int:
+    def pending_key_count(self) -> int:
         return (
             len(self.dirty_keys.entries)
             + len(self.large_keys.entries)
@@ -273,10 +273,10 @@ class Backlog:
 
     def not_ready_reason(self) -> str:
         """Return the reason why a cutover isn't safe yet, or an empty string."""
-        if self._polled_at - self._last_write_at < CUTOVER_QUIET_PERIOD_S:
+        if self._polled_at - self._last_source_write_at < CUTOVER_QUIET_PERIOD_S:
             return "the source is still receiving write commands"
-        if self.synced_up_to_time <= self._last_write_at or (
-            self._has_tracking and self.full_scan_schedule.is_pending
+        if self.synced_up_to_time <= self._last_source_write_at or (
+            self._has_client_tracking and self.full_scan_schedule.is_pending
         ):
             return "the follower is still copying keys"
         return ""

@@ -43,7 +43,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 return _run_cutover(target, options, screen)
             with ImportEndpoint("source", *parse_source(options)) as source:
                 if options.follow:
-                    return _follow(source, target, options, screen)
+                    return _run_follower(source, target, options, screen)
                 return verify(source, target, screen)
     except TransientImportError as failure:
         raise unreachable_error(failure) from None
@@ -106,7 +106,7 @@ def _confirm(screen: CommandOutput, question: str, kind: str, options: argparse.
         raise ClassifiedAdminError(kind, failure.text, failure.hint) from None
 
 
-def _follow(
+def _run_follower(
     source: ImportEndpoint,
     target: ImportEndpoint,
     options: argparse.Namespace,

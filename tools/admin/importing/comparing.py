@@ -9,7 +9,7 @@ from ....node.client.channel import Command
 from ..failures import ClassifiedAdminError
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from .backlog import batch_by_size
-from .digests import KEY_CHANGED_ERRORS, digest_of, digest_value
+from .digests import KEY_CHANGED_ERRORS, digest_value, hash_replies
 from .endpoint import ImportEndpoint
 from .errors import format_key
 
@@ -38,7 +38,7 @@ def verify(source: ImportEndpoint, target: ImportEndpoint, screen: CommandOutput
     verified = different = 0
     listed: list[tuple[int, bytes]] = []
     with screen.progress_bar("verifying", total) as advance:
-        for database, compared, keys in compare_all(source, target):
+        for database, compared, keys in compare_all_keys(source, target):
             verified += compared
             different += len(keys)
             listed += [(database, key) for key in keys[: _MAX_KEYS_IN_JSON - len(listed)]]
@@ -57,7 +57,7 @@ def verify(source: ImportEndpoint, target: ImportEndpoint, screen: CommandOutput
     return CommandResult(not different, {**fields, "different": rows})
 
 
-def compare_all(
+def compare_all_keys(
     source: ImportEndpoint, target: ImportEndpoint
 ) -> Iterator[tuple[int, int, list[bytes]]]:
     """For each batch, yield its database, its number of source keys, and the keys that differ.
@@ -99,7 +99,7 @@ def _expiry_and_dump_digests(
     """Return the expiration time and a digest of the payload of each key."""
     found = {}
     for key, payload, expires_at_ms in side.dump_keys(database, sizes):
-        found[key] = expires_at_ms, digest_of(memoryview(payload or b"")[:-_DUMP_TRAILER_BYTES])
+        found[key] = expires_at_ms, hash_replies(memoryview(payload or b"")[:-_DUMP_TRAILER_BYTES])
         # Don't hold on to this value while the next one is received.
         del payload
     return found

@@ -33,14 +33,16 @@ class Copier:
         self._stream_checksums = StreamChecksums()
         self._max_value_bytes: int | None = None
         #: The last huge key that couldn't be sent, and the number of attempts.
-        self._huge_key_attempts = b"", 0
+        self._last_huge_key_and_attempts = b"", 0
 
     def read_target_size_limits(self, streams: StreamChecksums) -> None:
         """Read the target's size limits after connecting."""
         self._stream_checksums = streams
         limits: list[int] = []
         for address in self._target.primaries:
-            reply = self._target.link(address).try_call("CONFIG", "GET", *_SIZE_LIMIT_SETTINGS)
+            reply = self._target.get_or_open_link(address).try_call(
+                "CONFIG", "GET", *_SIZE_LIMIT_SETTINGS
+            )
             if isinstance(reply, list):
                 limits += (parse_leading_int(as_text(value)) for value in as_map(reply).values())
         self._max_value_bytes = min(limits, default=None)
@@ -107,22 +109,28 @@ class Copier:
         self.keys_copied += restored
 
     def _restore_huge_key(self, database: int, dump: DumpedKey, size: int) -> None:
-        key, attempts = self._huge_key_attempts
+        key, attempts = self._last_huge_key_and_attempts
         try:
             self._restore_on_target(database, [dump], size)
         except TransientImportError as failure:
-            self._huge_key_attempts = dump.key, attempts + 1 if key == dump.key else 1
-            if self._huge_key_attempts[1] >= _HUGE_KEY_ATTEMPTS_MAX and failure.is_disconnection:
+            self._last_huge_key_and_attempts = dump.key, attempts + 1 if key == dump.key else 1
+            if (
+                self._last_huge_key_and_attempts[1] >= _HUGE_KEY_ATTEMPTS_MAX
+                and failure.is_disconnection
+            ):
                 raise _too_large_error(database, dump, str(failure)) from None
             raise
         if key == dump.key:
-            self._huge_key_attempts = b"", 0
+            self._last_huge_key_and_attempts = b"", 0
 
     def copy_function_libraries(self) -> None:
         """Give every primary of the target the function libraries of the source."""
         expected = self._source.all_function_libraries()
         for address in self._target.primaries:
-            link, found = self._target.link(address), self._target.function_libraries_of(address)
+            link, found = (
+                self._target.get_or_open_link(address),
+                self._target.function_libraries_of(address),
+            )
             # Delete changed libraries too, because a function may have moved to another library.
             for name, _ in found.items() - expected.items():
                 link.call("FUNCTION", "DELETE", name)

@@ -54,7 +54,7 @@ def _completion_marker_scripts(target: ImportEndpoint, source: str) -> Iterator[
     for address, info in target.read_info_and_check_topology("commandstats").items():
         flushes = parse_leading_int(info.get("cmdstat_flushall", "0"))
         script = f"-- clustrio-import: finished from {source!a} after {flushes} flushes"
-        yield target.link(address), script.encode()
+        yield target.get_or_open_link(address), script.encode()
 
 
 def was_import_finished(target: ImportEndpoint, source: str) -> bool:
@@ -72,7 +72,7 @@ def disconnect_followers(target: ImportEndpoint, own_name: str = "") -> str:
     Return the server's error if that isn't permitted, and otherwise an empty string.
     """
     for address in target.primaries:
-        link = target.link(address)
+        link = target.get_or_open_link(address)
         replies: list[Reply] = [link.try_call("CLIENT", "LIST", "TYPE", "normal")]
         for line in as_text(replies[0]).splitlines() if isinstance(replies[0], bytes) else ():
             fields = dict(token.partition("=")[::2] for token in line.split())
@@ -91,7 +91,7 @@ def wait_for_replicas(target: ImportEndpoint) -> str:
         connected = parse_leading_int(info.get("connected_slaves", "0"))
         expected = max(connected, target.primaries[address].healthy_replica_count)
         # WAIT only covers the writes of its own connection.
-        for link in target.links(address) if expected else ():
+        for link in target.existing_links_to(address) if expected else ():
             reply = link.try_call("WAIT", expected, _WAIT_COMMAND_TIMEOUT_MS)
             if not isinstance(reply, int):
                 return f"{link.label} rejected WAIT: {reply!s}"
@@ -124,10 +124,10 @@ class Cutover:
             try:
                 self._wait_for_follower(started_at + self._timeout_s)
             except BaseException:
-                self._withdraw_request()
+                self._withdraw_finish_request()
                 raise
             finally:
-                self._screen.show_waiting("")
+                self._screen.show_waiting_status("")
         self._end_import(is_forced=is_forced)
         seconds = round(time.monotonic() - started_at, 2)
         how = "ended without checking the source" if is_forced else "is complete"
@@ -143,7 +143,7 @@ class Cutover:
                 if not is_connected:
                     self.connect()
                     is_connected = True
-                if self._renew_and_check_request():
+                if self._renew_and_check_finish_request():
                     return
             except TransientImportError as failure:
                 self._not_ready_reason, is_connected = str(failure), False
@@ -155,10 +155,10 @@ class Cutover:
                     "keep the clients on the source; stop all writers, check the follower, and "
                     "run --finish again",
                 )
-            self._screen.show_waiting(self._not_ready_reason)
+            self._screen.show_waiting_status(self._not_ready_reason)
             time.sleep(_POLL_INTERVAL_S if is_connected else _RECONNECT_DELAY_S)
 
-    def _renew_and_check_request(self) -> bool:
+    def _renew_and_check_finish_request(self) -> bool:
         """Renew the request, and return whether the follower has confirmed it."""
         target = self._target
         marker = read_marker(target)
@@ -179,7 +179,7 @@ class Cutover:
         self._not_ready_reason = marker.obstacle
         return marker.is_ready_for_cutover
 
-    def _withdraw_request(self) -> None:
+    def _withdraw_finish_request(self) -> None:
         """Delete the request. If that fails, it expires."""
         if self._finish_request_token:
             with contextlib.suppress(TransientImportError, ClassifiedAdminError):

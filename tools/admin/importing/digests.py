@@ -24,7 +24,7 @@ _ARRAY_INDEX_MAX: Final = 2**64 - 2
 DigestGenerator = Generator[Command, Reply, int | None]
 
 
-def digest_of(*parts: Reply | memoryview) -> int:
+def hash_replies(*parts: Reply | memoryview) -> int:
     """Hash a sequence of replies. Sums of digests are used where the order doesn't matter."""
     state = hashlib.blake2b(digest_size=16)
 
@@ -48,14 +48,14 @@ def digest_value(key: bytes) -> DigestGenerator:
     kind = as_bytes((yield ("TYPE", key)))
     if kind not in _DIGEST_FUNCTIONS_BY_TYPE:
         return None
-    return digest_of(kind, (yield from _DIGEST_FUNCTIONS_BY_TYPE[kind](key)))
+    return hash_replies(kind, (yield from _DIGEST_FUNCTIONS_BY_TYPE[kind](key)))
 
 
 def _digest_string(key: bytes) -> DigestGenerator:
     digest = start = 0
     while True:
         page = as_bytes((yield ("GETRANGE", key, start, start + _STRING_PAGE_BYTES - 1)))
-        digest, start = digest_of(digest, page), start + _STRING_PAGE_BYTES
+        digest, start = hash_replies(digest, page), start + _STRING_PAGE_BYTES
         if len(page) < _STRING_PAGE_BYTES:
             return digest
 
@@ -64,7 +64,7 @@ def _digest_list(key: bytes) -> DigestGenerator:
     digest = start = 0
     while True:
         page = as_list((yield ("LRANGE", key, start, start + _PAGE_SIZE - 1)))
-        digest, start = digest_of(digest, page), start + _PAGE_SIZE
+        digest, start = hash_replies(digest, page), start + _PAGE_SIZE
         if len(page) < _PAGE_SIZE:
             return digest
 
@@ -75,7 +75,7 @@ def _digest_sorted_set(key: bytes) -> DigestGenerator:
         page = as_list((yield ("ZRANGE", key, start, start + _PAGE_SIZE - 1, "WITHSCORES")))
         # Servers format scores differently, and some turn -0 into 0.
         page[1::2] = [float(as_bytes(score)) + 0.0 for score in page[1::2]]
-        digest, start = digest_of(digest, page), start + _PAGE_SIZE
+        digest, start = hash_replies(digest, page), start + _PAGE_SIZE
         if len(page) < 2 * _PAGE_SIZE:
             return digest
 
@@ -84,7 +84,7 @@ def _digest_set(key: bytes) -> DigestGenerator:
     digest, cursor = 0, b"0"
     while True:
         cursor, members = parse_scan_reply((yield ("SSCAN", key, cursor, "COUNT", _PAGE_SIZE)))
-        digest += sum(map(digest_of, members))
+        digest += sum(map(hash_replies, members))
         if cursor == b"0":
             return digest
 
@@ -97,7 +97,7 @@ def _digest_hash(key: bytes) -> DigestGenerator:
             reply = yield ("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)
             # A server that doesn't know this command has no field TTLs.
             ttls = reply if isinstance(reply, list) else [_NO_TTL] * len(fields)
-            digest += sum(map(digest_of, fields, page[1::2], ttls))
+            digest += sum(map(hash_replies, fields, page[1::2], ttls))
         if cursor == b"0":
             return digest
 
@@ -109,7 +109,7 @@ def _digest_stream_rows(
     digest, start = 0, b"-"
     while True:
         rows = [*map(as_list, as_list((yield command(start))))]
-        digest = digest_of(digest, *map(parts, rows))
+        digest = hash_replies(digest, *map(parts, rows))
         if len(rows) < _PAGE_SIZE:
             return digest
         start = b"(" + as_bytes(rows[-1][0])
@@ -125,7 +125,7 @@ def _digest_consumer_group(key: bytes, name: bytes) -> DigestGenerator:
     names = {as_bytes(consumer.get(b"name")) for consumer in consumers} - {
         XNACK_PLACEHOLDER_CONSUMER
     }
-    return digest_of(pending, *sorted(names))
+    return hash_replies(pending, *sorted(names))
 
 
 def _digest_stream(key: bytes) -> DigestGenerator:
@@ -134,20 +134,20 @@ def _digest_stream(key: bytes) -> DigestGenerator:
     entries = yield from _digest_stream_rows(
         lambda start: ("XRANGE", key, start, "+", "COUNT", _PAGE_SIZE), list
     )
-    digest = digest_of(entries, *map(summary.get, fields))
+    digest = hash_replies(entries, *map(summary.get, fields))
     for group in map(as_map, as_list((yield ("XINFO", "GROUPS", key)))):
         name = as_bytes(group.get(b"name"))
-        digest += digest_of(
+        digest += hash_replies(
             name, group.get(b"last-delivered-id"), (yield from _digest_consumer_group(key, name))
         )
     return digest
 
 
 def _digest_array(key: bytes) -> DigestGenerator:
-    digest, start = digest_of((yield ("ARNEXT", key))), 0
+    digest, start = hash_replies((yield ("ARNEXT", key))), 0
     while True:
         rows = as_list((yield ("ARSCAN", key, start, _ARRAY_INDEX_MAX, "LIMIT", _PAGE_SIZE)))
-        digest = digest_of(digest, rows)
+        digest = hash_replies(digest, rows)
         if len(rows) < _PAGE_SIZE:
             return digest
         # An index that exceeds a signed 64-bit integer is returned as a string.
@@ -158,7 +158,7 @@ def _digest_array(key: bytes) -> DigestGenerator:
 
 
 def _digest_json(key: bytes) -> DigestGenerator:
-    return digest_of(as_bytes((yield ("JSON.GET", key))))
+    return hash_replies(as_bytes((yield ("JSON.GET", key))))
 
 
 _DIGEST_FUNCTIONS_BY_TYPE: Final[Mapping[bytes, Callable[[bytes], DigestGenerator]]] = {

@@ -28,7 +28,7 @@ from .errors import (
 from .link import Link
 from .marker import INTERNAL_KEYS
 from .parsing import (
-    Info,
+    InfoFields,
     TopologyView,
     as_bytes,
     as_list,
@@ -72,14 +72,14 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         self.seed = seed
         self.primaries: dict[Address, Primary] = {}
         #: Called for each connection that is added after `open()`, before it is used.
-        self.on_connect: Callable[[], None] = lambda: None
-        self.has_client_name = True
+        self.on_new_connection: Callable[[], None] = lambda: None
+        self.was_client_name_accepted = True
         self.connection_options = access.with_seed_tls_hostname(seed)
         self._client_name = ""
         self._links: dict[tuple[Address, int], Link] = {}
         self._push_links: list[Link] = []
         #: The IDs of the cluster's nodes, which replace the seed if it is down.
-        self._member_ids: dict[Address, str] = {}
+        self._node_ids_by_address: dict[Address, str] = {}
         self._topology = Topology([seed])
 
     # --- connections and topology -----------------------------------------------------------------
@@ -95,7 +95,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
     def open(self, name: str) -> None:
         """Replace all connections, and discover the topology. `name` appears in CLIENT LIST."""
         self.close()
-        self._client_name, self.on_connect = name, lambda: None
+        self._client_name, self.on_new_connection = name, lambda: None
         waiting, primaries = self._find_primaries(), dict[Address, Primary]()
         while waiting:
             if (address := waiting.pop()) not in primaries:
@@ -122,7 +122,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
 
     def _find_primaries(self) -> list[Address]:
         failures = []
-        for address in dict.fromkeys([self.seed, *self._member_ids]):
+        for address in dict.fromkeys([self.seed, *self._node_ids_by_address]):
             try:
                 with contextlib.closing(self._connect(address)) as link:
                     is_cluster = _read_info(link, "cluster").get("cluster_enabled") == "1"
@@ -131,8 +131,10 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                 failures.append(failure)
                 continue
             # The address of a former member may now belong to an unrelated server.
-            if address == self.seed or (view and view.node_id == self._member_ids[address]):
-                self._member_ids = {line.address: line.node_id for line in lines}
+            if address == self.seed or (
+                view and view.node_id == self._node_ids_by_address[address]
+            ):
+                self._node_ids_by_address = {line.address: line.node_id for line in lines}
                 return [*view.primaries] if view else [address]
         raise failures[0]
 
@@ -163,7 +165,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                     ("CLIENT", "NO-TOUCH", "ON"),
                 ]
             )
-            self.has_client_name = link.read()[0] == b"OK"
+            self.was_client_name_accepted = link.read_pipeline_replies()[0] == b"OK"
             if self.source_or_target == "target":
                 # A large key could otherwise exceed `maxmemory-clients`.
                 link.try_call("CLIENT", "NO-EVICT", "ON")
@@ -172,17 +174,17 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             raise
         return link
 
-    def _check_same_server(self, link: Link, address: Address) -> None:
+    def _check_run_id_unchanged(self, link: Link, address: Address) -> None:
         """Check a new connection, so that a server that restarted empty is never read."""
         known = [self.primaries[address]] if address in self.primaries else self.primaries.values()
         if _read_info(link, "server").get("run_id") not in {primary.run_id for primary in known}:
             raise TransientImportError(f"{link.label} has restarted, or is a new primary")
 
-    def link(self, address: Address, database: int = 0) -> Link:
+    def get_or_open_link(self, address: Address, database: int = 0) -> Link:
         """Return the connection to a database of a primary, opening it if necessary."""
         if (address, database) not in self._links:
             link = self._links[address, database] = self._connect(address)
-            self._check_same_server(link, address)
+            self._check_run_id_unchanged(link, address)
             reply = link.try_call("SELECT", database) if database else None
             if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith("NOPERM"):
                 raise ClassifiedAdminError(
@@ -192,29 +194,30 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                     "more",
                 )
             link.raise_if_error(["SELECT"], reply)
-            self.on_connect()
+            self.on_new_connection()
         return self._links[address, database]
 
-    def links(self, address: Address) -> list[Link]:
+    def existing_links_to(self, address: Address) -> list[Link]:
         """Return the open connections to a node."""
         return [link for (each, _), link in self._links.items() if each == address]
 
     def open_push_link(self, address: Address) -> Link:
         """Open a separate connection for push messages."""
         self._push_links.append(link := self._connect(address))
-        self._check_same_server(link, address)
+        self._check_run_id_unchanged(link, address)
         return link
 
-    def read_info_and_check_topology(self, *sections: str) -> dict[Address, Info]:
+    def read_info_and_check_topology(self, *sections: str) -> dict[Address, InfoFields]:
         """Return the INFO of every primary, and check that the topology hasn't changed."""
         commands: list[Command] = [("INFO", "replication", *sections), ("CLUSTER", "NODES")]
         for address, primary in self.primaries.items():
-            self.link(address).send(commands if primary.topology_view else commands[:1])
-        found: dict[Address, Info] = {}
+            self.get_or_open_link(address).send(commands if primary.topology_view else commands[:1])
+        found: dict[Address, InfoFields] = {}
         for address, primary in self.primaries.items():
-            link = self.link(address)
+            link = self.get_or_open_link(address)
             info, *nodes = (
-                as_text(reply) for reply in map(link.raise_if_error, commands, link.read())
+                as_text(reply)
+                for reply in map(link.raise_if_error, commands, link.read_pipeline_replies())
             )
             found[address] = parse_info_fields(info)
             _require_primary(link, found[address])
@@ -277,7 +280,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         found: dict[bytes, Reply] = {}
         rejected = []
         for link, keys in groups:
-            replies = link.read(size)
+            replies = link.read_pipeline_replies(size)
             found.update(zip(keys, replies, strict=True))
             if hiredis.ReplyError in map(type, replies):
                 rejected += [key for key in keys if isinstance(found[key], hiredis.ReplyError)]
@@ -295,7 +298,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             link.send(*map(_dump_commands, keys))
         for link, keys in groups:
             for key in keys:
-                replies = link.read(size)
+                replies = link.read_pipeline_replies(size)
                 if hiredis.ReplyError in map(type, replies):
                     rejected.append(key)
                 else:
@@ -316,7 +319,11 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         else:
             for key in keys:
                 groups[self._topology.owner(key_slot(key))].append(key)
-        return [(self.link(address, database), own) for address, own in groups.items() if own]
+        return [
+            (self.get_or_open_link(address, database), own)
+            for address, own in groups.items()
+            if own
+        ]
 
     def _follow_redirects(
         self,
@@ -334,10 +341,10 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         for attempt in range(_REDIRECTS_MAX + 1):
             if not isinstance(step := exchange.next_step, Send):
                 break
-            link = self.link(step.address, database)
+            link = self.get_or_open_link(step.address, database)
             if replies is None:
                 link.send(step.commands)
-                replies = link.read(size)
+                replies = link.read_pipeline_replies(size)
                 link.release_buffer()
             exchange.on_replies(replies, is_last=attempt == _REDIRECTS_MAX)
             replies = None
@@ -373,7 +380,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             for database in databases:
                 cursor = b""
                 while cursor != b"0":
-                    link = self.link(address, database)
+                    link = self.get_or_open_link(address, database)
                     cursor, keys = parse_scan_reply(
                         link.call("SCAN", cursor or b"0", "COUNT", BATCH_KEYS - 32)
                     )
@@ -384,7 +391,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
 
     def function_libraries_of(self, address: Address) -> dict[bytes, bytes]:
         """Return the code of a primary's function libraries, by name."""
-        link = self.link(address)
+        link = self.get_or_open_link(address)
         reply = link.try_call("FUNCTION", "LIST", "WITHCODE")
         if isinstance(reply, hiredis.ReplyError) and str(reply).startswith("ERR unknown command"):
             return {}
@@ -401,7 +408,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         }
 
 
-def _read_info(link: Link, *sections: str) -> Info:
+def _read_info(link: Link, *sections: str) -> InfoFields:
     return parse_info_fields(as_text(link.call("INFO", *sections)))
 
 
@@ -411,7 +418,7 @@ def _read_topology_view(
     return parse_topology_view(as_text(link.call("CLUSTER", "NODES")), address.host)
 
 
-def _require_primary(link: Link, info: Info) -> None:
+def _require_primary(link: Link, info: InfoFields) -> None:
     if info.get("role") != "master":
         raise TransientImportError(f"{link.label} is a replica, not a primary")
 

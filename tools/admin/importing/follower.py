@@ -21,12 +21,12 @@ from ..screen import CommandOutput, format_count
 from .backlog import (
     LARGE_KEY_BYTES,
     STATS_RESET_SENTINEL_COMMAND,
-    UNKNOWN_TIME,
+    UNKNOWN_PAST_TIME,
     Backlog,
     CommandCounters,
     diff_command_counters,
 )
-from .comparing import check_distinct_servers, compare_all
+from .comparing import check_distinct_servers, compare_all_keys
 from .copying import Copier
 from .cutover import (
     FOLLOWER_CLIENT_NAME_PREFIX,
@@ -73,7 +73,7 @@ _TARGET_FLUSH_COMMANDS: Final = frozenset(
     {"flushall", "flushdb", "swapdb", "function|flush", STATS_RESET_SENTINEL_COMMAND}
 )
 #: Without a feed, the minimum time from the start of one pass to the start of the next.
-_SCAN_INTERVAL_S: Final = 1.0
+_FULL_SCAN_INTERVAL_S: Final = 1.0
 _RECONNECT_MIN_S: Final = 0.1
 _RECONNECT_MAX_S: Final = 1.0
 
@@ -98,23 +98,25 @@ class Follower:
         self._screen = screen
         self._should_verify = should_verify
         self._copier = Copier(source, target)
-        self._backlog = Backlog(UNKNOWN_TIME, has_tracking=True)
+        self._backlog = Backlog(UNKNOWN_PAST_TIME, has_tracking=True)
         self._marker = ImportMarker(str(source.seed), secrets.token_hex(8))
-        self._marker_saved_at = self._clients_checked_at = self._seed_checked_at = UNKNOWN_TIME
+        self._marker_saved_at = self._blocked_clients_checked_at = (
+            self._seed_identity_checked_at
+        ) = UNKNOWN_PAST_TIME
         #: The marker that this follower resumes from.
         self._resumed_marker: ImportMarker | None = None
         #: A failover of the target can bring back the marker of the previous follower.
         self._own_follower_ids = {self._marker.follower}
         self._has_confirmed_cutover = False
         self._tracking_links: list[Link] = []
-        self._counted_commands = frozenset({STATS_RESET_SENTINEL_COMMAND})
-        self._databases: set[int] = set()
+        self._commands_to_count = frozenset({STATS_RESET_SENTINEL_COMMAND})
+        self._source_databases: set[int] = set()
         self._target_run_ids: set[str] = set()
         self._target_eviction_counts: dict[str, int] = {}
         self._target_command_counters: dict[str, dict[str, int]] = {}
         self._full_copy_generator: Iterator[bool] = iter(())
         self._is_verifying = False
-        self._warnings: set[str] = set()
+        self._printed_warnings: set[str] = set()
 
     # --- starting ---------------------------------------------------------------------------------
 
@@ -155,9 +157,9 @@ class Follower:
             for counts in self._refresh_source_info().values()
         ):
             raise unexpected_reply_error("INFO has no commandstats, so writes can't be detected")
-        for database in self._databases:
+        for database in self._source_databases:
             for address in target.primaries:
-                target.link(address, database)
+                target.get_or_open_link(address, database)
 
     def claim_target(self) -> None:
         """Write the marker, which also stops any other follower."""
@@ -201,21 +203,21 @@ class Follower:
         target.open(name)
         if self._target_run_ids - target.run_ids:
             # A new primary may be missing writes of any age.
-            progress.synced_up_to_time = UNKNOWN_TIME
+            progress.synced_up_to_time = UNKNOWN_PAST_TIME
         self._target_run_ids = target.run_ids
         # `--finish` deletes the marker and then closes the named connections. Checking the marker
         # after naming a connection therefore guarantees that it can't write after the cutover.
-        target.on_connect = self._save_marker
+        target.on_new_connection = self._save_marker
         self._save_cutover_response("", "")
         if self._marker.loss:
             raise lost_keys_error(self._marker.loss)
-        if disconnect_followers(target, name) or not target.has_client_name:
+        if disconnect_followers(target, name) or not target.was_client_name_accepted:
             self._warn_once(
                 "CLIENT isn't permitted on the target, so --force can't stop this follower"
             )
         source.open(_SOURCE_CLIENT_NAME)
-        commands = source.link(next(iter(source.primaries))).call("COMMAND")
-        self._counted_commands = frozenset(
+        commands = source.get_or_open_link(next(iter(source.primaries))).call("COMMAND")
+        self._commands_to_count = frozenset(
             {STATS_RESET_SENTINEL_COMMAND, *parse_write_commands(commands)}
         )
         self._backlog = Backlog(progress.synced_up_to_time, has_tracking=self._enable_tracking())
@@ -254,8 +256,8 @@ class Follower:
         return True
 
     def _warn_once(self, text: str) -> None:
-        if text not in self._warnings:
-            self._warnings.add(text)
+        if text not in self._printed_warnings:
+            self._printed_warnings.add(text)
             self._screen.warn(text)
 
     # --- polling ----------------------------------------------------------------------------------
@@ -273,7 +275,7 @@ class Follower:
         for feed in self._tracking_links:
             feed.send([("PING",)])
         for feed in self._tracking_links:
-            feed.raise_if_error(["PING"], feed.read()[0])
+            feed.raise_if_error(["PING"], feed.read_pipeline_replies()[0])
         known = self._marker
         counters = self._refresh_source_info()
         if loss := describe_lost_keys(known.shards, self._marker.shards):
@@ -292,20 +294,20 @@ class Follower:
         shards = []
         for address, primary in self._source.primaries.items():
             counts = key_counts_by_database(infos[address])
-            self._databases |= counts.keys()
+            self._source_databases |= counts.keys()
             shards.append(SourceShard(primary.run_id, primary.slots.text(), sum(counts.values())))
         self._marker = evolve(self._marker, shards=shards)
         self.source_key_count = sum(shard.keys for shard in shards)
         return {
-            address: command_call_counts(info, self._counted_commands)
+            address: command_call_counts(info, self._commands_to_count)
             for address, info in infos.items()
         }
 
     def _check_blocked_clients(self, *, is_cutover: bool) -> None:
-        if is_cutover or monotonic() - self._clients_checked_at >= _INFO_CLIENTS_INTERVAL_S:
-            self._clients_checked_at = monotonic()
+        if is_cutover or monotonic() - self._blocked_clients_checked_at >= _INFO_CLIENTS_INTERVAL_S:
+            self._blocked_clients_checked_at = monotonic()
             for info in self._source.read_info_and_check_topology("clients").values():
-                self._backlog.had_blocked_clients |= info.get("blocked_clients") != "0"
+                self._backlog.source_had_blocked_clients |= info.get("blocked_clients") != "0"
         if is_cutover:
             self._backlog.prepare_cutover()
 
@@ -313,10 +315,10 @@ class Follower:
         # A cluster's seed is only checked at the cutover, because it may be down for a long time.
         if (
             not self._source.is_cluster
-            and monotonic() - self._seed_checked_at >= _SEED_CHECK_INTERVAL_S
+            and monotonic() - self._seed_identity_checked_at >= _SEED_CHECK_INTERVAL_S
         ):
             self._source.check_seed_identity()
-            self._seed_checked_at = monotonic()
+            self._seed_identity_checked_at = monotonic()
 
     def _check_target_lost_keys(self) -> None:
         """Raise an error if the target has evicted keys, and request a pass if it was flushed."""
@@ -327,7 +329,7 @@ class Follower:
             counts = command_call_counts(info, _TARGET_FLUSH_COMMANDS)
             before = self._target_command_counters.get(run_id)
             if before is not None and any(diff_command_counters(before, counts)):
-                self._backlog.full_scan_schedule.request(UNKNOWN_TIME)
+                self._backlog.full_scan_schedule.request_scan(UNKNOWN_PAST_TIME)
             self._target_command_counters[run_id] = counts
             evictions = parse_leading_int(info.get("evicted_keys", "0"))
             if (new := evictions - self._target_eviction_counts.get(run_id, evictions)) > 0:
@@ -393,7 +395,7 @@ class Follower:
 
     def _update_progress(self) -> None:
         self.progress.synced_up_to_time = self._backlog.synced_up_to_time
-        self.progress.keys_waiting = self._backlog.keys_waiting
+        self.progress.keys_waiting = self._backlog.pending_key_count
         self.progress.keys_copied = self._copier.keys_copied
 
     def _not_ready_reason(self) -> str:
@@ -418,7 +420,7 @@ class Follower:
         while (keys := backlog.dirty_keys.next_batch()) and monotonic() < deadline:
             sizes = {
                 database: self._source.estimate_key_sizes(database, keys)
-                for database in self._databases
+                for database in self._source_databases
             }
             # Keep the order of the queue, which determines the lag.
             for key in keys:
@@ -441,7 +443,7 @@ class Follower:
     def _copy_large_keys_and_streams(self) -> None:
         """Copy one batch of large keys, and one batch of streams."""
         keys = self._backlog.large_keys.next_batch()
-        for database in self._databases:
+        for database in self._source_databases:
             self._copier.copy(database, keys)
         self._backlog.large_keys.remove(keys)
         streams = defaultdict[int, list[bytes]](list)
@@ -453,7 +455,7 @@ class Follower:
 
     def _continue_full_copy(self, deadline: float, *, is_urgent: bool) -> None:
         is_repetition = not self._tracking_links and self.progress.state == "following"
-        is_early = monotonic() < self.progress.phase_started_at + _SCAN_INTERVAL_S
+        is_early = monotonic() < self.progress.phase_started_at + _FULL_SCAN_INTERVAL_S
         if self._backlog.full_scan_schedule.can_start and (
             is_urgent or not (is_repetition and is_early)
         ):
@@ -470,12 +472,12 @@ class Follower:
         progress.start_phase(self.source_key_count, monotonic())
         self._copier.copy_function_libraries()
         for database, keys in self._target.scan():
-            is_used = database in self._databases
+            is_used = database in self._source_databases
             self._copier.delete(database, source.missing_keys(database, keys) if is_used else keys)
             yield True
         progress.start_phase(self.source_key_count, monotonic())
         for database, keys in source.scan():
-            self._databases.add(database)
+            self._source_databases.add(database)
             self._copier.copy(database, keys)
             progress.phase_keys_done += len(keys)
             yield True
@@ -487,14 +489,14 @@ class Follower:
         if self._tracking_links and self._backlog.full_scan_schedule.is_pending:
             return
         if self._tracking_links and self._should_verify:
-            yield from self._verify()
+            yield from self._verify_keys()
         progress.state = "following"
 
-    def _verify(self) -> Iterator[bool]:
+    def _verify_keys(self) -> Iterator[bool]:
         progress = self.progress
         progress.state, self._is_verifying = "verifying", True
         progress.start_phase(self.source_key_count, monotonic())
-        for database, compared, different in compare_all(self._source, self._target):
+        for database, compared, different in compare_all_keys(self._source, self._target):
             if different:
                 self._poll_source_changes()
                 self._check_target_lost_keys()

@@ -39,9 +39,9 @@ class Link:
         self.on_push: Callable[[list[Reply]], None] = lambda parts: None
         self._timeout_s = access.timeout_s
         self._resp_parser = Channel()
-        self._pipeline_replies: deque[PipelineReplies] = deque()
+        self._unread_pipeline_replies: deque[PipelineReplies] = deque()
         with self._translate_network_errors():
-            self._socket = access.open(address)
+            self._socket = access.open_socket(address)
 
     def close(self) -> None:
         self._socket.close()
@@ -49,12 +49,12 @@ class Link:
     def call(self, *command: bytes | str | int) -> Reply:
         """Run a command, and raise an exception if it fails."""
         self.send([command])
-        return self.raise_if_error(command, self.read()[0])
+        return self.raise_if_error(command, self.read_pipeline_replies()[0])
 
     def try_call(self, *command: bytes | str | int) -> Reply:
         """Run an optional command. A permanent error is returned instead of raised."""
         self.send([command])
-        (reply,) = self.read()
+        (reply,) = self.read_pipeline_replies()
         if isinstance(reply, hiredis.ReplyError) and is_temporary_error(str(reply)):
             self.raise_if_error(command, reply)
         return reply
@@ -66,7 +66,10 @@ class Link:
         return reply
 
     def send(self, *pipelines: Sequence[Command]) -> None:
-        """Send pipelines. Each call of `read()` returns the replies to one of them."""
+        """Send pipelines.
+
+        Each call of `read_pipeline_replies()` returns the replies to one of them.
+        """
         with self._translate_network_errors():
             if len(pipelines) == 1 and _has_huge_argument(pipelines[0][-1]):
                 # The channel only has to count the replies. Encoding would copy the value twice.
@@ -80,14 +83,14 @@ class Link:
                 for part in split_for_sending(chunk):
                     self._socket.sendall(part)
 
-    def read(self, size: int = 0) -> list[Reply]:
+    def read_pipeline_replies(self, size: int = 0) -> list[Reply]:
         """Return the replies to the oldest pipeline, which processes about `size` bytes."""
-        if not self._pipeline_replies:
+        if not self._unread_pipeline_replies:
             with self._translate_network_errors():
                 self._socket.settimeout(self._timeout_s + size / _ASSUMED_MIN_BYTES_PER_SECOND)
-                while not self._pipeline_replies:
+                while not self._unread_pipeline_replies:
                     self._receive()
-        return self._pipeline_replies.popleft().replies
+        return self._unread_pipeline_replies.popleft().replies
 
     def release_buffer(self) -> None:
         """Free the parser's buffer, which is as large as the last reply. None may be pending."""
@@ -101,7 +104,7 @@ class Link:
             if isinstance(event, Push):
                 self.on_push(event.parts)
             else:
-                self._pipeline_replies.append(event)
+                self._unread_pipeline_replies.append(event)
 
     @contextlib.contextmanager
     def _translate_network_errors(self) -> Iterator[None]:

@@ -7,7 +7,7 @@ import hiredis
 
 from ..screen import format_count
 from .endpoint import ImportEndpoint
-from .parsing import Info, as_text, parse_leading_int
+from .parsing import InfoFields, as_text, parse_leading_int
 
 #: Expiration times are copied as timestamps, so the clocks must agree.
 _CLOCK_DIFFERENCE_MAX_S: Final = 2
@@ -55,13 +55,13 @@ def uncopied_state_warnings(source: ImportEndpoint, target: ImportEndpoint) -> I
         yield f"the servers' clocks differ by {difference_s:.0f} s, so keys expire early or late"
 
 
-def _info_int(info: Info, name: str) -> int:
+def _info_int(info: InfoFields, name: str) -> int:
     return parse_leading_int(info.get(name, "0"))
 
 
 def _names_listed_by_command(side: ImportEndpoint, command: tuple[str, ...]) -> set[str] | None:
     """Return the names that a command lists, or None if the user may not run it."""
-    reply = side.link(next(iter(side.primaries))).try_call(*command)
+    reply = side.get_or_open_link(next(iter(side.primaries))).try_call(*command)
     if isinstance(reply, list):
         return {*map(as_text, reply)}
     return None if str(reply).startswith("NOPERM") else set()

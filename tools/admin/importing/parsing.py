@@ -10,7 +10,7 @@ from ....slots.address import Address
 from ....slots.slotset import SlotSet
 from .errors import unexpected_reply_error
 
-Info = Mapping[str, str]
+InfoFields = Mapping[str, str]
 
 
 def as_list(reply: Reply) -> list[Reply]:
@@ -51,7 +51,7 @@ def parse_leading_int(text: str) -> int:
     return int(digits)
 
 
-def key_counts_by_database(info: Info) -> dict[int, int]:
+def key_counts_by_database(info: InfoFields) -> dict[int, int]:
     """Return the number of keys in each database that has any."""
     names = (name for name in info if name.startswith("db") and name[2:].isdecimal())
     return {int(name[2:]): keys for name in names if (keys := parse_leading_int(info[name]))}
@@ -66,7 +66,7 @@ def parse_write_commands(reply: Reply) -> Iterator[str]:
             yield from parse_write_commands(row[9])
 
 
-def command_call_counts(info: Info, commands: frozenset[str]) -> dict[str, int]:
+def command_call_counts(info: InfoFields, commands: frozenset[str]) -> dict[str, int]:
     """Return how often each of the commands was called, according to INFO commandstats."""
     names = {name[8:].lower(): name for name in info if name.startswith("cmdstat_")}
     return {command: parse_leading_int(info[names[command]]) for command in commands & names.keys()}

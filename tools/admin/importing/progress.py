@@ -10,7 +10,7 @@ from typing import Final
 from attrs import define
 
 from ..screen import CommandOutput, Json, format_count
-from .backlog import UNKNOWN_TIME
+from .backlog import UNKNOWN_PAST_TIME
 
 _REPORT_INTERVAL_S: Final = 0.5
 _TEXT_REPORT_INTERVAL_S: Final = 5.0
@@ -22,7 +22,7 @@ class Progress:
 
     state: str = "copying"
     change_detection_mode: str = "tracking"
-    synced_up_to_time: float = UNKNOWN_TIME
+    synced_up_to_time: float = UNKNOWN_PAST_TIME
     full_copy_count: int = 0
     keys_copied: int = 0
     keys_waiting: int = 0
@@ -37,7 +37,9 @@ class Progress:
 
     def lag_ms(self, now: float) -> int | None:
         synced_at = self.synced_up_to_time
-        return None if synced_at == UNKNOWN_TIME else max(0, math.ceil(1000 * (now - synced_at)))
+        return (
+            None if synced_at == UNKNOWN_PAST_TIME else max(0, math.ceil(1000 * (now - synced_at)))
+        )
 
     def as_json(self, now: float) -> dict[str, Json]:
         return {

@@ -16,21 +16,26 @@ from functools import partial
 from pathlib import Path
 
 from ...common.wire import CallError
-from ...local.server_process import CLUSTRIO, REDIS, ServerProcess, StartError
+from ...local.server_process import (
+    CLUSTRIO_SERVER_COMMAND,
+    REDIS_SERVER_COMMAND,
+    ServerProcess,
+    StartError,
+)
 from . import measure
-from .conditions import SCENARIOS, compare_scenarios
-from .features import FEATURES, FeatureBenchmark
+from .features import FEATURE_BENCHMARKS, FeatureBenchmark
 from .memory import compare_memory_per_element, compare_memory_per_key
 from .report import (
     Comparison,
     MetricRow,
     as_json,
-    compare,
+    compare_with_best_baseline,
     format_markdown_table,
     format_text_table,
     metric_rows,
     print_progress,
 )
+from .scenarios import SCENARIOS, compare_scenarios
 from .workloads import BUILD_GOALS, STARTUP_GOAL, WORKLOADS, Workload
 
 _QUICK_SCALE = 0.15
@@ -66,10 +71,10 @@ def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 def _server_name(command: tuple[str, ...]) -> str:
-    return "clustrio-server" if command == CLUSTRIO else Path(command[0]).name
+    return "clustrio-server" if command == CLUSTRIO_SERVER_COMMAND else Path(command[0]).name
 
 
-def _run_or_skip(
+def _run_benchmark_if_supported(
     feature: FeatureBenchmark, server: ServerProcess, scale: float
 ) -> measure.BenchmarkStats:
     """Run a benchmark, or return no results if the server doesn't support the command."""
@@ -95,7 +100,7 @@ def _compare_workloads(
         for each in WORKLOADS
         if each.is_in_quick_run or not is_brief
     ]
-    known = simple if is_brief else simple + FEATURES
+    known = simple if is_brief else simple + FEATURE_BENCHMARKS
     chosen = [each for each in known if re.search(options.only, each.name, re.I)]
     if not chosen:
         return
@@ -108,9 +113,9 @@ def _compare_workloads(
             measure.pin_to_cpu(server, processor)
         for count, feature in enumerate(chosen, 1):
             print_progress(f"{count}/{len(chosen)} {feature.name}")
-            runs = [partial(_run_or_skip, feature, each, scale) for each in servers]
+            runs = [partial(_run_benchmark_if_supported, feature, each, scale) for each in servers]
             stats = measure.measure_alternately(runs, options.rounds)
-            yield compare(feature.name, feature.goals, stats)
+            yield compare_with_best_baseline(feature.name, feature.goals, stats)
 
 
 def _compare_memory_and_startup(
@@ -126,10 +131,10 @@ def _compare_memory_and_startup(
         print_progress("start")
         runs = [partial(measure.measure_startup, command) for command in commands]
         stats = measure.measure_alternately(runs, rounds=5)
-        yield compare("start", (STARTUP_GOAL,), stats)
+        yield compare_with_best_baseline("start", (STARTUP_GOAL,), stats)
     if re.search(options.only, "build"):
         print_progress("build")
-        yield compare("build", BUILD_GOALS, [measure.measure_build()])
+        yield compare_with_best_baseline("build", BUILD_GOALS, [measure.measure_build()])
 
 
 def _compare_all(
@@ -152,7 +157,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parse_args(sys.argv[1:] if arguments is None else arguments)
     options.rounds = options.rounds or (3 if options.quick else 5)
     commands = [tuple(shlex.split(text)) for text in options.server] or [
-        *(REDIS, *measure.installed_server_commands(), CLUSTRIO)
+        *(REDIS_SERVER_COMMAND, *measure.installed_server_commands(), CLUSTRIO_SERVER_COMMAND)
     ]
     # Allow bytecode caching, so that servers start as they would for a user.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

@@ -66,7 +66,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 options.place or directory,
                 migration_method,
             )
-            counters, pauses = f"{found.first}, {found.second}", " ".join(map(str, found.pauses_ms))
+            counters, pauses = (
+                f"{found.first_counter_value}, {found.second_counter_value}",
+                " ".join(map(str, found.pauses_ms)),
+            )
             cells = (
                 migration_method or "no",
                 found.missing_keys,

@@ -22,8 +22,8 @@ from attrs import frozen
 from ...cache.cache import Cache
 from ...cache.entries import ABSENT, Absent
 from ...common.wire import LocalConnection
-from ...local.server_process import CLUSTRIO, ServerProcess
-from ..workloads.cache_clients import LOAD_DURATION_S, ClientProcess, running_client_processes
+from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from ..workloads.cache_clients import LOADER_DURATION_S, ClientProcess, running_client_processes
 from ..workloads.cache_libraries import LIBRARIES, AsyncGetter, Library
 from ..workloads.cache_races import count_stale_reads
 from .cache_faults import (
@@ -42,13 +42,13 @@ _CLUSTRIO_ONLY_LABEL: Final = "Clustrio alone"
 class BenchmarkSize:
     """The size of each measurement."""
 
-    clients: int
+    stampede_client_count: int
     processes: int
     #: How long the database is down.
     database_outage_s: float
-    reads: int
+    stale_check_read_count: int
     value_change_count: int
-    writes: int
+    write_behind_write_count: int
     failovers: int
     #: The number of times that each process acquires the lock.
     lock_acquisitions: int
@@ -85,14 +85,14 @@ def measure_loader_crash_recovery(library: Library) -> Mapping[str, float]:
         )
         with running_client_processes(loader, others):
             loader.start_requests()
-            loader.line()
+            loader.read_output_line()
             others.start_requests()
             time.sleep(0.5)
             # Read the clock first: the takeover may be over before this process runs again.
             killed_at = time.perf_counter()
             loader.process.kill()
-            others.line()
-            return {"takeover, ms": 1000 * (time.perf_counter() - killed_at - LOAD_DURATION_S)}
+            others.read_output_line()
+            return {"takeover, ms": 1000 * (time.perf_counter() - killed_at - LOADER_DURATION_S)}
 
 
 def measure_invalidation_race(library: Library) -> Mapping[str, float]:
@@ -167,13 +167,15 @@ def measure_database_outage(library: Library, duration_s: float) -> Mapping[str,
     return {"failed reads in an outage, %": 100 * failures / reads}
 
 
-async def _measure_clustrio_only(url: str, size: BenchmarkSize) -> Mapping[str, float]:
+async def _measure_clustrio_only_features(url: str, size: BenchmarkSize) -> Mapping[str, float]:
     """Run the measurements that only apply to Clustrio's library, on a dedicated server."""
     async with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
         stats = {**await _measure_reads(cache, size), **await _measure_write_behind(cache, size)}
         started_at = time.perf_counter()
-        old = await count_stale_reads([cache, other], "bench", size.reads, readers=3_000)
-        stats[f"old values in {size.reads:,} reads during deletes"] = old
+        old = await count_stale_reads(
+            [cache, other], "bench", size.stale_check_read_count, readers=3_000
+        )
+        stats[f"old values in {size.stale_check_read_count:,} reads during deletes"] = old
         stats["s for these reads"] = time.perf_counter() - started_at
     stats["local copy used after a change, p99, ms"] = await local_copy_staleness_ms(
         url, size.value_change_count
@@ -181,7 +183,7 @@ async def _measure_clustrio_only(url: str, size: BenchmarkSize) -> Mapping[str, 
     stats["owner of a hot key busy for, ms"] = await hot_key_overload_duration_ms(url)
     return {
         **stats,
-        **await measure_lost_writes(size.writes),
+        **await measure_lost_writes(size.write_behind_write_count),
         **await measure_fencing(size.failovers),
     }
 
@@ -255,7 +257,7 @@ async def _measure_write_behind(cache: Cache, size: BenchmarkSize) -> Mapping[st
         batches += 1
 
     async def write(first: int) -> None:
-        for number in range(first, size.writes, 100):
+        for number in range(first, size.write_behind_write_count, 100):
             await written.set(number % 1_000, number)
 
     started_at = time.perf_counter()
@@ -266,7 +268,7 @@ async def _measure_write_behind(cache: Cache, size: BenchmarkSize) -> Mapping[st
     await written.flush()
     return {
         "statements a second for writes to 1,000 keys": batches / seconds,
-        "writes a second": size.writes / seconds,
+        "writes a second": size.write_behind_write_count / seconds,
     }
 
 
@@ -289,7 +291,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print(f"skipped: {library.package} is not installed", file=sys.stderr)
             continue
         found = {
-            **measure_stampede(library, size.clients, size.processes),
+            **measure_stampede(library, size.stampede_client_count, size.processes),
             **(
                 measure_loader_crash_recovery(library)
                 if library.anyio_backend == "trio" or not options.quick
@@ -303,9 +305,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not options.json:
             print(f"{library.name}: {_format_stats(found)}", flush=True)
     if options.only in _CLUSTRIO_ONLY_LABEL:
-        with ServerProcess(CLUSTRIO) as server:
+        with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
             url = f"redis://127.0.0.1:{server.port}"
-            own = dict(anyio.run(_measure_clustrio_only, url, size, backend="trio"))
+            own = dict(anyio.run(_measure_clustrio_only_features, url, size, backend="trio"))
             silence = anyio.run(staleness_after_hang_s, url, server.pid, backend="trio")
         own["local copy used after its server went silent, s"] = silence
         results[_CLUSTRIO_ONLY_LABEL] = own

@@ -22,7 +22,7 @@ from ...cache.function import Cached
 from ...local.cluster import LocalCluster
 from ...local.node import Node
 
-_PROCESS_COUNT: Final = 100
+_HOT_KEY_CLIENT_COUNT: Final = 100
 #: The interval at which each client reads a hot key ten times, and at which its node is polled.
 _POLL_INTERVAL_S: Final = 0.01
 
@@ -80,7 +80,7 @@ async def hot_key_overload_duration_ms(url: str) -> float:
     """
     async with AsyncExitStack() as stack:
         functions = []
-        for _ in range(_PROCESS_COUNT):
+        for _ in range(_HOT_KEY_CLIENT_COUNT):
             cache = await stack.enter_async_context(Cache(url, timeout="1m"))
 
             @cache.of("hot:{key}", ttl="1h", hot_key_ttl="10s")

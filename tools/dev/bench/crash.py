@@ -91,7 +91,7 @@ def _kill_primary_under_load(
     return pause
 
 
-def measure(command: Sequence[str] | None, count: int) -> list[float]:
+def measure_write_outages(command: Sequence[str] | None, count: int) -> list[float]:
     """Start `count` clusters, kill a primary in each, and return the outage durations."""
     with ExitStack() as stack, ThreadPoolExecutor(count) as pool:
         clusters = [_create_cluster(command) for _ in range(count)]
@@ -114,7 +114,7 @@ def _compare_servers(options: argparse.Namespace) -> int:
         while len(seen) < kills:
             print_progress(f"{name}: {len(seen)} of {kills} kills")
             count = min(options.side_by_side, kills - len(seen))
-            seen += measure(None if name == "clustrio" else command, count)
+            seen += measure_write_outages(None if name == "clustrio" else command, count)
     if options.json:
         print(json.dumps({name: [round(s, 3) for s in seen] for name, seen in found.items()}))
         return 0

@@ -30,7 +30,7 @@ from .measure import (
     require_program,
     run_workload_without_setup,
 )
-from .report import Comparison, as_json, compare, format_text_table, metric_rows
+from .report import Comparison, as_json, compare_with_best_baseline, format_text_table, metric_rows
 from .workloads import VALUE_BYTES, Goal, Workload
 
 _VALUE: Final = "v" * VALUE_BYTES
@@ -39,7 +39,7 @@ _NODE_TIMEOUT_MS: Final = 1000
 
 
 @frozen
-class Primary:
+class PrimaryUnderLoad:
     """The node of a shard that is measured."""
 
     node: Node
@@ -71,7 +71,7 @@ def _running_shard(
 
 
 def _measure_replicated_writes(
-    primary: Primary, clients: int, pipeline: int, seconds: float
+    primary: PrimaryUnderLoad, clients: int, pipeline: int, seconds: float
 ) -> BenchmarkStats:
     """Send SETs that are replicated before the reply. redis-benchmark can't add WAIT."""
     wait = () if primary.node.is_clustrio else (("WAIT", 1, 0),)
@@ -108,7 +108,7 @@ def _measure_replicated_writes(
     }
 
 
-def _measure_reads_during_writes(primary: Primary, scale: float) -> BenchmarkStats:
+def _measure_reads_during_writes(primary: PrimaryUnderLoad, scale: float) -> BenchmarkStats:
     options = ["-p", str(primary.port), "-c", "20", "-r", "100000", "-n", "100000000"]
     with subprocess.Popen(
         ["redis-benchmark", *options, *_SET_COMMAND], stdout=subprocess.DEVNULL
@@ -145,18 +145,18 @@ def measure(rounds: int, scale: float) -> list[Comparison]:
         _running_shard(is_durable=True) as own,
     ):
         without, waiting, durable = (
-            Primary(cluster.nodes[0], name)
+            PrimaryUnderLoad(cluster.nodes[0], name)
             for cluster, name in ((plain, "Clustrio"), (real, "redis-server"), (own, "durable"))
         )
 
         def compare_with(
-            other: Primary, name: str, run: Callable[[Primary], BenchmarkStats]
+            other: PrimaryUnderLoad, name: str, run: Callable[[PrimaryUnderLoad], BenchmarkStats]
         ) -> Comparison:
             print(name, file=sys.stderr, flush=True)
             runs = [partial(run, other), partial(run, durable)]
-            return compare(name, (), measure_alternately(runs, rounds))
+            return compare_with_best_baseline(name, (), measure_alternately(runs, rounds))
 
-        def sets(pipeline: int, requests: int) -> Callable[[Primary], BenchmarkStats]:
+        def sets(pipeline: int, requests: int) -> Callable[[PrimaryUnderLoad], BenchmarkStats]:
             workload = Workload("SET", _SET_COMMAND, 50, pipeline, requests, ())
             return partial(run_workload_without_setup, workload=workload, scale=scale)
 

@@ -41,7 +41,7 @@ def pytest_runtestloop(session):
     (session.config.rootpath / "seconds").write_text(str(time.perf_counter() - began))
     return result
 """
-_FIXTURES: Final = {
+_FIXTURE_SOURCE_BY_LIBRARY: Final = {
     "Clustrio": "",
     "fakeredis": """
 @pytest.fixture
@@ -112,7 +112,7 @@ def _run_python(directory: Path, *args: str) -> str:
 
 
 def _time_test_suite(directory: Path, contender: str, tests: str) -> float:
-    (directory / "conftest.py").write_text(_CONFTEST_SOURCE + _FIXTURES[contender])
+    (directory / "conftest.py").write_text(_CONFTEST_SOURCE + _FIXTURE_SOURCE_BY_LIBRARY[contender])
     repeated = f'import pytest\npytestmark = pytest.mark.parametrize("n", range({_TEST_COUNT}))\n'
     (directory / "test_suite.py").write_text(repeated + tests)
     _run_python(directory, "-m", "pytest", "-q", "-p", "clustrio.tools.pytest_cluster.plugin")

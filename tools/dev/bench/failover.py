@@ -21,7 +21,7 @@ from typing import Final
 from attrs import define, field
 
 from ....node.client.nodes import FAIL, PFAIL
-from ...local.bootstrap import running_nodes
+from ...local.bootstrap import running_node_processes
 from ...local.node import Node
 from .harness import OutageTimer, accepts_writes, key_served_by, new_parser, run_benchmark
 from .report import print_progress, render_table
@@ -34,12 +34,12 @@ FAULT_KILL: Final = "kill -9"
 FAULT_SIGSTOP: Final = "SIGSTOP"
 #: The events, in the order in which they can happen.
 EVENT_PFAIL: Final = "PFAIL"
-EVENT_FAIL: Final = "FAIL at all"
+EVENT_FAIL_AT_ALL_NODES: Final = "FAIL at all"
 EVENT_CLUSTER_DOWN: Final = "state fail at all"
 EVENT_FIRST_WRITE: Final = "first write"
 EVENT_NEW_OWNER: Final = "new owner at all"
 EVENT_CLUSTER_UP: Final = "state ok at all"
-DETECTION_EVENTS: Final = (EVENT_PFAIL, EVENT_FAIL, EVENT_CLUSTER_DOWN)
+DETECTION_EVENTS: Final = (EVENT_PFAIL, EVENT_FAIL_AT_ALL_NODES, EVENT_CLUSTER_DOWN)
 FAILOVER_EVENTS: Final = (EVENT_FIRST_WRITE, EVENT_NEW_OWNER, EVENT_CLUSTER_UP)
 
 
@@ -61,7 +61,9 @@ class TrialConfig:
         noticed the failure.
         """
         return (
-            (EVENT_PFAIL, EVENT_FAIL, *FAILOVER_EVENTS) if self.has_replicas else DETECTION_EVENTS
+            (EVENT_PFAIL, EVENT_FAIL_AT_ALL_NODES, *FAILOVER_EVENTS)
+            if self.has_replicas
+            else DETECTION_EVENTS
         )
 
     @property
@@ -99,7 +101,9 @@ class FailureWatch:
         return is_ok
 
 
-def measure(config: TrialConfig, nodes: Sequence[Node], victim: Node, replica: Node | None) -> None:
+def measure_failover_events(
+    config: TrialConfig, nodes: Sequence[Node], victim: Node, replica: Node | None
+) -> None:
     """Kill or freeze a primary, and record the times of all events."""
     survivors = [node for node in nodes if node is not victim]
     watch = FailureWatch(victim.node_id)
@@ -121,7 +125,7 @@ def measure(config: TrialConfig, nodes: Sequence[Node], victim: Node, replica: N
         happened = {
             EVENT_PFAIL: watch.has_seen_pfail,
             EVENT_FIRST_WRITE: watch.has_write_succeeded,
-            EVENT_FAIL: len(watch.ports_reporting_fail) == count,
+            EVENT_FAIL_AT_ALL_NODES: len(watch.ports_reporting_fail) == count,
             EVENT_CLUSTER_DOWN: len(watch.ports_reporting_cluster_down) == count,
             EVENT_NEW_OWNER: len(watch.ports_reporting_successor) == count,
             EVENT_CLUSTER_UP: len(watch.ports_reporting_successor) == count and all(oks),
@@ -139,10 +143,10 @@ def run_trial(config: TrialConfig) -> None:
     count = PRIMARY_COUNT * (2 if config.has_replicas else 1)
     clustrio_count, redis_count = (0, count) if config.is_redis else (count, 0)
     replicas = int(config.has_replicas)
-    with running_nodes(
+    with running_node_processes(
         clustrio_count, redis_count, replicas=replicas, timeout_ms=config.node_timeout_ms
     ) as nodes:
-        measure(config, nodes, nodes[0], nodes[PRIMARY_COUNT] if replicas else None)
+        measure_failover_events(config, nodes, nodes[0], nodes[PRIMARY_COUNT] if replicas else None)
 
 
 def trial_configs(timeouts_ms: Sequence[int], *, stop_timeout_ms: int) -> list[TrialConfig]:

@@ -41,8 +41,8 @@ return {allowed, tostring(tokens)}
 """
 _KEY: Final = "key:__rand_int__"
 _PREFILL_COMMANDS: Final = (("SET", _KEY, "v" * VALUE_BYTES),)
-_SUBSCRIBERS: Final = 50
-_PUBLISHERS: Final = 50
+_SUBSCRIBER_COUNT: Final = 50
+_PUBLISHER_COUNT: Final = 50
 _COMMANDS_PER_TRANSACTION: Final = 10
 _TRANSACTION_CLIENTS: Final = 50
 #: Requests, in which `{}` stands for the number of a client, and their replies.
@@ -53,7 +53,7 @@ _RENAME_BATCH: Final[_RequestBatch] = (
     _OK * 17,
 )
 _DRAIN_PAUSE_S: Final = 0.001
-_OVERHEAD_GOAL: Final = (Goal("cost_percent", 3, is_absolute=True),)
+_OVERHEAD_GOAL: Final = (Goal("cost_percent", 3, is_absolute_not_ratio=True),)
 _ACL_CREDENTIALS: Final = ("limited", "secret")
 _ACL_RULES: Final = ("on", f">{_ACL_CREDENTIALS[1]}", "~key:*", "~other:*", "+@all", "-@dangerous")
 
@@ -74,7 +74,7 @@ def _connect(server: ServerProcess) -> contextlib.closing[LocalConnection]:
 # --- scripts -------------------------------------------------------------------------------------
 
 
-def _run_script(
+def _run_script_workload(
     script: str, workload: Workload, server: ServerProcess, scale: float
 ) -> BenchmarkStats:
     with _connect(server) as caller:
@@ -85,7 +85,9 @@ def _run_script(
 def _eval_benchmark(name: str, pipeline: int, requests: int) -> FeatureBenchmark:
     command = ("EVAL", _ONE_LINE_SCRIPT, "1", _KEY)
     workload = Workload(name, command, 50, pipeline, requests, (), _PREFILL_COMMANDS)
-    return FeatureBenchmark(name, CPU_TIME_GOALS, partial(_run_script, _ONE_LINE_SCRIPT, workload))
+    return FeatureBenchmark(
+        name, CPU_TIME_GOALS, partial(_run_script_workload, _ONE_LINE_SCRIPT, workload)
+    )
 
 
 def _token_bucket_benchmark(name: str) -> FeatureBenchmark:
@@ -93,7 +95,7 @@ def _token_bucket_benchmark(name: str) -> FeatureBenchmark:
     command = ("EVALSHA", sha, "1", "bucket:__rand_int__", "10", "100", "1")
     workload = Workload(name, command, 50, 1, 60_000, ())
     return FeatureBenchmark(
-        name, CPU_TIME_GOALS, partial(_run_script, _TOKEN_BUCKET_SCRIPT, workload)
+        name, CPU_TIME_GOALS, partial(_run_script_workload, _TOKEN_BUCKET_SCRIPT, workload)
     )
 
 
@@ -207,13 +209,13 @@ class _Subscribers:
 def _run_publish(server: ServerProcess, scale: float) -> BenchmarkStats:
     """Publish messages, which all subscribers must receive."""
     message = "m" * VALUE_BYTES
-    workload = Workload("PUBLISH", ("PUBLISH", "news", message), _PUBLISHERS, 1, 40_000, ())
-    subscribers = _Subscribers(server, _SUBSCRIBERS, "news")
+    workload = Workload("PUBLISH", ("PUBLISH", "news", message), _PUBLISHER_COUNT, 1, 40_000, ())
+    subscribers = _Subscribers(server, _SUBSCRIBER_COUNT, "news")
     try:
         stats = run_workload(server, workload, scale)
         one = len(encode(["message", "news", message]))
         sent = max(min(1000, workload.requests), int(workload.requests * scale))
-        subscribers.wait_for_bytes(one * sent * _SUBSCRIBERS)
+        subscribers.wait_for_bytes(one * sent * _SUBSCRIBER_COUNT)
     finally:
         subscribers.close()
     return stats
@@ -275,7 +277,7 @@ def _overhead_benchmark(
     return FeatureBenchmark(name, goals, partial(_measure_overhead, setup, options, pipeline))
 
 
-FEATURES: Final[list[FeatureBenchmark]] = [
+FEATURE_BENCHMARKS: Final[list[FeatureBenchmark]] = [
     _eval_benchmark("EVAL of one line", 1, 100_000),
     _eval_benchmark("EVAL of one line -P 16", 16, 200_000),
     _token_bucket_benchmark("EVALSHA of the token bucket"),
@@ -290,7 +292,7 @@ FEATURES: Final[list[FeatureBenchmark]] = [
         partial(_run_batches, _transaction_batch(1, is_watching=True)),
     ),
     FeatureBenchmark("SET and 16 RENAME", CPU_TIME_GOALS, partial(_run_batches, _RENAME_BATCH)),
-    FeatureBenchmark(f"PUBLISH to {_SUBSCRIBERS}", CPU_TIME_GOALS, _run_publish),
+    FeatureBenchmark(f"PUBLISH to {_SUBSCRIBER_COUNT}", CPU_TIME_GOALS, _run_publish),
     _overhead_benchmark(
         "GET while a user is restricted", _restricted_user_connected, goals=_OVERHEAD_GOAL
     ),

@@ -36,15 +36,15 @@ BASELINE_PATH: Final = Path(__file__).with_name("instructions.json")
 REGRESSION_RATIO_MAX: Final = 1.1
 #: Callgrind is slow, so all data sets are this many times smaller than in the timed benchmarks.
 _DATA_SHRINK_FACTOR: Final = 25
-_CLIENTS: Final = 50
-_FILL_BATCH: Final = 500
+_CLIENT_COUNT: Final = 50
+_FILL_BATCH_SIZE: Final = 500
 #: The server's instructions: serve all pending input, or write the counts to a new file.
 _SERVE_CONTROL_BYTE: Final = b"s"
 _DUMP_COUNTS_CONTROL_BYTE: Final = b"d"
 _SERVER_SCRIPT: Final = f"from {__package__}.instructions import serve; serve()"
 
 
-def serve() -> None:
+def serve_on_control_bytes() -> None:
     """Run a node without timers, which only serves its clients when it is told to."""
     config = Config()
     config.load("maxmemory 2gb\nmaxmemory-policy allkeys-lru")
@@ -81,8 +81,8 @@ class _InstructionCounter:
         if not (port := self._process.stdout.readline()):
             raise StartError("the server failed to start under Valgrind")
         self._address = HOST, int(port)
-        self._clients = [stack.enter_context(self._connect()) for _ in range(_CLIENTS)]
-        self._send_control(_SERVE_CONTROL_BYTE)
+        self._clients = [stack.enter_context(self._connect()) for _ in range(_CLIENT_COUNT)]
+        self._send_control_byte(_SERVE_CONTROL_BYTE)
         # Counting the imports would take a minute. Valgrind only notices `vgdb` while code runs.
         command = [
             "vgdb",
@@ -93,7 +93,7 @@ class _InstructionCounter:
         ]
         with subprocess.Popen(command, stderr=subprocess.DEVNULL) as vgdb:
             while vgdb.poll() is None:
-                self._send_control(_SERVE_CONTROL_BYTE)
+                self._send_control_byte(_SERVE_CONTROL_BYTE)
         if vgdb.returncode:
             raise StartError(f"vgdb exited with code {vgdb.returncode}")
 
@@ -102,19 +102,19 @@ class _InstructionCounter:
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return client
 
-    def _send_control(self, control_byte: bytes) -> None:
+    def _send_control_byte(self, control_byte: bytes) -> None:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(control_byte)
         if self._process.stdout.read(1) != control_byte:
             raise StartError("the server has exited")
 
-    def send(self, inputs: Sequence[bytes]) -> None:
+    def send_from_each_client(self, inputs: Sequence[bytes]) -> None:
         """Send each input from a different client, and let the node answer them."""
         pairs = list(zip(self._clients, inputs, strict=False))
         for client, data in pairs:
             client.sendall(data)
-        self._send_control(_SERVE_CONTROL_BYTE)
+        self._send_control_byte(_SERVE_CONTROL_BYTE)
         for client, data in pairs:
             replies = b""
             with suppress(BlockingIOError):
@@ -125,18 +125,18 @@ class _InstructionCounter:
 
     def connect_ping_and_close(self) -> None:
         """Open connections, send a PING on each, and close them."""
-        kept, self._clients = self._clients, [self._connect() for _ in range(_CLIENTS)]
-        self.send([encode(["PING"])] * _CLIENTS)
+        kept, self._clients = self._clients, [self._connect() for _ in range(_CLIENT_COUNT)]
+        self.send_from_each_client([encode(["PING"])] * _CLIENT_COUNT)
         for client in self._clients:
             client.close()
         self._clients = kept
-        self._send_control(_SERVE_CONTROL_BYTE)
+        self._send_control_byte(_SERVE_CONTROL_BYTE)
 
     def count(self, action: Callable[[], None]) -> int:
         """Return the number of instructions that the node executes during an action."""
-        self._send_control(_DUMP_COUNTS_CONTROL_BYTE)
+        self._send_control_byte(_DUMP_COUNTS_CONTROL_BYTE)
         action()
-        self._send_control(_DUMP_COUNTS_CONTROL_BYTE)
+        self._send_control_byte(_DUMP_COUNTS_CONTROL_BYTE)
         dumps = self._callgrind_output_path.parent.glob("callgrind.out.*")
         latest = max(dumps, key=lambda path: int(path.suffix[1:]))
         return int(re.findall(r"^totals: (\d+)", latest.read_text("utf-8"), re.MULTILINE)[0])
@@ -159,43 +159,46 @@ def _encode_pipelines(
 def _count_workload_instructions(workload: Workload, counter: _InstructionCounter) -> int:
     rng = Random(0)
     for command in workload.setup_commands:
-        counter.send(
+        counter.send_from_each_client(
             _encode_pipelines(
-                command, _CLIENTS, 2 * KEY_COUNT // _DATA_SHRINK_FACTOR // _CLIENTS, rng
+                command, _CLIENT_COUNT, 2 * KEY_COUNT // _DATA_SHRINK_FACTOR // _CLIENT_COUNT, rng
             )
         )
     for fill in workload.fill_commands:
-        numbers = range(max(1, fill.count // _DATA_SHRINK_FACTOR))
-        for start in numbers[::_FILL_BATCH]:
-            batch = numbers[start : start + _FILL_BATCH]
+        numbers = range(max(1, fill.element_count // _DATA_SHRINK_FACTOR))
+        for start in numbers[::_FILL_BATCH_SIZE]:
+            batch = numbers[start : start + _FILL_BATCH_SIZE]
             elements = [arg.format(number) for number in batch for arg in fill.element_args]
-            counter.send([encode([*fill.command, *elements])])
-    counter.send(_encode_pipelines(workload.command, 5, workload.pipeline, rng))
-    inputs = _encode_pipelines(workload.command, _CLIENTS, workload.pipeline, rng)
-    return counter.count(partial(counter.send, inputs)) // (_CLIENTS * workload.pipeline)
+            counter.send_from_each_client([encode([*fill.command, *elements])])
+    counter.send_from_each_client(_encode_pipelines(workload.command, 5, workload.pipeline, rng))
+    inputs = _encode_pipelines(workload.command, _CLIENT_COUNT, workload.pipeline, rng)
+    return counter.count(partial(counter.send_from_each_client, inputs)) // (
+        _CLIENT_COUNT * workload.pipeline
+    )
 
 
 def _count_warmed_up_instructions(
     action: Callable[[_InstructionCounter], None], counter: _InstructionCounter
 ) -> int:
     action(counter)
-    return counter.count(partial(action, counter)) // _CLIENTS
+    return counter.count(partial(action, counter)) // _CLIENT_COUNT
 
 
 def workload_counting_functions() -> Iterator[tuple[str, Callable[[_InstructionCounter], int]]]:
     """Yield the name of each workload, and a function that counts its instructions."""
     for workload in WORKLOADS:
-        if workload.clients == _CLIENTS and workload.pipeline <= 16:
+        if workload.clients == _CLIENT_COUNT and workload.pipeline <= 16:
             yield workload.name, partial(_count_workload_instructions, workload)
     for name, requests in INSTRUCTION_COUNT_BATCHES.items():
         inputs = [
             encode(*([arg.replace("{}", str(client)) for arg in args] for args in requests))
-            for client in range(_CLIENTS)
+            for client in range(_CLIENT_COUNT)
         ]
         yield (
             name,
             partial(
-                _count_warmed_up_instructions, partial(_InstructionCounter.send, inputs=inputs)
+                _count_warmed_up_instructions,
+                partial(_InstructionCounter.send_from_each_client, inputs=inputs),
             ),
         )
     yield (
@@ -210,7 +213,7 @@ def measure(pattern: str, directory: Path) -> Iterator[tuple[str, int]]:
         counter = _InstructionCounter(stack, directory)
         for name, count in workload_counting_functions():
             if re.search(pattern, name, re.IGNORECASE):
-                counter.send([encode(["FLUSHALL", "SYNC"])])
+                counter.send_from_each_client([encode(["FLUSHALL", "SYNC"])])
                 yield name, count(counter)
 
 

@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 from ....node.platforms import children
 from ...common.wire import LocalConnection
-from ...local.server_process import CLUSTRIO, ServerProcess, StartError
+from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 from .workloads import KEY_COUNT, Metric, Workload
 
 BenchmarkStats = dict[Metric, float]
@@ -98,8 +98,8 @@ def run_workload(server: ServerProcess, workload: Workload, scale: float) -> Ben
         for command in workload.setup_commands:
             _run_redis_benchmark(server, command, clients=50, pipeline=64, requests=2 * KEY_COUNT)
         for fill in workload.fill_commands:
-            for start in range(0, fill.count, _FILL_BATCH_SIZE):
-                numbers = range(start, min(start + _FILL_BATCH_SIZE, fill.count))
+            for start in range(0, fill.element_count, _FILL_BATCH_SIZE):
+                numbers = range(start, min(start + _FILL_BATCH_SIZE, fill.element_count))
                 elements = [arg.format(n) for n in numbers for arg in fill.element_args]
                 caller.call(*fill.command, *elements)
         # Clustrio frees the old data in the background. Wait, so that this isn't measured.
@@ -128,7 +128,7 @@ def run_workload_without_setup(
 def measure_startup(command: Sequence[str]) -> BenchmarkStats:
     """Measure the time from process start to the first reply to PING."""
     with ServerProcess(command, uses_shortcuts=False) as server:
-        return {"start_ms": server.start_to_ping_s * 1000}
+        return {"start_ms": server.measured_startup_s * 1000}
 
 
 def measure_build() -> BenchmarkStats:
@@ -174,16 +174,18 @@ def resolve_server_commands(names: Sequence[str]) -> dict[str, Sequence[str]]:
     servers: dict[str, Sequence[str]] = {}
     for name in names:
         if name == "clustrio":
-            servers[name] = CLUSTRIO
+            servers[name] = CLUSTRIO_SERVER_COMMAND
         elif name not in ("redis", "valkey"):
             servers[name] = shlex.split(name)
         elif installed := installed_server_commands(f"{name}-server=*"):
-            servers[name] = max(installed, key=lambda command: _version(Path(command[0])))
+            servers[name] = max(
+                installed, key=lambda command: _version_from_install_path(Path(command[0]))
+            )
         else:
             advice = "install it with python -m clustrio.tests.support.engines"
             print(f"skipping {name}: {advice}", file=sys.stderr)
     return servers
 
 
-def _version(program: Path) -> list[int]:
+def _version_from_install_path(program: Path) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", program.parents[1].name)]

@@ -14,7 +14,7 @@ from attrs import frozen
 from ...common.wire import encode
 from ...local.server_process import ServerProcess, StartError
 from .measure import BenchmarkStats, measure_alternately
-from .report import Comparison, compare
+from .report import Comparison, compare_with_best_baseline
 from .workloads import MEMORY_GOAL, VALUE_BYTES, Goal
 
 BYTES_PER_ELEMENT_GOAL: Final = Goal("bytes_per_element", 1.1)
@@ -119,7 +119,7 @@ def compare_memory_per_key(commands: Sequence[Sequence[str]], count: int) -> Com
     dataset_size = DatasetSize("1", count, 1)
     stats = [measure_memory_per_element(each, _STRING_KIND, dataset_size) for each in commands]
     sizes = [{MEMORY_GOAL.metric: each["bytes_per_element"]} for each in stats]
-    return compare("memory", (MEMORY_GOAL,), sizes)
+    return compare_with_best_baseline("memory", (MEMORY_GOAL,), sizes)
 
 
 def compare_memory_per_element(
@@ -134,4 +134,6 @@ def compare_memory_per_element(
                     partial(measure_memory_per_element, each, kind, dataset_size)
                     for each in commands
                 ]
-                yield compare(name, (BYTES_PER_ELEMENT_GOAL,), measure_alternately(runs, rounds=1))
+                yield compare_with_best_baseline(
+                    name, (BYTES_PER_ELEMENT_GOAL,), measure_alternately(runs, rounds=1)
+                )

@@ -26,10 +26,10 @@ from typing import Final
 from attrs import define, field
 
 from ....slots.hashing import hash_tag_for_slot
-from ...local.bootstrap import running_nodes, wait_for_agreement
+from ...local.bootstrap import running_node_processes, wait_for_agreement
 from ...local.errors import LocalServerError
 from ...local.node import Node
-from ..workloads.checked import CheckedWorkload, PrivateStrings
+from ..workloads.checked import CheckedWorkload, PerThreadStringsModel
 from ..workloads.clients import Client, NonRetryingClient
 from ..workloads.redis_py import RedisPyClient
 from .measure import require_program
@@ -61,7 +61,7 @@ class MigrationTimings:
     redis_py_baseline_latency_ms: list[float] = field(factory=list)
     redis_py_moving_latency_ms: list[float] = field(factory=list)
     #: Failed requests and wrong replies of both clients.
-    errors: int = 0
+    error_count: int = 0
 
     def stats(self, slot_count: int, byte_count: int) -> dict[str, float]:
         """Return the medians and percentiles over all runs."""
@@ -78,7 +78,7 @@ class MigrationTimings:
             else 0.0,
             "py_idle_p99": _percentile(self.redis_py_baseline_latency_ms, 99),
             "py_busy_p99": _percentile(self.redis_py_moving_latency_ms, 99),
-            "client_errors": self.errors,
+            "client_errors": self.error_count,
         }
 
 
@@ -89,7 +89,7 @@ def _percentile(values: list[float], percent: int) -> float:
     return ordered[min(len(ordered) - 1, len(ordered) * percent // 100)]
 
 
-def fill(node: Node, tags: Sequence[str], per_slot: int, value_bytes: int) -> int:
+def fill_slots(node: Node, tags: Sequence[str], per_slot: int, value_bytes: int) -> int:
     """Add this number of keys to each slot and return the total size of the values."""
     value = "v" * value_bytes
     for tag in tags:
@@ -113,7 +113,7 @@ def move_atomically(source: Node, target: Node, slots: range) -> None:
         time.sleep(_POLL_S)
 
 
-def move_by_key(source: Node, target: Node, slots: range) -> None:
+def move_key_by_key(source: Node, target: Node, slots: range) -> None:
     """Move slots with `redis-cli --cluster reshard`, which starts with the lowest ones."""
     ends = ("--cluster-from", source.node_id, "--cluster-to", target.node_id)
     count = ("--cluster-slots", str(len(slots)), "--cluster-yes")
@@ -140,9 +140,9 @@ def measure(
     is_redis = method == METHOD_KEY_BY_KEY_REDIS
     slots = range(options.slots)
     result = MigrationTimings(method)
-    with running_nodes(clustrio=0 if is_redis else 3, redis=3 if is_redis else 0) as nodes:
+    with running_node_processes(clustrio=0 if is_redis else 3, redis=3 if is_redis else 0) as nodes:
         tags = [hash_tag_for_slot(slot).decode() for slot in slots]
-        byte_count = fill(nodes[0], tags, options.keys, options.value_bytes)
+        byte_count = fill_slots(nodes[0], tags, options.keys, options.value_bytes)
         resident = [hash_tag_for_slot(slots.stop + number).decode() for number in range(50)]
         probed_tags = [*tags[:: max(1, len(tags) // 50)], *resident]
         seconds, idle_ms, busy_ms = (
@@ -150,7 +150,7 @@ def measure(
             result.baseline_latency_ms,
             result.moving_latency_ms,
         )
-        result.errors = _migrate_under_load(
+        result.error_count = _migrate_under_load(
             _workload(partial(NonRetryingClient, nodes, _TIMEOUT_S), probed_tags, "light"),
             nodes,
             move,
@@ -165,12 +165,12 @@ def measure(
             result.redis_py_moving_latency_ms,
         )
         workload = _workload(partial(RedisPyClient, nodes[0].port), probed_tags, "library")
-        result.errors += _migrate_under_load(workload, nodes, move, slots, 2, library_samples)
+        result.error_count += _migrate_under_load(workload, nodes, move, slots, 2, library_samples)
     return result, byte_count
 
 
 def _workload(connect: Callable[[], Client], tags: Sequence[str], name: str) -> CheckedWorkload:
-    strings = PrivateStrings([f"{{{tag}}}{name}" for tag in tags], keys_per_prefix=10)
+    strings = PerThreadStringsModel([f"{{{tag}}}{name}" for tag in tags], keys_per_prefix=10)
     return CheckedWorkload(strings, connect, threads=1)
 
 
@@ -188,9 +188,9 @@ def _migrate_under_load(
         for turn in range(moves):
             ends = (nodes[0], nodes[2]) if turn % 2 == 0 else (nodes[2], nodes[0])
             time.sleep(_SETTLE_S)
-            first_idle = workload.count
+            first_idle = workload.completed_step_count
             time.sleep(_BASELINE_DURATION_S)
-            first_busy, started_s = workload.count, time.perf_counter()
+            first_busy, started_s = workload.completed_step_count, time.perf_counter()
             move(*ends, slots)
             seconds.append(time.perf_counter() - started_s)
             busy_ms += [1000 * each for each in workload.latencies_s[first_busy:]]
@@ -237,9 +237,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         require_program("redis-benchmark", "redis-tools")
         rows: dict[str, dict[str, float]] = {}
         for method, move in (
-            (METHOD_KEY_BY_KEY_REDIS, move_by_key),
+            (METHOD_KEY_BY_KEY_REDIS, move_key_by_key),
             (METHOD_ATOMIC, move_atomically),
-            (METHOD_KEY_BY_KEY, move_by_key),
+            (METHOD_KEY_BY_KEY, move_key_by_key),
         ):
             print(f"{method} ...", file=sys.stderr, flush=True)
             result, byte_count = measure(method, options, move)

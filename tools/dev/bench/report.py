@@ -37,7 +37,9 @@ class Comparison:
     candidate_stats: BenchmarkStats
 
 
-def compare(name: str, goals: Sequence[Goal], stats: Sequence[BenchmarkStats]) -> Comparison:
+def compare_with_best_baseline(
+    name: str, goals: Sequence[Goal], stats: Sequence[BenchmarkStats]
+) -> Comparison:
     """Compare the last server with the best of the others, which may have no results."""
     *others, last = stats
     best = {

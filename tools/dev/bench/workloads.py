@@ -40,15 +40,15 @@ class Goal:
     metric: Metric
     limit: float
     is_lower_bound: bool = False
-    is_absolute: bool = False
+    is_absolute_not_ratio: bool = False
 
     def is_met(self, first: float, second: float) -> bool:
-        value = second if self.is_absolute else second / first if first else 0.0
+        value = second if self.is_absolute_not_ratio else second / first if first else 0.0
         return value >= self.limit if self.is_lower_bound else value <= self.limit
 
     def __str__(self) -> str:
         sign = "≥" if self.is_lower_bound else "≤"
-        unit = _UNITS.get(self.metric, " ms") if self.is_absolute else ""
+        unit = _UNITS.get(self.metric, " ms") if self.is_absolute_not_ratio else ""
         return f"{sign} {self.limit:g}{unit}"
 
 
@@ -59,7 +59,7 @@ class FillCommand:
     command: tuple[str, ...]
     #: The arguments for an element; `{}` stands for its number.
     element_args: tuple[str, ...]
-    count: int
+    element_count: int
 
 
 @frozen
@@ -83,11 +83,11 @@ class Workload:
 CPU_TIME_GOALS: Final = (Goal("cpu_us", 1.1),)
 LATENCY_GOALS: Final = (Goal("p50_ms", 1.5),)
 MEMORY_GOAL: Final = Goal("bytes_per_key", 1.1)
-STARTUP_GOAL: Final = Goal("start_ms", 400, is_absolute=True)
+STARTUP_GOAL: Final = Goal("start_ms", 400, is_absolute_not_ratio=True)
 #: Goals for building one platform's wheel on a single CPU.
 BUILD_GOALS: Final = (
-    Goal("build_s", 60, is_absolute=True),
-    Goal("wheel_mb", 1.5, is_absolute=True),
+    Goal("build_s", 60, is_absolute_not_ratio=True),
+    Goal("wheel_mb", 1.5, is_absolute_not_ratio=True),
 )
 
 KEY_COUNT: Final = 100_000
@@ -97,7 +97,7 @@ _VALUE: Final = "v" * VALUE_BYTES
 _PREFILL_COMMANDS: Final = (("SET", _KEY, _VALUE),)
 
 #: The numbers of clients, pipelined requests and requests, and the goals, by name suffix.
-_CLIENT_LOAD_BY_NAME_SUFFIX: Final[Mapping[str, tuple[int, int, int, tuple[Goal, ...]]]] = {
+_LOAD_SETTINGS_BY_NAME_SUFFIX: Final[Mapping[str, tuple[int, int, int, tuple[Goal, ...]]]] = {
     "": (50, 1, 200_000, CPU_TIME_GOALS),
     " -P 16": (50, 16, 1_000_000, CPU_TIME_GOALS),
     " -P 100": (50, 100, 2_000_000, CPU_TIME_GOALS),
@@ -105,12 +105,12 @@ _CLIENT_LOAD_BY_NAME_SUFFIX: Final[Mapping[str, tuple[int, int, int, tuple[Goal,
 }
 
 
-def _workloads(
+def _workloads_for_suffixes(
     name: str, command: tuple[str, ...], *profiles: str, filled: bool = False
 ) -> list[Workload]:
     prepare = _PREFILL_COMMANDS if filled else ()
     return [
-        Workload(name + profile, command, *_CLIENT_LOAD_BY_NAME_SUFFIX[profile], prepare)
+        Workload(name + profile, command, *_LOAD_SETTINGS_BY_NAME_SUFFIX[profile], prepare)
         for profile in profiles
     ]
 
@@ -118,7 +118,7 @@ def _workloads(
 def _standard_workloads(
     name: str, command: tuple[str, ...], filled: bool = False
 ) -> list[Workload]:
-    return _workloads(name, command, "", " -P 16", " -P 100", filled=filled)
+    return _workloads_for_suffixes(name, command, "", " -P 16", " -P 100", filled=filled)
 
 
 #: Limits the number of requests, so that pop commands don't run out of elements.
@@ -326,14 +326,14 @@ def _pipelined_workload(*texts: str) -> Workload:
 
 
 WORKLOADS: Final[list[Workload]] = [
-    *_workloads("PING", ("PING",), "", " -P 100", " -c 1"),
+    *_workloads_for_suffixes("PING", ("PING",), "", " -P 100", " -c 1"),
     *_standard_workloads("SET", ("SET", _KEY, _VALUE)),
-    *_workloads("SET", ("SET", _KEY, _VALUE), " -c 1"),
+    *_workloads_for_suffixes("SET", ("SET", _KEY, _VALUE), " -c 1"),
     *_standard_workloads("GET", ("GET", _KEY), filled=True),
-    *_workloads("GET", ("GET", _KEY), " -c 1", filled=True),
+    *_workloads_for_suffixes("GET", ("GET", _KEY), " -c 1", filled=True),
     *_standard_workloads("INCR", ("INCR", "counter:__rand_int__")),
-    *_workloads("MGET 10", ("MGET", *[_KEY] * 10), "", filled=True),
-    *_workloads("MSET 10", ("MSET", *[_KEY, _VALUE] * 10), ""),
+    *_workloads_for_suffixes("MGET 10", ("MGET", *[_KEY] * 10), "", filled=True),
+    *_workloads_for_suffixes("MSET 10", ("MSET", *[_KEY, _VALUE] * 10), ""),
     *_collection_workloads("LPUSH", "LPUSH", "list", _VALUE),
     *_collection_workloads("RPUSH", "RPUSH", "list", _VALUE),
     *_collection_workloads(

@@ -92,7 +92,7 @@ _THREAD_LOCAL_IMPORT: Final = "threading.local"
 #: Allowed because it only works on memory.
 _BYTES_IO_IMPORT: Final = "io.BytesIO"
 #: For speed, `core/types` may import these functions from the selected core.
-_ALLOWED_CORE_IMPORTS: Final = (
+_CORE_IMPORTS_ALLOWED_IN_TYPES: Final = (
     "clustrio.node.core.register_histogram",
     "clustrio.node.core.merge_registers",
 )
@@ -166,7 +166,7 @@ def check_layers(source: SourceFile) -> Iterator[Violation]:
         if own is None or parts[0] != "clustrio" or len(parts) < 2:
             continue
         other = layer_of(parts[1:])
-        if other is not None and other > own and name not in _ALLOWED_CORE_IMPORTS:
+        if other is not None and other > own and name not in _CORE_IMPORTS_ALLOWED_IN_TYPES:
             yield Violation(
                 source.path, line, f"imports {name}, which lies above: imports point only down"
             )
@@ -240,7 +240,7 @@ def check_built_in_extension_imports(source: SourceFile) -> Iterator[Violation]:
             )
 
 
-def check_shared_test_code(source: SourceFile) -> Iterator[Violation]:
+def check_imports_between_tests(source: SourceFile) -> Iterator[Violation]:
     """Report tests that import from another test directory, or from benchmarks they don't test."""
     if not source.path.startswith("tests/"):
         return

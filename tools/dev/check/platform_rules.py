@@ -23,7 +23,7 @@ _UNPORTABLE_MODULES: Final = (
 _TEST_ONLY_MODULES: Final = ("psutil", "select")
 _PLATFORM_DETECTION_NAMES: Final = ("os.name", "platform.system", "sys.platform")
 #: Only tests may load a library, or ask whether Linux's fast path is in use.
-_TEST_ONLY_NAMES: Final = (
+_TEST_ONLY_PLATFORM_APIS: Final = (
     *("ctypes.CDLL", "ctypes.WinDLL", "ctypes.cdll", "ctypes.windll"),
     "clustrio.node.platforms.USES_LINUX_FEATURES",
 )
@@ -98,7 +98,11 @@ def check_platform_dependencies(source: SourceFile) -> Iterator[Violation]:
         return
     is_test = source.path.startswith("tests/")
     modules = _UNPORTABLE_MODULES if is_test else _UNPORTABLE_MODULES + _TEST_ONLY_MODULES
-    names = _PLATFORM_DETECTION_NAMES if is_test else _PLATFORM_DETECTION_NAMES + _TEST_ONLY_NAMES
+    names = (
+        _PLATFORM_DETECTION_NAMES
+        if is_test
+        else _PLATFORM_DETECTION_NAMES + _TEST_ONLY_PLATFORM_APIS
+    )
     found = [each for each in imports_of(source) if _is_in_any_module(each[1], modules)]
     found += _optional_name_lookups(source)
     # Searching the text first avoids a slow walk through most files.

@@ -12,8 +12,10 @@ from typing import Final
 from attrs import frozen
 
 _SOURCE_SUFFIXES: Final = frozenset({".py", ".pyx", ".pxi", ".lua"})
-_CYTHON_DOCSTRING: Final = re.compile(r'^ *""".*?"""', re.MULTILINE | re.DOTALL)
-_SKIPPED_NAMES: Final = frozenset({"commands.pxi", "build", "dist", "__pycache__", "node_modules"})
+_CYTHON_DOCSTRING_PATTERN: Final = re.compile(r'^ *""".*?"""', re.MULTILINE | re.DOTALL)
+_SKIPPED_FILE_NAMES: Final = frozenset(
+    {"commands.pxi", "build", "dist", "__pycache__", "node_modules"}
+)
 
 
 @frozen
@@ -46,7 +48,7 @@ class SourceFile:
         found = {number for number, line in enumerate(lines, 1) if line.lstrip().startswith(mark)}
         for docstring in filter(None, map(docstring_of, walk(self.tree))):
             found.update(range(docstring.lineno, (docstring.end_lineno or 0) + 1))
-        for match in () if self.is_python else _CYTHON_DOCSTRING.finditer(self.text):
+        for match in () if self.is_python else _CYTHON_DOCSTRING_PATTERN.finditer(self.text):
             first = self.text.count("\n", 0, match.start()) + 1
             found.update(range(first, first + match[0].count("\n") + 1))
         return found
@@ -84,7 +86,7 @@ def project_files(root: Path) -> list[Path]:
 
 
 def _is_project_entry(name: str) -> bool:
-    return not (name.startswith(".") or name in _SKIPPED_NAMES or name.endswith(".egg-info"))
+    return not (name.startswith(".") or name in _SKIPPED_FILE_NAMES or name.endswith(".egg-info"))
 
 
 def read_sources(root: Path) -> list[SourceFile]:

@@ -58,7 +58,7 @@ _EXEMPT_PATHS: Final = (
     "tools/dev/check/words.py",
     "tests/test_tidy.py",
 )
-_QUOTED_NAME: Final = re.compile(r"`[^`]*`")
+_INLINE_CODE_PATTERN: Final = re.compile(r"`[^`]*`")
 
 
 def violations_in(path: str, text: str) -> Iterator[Violation]:
@@ -67,7 +67,7 @@ def violations_in(path: str, text: str) -> Iterator[Violation]:
         if not _ANY_BANNED_PHRASE_PATTERN.search(line):
             continue
         for phrase, advice in _BANNED_PHRASE_PATTERNS:
-            if found := phrase.search(_QUOTED_NAME.sub("", line)):
+            if found := phrase.search(_INLINE_CODE_PATTERN.sub("", line)):
                 yield Violation(path, number, f"instead of {found[0]!r}, write: {advice}")
 
 

@@ -20,10 +20,10 @@ from .imports import (
     check_banned_imports,
     check_built_in_extension_imports,
     check_import_cycles,
+    check_imports_between_tests,
     check_layers,
     check_purity,
     check_root_modules,
-    check_shared_test_code,
     imports_of,
     is_module_or_submodule,
 )
@@ -37,15 +37,15 @@ FILE_LINES_MAX: Final = 500
 SINGLE_CLASS_FILE_LINES_MAX: Final = 1000
 FUNCTION_LINES_MAX: Final = 70
 #: Directive names are those of Redis.
-_NAME_CHECK_EXEMPT_PREFIX: Final = "node/config/declarations"
+_NAME_CHECK_EXEMPT_PATH_PREFIX: Final = "node/config/declarations"
 _UNFINISHED_WORK_MARKER: Final = re.compile(r"\b(" + "TO" + r"DO|FIX" + r"ME)\b")
 _MACHINE_SPECIFIC_PATH_PATTERN: Final = re.compile(r"(?<![\w.:/])/(?:work|home|root|Users)/\w")
 #: The functions with which tests wait for other processes.
 _TEST_WAITING_MODULE_PATH: Final = "tests/support/waiting.py"
-_NOT_SHIPPED: Final = ("docs/", "tests/", "tools/dev/")
+_UNSHIPPED_DIRECTORIES: Final = ("docs/", "tests/", "tools/dev/")
 _SUBPROCESS_TEXT_KEYWORDS: Final = ("text", "universal_newlines")
 _FILE_OPEN_FUNCTIONS: Final = ("open", "fdopen", "TemporaryFile", "NamedTemporaryFile")
-_TEXT_MODE: Final = re.compile(r"'[rwax][t+]*'")
+_TEXT_OPEN_MODE_PATTERN: Final = re.compile(r"'[rwax][t+]*'")
 _IDENTIFIER_PATTERN: Final = re.compile(r"[^\W\d]\w*")
 #: Cython's syntax for the C name of a struct member.
 _CYTHON_C_NAME_PATTERN: Final = re.compile(r'(?<=\w) "\w+"$')
@@ -80,7 +80,7 @@ def _split_identifier(name: str) -> list[str]:
 
 def check_banned_names(source: SourceFile) -> Iterator[Violation]:
     """Report abbreviations and vague words in names."""
-    if source.path.startswith(_NAME_CHECK_EXEMPT_PREFIX):
+    if source.path.startswith(_NAME_CHECK_EXEMPT_PATH_PREFIX):
         return
     names = [(1, PurePosixPath(source.path).stem), *_defined_names(source.tree)]
     if not source.is_python:
@@ -176,7 +176,7 @@ def check_silent_except(source: SourceFile) -> Iterator[Violation]:
 
 def check_default_encodings(source: SourceFile) -> Iterator[Violation]:
     """Report text I/O in shipped code that uses the default encoding, a legacy one on Windows."""
-    if source.path.startswith(_NOT_SHIPPED):
+    if source.path.startswith(_UNSHIPPED_DIRECTORIES):
         return
     for node in walk(source.tree):
         if isinstance(node, ast.Call) and _uses_default_encoding(node):
@@ -202,7 +202,7 @@ def _uses_default_encoding(call: ast.Call) -> bool:
     mode = keywords.get("mode") or next(iter(call.args[mode_index:]), None)
     if mode is None:
         return mode_index == 1
-    return _TEXT_MODE.fullmatch(ast.unparse(mode)) is not None
+    return _TEXT_OPEN_MODE_PATTERN.fullmatch(ast.unparse(mode)) is not None
 
 
 def check_nested_attribute_assignments(source: SourceFile) -> Iterator[Violation]:
@@ -240,7 +240,7 @@ LINT_RULES: Final[Sequence[LintRule]] = (
     check_platform_dependencies,
     check_system_calls,
     check_built_in_extension_imports,
-    check_shared_test_code,
+    check_imports_between_tests,
     check_banned_imports,
     check_root_modules,
     check_banned_names,

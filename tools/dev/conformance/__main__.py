@@ -24,9 +24,15 @@ from typing import Final
 from attrs import asdict
 
 from .exclusions import Exclusions, read_exclusions
-from .suite import REAL_PROGRAM_CHOICES, TIMEOUT_S, RedisTestSuite, SuiteError, UnitResult
+from .suite import (
+    NO_PROGRESS_TIMEOUT_S,
+    REAL_REDIS_PROGRAM_CHOICES,
+    RedisTestSuite,
+    SuiteError,
+    UnitResult,
+)
 
-_NAME_WIDTH: Final = 40
+_UNIT_NAME_COLUMN_WIDTH: Final = 40
 
 
 def _parse_args(args: Sequence[str] | None) -> argparse.Namespace:
@@ -43,14 +49,14 @@ def _parse_args(args: Sequence[str] | None) -> argparse.Namespace:
         "--real",
         action="append",
         default=[],
-        choices=REAL_PROGRAM_CHOICES,
+        choices=REAL_REDIS_PROGRAM_CHOICES,
         help="run this program instead of ours, in version 8.8; half-the-sentinels "
         "mixes both kinds",
     )
     parser.add_argument(
         "--timeout",
         type=int,
-        default=TIMEOUT_S,
+        default=NO_PROGRESS_TIMEOUT_S,
         metavar="SECONDS",
         help="give up on a unit after this long without progress",
     )
@@ -60,7 +66,7 @@ def _parse_args(args: Sequence[str] | None) -> argparse.Namespace:
 
 
 def _format_result(result: UnitResult) -> str:
-    parts = [f"{result.unit:{_NAME_WIDTH}} {result.passed:5} passed"]
+    parts = [f"{result.unit:{_UNIT_NAME_COLUMN_WIDTH}} {result.passed:5} passed"]
     if result.left_out:
         parts.append(f"{result.left_out} left out")
     if result.failures:
@@ -75,9 +81,9 @@ def _run_units(
     for unit in units:
         reason = exclusions.reason_for_unit(unit)
         if reason is not None:
-            print(f"{unit:{_NAME_WIDTH}} left out: {reason}", file=sys.stderr)
+            print(f"{unit:{_UNIT_NAME_COLUMN_WIDTH}} left out: {reason}", file=sys.stderr)
             continue
-        results.append(suite.run(unit, exclusions.tests))
+        results.append(suite.run(unit, exclusions.skipped_test_names))
         print(_format_result(results[-1]), file=sys.stderr)
         for failure in results[-1].failures:
             print(f"    {failure}", file=sys.stderr)

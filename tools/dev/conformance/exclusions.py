@@ -16,7 +16,7 @@ class Exclusions:
     """Unit patterns and test names to skip. A leading slash marks a regular expression."""
 
     reasons_by_unit_pattern: Mapping[str, str] = field(factory=dict)
-    tests: Sequence[str] = ()
+    skipped_test_names: Sequence[str] = ()
 
     def reason_for_unit(self, unit: str) -> str | None:
         """Return the reason for skipping a unit, or None if it should run."""

@@ -20,7 +20,7 @@ _EXCLUSIONS_PATH: Final = Path(__file__).with_name("left_out_json_path.toml")
 
 def _is_test_passing(test: Mapping[str, Any]) -> bool:
     try:
-        found = parse_path_argument(test["selector"].encode()).values(test.get("document"))
+        found = parse_path_argument(test["selector"].encode()).matching_values(test.get("document"))
     except Error:
         return "invalid_selector" in test
     return found in test.get("results", [test.get("result")])

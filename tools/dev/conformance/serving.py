@@ -6,7 +6,7 @@ from typing import Final
 
 from ...local.cluster import PROCESSES_MODE, LocalCluster
 from ...local.internal_options import NO_RELAY_OPTIONS
-from ...local.server_process import CLUSTRIO, ServerProcess
+from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 PRIMARY_COUNT: Final = 3
 #: A busy machine may take long to answer.
@@ -17,7 +17,7 @@ TIMEOUT_S: Final = 60
 def running_server(*, is_cluster: bool) -> Iterator[int]:
     """Yield the port of a standalone node, or of a forwarding node in a three-node cluster."""
     if not is_cluster:
-        with ServerProcess(CLUSTRIO) as server:
+        with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
             yield server.port
         return
     options = {"cluster-forward": "yes", "maxclients": "10000"}

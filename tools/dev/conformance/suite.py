@@ -15,7 +15,7 @@ from typing import Final
 from attrs import frozen
 
 #: By default, the runner gives up on a unit after this time without progress.
-TIMEOUT_S: Final = 600
+NO_PROGRESS_TIMEOUT_S: Final = 600
 _PORT_COUNT: Final = 500
 #: Redis' own programs that the tests need; they are not under test.
 _REDIS_TOOLS: Final = ("redis-cli", "redis-benchmark", "redis-check-aof", "redis-check-rdb")
@@ -24,13 +24,13 @@ _CLUSTRIO_LAUNCHERS: Final = {
     "redis-server": "from clustrio.node.__main__ import main\nsys.exit(main())",
     "redis-sentinel": "from clustrio.tools.sentinel.cli import main\nsys.exit(main(sys.argv[1:]))",
 }
-MIXED_SENTINELS_CHOICE: Final = "half-the-sentinels"
+HALF_REAL_SENTINELS_CHOICE: Final = "half-the-sentinels"
 #: Real programs that can run alongside ours or replace them.
-REAL_PROGRAM_CHOICES: Final = (
+REAL_REDIS_PROGRAM_CHOICES: Final = (
     "redis-server",
     "valkey-server",
     "redis-sentinel",
-    MIXED_SENTINELS_CHOICE,
+    HALF_REAL_SENTINELS_CHOICE,
 )
 #: The runner puts each sentinel in a numbered directory. The odd ones run the real program.
 _MIXED_SENTINELS_LAUNCHER: Final = """import os
@@ -44,7 +44,7 @@ _STARTUP_TIMEOUT_PATCH: Final = (r"(server_is_up \S+ \$port) 100\b", r"\1 2000")
 #: each other. Clustrio has no such secret, so they compare the reply to PING instead.
 _INTERNAL_SECRET_PATCH: Final = (r"debug internal_secret", "ping")
 #: Patches for Redis' test files, as patterns and replacements.
-_PATCHES: Final = {
+_PATCH_BY_TEST_FILE: Final = {
     "tests/support/cluster_util.tcl": _INTERNAL_SECRET_PATCH,
     "tests/cluster/cluster.tcl": _INTERNAL_SECRET_PATCH,
     # Redis truncates a corrupt base file before it refuses to start, and the next tests depend on
@@ -143,7 +143,7 @@ class RedisTestSuite:
         *,
         with_slow: bool,
         real: Collection[str] = (),
-        timeout_s: int = TIMEOUT_S,
+        timeout_s: int = NO_PROGRESS_TIMEOUT_S,
         logs: Path | None = None,
     ) -> None:
         self._directory = directory
@@ -151,7 +151,7 @@ class RedisTestSuite:
         self._log_directory = logs or directory / "logs"
         self._log_directory.mkdir(parents=True, exist_ok=True)
         self._base_port = base_port
-        self._with_slow = with_slow
+        self._includes_slow_tests = with_slow
         if not (source / "tests" / "test_helper.tcl").is_file():
             raise SuiteError(
                 f"{source} has no tests/test_helper.tcl: give the source of Redis 8.8."
@@ -167,7 +167,7 @@ class RedisTestSuite:
             for entry in (source / runner).iterdir():
                 if entry.name not in ("tmp", *_MULTI_SERVER_GROUPS):
                     (directory / runner / entry.name).symlink_to(entry.resolve())
-        for name, (pattern, replacement) in _PATCHES.items():
+        for name, (pattern, replacement) in _PATCH_BY_TEST_FILE.items():
             self._patch_file(name, pattern, replacement)
         self._install_executables(real)
 
@@ -202,7 +202,7 @@ class RedisTestSuite:
             if program_name in real:
                 (programs / name).symlink_to(_find_program(program_name))
                 continue
-            if name == "redis-sentinel" and MIXED_SENTINELS_CHOICE in real:
+            if name == "redis-sentinel" and HALF_REAL_SENTINELS_CHOICE in real:
                 main = _MIXED_SENTINELS_LAUNCHER.format(path=_find_program(name)) + main
             program = programs / name
             program.write_text(f"#!{sys.executable}\nimport sys\n{main}\n")
@@ -267,5 +267,5 @@ class RedisTestSuite:
             *(unit, "test_helper", "--single", unit, "--clients", "1", "--durable"),
             *("--skipfile", str(skipped), "--timeout", str(self._timeout_s)),
             *("--baseport", str(self._base_port), "--portcount", str(_PORT_COUNT)),
-            *(() if self._with_slow else ("--tags", "-slow")),
+            *(() if self._includes_slow_tests else ("--tags", "-slow")),
         )

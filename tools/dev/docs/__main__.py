@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from .. import REPOSITORY_ROOT
-from ..browser import CHROMIUM
+from ..browser import CHROMIUM_PATH
 from . import classes, commands
 from .check import check_in_browser, dead_links, list_pages
 from .collect import collect_pages, copy_documented_modules
@@ -89,10 +89,10 @@ def _with_progress(pages: list[str]) -> Iterator[str]:
         yield page
 
 
-def _check(pages: list[str]) -> int:
+def _check_site(pages: list[str]) -> int:
     if not _SITE_DIRECTORY.exists():
         raise SystemExit("there is no site: run `make docs` first")
-    if CHROMIUM is None or shutil.which("npm") is None:
+    if CHROMIUM_PATH is None or shutil.which("npm") is None:
         raise SystemExit("this needs chromium and npm (apt-get install chromium npm)")
     pages = pages or list_pages(_SITE_DIRECTORY)
     count = 0
@@ -113,7 +113,7 @@ def main() -> int:
     check = subparsers.add_parser("check")
     check.add_argument("pages", nargs="*", help="such as learn/slots.html; otherwise all")
     options = parser.parse_args()
-    return _build() if options.verb == "build" else _check(options.pages)
+    return _build() if options.verb == "build" else _check_site(options.pages)
 
 
 if __name__ == "__main__":

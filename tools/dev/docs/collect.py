@@ -14,8 +14,8 @@ from typing import Final
 from .. import REPOSITORY_ROOT
 from .scenes import embed_scenes
 
-_DOCS: Final = REPOSITORY_ROOT / "docs"
-_PAGES_DIRECTORY: Final = _DOCS / "pages"
+_DOCS_DIRECTORY: Final = REPOSITORY_ROOT / "docs"
+_PAGES_DIRECTORY: Final = _DOCS_DIRECTORY / "pages"
 #: Pages can link to the reference as if it were here.
 _REFERENCE_DIRECTORY: Final = _PAGES_DIRECTORY / "reference"
 #: The base URL for links to source files. If it is empty, the links become plain text.
@@ -23,7 +23,9 @@ _SOURCE_URL: Final = os.environ.get("SOURCE_URL", "")
 #: Image formats that are copied to the site.
 _IMAGE_SUFFIXES: Final = frozenset({".svg", ".png"})
 _CODE_FENCE_PATTERN: Final = re.compile(r"^(```.*?^```$)", re.DOTALL | re.MULTILINE)
-_LINK: Final = re.compile(r"\[([^]]*)\]\((?!https?:|#|mailto:)([^)#\s]+)(#[^)\s]*)?\)")
+_RELATIVE_LINK_PATTERN: Final = re.compile(
+    r"\[([^]]*)\]\((?!https?:|#|mailto:)([^)#\s]+)(#[^)\s]*)?\)"
+)
 #: Matches the directory prefix of a title such as "# tools/cache: ...", which repeats the URL.
 _TITLE_PREFIX_PATTERN: Final = re.compile(r"\A# (?:clustrio )?[\w/, ]+: (\w)")
 #: Matches tables of files, which are collapsed because they are only relevant to contributors.
@@ -31,7 +33,7 @@ _FILE_TABLE_PATTERN: Final = re.compile(
     r"^\| (?:files?|module)\b.*\n(?:\|.*\n?)+", re.MULTILINE | re.IGNORECASE
 )
 _NAVIGATION_PAGE_PATHS: Final = re.findall(
-    r'= "([^"]+\.md)"', (_DOCS / "zensical.toml").read_text("utf-8")
+    r'= "([^"]+\.md)"', (_DOCS_DIRECTORY / "zensical.toml").read_text("utf-8")
 )
 
 _DOCUMENTED_MODULE_GLOBS: Final = (
@@ -42,7 +44,7 @@ _DOCUMENTED_MODULE_GLOBS: Final = (
         for name in ("core", "data", "extensions", "resp", "sources", "values")
     ),
 )
-_DOCSTRING: Final = re.compile(r'""".*?"""', re.DOTALL)
+_DOCSTRING_PATTERN: Final = re.compile(r'""".*?"""', re.DOTALL)
 #: Matches "name: description" lines in a docstring.
 _PARAMETER_LINE_PATTERN: Final = re.compile(r"^( +)(?=\w+(?:, \w+)*: )", re.MULTILINE)
 
@@ -94,7 +96,8 @@ def _convert_prose(text: str, path: Path) -> str:
         return f"{head}\n\n{found[0]}\n</details>\n"
 
     return embed_scenes(
-        _FILE_TABLE_PATTERN.sub(fold, _LINK.sub(link, text)), len(site_path_of(path).parts) - 1
+        _FILE_TABLE_PATTERN.sub(fold, _RELATIVE_LINK_PATTERN.sub(link, text)),
+        len(site_path_of(path).parts) - 1,
     )
 
 
@@ -122,7 +125,7 @@ def collect_pages(directory: Path) -> None:
     shutil.copyfile(
         REPOSITORY_ROOT / "tools/laboratory/page/static/logo.svg", directory / "logo.svg"
     )
-    shutil.copytree(_DOCS / "assets", directory / "assets", dirs_exist_ok=True)
+    shutil.copytree(_DOCS_DIRECTORY / "assets", directory / "assets", dirs_exist_ok=True)
 
 
 def copy_documented_modules(directory: Path) -> None:
@@ -133,7 +136,7 @@ def copy_documented_modules(directory: Path) -> None:
     ):
         target = directory / "clustrio" / source.relative_to(REPOSITORY_ROOT)
         target.parent.mkdir(parents=True, exist_ok=True)
-        text = _DOCSTRING.sub(
+        text = _DOCSTRING_PATTERN.sub(
             lambda found: format_parameters_as_list(found[0]), source.read_text(encoding="utf-8")
         )
         target.write_text(text, encoding="utf-8")

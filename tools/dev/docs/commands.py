@@ -6,7 +6,7 @@ from typing import Final
 
 from ....node.commands import load_families
 from ....node.dispatch.registry import CommandSpec, declared_commands
-from ...cli.declarations import command_title, usage_line
+from ...cli.command_syntax import full_command_name, usage_line
 from .markdown import escape
 
 #: Maps the group names in COMMAND DOCS to page titles.
@@ -47,8 +47,8 @@ def pages(examples: Mapping[str, str]) -> Iterator[tuple[str, str]]:
     """Yield the name and text of each page. `examples` is keyed by command title."""
     for name, specs in commands_by_group().items():
         entries = "\n".join(
-            _format_command_entry(each, examples[command_title(each)])
-            for each in sorted(specs, key=command_title)
+            _format_command_entry(each, examples[full_command_name(each)])
+            for each in sorted(specs, key=full_command_name)
         )
         yield name, f"# {GROUP_TITLES[name]}\n\n{entries}"
 
@@ -57,23 +57,23 @@ def _format_command_entry(spec: CommandSpec, example: str) -> str:
     _, _, details = inspect.cleandoc(spec.function.__doc__ or "").partition("\n")
     # Use inline code so that the syntax can wrap, since it is very long for some commands.
     parts = [
-        f"## {command_title(spec)}",
+        f"## {full_command_name(spec)}",
         f"`{usage_line(spec)}`{{.syntax}}",
         f"{escape(spec.summary)}.",
         escape(details.strip()),
     ]
-    if spec.deprecated:
-        version, successor = spec.deprecated
+    if spec.deprecation_info:
+        version, successor = spec.deprecation_info
         parts.append(f"Deprecated since {version}: use {successor}.")
     parts.append(example)
     categories = " ".join(f"`@{name}`" for name in spec.categories)
     parts.append(
-        f"{escape(spec.complexity)} · {_availability_text(spec)} · {categories}\n{{.facts}}"
+        f"{escape(spec.complexity)} · {_available_since_text(spec)} · {categories}\n{{.facts}}"
     )
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def _availability_text(spec: CommandSpec) -> str:
+def _available_since_text(spec: CommandSpec) -> str:
     major = int(spec.since.partition(".")[0])
     if not major:
         return "only in Clustrio"

@@ -23,11 +23,11 @@ from typing import Final
 from attrs import frozen
 
 from ....node.client.replies import ReplyReader, TypedReply
-from ...cli.declarations import command_title, find_command
+from ...cli.command_syntax import find_command, full_command_name
 from ...cli.replies import format_pretty, format_raw, quote_bytes, reply_text
 from ...local.cluster import LocalCluster
 from ...local.internal_options import NO_RELAY_OPTIONS
-from ...local.server_process import CLUSTRIO, ServerProcess
+from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from ...local.shape import HOST
 
 _EXAMPLES_PATH: Final = Path(__file__).with_name("examples.txt")
@@ -66,7 +66,9 @@ def read_examples() -> Iterator[Example]:
             if spec is None:
                 raise SystemExit(f"{_EXAMPLES_PATH.name}: there is no such command: {shown}")
             steps = " ; ".join(filter(None, (shared, own, shown))).split(" ; ")
-            yield Example(command_title(spec), section, [] if skip_reason else steps, skip_reason)
+            yield Example(
+                full_command_name(spec), section, [] if skip_reason else steps, skip_reason
+            )
 
 
 def _parse_step(step: str) -> re.Match[str]:
@@ -95,8 +97,10 @@ def _running_servers() -> Iterator[Mapping[str, str]]:
         users.touch()
         configuration.write_text(f'aclfile "{users}"\nrepl-diskless-sync-delay 0\n')
         with (
-            ServerProcess((*CLUSTRIO, str(configuration))) as first,
-            ServerProcess(CLUSTRIO, ("--appendonly", "yes", "--appendfsync", "always")) as second,
+            ServerProcess((*CLUSTRIO_SERVER_COMMAND, str(configuration))) as first,
+            ServerProcess(
+                CLUSTRIO_SERVER_COMMAND, ("--appendonly", "yes", "--appendfsync", "always")
+            ) as second,
         ):
             yield {"$port1": str(first.port), "$port2": str(second.port)}
 

@@ -27,7 +27,7 @@ def directives_page() -> str:
 
 
 def _directive_row(directive: AnyDirective) -> str:
-    default = directive.value_kind.format_for_get(directive.default)
+    default = directive.value_kind.format_for_config_get(directive.default)
     metadata = [
         directive.value_kind.allowed_values_hint,
         "immutable" if directive.has_trait(Trait.IMMUTABLE) else "",

@@ -26,23 +26,23 @@ def _parse_version(text: str) -> tuple[int, ...]:
     return tuple(int(part) for part in text.split("."))
 
 
-def _is_newer_than_reference(command: Command) -> bool:
+def _is_newer_than_reference_redis(command: Command) -> bool:
     return _parse_version(command.spec.since)[:2] > _REFERENCE_REDIS_VERSION
 
 
-def _names_with_newer_flag(command: Command) -> Iterator[tuple[str, bool]]:
+def _command_names_with_is_newer(command: Command) -> Iterator[tuple[str, bool]]:
     """Yield the name of a command or of each subcommand, and whether it is newer than 7.0."""
     if not command.subcommands:
-        yield command.full_name.upper().replace("|", " "), _is_newer_than_reference(command)
+        yield command.full_name.upper().replace("|", " "), _is_newer_than_reference_redis(command)
         return
     for child in command.subcommands.values():
         if child.full_name.rpartition("|")[2] != "help":
-            yield from _names_with_newer_flag(child)
+            yield from _command_names_with_is_newer(child)
 
 
 def _table_entry(command: Command) -> tuple[str, list[str]]:
     """Return a command's table entry, and the names that are newer than Redis 7.0."""
-    names = list(_names_with_newer_flag(command))
+    names = list(_command_names_with_is_newer(command))
     newer = [name for name, is_newer in names if is_newer]
     parent = command.full_name.upper()
     children = [name.removeprefix(parent).strip() for name, is_newer in names if not is_newer]

@@ -111,8 +111,12 @@ def _format_directive(directive: AnyDirective) -> str:
 def _default_value_lines(directive: AnyDirective) -> Iterator[str]:
     """Yield the commented-out lines that show the default value."""
     kind = directive.value_kind
-    found = [line.arguments for line in kind.rewrite_lines(directive.default, directive.default)]
-    for arguments in found or [kind.format_for_get(directive.default) or kind.unset_value_text]:
+    found = [
+        line.arguments for line in kind.lines_for_rewrite(directive.default, directive.default)
+    ]
+    for arguments in found or [
+        kind.format_for_config_get(directive.default) or kind.unset_value_text
+    ]:
         yield f"#{directive.name} {arguments}"
 
 

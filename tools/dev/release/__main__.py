@@ -23,7 +23,7 @@ from .wheels import build_sdist, build_wheels
 PYTHON_VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 _DIST_DIRECTORY: Final = REPOSITORY_ROOT / "dist"
 _WORK_DIRECTORY: Final = REPOSITORY_ROOT / "build" / "release"
-_SMOKE_TEST_SCRIPT: Final = Path(__file__).with_name("trial.py")
+_SMOKE_TEST_SCRIPT: Final = Path(__file__).with_name("smoke_test_install.py")
 
 
 def release_notes(changelog: str, version: str) -> str:

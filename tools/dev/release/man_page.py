@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from ...common.parsing import HelpFormatter
+from ...common.argument_parsing import HelpFormatter
 from ...completion import all_parsers
 
 #: Relative to the source tree. pyproject.toml installs the file if it exists.

@@ -118,7 +118,7 @@ def _run_and_summarize(options: argparse.Namespace, wine: Wine, environment: Pat
         summary.append(f"{_count_posix_tests(options.pytest):6} are marked posix, and didn't run")
     _print_step("results under Wine")
     print(*summary, sep="\n")
-    return examples_pass and not results.unexplained_failures
+    return examples_pass and not results.failures_not_due_to_wine
 
 
 def main() -> int:

@@ -18,7 +18,7 @@ PYTHON_VERSION: Final = "3.13"
 #: Exact versions, because a new release may call a function that Wine lacks.
 _CONDA_PACKAGES: Final = (f"python=={PYTHON_VERSION}.15", "pip==26.2.1", "ucrt==10.0.26100.0")
 _CONDA_PROGRAM: Final = "micromamba"
-_SITECUSTOMIZE_SOURCE: Final = Path(__file__).with_name("bridges.py")
+_SITECUSTOMIZE_SOURCE: Final = Path(__file__).with_name("wine_workarounds.py")
 _BCRYPT_SHIM_SOURCE: Final = Path(__file__).with_name("bcryptprimitives.c")
 #: pip evaluates markers for the machine that it runs on, even with --platform.
 _WINDOWS_PIP_MARKER_VALUES: Final = {

@@ -25,7 +25,7 @@ class Results:
     passed: int
     skipped: int
     #: The failed tests that Wine doesn't explain.
-    unexplained_failures: list[str]
+    failures_not_due_to_wine: list[str]
     #: The number of failed tests for each of Wine's faults.
     wine_failures: Counter[str]
 
@@ -45,7 +45,7 @@ class Results:
         return cls(
             passed=len(seen - skipped - failed),
             skipped=len(skipped - failed),
-            unexplained_failures=sorted(test for test in failed if not reasons[test]),
+            failures_not_due_to_wine=sorted(test for test in failed if not reasons[test]),
             wine_failures=Counter(filter(None, reasons.values())),
         )
 
@@ -53,8 +53,8 @@ class Results:
         """Yield a summary."""
         yield f"{self.passed:6} passed"
         yield f"{self.skipped:6} skipped"
-        yield f"{len(self.unexplained_failures):6} failed"
-        yield from (f"{'':9}{test}" for test in self.unexplained_failures)
+        yield f"{len(self.failures_not_due_to_wine):6} failed"
+        yield from (f"{'':9}{test}" for test in self.failures_not_due_to_wine)
         yield f"{self.wine_failures.total():6} failed because of Wine"
         yield from (
             f"{'':9}{count}: {reason}" for reason, count in self.wine_failures.most_common()

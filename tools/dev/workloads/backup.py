@@ -13,12 +13,12 @@ from ....slots.hashing import key_slot
 from ...local.cluster import LocalCluster
 
 #: Keys of the first and the last of several shards, outside the slots that move.
-FIRST_COUNTER_KEY, SECOND_COUNTER_KEY = "b", "a"
+FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY = "b", "a"
 _MIGRATING_SLOTS: Final = "0-19"
 _PIPELINE_DEPTH: Final = 1000
 
 #: Runs `clustrio cluster ...`, and returns its JSON document.
-AdminRunner = Callable[..., dict[str, Any]]
+AdminCommandRunner = Callable[..., dict[str, Any]]
 
 
 @frozen
@@ -26,8 +26,8 @@ class BackupResult:
     """The result of one backup, as observed in the restored cluster."""
 
     missing_keys: int
-    first: int
-    second: int
+    first_counter_value: int
+    second_counter_value: int
     pauses_ms: list[int]
     #: The client's longest wait for a reply during the backup.
     longest_write_ms: int
@@ -49,7 +49,7 @@ def backup_and_restore(
     cluster: LocalCluster,
     other: LocalCluster,
     keys: int,
-    admin: AdminRunner,
+    admin: AdminCommandRunner,
     location: str,
     migration_method: str,
 ) -> BackupResult:
@@ -57,7 +57,10 @@ def backup_and_restore(
 
     If `migration_method` is empty, no slots move.
     """
-    first, second = cluster.primary_of(FIRST_COUNTER_KEY), cluster.primary_of(SECOND_COUNTER_KEY)
+    first, second = (
+        cluster.primary_of(FIRST_SHARD_COUNTER_KEY),
+        cluster.primary_of(LAST_SHARD_COUNTER_KEY),
+    )
     assert first is not second
     should_stop, has_started = threading.Event(), threading.Event()
 
@@ -78,7 +81,7 @@ def backup_and_restore(
         longest_s = 0.0
         with closing(first.connect()) as one, closing(second.connect()) as two:
             while not should_stop.is_set():
-                for caller, key in ((one, FIRST_COUNTER_KEY), (two, SECOND_COUNTER_KEY)):
+                for caller, key in ((one, FIRST_SHARD_COUNTER_KEY), (two, LAST_SHARD_COUNTER_KEY)):
                     started_s = time.monotonic()
                     caller.call("INCR", key)
                     longest_s = max(longest_s, time.monotonic() - started_s)
@@ -101,7 +104,7 @@ def backup_and_restore(
     admin("restore", other.nodes[0].address, location, "--yes")
     one, two = (
         int(other.primary_of(key).call_str("GET", key))
-        for key in (FIRST_COUNTER_KEY, SECOND_COUNTER_KEY)
+        for key in (FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY)
     )
     found = sum(node.call_int("DBSIZE") for node in other.nodes)
     return BackupResult(

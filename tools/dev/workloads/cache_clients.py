@@ -15,7 +15,7 @@ import anyio.to_thread
 
 from .cache_libraries import AsyncGetter, Library, find_library
 
-LOAD_DURATION_S: Final = 0.2
+LOADER_DURATION_S: Final = 0.2
 #: Some libraries wait even longer than this for a dead process.
 _TIMEOUT_S: Final = 60.0
 
@@ -32,7 +32,7 @@ def _run_clients(name: str, url: str, key: str, clients: int, *, hangs: bool) ->
         if hangs:
             print("loading", flush=True)
             await anyio.sleep_forever()
-        await anyio.sleep(LOAD_DURATION_S)
+        await anyio.sleep(LOADER_DURATION_S)
         return f"the value of {key}"
 
     async def run(value: AsyncGetter) -> None:
@@ -84,7 +84,7 @@ class ClientProcess:
             text=True,
         )
 
-    def line(self) -> str:
+    def read_output_line(self) -> str:
         """Return the next line of the process's output."""
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
@@ -97,7 +97,7 @@ class ClientProcess:
 
     def read_result(self) -> tuple[list[float], int]:
         """Return each client's wait in milliseconds, and the number of loads."""
-        waits, loads = json.loads(self.line())
+        waits, loads = json.loads(self.read_output_line())
         return waits, loads
 
     def kill(self) -> None:
@@ -111,7 +111,7 @@ def running_client_processes(*processes: ClientProcess) -> Iterator[Sequence[Cli
     """Wait until all processes are ready, and kill them when the block exits."""
     try:
         for process in processes:
-            if process.line() != "ready":
+            if process.read_output_line() != "ready":
                 raise RuntimeError("a client process failed; see the output above")
         yield processes
     finally:

@@ -16,7 +16,7 @@ import anyio.to_thread
 from attrs import frozen
 
 from ...cache.cache import Cache
-from ...local.server_process import CLUSTRIO, REDIS
+from ...local.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
 
 #: dogpile.cache works in threads, and web servers have hundreds at most.
 _MAX_THREADS: Final = 250
@@ -147,19 +147,40 @@ async def _redis_py_locks(url: str) -> AsyncIterator[LockFactory]:
 
 
 LIBRARIES: Final = (
-    Library("Clustrio", CLUSTRIO, "anyio", "trio", _run_with_clustrio, _clustrio_locks),
+    Library(
+        "Clustrio", CLUSTRIO_SERVER_COMMAND, "anyio", "trio", _run_with_clustrio, _clustrio_locks
+    ),
     Library(
         "Clustrio's library on redis-server",
-        REDIS,
+        REDIS_SERVER_COMMAND,
         "anyio",
         "trio",
         _run_with_clustrio,
         _clustrio_locks,
     ),
-    Library("cashews with a lock", REDIS, "cashews", "asyncio", _run_with_cashews, _cashews_locks),
-    Library("dogpile.cache with a lock", REDIS, "dogpile", "asyncio", _run_with_dogpile, None),
     Library(
-        "redis-py, GET and SET", REDIS, "redis", "asyncio", _run_with_redis_py, _redis_py_locks
+        "cashews with a lock",
+        REDIS_SERVER_COMMAND,
+        "cashews",
+        "asyncio",
+        _run_with_cashews,
+        _cashews_locks,
+    ),
+    Library(
+        "dogpile.cache with a lock",
+        REDIS_SERVER_COMMAND,
+        "dogpile",
+        "asyncio",
+        _run_with_dogpile,
+        None,
+    ),
+    Library(
+        "redis-py, GET and SET",
+        REDIS_SERVER_COMMAND,
+        "redis",
+        "asyncio",
+        _run_with_redis_py,
+        _redis_py_locks,
     ),
 )
 

@@ -1,7 +1,8 @@
 """A workload whose clients check that a cluster doesn't lose their writes.
 
-`CheckedWorkload` runs the client threads. Its `Model` chooses the requests, and knows which replies
-are correct. Its clients, from `clients.py` or `redis_py.py`, decide which requests are retried.
+`CheckedWorkload` runs the client threads. Its `WorkloadModel` chooses the requests, and knows which
+replies are correct. Its clients, from `clients.py` or `redis_py.py`, decide which requests are
+retried.
 """
 
 import threading
@@ -27,24 +28,26 @@ _NEW_KEY_VALUE_BYTES: Final = 1_000
 _HASH_TAG_COUNT: Final = 32
 
 #: Runs a command whose first argument is a key, like `Client.execute`.
-Execute = Callable[..., Reply]
+CommandExecutor = Callable[..., Reply]
 
 
-class Model(Protocol):
+class WorkloadModel(Protocol):
     """The requests of a workload, and the data that the cluster must have as a result."""
 
     @property
-    def size(self) -> int:
+    def expected_item_count(self) -> int:
         """The number of keys or list elements that must exist."""
 
-    def step(self, execute: Execute, thread: int, rng: Random) -> Iterator[str]:
+    def send_next_request(
+        self, execute: CommandExecutor, thread: int, rng: Random
+    ) -> Iterator[str]:
         """Send a thread's next request, and yield a description of each wrong reply."""
 
-    def check_all(self, execute: Execute) -> Iterator[str]:
+    def check_all(self, execute: CommandExecutor) -> Iterator[str]:
         """Read all data, and yield a description of each difference from the model."""
 
 
-class PrivateStrings:
+class PerThreadStringsModel:
     """Each thread sets, deletes, appends to and reads its own keys, so every reply is predictable.
 
     Detects lost writes, resurrected keys and duplicated APPENDs. No request may fail.
@@ -55,34 +58,40 @@ class PrivateStrings:
         self._values: dict[str, bytes] = {}
 
     @property
-    def size(self) -> int:
+    def expected_item_count(self) -> int:
         return len(self._values)
 
-    def step(self, execute: Execute, thread: int, rng: Random) -> Iterator[str]:
+    def send_next_request(
+        self, execute: CommandExecutor, thread: int, rng: Random
+    ) -> Iterator[str]:
         key = f"{rng.choice(self._prefixes)}{thread}:{rng.randrange(self._keys_per_prefix)}"
         values, choice = self._values, rng.random()
         if choice < 0.4:
             values[key] = str(rng.random()).ljust(_STRING_BYTES).encode()
-            yield from _expect(execute, b"OK", "SET", key, values[key])
+            yield from _execute_and_check_reply(execute, b"OK", "SET", key, values[key])
         elif choice < 0.5:
-            yield from _expect(execute, int(values.pop(key, None) is not None), "DEL", key)
+            yield from _execute_and_check_reply(
+                execute, int(values.pop(key, None) is not None), "DEL", key
+            )
         elif choice < 0.6:
             values[key] = values.get(key, b"") + b"x"
-            yield from _expect(execute, len(values[key]), "APPEND", key, "x")
+            yield from _execute_and_check_reply(execute, len(values[key]), "APPEND", key, "x")
         else:
-            yield from _expect(execute, values.get(key), "GET", key)
+            yield from _execute_and_check_reply(execute, values.get(key), "GET", key)
 
-    def check_all(self, execute: Execute) -> Iterator[str]:
+    def check_all(self, execute: CommandExecutor) -> Iterator[str]:
         for key, value in self._values.items():
-            yield from _expect(execute, value, "GET", key)
+            yield from _execute_and_check_reply(execute, value, "GET", key)
 
 
-def _expect(execute: Execute, expected: Reply, name: str, key: str, *args: object) -> Iterator[str]:
+def _execute_and_check_reply(
+    execute: CommandExecutor, expected: Reply, name: str, key: str, *args: object
+) -> Iterator[str]:
     if (reply := execute(name, key, *args)) != expected:
         yield f"{name} {key} returned {reply!r} instead of {expected!r}"
 
 
-class SharedLists:
+class SharedListsModel:
     """All threads append unique numbers to the same lists, and read them.
 
     A read must return every number that was acknowledged to any thread before the read started, and
@@ -91,28 +100,32 @@ class SharedLists:
 
     def __init__(self, key_count: int = 24) -> None:
         self._keys = [f"list:{number}" for number in range(key_count)]
-        self._acknowledged: dict[str, set[bytes]] = {key: set() for key in self._keys}
-        self._numbers = count(1)
+        self._acknowledged_elements_by_key: dict[str, set[bytes]] = {
+            key: set() for key in self._keys
+        }
+        self._element_counter = count(1)
 
     @property
-    def size(self) -> int:
-        return sum(map(len, self._acknowledged.values()))
+    def expected_item_count(self) -> int:
+        return sum(map(len, self._acknowledged_elements_by_key.values()))
 
-    def step(self, execute: Execute, thread: int, rng: Random) -> Iterator[str]:
+    def send_next_request(
+        self, execute: CommandExecutor, thread: int, rng: Random
+    ) -> Iterator[str]:
         key = rng.choice(self._keys)
         if rng.random() < 0.5:
-            number = b"%d" % next(self._numbers)
+            number = b"%d" % next(self._element_counter)
             execute("RPUSH", key, number)
-            self._acknowledged[key].add(number)
+            self._acknowledged_elements_by_key[key].add(number)
         else:
-            yield from self._check(execute, key)
+            yield from self._check_list(execute, key)
 
-    def check_all(self, execute: Execute) -> Iterator[str]:
+    def check_all(self, execute: CommandExecutor) -> Iterator[str]:
         for key in self._keys:
-            yield from self._check(execute, key)
+            yield from self._check_list(execute, key)
 
-    def _check(self, execute: Execute, key: str) -> Iterator[str]:
-        expected = self._acknowledged[key].copy()
+    def _check_list(self, execute: CommandExecutor, key: str) -> Iterator[str]:
+        expected = self._acknowledged_elements_by_key[key].copy()
         elements = execute("LRANGE", key, 0, -1)
         assert isinstance(elements, list)
         if missing := expected.difference(elements):
@@ -121,42 +134,46 @@ class SharedLists:
             yield f"{key} has duplicate elements"
 
 
-class NewKeys:
+class NewKeyPerWriteModel:
     """Each write creates a key, so that lost writes can be counted. Requests may be retried."""
 
     def __init__(self, name: int = 0) -> None:
         """Workloads on the same cluster need different names."""
         self._name = name
-        self._numbers = count()
-        self.acknowledged: list[str] = []
+        self._key_counter = count()
+        self.acknowledged_keys: list[str] = []
         #: For each thread, the longest time from a write's first attempt to its reply.
         self._longest_writes_s: dict[int, float] = {}
 
     @property
-    def size(self) -> int:
-        return len(self.acknowledged)
+    def expected_item_count(self) -> int:
+        return len(self.acknowledged_keys)
 
     @property
     def longest_write_s(self) -> float:
         """The longest time that any write has taken so far."""
         return max(self._longest_writes_s.copy().values(), default=0.0)
 
-    def step(self, execute: Execute, thread: int, rng: Random) -> Iterator[str]:
-        number, started_s = next(self._numbers), time.monotonic()
+    def send_next_request(
+        self, execute: CommandExecutor, thread: int, rng: Random
+    ) -> Iterator[str]:
+        number, started_s = next(self._key_counter), time.monotonic()
         key = f"{{{number % _HASH_TAG_COUNT}}}:{self._name}:{number}"
         try:
-            yield from _expect(execute, b"OK", "SET", key, key.ljust(_NEW_KEY_VALUE_BYTES))
+            yield from _execute_and_check_reply(
+                execute, b"OK", "SET", key, key.ljust(_NEW_KEY_VALUE_BYTES)
+            )
         finally:
             longest_s = self._longest_writes_s.get(thread, 0.0)
             self._longest_writes_s[thread] = max(longest_s, time.monotonic() - started_s)
-        self.acknowledged.append(key)
+        self.acknowledged_keys.append(key)
         # The read only has to succeed, since some users of this model allow writes to be lost.
         execute("STRLEN", key)
 
-    def check_all(self, execute: Execute) -> Iterator[str]:
+    def check_all(self, execute: CommandExecutor) -> Iterator[str]:
         """Yield one description for each lost write."""
         by_slot: dict[int, list[str]] = {}
-        for key in self.acknowledged:
+        for key in self.acknowledged_keys:
             by_slot.setdefault(key_slot(key.encode()), []).append(key)
         for keys in by_slot.values():
             if execute("EXISTS", *keys) != len(keys):
@@ -168,7 +185,7 @@ class CheckedWorkload:
 
     def __init__(
         self,
-        model: Model,
+        model: WorkloadModel,
         connect: Callable[[], Client],
         *,
         threads: int,
@@ -204,7 +221,9 @@ class CheckedWorkload:
             while not self._should_stop.wait(self._pause_s):
                 started_s = time.perf_counter()
                 try:
-                    self.failures.extend(list(self._model.step(client.execute, thread, rng)))
+                    self.failures.extend(
+                        list(self._model.send_next_request(client.execute, thread, rng))
+                    )
                 except RequestFailedError as failure:
                     if not self._allows_failed_requests:
                         self.failures.append(str(failure))
@@ -213,17 +232,21 @@ class CheckedWorkload:
                     self.latencies_s.append(time.perf_counter() - started_s)
 
     @property
-    def count(self) -> int:
+    def completed_step_count(self) -> int:
         """The number of steps that have been answered."""
         return len(self.latencies_s)
 
-    def wait_for_more(self, steps: int = 25) -> None:
+    def wait_for_more_steps(self, steps: int = 25) -> None:
         """Wait until this many more steps have been answered, or the workload has failed."""
-        target = self.count + steps
+        target = self.completed_step_count + steps
 
         def pending() -> str:
             has_failed = self.failures or any(job.done() for job in self._jobs)
-            return "" if has_failed or self.count > target else f"{self.count} of {target} steps"
+            return (
+                ""
+                if has_failed or self.completed_step_count > target
+                else f"{self.completed_step_count} of {target} steps"
+            )
 
         wait_until("the workload makes progress", pending, [], _TIMEOUT_S)
 
@@ -247,4 +270,4 @@ class CheckedWorkload:
         """Assert that all replies and the final data were correct, and return the model's size."""
         problems = self.failures or self.find_differences()
         assert not problems, problems[:5]
-        return self._model.size
+        return self._model.expected_item_count

@@ -86,7 +86,7 @@ class RetryingClient:
 
     def __init__(self, seeds: Callable[[], Sequence[Address]], access: ConnectionOptions) -> None:
         """`seeds` returns the current addresses of the nodes, like a DNS name would."""
-        self._seeds, self._access = seeds, access
+        self._get_seed_addresses, self._connection_options = seeds, access
         self._topology = Topology(seeds())
         self._connections: dict[Address, Connection] = {}
         self.errors = Counter[str]()
@@ -97,12 +97,12 @@ class RetryingClient:
         close_all(self._connections.values())
 
     def execute(self, name: str, key: str, *args: Argument) -> Reply:
-        (reply,) = self.call(key, [name, key, *args])
+        (reply,) = self.call_pipeline_until_ok(key, [name, key, *args])
         if isinstance(reply, Exception):
             raise RequestFailedError(f"{name} {key} failed: {reply}")
         return reply
 
-    def call(self, key: str, *commands: Command) -> list[Reply]:
+    def call_pipeline_until_ok(self, key: str, *commands: Command) -> list[Reply]:
         """Run commands on the slot of a key, until none of them gets an error."""
         deadline_s = time.monotonic() + _TIMEOUT_S
         exchange = ClusterRequest(self._topology, key_slot(key.encode()), *commands)
@@ -126,12 +126,12 @@ class RetryingClient:
 
     def _send_commands(self, address: Address, commands: Sequence[Command]) -> list[Reply]:
         if address not in self._connections:
-            self._connections[address] = Connection(address, self._access)
+            self._connections[address] = Connection(address, self._connection_options)
         return self._connections[address].call_pipeline(commands)
 
     def _refresh_slot_map(self, suspect: Address) -> None:
         """Refresh the slot map from a node other than `suspect`."""
-        others = [address for address in self._seeds() if address != suspect]
+        others = [address for address in self._get_seed_addresses() if address != suspect]
         for address in random.sample(others, len(others)):
             with suppress(AdminError):
                 (slots,) = self._send_commands(address, [["CLUSTER", "SLOTS"]])

@@ -8,11 +8,11 @@ from redis.cluster import ClusterNode as Address
 from redis.exceptions import RedisClusterException, RedisError
 
 from ...common.wire import Argument, Reply
-from .checked import CheckedWorkload, PrivateStrings
+from .checked import CheckedWorkload, PerThreadStringsModel
 from .clients import RequestFailedError
 
 #: Without a pause, the clients would use a whole CPU and slow down the servers.
-_PAUSE_S: Final = 0.001
+_PAUSE_BETWEEN_REQUESTS_S: Final = 0.001
 
 #: redis-py's type annotations are too vague about replies to be useful.
 Client = Any
@@ -68,5 +68,8 @@ class RedisPyClient:
 def redis_py_workload(port: int) -> CheckedWorkload:
     """Return a workload in which two redis-py clients must get only correct replies."""
     return CheckedWorkload(
-        PrivateStrings(), partial(RedisPyClient, port), threads=2, pause_s=_PAUSE_S
+        PerThreadStringsModel(),
+        partial(RedisPyClient, port),
+        threads=2,
+        pause_s=_PAUSE_BETWEEN_REQUESTS_S,
     )

@@ -17,7 +17,7 @@ from ...local.node import Node
 from ...local.ports import reserve_port
 from ...local.shape import HOST
 from ...local.views import wait_until
-from .checked import CheckedWorkload, NewKeys
+from .checked import CheckedWorkload, NewKeyPerWriteModel
 from .clients import RetryingClient
 from .production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 
@@ -103,7 +103,7 @@ def rolling_restart(
             clients.append(client := RetryingClient(seeds.copy, access))
             return client
 
-        keys = NewKeys()
+        keys = NewKeyPerWriteModel()
         with CheckedWorkload(
             keys, connect, threads=_CLIENT_COUNT, pause_s=pause_s, allows_failed_requests=True
         ) as workload:
@@ -119,4 +119,6 @@ def rolling_restart(
                 inspect(cluster, index)
         lost = len(workload.find_differences())
         errors = sum((client.errors for client in clients), Counter(workload.failures))
-        return RollingRestartResult(keys.size, lost, dict(errors), round(keys.longest_write_s, 3))
+        return RollingRestartResult(
+            keys.expected_item_count, lost, dict(errors), round(keys.longest_write_s, 3)
+        )

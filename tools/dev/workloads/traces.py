@@ -26,7 +26,7 @@ class Trace:
     name: str
     seconds: float
     #: The key of each request, and the size of each key's value.
-    requests: Sequence[int]
+    requested_keys: Sequence[int]
     value_sizes: Sequence[int]
 
     @property
@@ -104,7 +104,7 @@ def miss_ratio_lower_bounds(trace: Trace, limits_bytes: Iterable[int]) -> list[f
     """
     import numpy as np
 
-    keys = np.array(trace.requests)
+    keys = np.array(trace.requested_keys)
     order = np.argsort(keys, kind="stable")
     is_repeat = keys[order[1:]] == keys[order[:-1]]
     sizes = np.array(trace.value_sizes)[keys[order[1:]]] + KEY_BYTES

@@ -16,7 +16,7 @@ from .page import html_report
 from .plan import BadPlanError, FaultPlan, Plan, Promises, WorkloadPlan, parse_plan_untrusted
 from .random_faults import plan_from_seed
 from .report import json_report, text_report
-from .run import run_on_addresses, run_plan
+from .run import run_load_on_existing_cluster, run_plan
 from .verdict import Verdict, judge
 
 __all__ = [
@@ -36,7 +36,7 @@ __all__ = [
     "parse_history_untrusted",
     "parse_plan_untrusted",
     "plan_from_seed",
-    "run_on_addresses",
+    "run_load_on_existing_cluster",
     "run_plan",
     "text_report",
 ]

@@ -19,10 +19,9 @@ from attrs import evolve
 
 from ....slots.address import Address
 from ...admin.screen import colorize, format_count
-from ...common.parsing import Parser, did_you_mean
+from ...common.argument_parsing import Parser, did_you_mean
 from ...local.errors import LocalServerError
-from . import contenders, promise
-from .companion import DONE_FILE_VARIABLE, NeverConnectedError, UserProgram
+from . import durability_comparison, durable_guarantee
 from .compare import (
     CLUSTRIO_SERVER_NAME,
     QUICK_DURATION_S,
@@ -31,13 +30,13 @@ from .compare import (
     compare,
     comparison_rows,
     describe_worse_metrics,
-    estimate_s,
+    estimate_comparison_s,
     format_markdown_table,
     format_side_by_side,
     shorten_for_quick_run,
     summarize_runs,
 )
-from .contenders import format_aligned_table
+from .durability_comparison import format_aligned_table
 from .history import History, HistoryError, history_to_json_lines, parse_history_untrusted
 from .page import html_report
 from .plan import (
@@ -50,7 +49,8 @@ from .plan import (
 )
 from .random_faults import plan_from_seed
 from .report import json_report, text_report
-from .run import run_on_addresses, run_plan
+from .run import run_load_on_existing_cluster, run_plan
+from .user_program import DONE_FILE_ENV_VARIABLE, NeverConnectedError, UserProgram
 from .verdict import judge
 
 EXIT_USAGE: Final = 2
@@ -92,7 +92,7 @@ def make_parser() -> argparse.ArgumentParser:
         epilog="To test your own client, add a command after --, for example: clustrio chaos run "
         "kill -- npm test. The command receives one node's address in REDIS_URL, and all of them "
         "in REDIS_NODES. The plan starts when it connects. It must keep running until the file "
-        f"named in {DONE_FILE_VARIABLE} exists, and then exit with code 0 to pass.",
+        f"named in {DONE_FILE_ENV_VARIABLE} exists, and then exit with code 0 to pass.",
     )
     run.add_argument(
         "plan",
@@ -119,7 +119,7 @@ def make_parser() -> argparse.ArgumentParser:
     _add_report_options(check)
     check.set_defaults(run=_check_history)
     _add_compare_arguments(commands.add_parser("compare", help="compare data loss between servers"))
-    _add_promise_arguments(
+    _add_promise_command_arguments(
         commands.add_parser("durability", help="check that durable shards lose nothing")
     )
     return parser
@@ -154,9 +154,9 @@ def _add_compare_arguments(comparison: argparse.ArgumentParser) -> None:
     comparison.set_defaults(run=_compare_servers)
 
 
-def _add_promise_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.description = promise.__doc__
-    known = [*promise.FAULT_SCENARIOS, promise.RANDOM_PLANS_NAME]
+def _add_promise_command_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.description = durable_guarantee.__doc__
+    known = [*durable_guarantee.FAULT_SCENARIOS, durable_guarantee.RANDOM_SCENARIO_NAME]
     parser.add_argument(
         "faults", nargs="*", metavar="FAULT", help=f"default: all of {', '.join(known)}"
     )
@@ -272,7 +272,9 @@ def _run_plan_command(options: argparse.Namespace) -> int:
         if not port.isdigit():
             raise BadPlanError(f"--address must be HOST:PORT, not {options.address!r}")
         address = Address(host or "127.0.0.1", int(port))
-        history = run_on_addresses(evolve(plan, faults=(), draw=None), address, progress=progress)
+        history = run_load_on_existing_cluster(
+            evolve(plan, faults=(), draw=None), address, progress=progress
+        )
     else:
         history = run_plan(
             plan,
@@ -336,7 +338,8 @@ def _compare_servers(options: argparse.Namespace) -> int:
         format_count(rounds, "round"),
     )
     _print_progress(
-        f"{', '.join(counts)}: about {_format_duration(estimate_s(plans, servers, rounds))}"
+        f"{', '.join(counts)}: about "
+        f"{_format_duration(estimate_comparison_s(plans, servers, rounds))}"
     )
     outcomes = _collect_outcomes(compare(plans, servers, rounds, options.directory))
     rows = comparison_rows(outcomes)
@@ -351,10 +354,10 @@ def _compare_servers(options: argparse.Namespace) -> int:
 
 def _compare_write_durability(options: argparse.Namespace) -> int:
     """Compare lost writes and stale reads between servers under the same faults."""
-    found = contenders.compared_servers((options.server or ["redis-server"])[0])
-    plans = [_apply_plan_overrides(load_plan(contenders.PLAN_NAME), options)]
+    found = durability_comparison.compared_servers((options.server or ["redis-server"])[0])
+    plans = [_apply_plan_overrides(load_plan(durability_comparison.PLAN_NAME), options)]
     rounds = options.rounds or 1
-    _print_progress(f"about {_format_duration(estimate_s(plans, list(found), rounds))}")
+    _print_progress(f"about {_format_duration(estimate_comparison_s(plans, list(found), rounds))}")
     outcomes = _collect_outcomes(
         compare(
             plans,
@@ -366,7 +369,7 @@ def _compare_write_durability(options: argparse.Namespace) -> int:
     )
     if options.json is not None:
         options.json.write_text(as_json(outcomes, comparison_rows(outcomes)), encoding="utf-8")
-    print(format_aligned_table(contenders.comparison_rows(outcomes)))
+    print(format_aligned_table(durability_comparison.comparison_rows(outcomes)))
     # Only Clustrio affects the exit code, since the other servers don't make these guarantees.
     return _worst_exit_code(
         [each for each in outcomes if found[each.server].server_command is None]
@@ -374,22 +377,24 @@ def _compare_write_durability(options: argparse.Namespace) -> int:
 
 
 def _check_durable_guarantee(options: argparse.Namespace) -> int:
-    known = [*promise.FAULT_SCENARIOS, promise.RANDOM_PLANS_NAME]
+    known = [*durable_guarantee.FAULT_SCENARIOS, durable_guarantee.RANDOM_SCENARIO_NAME]
     names = options.faults or known
     for name in names:
         if name not in known:
             raise BadPlanError(f"unknown fault {name!r}; choose from {', '.join(known)}")
-    total_s = promise.estimate_duration_s(names, options.rounds, options.random_plans)
+    total_s = durable_guarantee.estimate_duration_s(names, options.rounds, options.random_plans)
     _print_progress(f"about {_format_duration(total_s)}")
     outcomes = _collect_outcomes(
-        promise.run_scenarios(
+        durable_guarantee.run_scenarios(
             names, options.rounds, options.random_plans, options.seed, options.directory
         )
     )
-    tallies = promise.totals_by_scenario(outcomes)
+    tallies = durable_guarantee.totals_by_scenario(outcomes)
     if options.json is not None:
-        options.json.write_text(promise.as_json(tallies), encoding="utf-8")
-    print(format_aligned_table([promise.TABLE_HEADER, *(each.cells() for each in tallies)]))
+        options.json.write_text(durable_guarantee.as_json(tallies), encoding="utf-8")
+    print(
+        format_aligned_table([durable_guarantee.TABLE_HEADER, *(each.cells() for each in tallies)])
+    )
     for complaint in (complaint for each in tallies for complaint in each.violations):
         print(complaint)
     has_passed = all(each.has_passed for each in tallies)

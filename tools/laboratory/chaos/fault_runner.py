@@ -65,7 +65,7 @@ class ActiveFaultCounts:
     def __init__(self) -> None:
         self._counts: Counter[Hashable] = Counter()
 
-    def acquire(self, what: str, things: Iterable[H]) -> Callable[[], list[H]]:
+    def register_fault(self, what: str, things: Iterable[H]) -> Callable[[], list[H]]:
         """Register a fault on some targets, and return a function that releases it.
 
         That function returns the targets that no longer have a fault of this kind.
@@ -101,7 +101,7 @@ class FaultRunner:
         self._should_stop = threading.Event()
         self._active_faults = ActiveFaultCounts()
 
-    def begin(self, fault: FaultPlan) -> Undo:
+    def start_fault(self, fault: FaultPlan) -> Undo:
         """Start a fault, and return a function that ends it."""
         nodes = self._resolve_targets(fault.targets, ())
         others = self._resolve_targets(fault.towards, nodes)
@@ -165,7 +165,7 @@ class FaultRunner:
         return self._cluster.nodes[index]
 
     def _stop_nodes(self, nodes: list[int], end: Callable[[Node], object]) -> Undo:
-        release = self._active_faults.acquire("down", nodes)
+        release = self._active_faults.register_fault("down", nodes)
         for node in map(self._node, nodes):
             if node.is_running:
                 end(node)
@@ -185,7 +185,7 @@ class FaultRunner:
 
     def _pause(self, nodes: list[int]) -> Undo:
         running = [index for index in nodes if self._node(index).is_running]
-        release = self._active_faults.acquire("paused", running)
+        release = self._active_faults.register_fault("paused", running)
         for index in running:
             self._cluster.pause(self._node(index))
 
@@ -197,7 +197,7 @@ class FaultRunner:
 
     # --- links ------------------------------------------------------------------------------
 
-    def _to_partition_endpoints(self, nodes: Iterable[int]) -> list[Node | int | str]:
+    def _indexes_to_partition_side(self, nodes: Iterable[int]) -> list[Node | int | str]:
         return [
             CLIENTS_PARTITION_SIDE if node == CLIENTS_PSEUDO_NODE_INDEX else self._node(node)
             for node in nodes
@@ -209,7 +209,7 @@ class FaultRunner:
             every_node = [*range(len(self._cluster.nodes)), *clients]
             return self._cut_links([([node], every_node) for node in nodes])
         undo_cut = self._cut_links([(nodes, clients)] if clients else [])
-        release = self._active_faults.acquire("rejecting", nodes)
+        release = self._active_faults.register_fault("rejecting", nodes)
         for index in nodes:
             self._cluster.reject(self._cluster.nodes[index], one_way=bool(settings["one_way"]))
 
@@ -228,10 +228,10 @@ class FaultRunner:
     ) -> Undo:
         pairs: set[EndpointPair] = set()
         for nodes, others in cuts:
-            a, b = self._to_partition_endpoints(nodes), self._to_partition_endpoints(others)
+            a, b = self._indexes_to_partition_side(nodes), self._indexes_to_partition_side(others)
             pairs |= self._cluster.links_between(a, b, one_way=one_way)
             self._cluster.partition(a, b, one_way=one_way)
-        release = self._active_faults.acquire("cut", pairs)
+        release = self._active_faults.register_fault("cut", pairs)
         return lambda: self._cluster.relay.update_link_faults(
             lambda rules: rules.heal(cuts=release())
         )
@@ -242,9 +242,9 @@ class FaultRunner:
 
     def _slow_down_links(self, nodes: list[int], settings: dict[str, float | str | bool]) -> Undo:
         pairs = self._cluster.links_between(
-            self._to_partition_endpoints(nodes), [*self._cluster.nodes, CLIENTS_PARTITION_SIDE]
+            self._indexes_to_partition_side(nodes), [*self._cluster.nodes, CLIENTS_PARTITION_SIDE]
         )
-        release = self._active_faults.acquire("slow", pairs)
+        release = self._active_faults.register_fault("slow", pairs)
         for node in map(self._node, nodes):
             self._cluster.slow(
                 node,
@@ -259,7 +259,7 @@ class FaultRunner:
     # --- disks ------------------------------------------------------------------------------
 
     def _fill_disks(self, nodes: list[int]) -> Undo:
-        release = self._active_faults.acquire("full", nodes)
+        release = self._active_faults.register_fault("full", nodes)
         for node in nodes:
             self._cluster.fill_disk(self._node(node))
 

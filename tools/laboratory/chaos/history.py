@@ -157,7 +157,7 @@ class History:
 
 
 #: The kinds of records in a file, and the lists of a history that hold them.
-_RECORD_TYPES: Final[Mapping[str, tuple[type, str]]] = {
+_CLASS_AND_FIELD_BY_RECORD_KIND: Final[Mapping[str, tuple[type, str]]] = {
     "fault": (FaultSpan, "faults"),
     "view": (NodeViewSpan, "views"),
     "operation": (Operation, "operations"),
@@ -196,7 +196,7 @@ def history_to_json_lines(history: History) -> Iterator[str]:
     yield json.dumps(
         {"record": "run", "plan": plan_to_dict(history.plan), "notes": history.notes, **head}
     )
-    for name, (_, records) in _RECORD_TYPES.items():
+    for name, (_, records) in _CLASS_AND_FIELD_BY_RECORD_KIND.items():
         for record in getattr(history, records):
             yield json.dumps({"record": name, **attrs.asdict(record)}, separators=(",", ":"))
 
@@ -229,7 +229,7 @@ def parse_history_untrusted(lines: Iterable[str]) -> History:
                 continue
             if history is None:
                 raise HistoryError("line 1 does not describe the run")
-            kind, records = _RECORD_TYPES[name]
+            kind, records = _CLASS_AND_FIELD_BY_RECORD_KIND[name]
             getattr(history, records).append(kind(**_lists_to_tuples(fields)))
     except (ValueError, KeyError, TypeError, AttributeError, BadPlanError) as failure:
         raise HistoryError(f"line {count}: {failure!r}") from None

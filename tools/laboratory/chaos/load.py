@@ -56,7 +56,7 @@ _STALL_THRESHOLD_S: Final = 0.1
 _CLIENT_STOP_TIMEOUT_S: Final = 30.0
 _FINAL_READER_COUNT: Final = 8
 _FINAL_READ_ATTEMPTS: Final = 20
-_BATCH_SIZE: Final = 50
+_REPLICA_READ_BATCH_SIZE: Final = 50
 
 
 def probe_keys(primaries: int) -> list[str]:
@@ -74,8 +74,8 @@ def probe_keys(primaries: int) -> list[str]:
 class NodeAddresses:
     """Node addresses for clients, and direct addresses that bypass network faults."""
 
-    addresses: list[Address]
-    direct_addresses: list[Address]
+    addresses_for_clients: list[Address]
+    unproxied_addresses: list[Address]
 
 
 class LoadGenerator:
@@ -93,7 +93,7 @@ class LoadGenerator:
         self._element_generator = elements
         self._should_stop = threading.Event()
         self._failure: BaseException | None = None
-        self._ready = threading.Event()
+        self._thread_started_event = threading.Event()
         self._are_clients_done = threading.Event()
         self._trio_token: trio.lowlevel.TrioToken | None = None
         self._thread = threading.Thread(target=self._run, name="clustrio-chaos-load", daemon=True)
@@ -102,7 +102,7 @@ class LoadGenerator:
 
     def start(self) -> None:
         self._thread.start()
-        self._ready.wait()
+        self._thread_started_event.wait()
 
     def stop_clients(self) -> None:
         """Stop sending requests; the observers continue."""
@@ -137,7 +137,7 @@ class LoadGenerator:
         except BaseException as failure:
             self._failure = failure
         finally:
-            self._ready.set()
+            self._thread_started_event.set()
             self._are_clients_done.set()
 
     async def _run_tasks(self) -> None:
@@ -145,9 +145,10 @@ class LoadGenerator:
             self._nursery = nursery
             self._trio_token = trio.lowlevel.current_trio_token()
             index_of = {
-                f"{host}:{port}": i for i, (host, port) in enumerate(self._node_addresses.addresses)
+                f"{host}:{port}": i
+                for i, (host, port) in enumerate(self._node_addresses.addresses_for_clients)
             }
-            for index, address in enumerate(self._node_addresses.direct_addresses):
+            for index, address in enumerate(self._node_addresses.unproxied_addresses):
                 nursery.start_soon(NodeObserver(index, address, self._recorder, index_of).run)
             nursery.start_soon(self._detect_event_loop_stalls)
             async with trio.open_nursery() as clients:
@@ -156,7 +157,7 @@ class LoadGenerator:
                 for workload in self.workloads:
                     for number in range(workload.plan.clients):
                         clients.start_soon(self._run_client, workload, number)
-                self._ready.set()
+                self._thread_started_event.set()
             self._are_clients_done.set()
             await trio.sleep_forever()
 
@@ -172,7 +173,7 @@ class LoadGenerator:
     async def _run_client(self, workload: Workload, number: int) -> None:
         name = f"{workload.name}.{number}"
         client = OutcomeReportingClient(
-            self._node_addresses.addresses,
+            self._node_addresses.addresses_for_clients,
             self._plan.operation_timeout_ms / 1000,
             f"{self._plan.seed} {name}",
             # Half of the clients are stubborn, because the two kinds find different bugs.
@@ -238,7 +239,7 @@ class LoadGenerator:
 
     async def _run_probe(self, key: str) -> None:
         client = OutcomeReportingClient(
-            self._node_addresses.addresses,
+            self._node_addresses.addresses_for_clients,
             PROBE_TIMEOUT_S,
             f"{self._plan.seed} {key}",
             sticks_to_node=False,
@@ -273,7 +274,7 @@ async def read_final_values(
 
     async def read_some(number: int) -> None:
         client = OutcomeReportingClient(
-            cluster.addresses, 2.0, f"final {number}", sticks_to_node=False
+            cluster.addresses_for_clients, 2.0, f"final {number}", sticks_to_node=False
         )
         while queue:
             kind, key = queue.pop()
@@ -286,7 +287,7 @@ async def read_final_values(
         for number in range(_FINAL_READER_COUNT):
             nursery.start_soon(read_some, number)
     async with trio.open_nursery() as nursery:
-        for index, address in enumerate(cluster.direct_addresses):
+        for index, address in enumerate(cluster.unproxied_addresses):
             nursery.start_soon(_read_replica_values, index, address, keys_to_read, copies)
     return [
         FinalRead(kind, key, values.get(key), key in values, copies.get(key, {}))
@@ -319,8 +320,8 @@ async def _read_replica_values(
     copies: dict[str, dict[str, OperationValue]],
 ) -> None:
     """Read keys from a node if it is a replica, skipping keys of other shards."""
-    for first in range(0, len(keys_to_read), _BATCH_SIZE):
-        batch = keys_to_read[first : first + _BATCH_SIZE]
+    for first in range(0, len(keys_to_read), _REPLICA_READ_BATCH_SIZE):
+        batch = keys_to_read[first : first + _REPLICA_READ_BATCH_SIZE]
         simple = [
             (kind, key)
             for kind, key in batch

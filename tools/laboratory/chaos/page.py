@@ -5,7 +5,7 @@ from html import escape
 from typing import Final
 
 from ..timeline.nodes import LEGEND
-from ..timeline.page import page, render_legend, render_table
+from ..timeline.page import render_legend, render_page, render_table
 from .history import History
 from .report import describe_fault, describe_shape, headline, stats_rows
 from .timeline_svg import draw_timeline, timeline_end_ms
@@ -14,7 +14,7 @@ from .verdict import Verdict
 DESKTOP_WIDTH: Final = 1100
 PHONE_WIDTH: Final = 366
 ZOOMED_TIMELINE_WIDTH: Final = 3300
-FINDINGS_MAX: Final = 60
+SHOWN_FINDINGS_MAX: Final = 60
 
 
 def _findings_section(verdict: Verdict) -> str:
@@ -23,9 +23,9 @@ def _findings_section(verdict: Verdict) -> str:
         return ""
     rows = [
         (each.checker, "promise broken" if each.is_violation else "allowed by the plan", each.text)
-        for each in ordered[:FINDINGS_MAX]
+        for each in ordered[:SHOWN_FINDINGS_MAX]
     ]
-    rest = len(ordered) - FINDINGS_MAX
+    rest = len(ordered) - SHOWN_FINDINGS_MAX
     more = f'<p class="quiet">and {rest} more</p>' if rest > 0 else ""
     return f"<h2>Findings</h2>{render_table(rows)}{more}"
 
@@ -58,7 +58,7 @@ timeout {plan.node_timeout_ms} ms, seed {plan.seed}</p>
 <h2>Results</h2>{render_table(stats_rows(verdict.stats))}
 <h2>Faults</h2>{render_table(faults)}
 {"<h2>Notes</h2>" + notes if notes else ""}"""
-    return page(f"{plan.name} on {history.server}", headline(verdict), body)
+    return render_page(f"{plan.name} on {history.server}", headline(verdict), body)
 
 
 def comparison_page(runs: Sequence[tuple[str, History, Verdict]]) -> str:
@@ -72,4 +72,6 @@ def comparison_page(runs: Sequence[tuple[str, History, Verdict]]) -> str:
     ]
     times = [f"{verdict.stats.unavailable_s:.1f} s with {server}" for server, _, verdict in runs]
     longest = f"Keys were unavailable for up to {' and '.join(times)}."
-    return page(f"{plan.name}, compared", longest, f"<p>{escape(plan.about)}</p>{''.join(parts)}")
+    return render_page(
+        f"{plan.name}, compared", longest, f"<p>{escape(plan.about)}</p>{''.join(parts)}"
+    )

@@ -51,14 +51,14 @@ FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "failover": "manual failover to a replica (option: FORCE, TAKEOVER)",
 }
 #: Faults that need a second side, and the hint for a plan that omits it.
-TWO_SIDED_FAULT_HINTS: Final[Mapping[str, str]] = {
+MISSING_OTHER_SIDE_HINTS: Final[Mapping[str, str]] = {
     "partition": 'name the other side, as in towards = "others"',
     "migrate": 'name the receiving primary, as in towards = "primary:2"',
 }
 UNTARGETED_FAULTS: Final = ("ring",)
 #: The possible targets; `:N` is the number of a node or shard.
-NUMBERED_TARGETS: Final = ("node", "primary", "replica")
-UNNUMBERED_TARGETS: Final = (
+TARGET_KINDS_WITH_NUMBER: Final = ("node", "primary", "replica")
+TARGET_KINDS_WITHOUT_NUMBER: Final = (
     "all",
     "primaries",
     "replicas",
@@ -71,7 +71,7 @@ UNNUMBERED_TARGETS: Final = (
 )
 #: The kinds that can be chosen at random.
 RANDOM_FAULT_KINDS: Final = ("kill", "pause", "partition", "slow", "migrate", "failover")
-ANOMALY_TOLERANCES: Final = ("none", "windows", "any")
+ANOMALY_TOLERANCE_LEVELS: Final = ("none", "windows", "any")
 
 
 class BadPlanError(Exception):
@@ -261,9 +261,13 @@ def _parse_targets(value: object, where: str) -> tuple[str, ...]:
 def _parse_target(value: object, where: str) -> str:
     selector = _parse_string(value, where)
     kind, colon, number = selector.partition(":")
-    if selector in UNNUMBERED_TARGETS or (colon and kind in NUMBERED_TARGETS and number.isdigit()):
+    if selector in TARGET_KINDS_WITHOUT_NUMBER or (
+        colon and kind in TARGET_KINDS_WITH_NUMBER and number.isdigit()
+    ):
         return selector
-    known = ", ".join([*(f"{each}:N" for each in NUMBERED_TARGETS), *UNNUMBERED_TARGETS])
+    known = ", ".join(
+        [*(f"{each}:N" for each in TARGET_KINDS_WITH_NUMBER), *TARGET_KINDS_WITHOUT_NUMBER]
+    )
     raise BadPlanError(f"{where}: unknown target {selector!r}; choose from: {known}")
 
 
@@ -321,8 +325,8 @@ def _parse_fault(table: _PlanTable, duration_s: float) -> FaultPlan:
         at_s=table.pop_required("at_s", _number_parser(0, duration_s)),
         for_s=table.pop_optional("for_s", _as_optional_parser(_number_parser(0, duration_s)), None),
         targets=table.pop_required("targets", _parse_targets) if is_targeted else (),
-        towards=table.pop_required("towards", _parse_targets, TWO_SIDED_FAULT_HINTS[kind])
-        if kind in TWO_SIDED_FAULT_HINTS
+        towards=table.pop_required("towards", _parse_targets, MISSING_OTHER_SIDE_HINTS[kind])
+        if kind in MISSING_OTHER_SIDE_HINTS
         else (),
         settings=settings,
     )
@@ -358,7 +362,7 @@ def _parse_fault_kinds(value: object, where: str) -> tuple[str, ...]:
 
 def _parse_promises(value: object, where: str) -> Promises:
     table, defaults = _PlanTable(value, where), Promises()
-    tolerance = _choice_parser(ANOMALY_TOLERANCES)
+    tolerance = _choice_parser(ANOMALY_TOLERANCE_LEVELS)
     seconds = _number_parser(0, 3600)
     promises = Promises(
         lost_writes=table.pop_optional("lost_writes", tolerance, defaults.lost_writes),

@@ -50,7 +50,7 @@ def format_seconds_list(values: Iterable[float]) -> str:
 
 def headline(verdict: Verdict) -> str:
     """Summarize in two sentences what users of the cluster noticed."""
-    outages = _outages(verdict.gaps)
+    outages = _outage_periods(verdict.gaps)
     longest_s = max((end_ms - start_ms for start_ms, end_ms in outages), default=0.0) / 1000
     stats = verdict.stats
     if outages:
@@ -81,7 +81,7 @@ def headline(verdict: Verdict) -> str:
 _ONCE_TWICE_LABELS: Final = {1: "once", 2: "twice"}
 
 
-def _outages(gaps: Iterable[AvailabilityGap]) -> list[tuple[float, float]]:
+def _outage_periods(gaps: Iterable[AvailabilityGap]) -> list[tuple[float, float]]:
     """Return the periods in which at least one slot accepted no writes."""
     outages: list[tuple[float, float]] = []
     for gap in sorted(gaps, key=lambda each: each.start_ms):

@@ -22,13 +22,13 @@ from ...local.errors import LocalServerError, WaitTimeoutError
 from ...local.internal_options import InternalOptions
 from ...local.node import Node
 from .client import query_node
-from .companion import UserProgram
 from .fault_runner import FaultRunner, Undo
 from .history import History
 from .load import LoadGenerator, NodeAddresses, read_final_values
 from .plan import Plan, with_node_timeout
 from .random_faults import expand_random_faults
 from .recorder import HistoryRecorder
+from .user_program import UserProgram
 
 #: The load starts before the first fault, and continues after the last one.
 LOAD_AFTER_RECOVERY_S: Final = 1.0
@@ -112,8 +112,10 @@ def _run_on_cluster(
 ) -> History:
     addresses = [Address(node.host, node.port) for node in cluster.nodes]
     node_addresses = NodeAddresses(addresses, [_unproxied_address(node) for node in cluster.nodes])
-    history = History(plan, label, len(cluster.nodes), [*map(str, node_addresses.addresses)])
-    recorder = HistoryRecorder(history, node_addresses.addresses)
+    history = History(
+        plan, label, len(cluster.nodes), [*map(str, node_addresses.addresses_for_clients)]
+    )
+    recorder = HistoryRecorder(history, node_addresses.addresses_for_clients)
     load = LoadGenerator(plan, node_addresses, recorder)
     fault_runner = FaultRunner(plan, cluster, recorder, lambda: _workload_slots(load))
     with _running_load(load, history, recorder, progress):
@@ -166,7 +168,7 @@ def _inject_faults(
 
     for fault in plan.faults:
         label = f"{fault.kind} {', '.join(fault.targets)}".strip()
-        at(fault.at_s, label, lambda fault=fault: fault_runner.begin(fault))  # type: ignore[misc]
+        at(fault.at_s, label, lambda fault=fault: fault_runner.start_fault(fault))  # type: ignore[misc]
     ends: dict[int, float] = {}
     for number, fault in enumerate(plan.faults):
         last_s = plan.duration_s if fault.for_s is None else fault.at_s + fault.for_s
@@ -215,7 +217,7 @@ def _wait_for_convergence(
 # --- existing clusters ----------------------------------------------------------------------------
 
 
-def run_on_addresses(
+def run_load_on_existing_cluster(
     plan: Plan, address: Address, *, progress: ProgressCallback = _ignore_progress
 ) -> History:
     """Run only the load of a plan, on an existing cluster."""
@@ -225,10 +227,10 @@ def run_on_addresses(
         )
     node_addresses = trio.run(_find_nodes, address)
     history = History(
-        plan, f"cluster at {address}", len(node_addresses.addresses),
-        [*map(str, node_addresses.addresses)],
+        plan, f"cluster at {address}", len(node_addresses.addresses_for_clients),
+        [*map(str, node_addresses.addresses_for_clients)],
     )  # fmt: skip
-    recorder = HistoryRecorder(history, node_addresses.addresses)
+    recorder = HistoryRecorder(history, node_addresses.addresses_for_clients)
     load = LoadGenerator(plan, node_addresses, recorder)
     with _running_load(load, history, recorder, progress):
         _sleep_until(plan.duration_s, recorder)

@@ -26,7 +26,7 @@ from .history import (
 from .report import abbreviate_node_names, describe_fault
 
 _CHART_HEIGHT: Final = 64
-_BUCKET_WIDTH: Final = 5
+_TIME_BUCKET_WIDTH_PX: Final = 5
 _LATENCY_RANGE_MS: Final = (0.1, 1000.0)
 
 
@@ -149,7 +149,7 @@ def _draw_losses(canvas: Canvas, history: History) -> None:
 def _bucket_operations_by_time(
     canvas: Canvas, operations: Iterable[Operation]
 ) -> list[list[Operation]]:
-    count = max(int((canvas.width - canvas.left_margin) / _BUCKET_WIDTH), 1)
+    count = max(int((canvas.width - canvas.left_margin) / _TIME_BUCKET_WIDTH_PX), 1)
     buckets: list[list[Operation]] = [[] for _ in range(count)]
     for each in operations:
         buckets[min(int(each.end_ms / canvas.end_ms * count), count - 1)].append(each)

@@ -12,8 +12,8 @@ from .checkers.availability import (
     count_owner_changes,
     find_failovers,
     find_gaps,
+    find_late_isolated_writes,
     find_split_brains,
-    late_minority_writes,
     total_duration_s,
 )
 from .checkers.base import Finding
@@ -108,7 +108,7 @@ def judge(history: History) -> Verdict:
         lost_after_wait=losses.lost_after_wait_count,
         unreadable_keys=losses.unreadable_keys,
         stale_reads=reads.stale_count,
-        stale_unexplained=reads.stale_unexplained,
+        stale_unexplained=reads.unexplained_stale_count,
         dirty_reads=reads.dirty_count,
         split_brain_s=round(
             total_duration_s((start, end) for start, end, _, _ in split_brain_periods), 2
@@ -130,7 +130,7 @@ def judge(history: History) -> Verdict:
         *losses.findings,
         *reads.findings,
         *_linearizability_findings(history, search_results),
-        *late_minority_writes(history),
+        *find_late_isolated_writes(history),
         *check_convergence(history),
         *_exceeded_limit_findings(history.plan.promises, stats),
         *_no_acknowledged_writes_findings(history, losses),

@@ -9,8 +9,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from ...common.argument_parsing import Parser
 from ...common.interrupts import iterate_interruptibly
-from ...common.parsing import Parser
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
 from .requests import DEFAULT_SLOW_MS, NODE_ACTIONS

@@ -33,7 +33,7 @@ from .requests import (
 )
 
 #: How long a slow node runs between two pauses.
-_RUN_BETWEEN_PAUSES_S: Final = 0.005
+_THROTTLED_RUN_SLICE_S: Final = 0.005
 #: The names of the active faults in replies.
 _FAULT_LABELS: Final[Mapping[str, str]] = {
     "kill": "killed",
@@ -65,7 +65,7 @@ class NodeThrottle:
                 self._should_stop.wait(pause_s)
             finally:
                 cluster.engine.resume(node.index)
-            self._should_stop.wait(_RUN_BETWEEN_PAUSES_S)
+            self._should_stop.wait(_THROTTLED_RUN_SLICE_S)
 
     def stop(self) -> None:
         self._should_stop.set()
@@ -89,7 +89,7 @@ class Controller:
         self._on_nodes_changed = on_nodes
         #: The node count of the last shape for which nodes were started or stopped.
         self._provisioned_node_count = (
-            None if event_log.plan is None else _required_node_count(event_log.plan)
+            None if event_log.cluster_plan is None else _required_node_count(event_log.cluster_plan)
         )
         self._cluster = cluster
         self._event_log = event_log
@@ -110,12 +110,12 @@ class Controller:
                     case AddNode():
                         return self._add_node(action)
                     case SetShape():
-                        return self._set_shape(action)
+                        return self._set_shard_and_replica_counts(action)
                     case InjectReply():
                         return self._inject_reply(action)
                     case SetContinuousProbing():
                         return self._publish_events(
-                            lambda event_log, now: event_log.record_test_requests(
+                            lambda event_log, now: event_log.record_test_requests_toggled(
                                 now, is_on=action.is_on
                             )
                         )
@@ -184,7 +184,9 @@ class Controller:
         return seq
 
     def _heal(self, node: Node, number: int, fault: str) -> int:
-        seq = self._publish_events(lambda event_log, now: event_log.record_repair(now, number))
+        seq = self._publish_events(
+            lambda event_log, now: event_log.record_fault_removed(now, number)
+        )
         del self._fault_by_node[number]
         match fault:
             case "kill":
@@ -335,7 +337,7 @@ class Controller:
             lambda event_log, now: event_log.record_node_added(now, member, 0)
         )
 
-    def _set_shape(self, action: SetShape) -> int:
+    def _set_shard_and_replica_counts(self, action: SetShape) -> int:
         if not self._cluster.is_self_managed:
             raise HttpError(
                 409, "this cluster does not manage its own shards and replicas", _USE_JOIN_HINT

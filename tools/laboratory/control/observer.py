@@ -36,13 +36,13 @@ from .stream import EventStream
 
 #: How long reports are buffered, so that those arriving out of order can be sorted.
 _REORDER_BUFFER_S: Final = 0.015
-_READY_POLL_S: Final = 0.05
+_IN_SYNC_POLL_S: Final = 0.05
 _NODE_POLL_PERIOD_S: Final = 0.1
 #: Polling interval for the plan, keyed by whether the plan is pending.
 _PLAN_POLL_S_BY_IS_PENDING: Final = {True: 0.15, False: 0.5}
 _LOAD_EVENT_PERIOD_S: Final = 0.1
 #: While the cluster is idle, only every fifth `load` event is emitted.
-_IDLE_LOAD_EVENT_STRIDE: Final = 5
+_IDLE_LOAD_EVENT_EVERY_NTH: Final = 5
 #: Time to poll the counters of all primaries once. A round takes longer in large clusters.
 _COUNTERS_POLL_ROUND_S: Final = 1.0
 _COUNTERS_POLL_PAUSE_S: Final = 0.25
@@ -65,7 +65,7 @@ class ClusterObserver:
         self._event_log = event_log
         self._started_s = started_s
         self._buffered_reports: list[EventReport] = []
-        self._report_arrived = trio.Event()
+        self._node_report_arrived_event = trio.Event()
         self._request_counters = RequestCounters()
         #: The increase in the counters during the last polling round, and that round's duration.
         self._counter_deltas = RequestCounters()
@@ -130,8 +130,8 @@ class ClusterObserver:
                 trio.serve_listeners, partial(self._receive_node_reports, reports), [listener]
             )
             while True:
-                await self._report_arrived.wait()
-                self._report_arrived = trio.Event()
+                await self._node_report_arrived_event.wait()
+                self._node_report_arrived_event = trio.Event()
                 while self._buffered_reports:
                     await trio.sleep(_REORDER_BUFFER_S)
                     self._flush_buffered_reports()
@@ -142,16 +142,16 @@ class ClusterObserver:
         with contextlib.suppress(trio.BrokenResourceError, ValueError):
             async for data in node:
                 self._buffered_reports += reader.feed(bytes(data))
-                self._report_arrived.set()
+                self._node_report_arrived_event.set()
 
     def _flush_buffered_reports(self) -> None:
         """Add reports to the event log once no earlier report can still arrive."""
         self._buffered_reports.sort(key=lambda report: report.timestamp_ms)
         settled_ms = (clocks.monotonic() - _REORDER_BUFFER_S) * 1000
         while self._buffered_reports and self._buffered_reports[0].timestamp_ms <= settled_ms:
-            self._add_report(self._buffered_reports.pop(0))
+            self._log_node_report(self._buffered_reports.pop(0))
 
-    def _add_report(self, report: EventReport) -> None:
+    def _log_node_report(self, report: EventReport) -> None:
         t = report.timestamp_ms - self._started_s * 1000
         if t < 0:
             # The event log's initial state already reflects this report.
@@ -179,7 +179,7 @@ class ClusterObserver:
                     self.event_stream.add(events)
                 # Prefer the event log's plan, which has the newer shape if the polled node is
                 # stale.
-                await trio.to_thread.run_sync(provision_nodes, self._event_log.plan or plan)
+                await trio.to_thread.run_sync(provision_nodes, self._event_log.cluster_plan or plan)
             await trio.sleep(_PLAN_POLL_S_BY_IS_PENDING[plan is None or plan.is_pending])
 
     async def _query_cluster_plan(self) -> ClusterPlanReply | None:
@@ -216,23 +216,23 @@ class ClusterObserver:
             for number in self._event_log.syncing_nodes:
                 if await self._is_node_in_sync(number):
                     self.event_stream.add(self._event_log.record_in_sync(self.now_ms(), number))
-            await trio.sleep(_READY_POLL_S)
+            await trio.sleep(_IN_SYNC_POLL_S)
 
     async def _is_node_in_sync(self, number: int) -> bool:
-        if self._event_log.is_replaced(number):
+        if self._event_log.is_unknowingly_replaced(number):
             # The node may have been killed before it could report its demotion to replica.
             await self._poll_cluster_nodes(number)
         text = await self._query_text(number, ("INFO", "replication"), ("CLUSTER", "INFO"))
-        if "cluster_state:ok" not in text or self._event_log.is_replaced(number):
+        if "cluster_state:ok" not in text or self._event_log.is_unknowingly_replaced(number):
             return False
         return "role:master" in text or "master_link_status:up" in text
 
     async def _report_lost_writes(self) -> None:
         """Report how many writes an isolated primary will lose when it rejoins."""
         while True:
-            if not self._event_log.isolated_primaries:
+            if not self._event_log.isolated_primary_successor_pairs:
                 await self.event_stream.wait_for_event_after(self.event_stream.last_sequence_number)
-            for number, successor in self._event_log.isolated_primaries:
+            for number, successor in self._event_log.isolated_primary_successor_pairs:
                 # PSYNC is disabled on this node (see `controller.py`), but `count_lost_writes`
                 # needs it. Enabling it is safe because the node has no replicas now.
                 may_read = ("ACL", "SETUSER", "default", "+psync")
@@ -249,7 +249,7 @@ class ClusterObserver:
                 self.event_stream.add(
                     self._event_log.record_lost_writes(self.now_ms(), number, count)
                 )
-            await trio.sleep(_READY_POLL_S)
+            await trio.sleep(_IN_SYNC_POLL_S)
 
     # --- load -------------------------------------------------------------------------------
 
@@ -274,7 +274,7 @@ class ClusterObserver:
                     or self._event_log.is_sending_test_requests
                 ):
                     prober.use_active_rate()
-                if turn % _IDLE_LOAD_EVENT_STRIDE and prober.is_idle:
+                if turn % _IDLE_LOAD_EVENT_EVERY_NTH and prober.is_idle:
                     continue
                 last = self.event_stream.add(
                     [{**self._build_traffic_event(), **prober.take_stats_event()}]
@@ -298,7 +298,7 @@ class ClusterObserver:
 
     def _sample_heartbeats(self) -> list[list[int]]:
         """Return a sample of recent cluster bus packets as [sender, receiver] pairs."""
-        packets = self._cluster.relay.recent_packets
+        packets = self._cluster.relay.recent_bus_packet_endpoints
         pairs = [[source + 1, target + 1] for source, target in list(packets)]
         packets.clear()
         return [pair for pair in pairs if min(pair) > 0][-_SAMPLED_HEARTBEATS_MAX:]

@@ -57,7 +57,7 @@ class ControlPort(WebServer):
         self._started_s = clocks.monotonic()
         self._event_log = EventLog(_query_cluster_members(cluster), cluster.node_timeout_ms)
         if cluster.is_self_managed:
-            self._event_log.plan = parse_plan(cluster.nodes[0].call_list("CLUSTER", "PLAN"))
+            self._event_log.cluster_plan = parse_plan(cluster.nodes[0].call_list("CLUSTER", "PLAN"))
         try:
             super().__init__(port, host)
         except OSError as failure:
@@ -79,7 +79,7 @@ class ControlPort(WebServer):
 
     # --- methods that run in the trio thread ------------------------------------------------------
 
-    def begin(self, nursery: trio.Nursery) -> None:
+    def start_background_tasks(self, nursery: trio.Nursery) -> None:
         self._observer = ClusterObserver(self._cluster, self._event_log, self._started_s)
         nursery.start_soon(self._observer.run, self._controller.provision_nodes)
 

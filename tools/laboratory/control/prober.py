@@ -25,15 +25,15 @@ from ....node.runtime.clients.link import Link
 from ....slots.address import Address
 from ....slots.hashing import SLOT_COUNT, hash_tag_for_slot, key_slot
 from ...admin.commands.hotkeys import parse_hotkeys_info
-from ...common.wire import INTERNAL_COMMAND_STATS
+from ...common.wire import INTERNAL_CMDSTAT_FIELDS
 from ...local.shape import HOST
 from ...observe.event_log import Event
 
 #: The number of probe clients. Each one covers a different part of the slot range.
 _CLIENT_COUNT: Final = 12
 #: Each client's request interval while the cluster is active, and while it is idle.
-_ACTIVE_PERIOD_S: Final = 0.1
-_IDLE_PERIOD_S: Final = 2.0
+_ACTIVE_PROBE_INTERVAL_S: Final = 0.1
+_IDLE_PROBE_INTERVAL_S: Final = 2.0
 #: The cluster is considered idle this long after the last event.
 _IDLE_AFTER_S: Final = 5.0
 #: Request timeout. A slower reply counts as a failure.
@@ -57,7 +57,7 @@ class _ProbeStats:
     """The results since the last report."""
 
     answered_count: int = 0
-    refused_count: int = 0
+    failed_count: int = 0
     slowest_ms: float = 0.0
 
 
@@ -68,17 +68,17 @@ class Prober:
         self._topology = Topology([(HOST, port) for port in ports])
         self._stats = _ProbeStats()
         self._reply_counts: Counter[str] = Counter()
-        self._idle_at = -math.inf
+        self._becomes_idle_at = -math.inf
         self._wakeup = trio.Event()
 
     @property
     def is_idle(self) -> bool:
         """Whether the cluster has been idle for a while."""
-        return trio.current_time() >= self._idle_at
+        return trio.current_time() >= self._becomes_idle_at
 
     def use_active_rate(self) -> None:
         """Switch to the high request rate in response to cluster activity."""
-        was_idle, self._idle_at = self.is_idle, trio.current_time() + _IDLE_AFTER_S
+        was_idle, self._becomes_idle_at = self.is_idle, trio.current_time() + _IDLE_AFTER_S
         if was_idle:
             self._wakeup.set()
             self._wakeup = trio.Event()
@@ -90,16 +90,16 @@ class Prober:
                 nursery.start_soon(self._probe_forever, _ProbeClient(key), number)
 
     async def _probe_forever(self, client: _ProbeClient, number: int) -> None:
-        due = trio.current_time() + _ACTIVE_PERIOD_S * number / _CLIENT_COUNT
+        due = trio.current_time() + _ACTIVE_PROBE_INTERVAL_S * number / _CLIENT_COUNT
         try:
             while True:
                 await trio.sleep_until(due)
                 await self._probe_once(client)
                 if self.is_idle:
-                    with trio.move_on_after(_IDLE_PERIOD_S):
+                    with trio.move_on_after(_IDLE_PROBE_INTERVAL_S):
                         await self._wakeup.wait()
                 # Like a real client, don't make up for the requests missed while waiting.
-                due = max(due + _ACTIVE_PERIOD_S, trio.current_time())
+                due = max(due + _ACTIVE_PROBE_INTERVAL_S, trio.current_time())
         finally:
             await _disconnect(client)
 
@@ -114,7 +114,7 @@ class Prober:
         if result != "OK":
             await _disconnect(client)
             self._topology.deprioritize(Address(HOST, client.port))
-            self._stats.refused_count += 1
+            self._stats.failed_count += 1
             self.use_active_rate()
         else:
             self._stats.answered_count += 1
@@ -154,7 +154,7 @@ class Prober:
         worst += ["MOVED"] * bool(reply_counts["MOVED"])
         return {
             "ok": stats.answered_count,
-            "refused": stats.refused_count,
+            "refused": stats.failed_count,
             "slowest": round(stats.slowest_ms, 2),
             "hear": worst[0] if worst else "OK",
         }
@@ -207,7 +207,7 @@ def parse_counters(text: str) -> RequestCounters:
     requests = sum(
         int(value.removeprefix("calls=").partition(",")[0])
         for name, value in fields.items()
-        if name.startswith("cmdstat_") and not name.startswith(INTERNAL_COMMAND_STATS)
+        if name.startswith("cmdstat_") and not name.startswith(INTERNAL_CMDSTAT_FIELDS)
     )
     keys = fields.get("db0", "keys=0").partition(",")[0].removeprefix("keys=")
     hits, misses = (int(fields.get(f"keyspace_{name}", 0)) for name in ("hits", "misses"))

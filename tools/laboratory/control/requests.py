@@ -108,7 +108,7 @@ class StaticFileRequest:
 class DataViewRequest:
     """A request from the page's "Data" view."""
 
-    name: str
+    api_path: str
     body: Mapping[str, object]
 
 

@@ -17,13 +17,13 @@ from ...observe.event_log import Event
 
 #: The number of events between snapshots: about an hour's worth while a page is open. At most twice
 #: this many events are retained.
-EVENTS_PER_SNAPSHOT: Final = 40_000
+EVENTS_BETWEEN_SNAPSHOTS: Final = 40_000
 
 
 class EventStream:
-    def __init__(self, snapshot: Callable[[], Event], per_snapshot: int = EVENTS_PER_SNAPSHOT):
+    def __init__(self, snapshot: Callable[[], Event], per_snapshot: int = EVENTS_BETWEEN_SNAPSHOTS):
         self._make_snapshot_event = snapshot
-        self._events_per_snapshot = per_snapshot
+        self._events_between_snapshots = per_snapshot
         self._json_lines: list[bytes] = []
         #: The sequence number of the oldest retained event.
         self._first_sequence_number = 1
@@ -41,7 +41,7 @@ class EventStream:
         for event in events:
             if (
                 self.last_sequence_number - self._last_snapshot_position
-                >= self._events_per_snapshot
+                >= self._events_between_snapshots
             ):
                 del self._json_lines[
                     : self._last_snapshot_position - self._first_sequence_number + 1

@@ -7,7 +7,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from ...common.parsing import Parser
+from ...common.argument_parsing import Parser
 from ...common.web import open_browser_if_possible
 from ...local.control_address import ControlAddress, find_control_address
 from ...local.errors import LocalServerError

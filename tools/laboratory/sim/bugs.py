@@ -36,7 +36,7 @@ from .bug_injection import Bug, PatchFunction, always_false, always_true, do_not
 
 def raise_epoch_without_slots(replace: PatchFunction) -> None:
     """Let any packet raise its sender's config epoch without updating its slots."""
-    note_header = core.record_header
+    note_header = core.record_header_epoch_and_offset
 
     def note(turn: GossipTurn, sender: Node, header: Header) -> None:
         sender.config_epoch = max(header.config_epoch, sender.config_epoch)
@@ -83,7 +83,7 @@ def rank_without_id(replace: PatchFunction) -> None:
 
     def rank(turn: GossipTurn, primary: Node) -> int:
         siblings = election.eligible_sibling_replicas(turn, primary)
-        return sum(succession.has_newer_data(turn, sibling) for sibling in siblings)
+        return sum(succession.peer_has_newer_data(turn, sibling) for sibling in siblings)
 
     replace(election.replica_rank, rank)
 
@@ -194,7 +194,7 @@ def vote_twice(replace: PatchFunction) -> None:
 def vote_after_candidacy(replace: PatchFunction) -> None:
     """Let the winner of an epoch vote for another node in that epoch (as Redis still does)."""
     replace(epochs.mark_vote_used, do_nothing)
-    replace(no_failover_promises.may_predecessor_still_vote, always_false)
+    replace(no_failover_promises.may_replaced_primary_still_vote, always_false)
 
 
 def count_old_votes(replace: PatchFunction) -> None:
@@ -223,7 +223,9 @@ def trust_old_promises(replace: PatchFunction) -> None:
 
     def are_enough(turn: GossipTurn) -> bool:
         state = turn.state
-        promised = [v for v in state.voters.values() if v is state.myself or v.granted_promise_id]
+        promised = [
+            v for v in state.voters.values() if v is state.myself or v.promise_id_granted_to_us
+        ]
         return state.promise_request.pending_id != 0 and len(promised) >= state.quorum
 
     replace(no_failover_promises.has_majority_of_promises, are_enough)
@@ -262,7 +264,7 @@ def suspect_restarting_node_early(replace: PatchFunction) -> None:
 
 def suspect_early_despite_quorum_loss(replace: PatchFunction) -> None:
     """Suspect nodes early even if that breaks the quorum, as when two peers restart."""
-    replace(fast_failure.has_quorum_without, always_true)
+    replace(fast_failure.has_quorum_without_node, always_true)
 
 
 def serve_behind_rejecting_firewall(replace: PatchFunction) -> None:
@@ -300,7 +302,7 @@ def serve_before_replica_returns(replace: PatchFunction) -> None:
 
 def refusal_ends_promise(replace: PatchFunction) -> None:
     """Release a voter from a recent promise as soon as its connection is refused."""
-    is_released = no_failover_promises.is_promise_released
+    is_released = no_failover_promises.has_our_promise_ended
     replace(
         is_released, lambda turn, owner: owner.is_refusing_connections or is_released(turn, owner)
     )
@@ -308,7 +310,7 @@ def refusal_ends_promise(replace: PatchFunction) -> None:
 
 def old_promise_forces_full_timeout(replace: PatchFunction) -> None:
     """Make a voter that has ever made a promise wait for the full timeout."""
-    is_released = no_failover_promises.is_promise_released
+    is_released = no_failover_promises.has_our_promise_ended
 
     def release(turn: GossipTurn, owner: Node) -> bool:
         return failure.is_silent(turn, owner) and is_released(turn, owner)

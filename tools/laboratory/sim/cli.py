@@ -13,7 +13,7 @@ from .crashes import crash_options
 from .large_clusters import large_cluster_options
 from .parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from .run import ClusterOutcome, Run
-from .swarm import FAULT_DESCRIPTIONS, RunOptions, draw
+from .swarm import FAULT_DESCRIPTIONS, RunOptions, options_from_seed
 from .timeline_chart import NodeStateSampler, render_html, render_svg
 from .trace import format_trace_line
 
@@ -69,7 +69,7 @@ def options_for_seed(seed: int, node_count: int | None, fixed: Mapping[str, obje
         return large_cluster_options(seed, node_count, fixed)
     if node_count is not None:
         fixed = {"node_count": node_count, "primary_count": max(3, node_count // 2), **fixed}
-    return draw(seed, fixed)
+    return options_from_seed(seed, fixed)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -104,7 +104,7 @@ def _run_single_seed(run_options: RunOptions, options: argparse.Namespace) -> in
     sampler = NodeStateSampler(run.world)
     if options.timeline is not None:
         sampler.start()
-    outcome = run.go()
+    outcome = run.run()
     took_s = time.monotonic() - started_s
     if options.trace:
         for entry in run.world.event_trace:
@@ -126,7 +126,7 @@ def _summary_lines(outcome: ClusterOutcome, digest: str) -> list[str]:
         f"simulated {outcome.simulated_ms} ms: {outcome.message_count} messages, "
         f"{outcome.gossip_event_count} decisions (fingerprint {digest})",
         f"writes: {outcome.write_count} acknowledged, {outcome.refused_write_count} refused, "
-        f"{outcome.permitted_loss_count} in a window in which they may be lost",
+        f"{outcome.permitted_write_loss_count} in a window in which they may be lost",
         outcome.summary_line,
     ]
     return [outcome.details, *lines] if outcome.details else lines
@@ -138,7 +138,7 @@ def _summary_lines(outcome: ClusterOutcome, digest: str) -> list[str]:
 def run_job(job: SimulationJob) -> ClusterOutcome:
     """Run one seed, possibly in a worker process."""
     gc.disable()
-    outcome = Run(options_for_seed(job.seed, job.node_count, dict(job.option_overrides))).go()
+    outcome = Run(options_for_seed(job.seed, job.node_count, dict(job.option_overrides))).run()
     # The run's objects are all in generation 0. A full collection would take longer than the run.
     gc.collect(0)
     return outcome

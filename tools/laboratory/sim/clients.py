@@ -54,7 +54,7 @@ class SimulatedClients:
                 process = self._follow_ask_redirect(process, slot)
                 if process is None:
                     break
-                self._acknowledge(process, slot)
+                self._apply_and_acknowledge_write(process, slot)
                 return True
             owner = process.core.state.owner_of(slot)
             if owner is None or owner.node_id == process.node_id:
@@ -78,7 +78,7 @@ class SimulatedClients:
             return None
         return target
 
-    def _acknowledge(self, process: Process, slot: int) -> None:
+    def _apply_and_acknowledge_write(self, process: Process, slot: int) -> None:
         world = self.world
         number, now = len(world.acknowledged_writes), world.queue.now
         process.data.append(DataChange(now, slot, (number,)))

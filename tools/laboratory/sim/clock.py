@@ -15,15 +15,15 @@ WALL_CLOCK_START_MS: Final = 1_700_000_000_000
 class Clocks:
     """One machine's clocks."""
 
-    origin_ms: int
+    monotonic_origin_ms: int
     skew_ppm: int
     wall_clock_jump_ms: int = 0
 
     def monotonic(self, now: int) -> int:
         """Return the monotonic clock's value at the given simulated time."""
-        return self.origin_ms + now + now * self.skew_ppm // 1_000_000
+        return self.monotonic_origin_ms + now + now * self.skew_ppm // 1_000_000
 
     @property
-    def wall_offset_ms(self) -> int:
+    def wall_minus_monotonic_ms(self) -> int:
         """Wall clock minus monotonic clock."""
-        return WALL_CLOCK_START_MS - self.origin_ms + self.wall_clock_jump_ms
+        return WALL_CLOCK_START_MS - self.monotonic_origin_ms + self.wall_clock_jump_ms

@@ -21,8 +21,8 @@ def start_connected(world: World) -> None:
     # A node's entry is the same in every other node's nodes.conf, so share the objects.
     stored = {
         process.node_id: evolve(
-            process.disk.synced_content.myself,
-            flags=process.disk.synced_content.myself.flags & ~NodeFlag.MYSELF,
+            process.disk.synced_nodes_conf.myself,
+            flags=process.disk.synced_nodes_conf.myself.flags & ~NodeFlag.MYSELF,
             is_connected=True,
             pong_received_ms=WALL_CLOCK_START_MS,
         )
@@ -50,7 +50,7 @@ def start_connected(world: World) -> None:
             node.flags |= NodeFlag.EXTENSIONS_SUPPORTED
             node.suspects_on_refused_connect = other.config.suspects_on_refused_connect
             node.prefers_restart_to_failover = other.config.prefers_restart_to_failover
-            node.no_failover_promised_at = long_ago
+            node.we_promised_no_failover_at = long_ago
             node.outbound_link = _create_established_link(process, local_link_id, node, now)
             node.inbound_link = _create_established_link(process, -local_link_id, node, now)
             # The peer may not have started yet, but it will have the same boot count.

@@ -12,7 +12,13 @@ from typing import Final
 from attrs import evolve
 
 from .drills import DRILLS
-from .swarm import CONNECTION_REFUSAL_FAULTS, FAULT_DESCRIPTIONS, RunOptions, draw, with_overrides
+from .swarm import (
+    CONNECTION_REFUSAL_FAULTS,
+    FAULT_DESCRIPTIONS,
+    RunOptions,
+    options_from_seed,
+    with_overrides,
+)
 
 #: (number of primaries, total number of nodes)
 SHAPES: Final = ((3, 4), (3, 4), (3, 4), (3, 5), (3, 5), (3, 6), (2, 4), (1, 3), (1, 4))
@@ -40,7 +46,7 @@ def crash_options(seed: int, fixed: Mapping[str, object]) -> RunOptions:
         rng.choice(REFUSAL_RELATED_FAULTS),
     }
     options = evolve(
-        draw(seed),
+        options_from_seed(seed),
         node_count=node_count,
         primary_count=primary_count,
         replicas_vote=primary_count == 1,

@@ -16,8 +16,8 @@ class DataChange:
     at_ms: int
     slot: int
     #: The writes to add. Empty if the entry clears the slot.
-    write_numbers: tuple[int, ...] = ()
-    is_removal: bool = False
+    added_write_ids: tuple[int, ...] = ()
+    clears_slot: bool = False
 
 
 @define(eq=False)
@@ -40,10 +40,10 @@ class Dataset:
     def append(self, entry: DataChange) -> None:
         """Append an entry to the log and apply it."""
         self.log.append(entry)
-        if entry.is_removal:
+        if entry.clears_slot:
             self.writes_by_slot.pop(entry.slot, None)
         else:
-            self.writes_by_slot.setdefault(entry.slot, set()).update(entry.write_numbers)
+            self.writes_by_slot.setdefault(entry.slot, set()).update(entry.added_write_ids)
 
     def start_new_history(self, history: str) -> None:
         """Start a new replication history after a promotion."""

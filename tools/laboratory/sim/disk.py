@@ -15,7 +15,7 @@ from ....slots.randomness import RandomGenerator
 class FakeDisk:
     """One node's nodes.conf."""
 
-    synced_content: StoredCluster
+    synced_nodes_conf: StoredCluster
     flush_delay_ms: int
     #: Later writes and their times. These may still be in the operating system's cache.
     unsynced_writes: list[tuple[int, StoredCluster]] = Factory(list)
@@ -23,7 +23,7 @@ class FakeDisk:
     def write(self, stored: StoredCluster, now: int, *, must_sync: bool) -> None:
         """Write the file."""
         if must_sync:
-            self.synced_content = stored
+            self.synced_nodes_conf = stored
             self.unsynced_writes.clear()
         else:
             self.unsynced_writes.append((now, stored))
@@ -32,13 +32,13 @@ class FakeDisk:
     def _flush_old_writes(self, now: int) -> None:
         """Mark writes that are at least `flush_delay_ms` old as durable."""
         while self.unsynced_writes and self.unsynced_writes[0][0] + self.flush_delay_ms <= now:
-            self.synced_content = self.unsynced_writes.pop(0)[1]
+            self.synced_nodes_conf = self.unsynced_writes.pop(0)[1]
 
     def crash(self, now: int, rng: RandomGenerator) -> StoredCluster:
         """Simulate a crash, and return the version of the file that survives."""
         self._flush_old_writes(now)
         survivors = rng.randrange(len(self.unsynced_writes) + 1)
         if survivors:
-            self.synced_content = self.unsynced_writes[survivors - 1][1]
+            self.synced_nodes_conf = self.unsynced_writes[survivors - 1][1]
         self.unsynced_writes.clear()
-        return self.synced_content
+        return self.synced_nodes_conf

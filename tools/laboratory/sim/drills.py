@@ -115,7 +115,7 @@ def reject(world: World, faults: FaultInjector) -> None:
         return
     faults.log_fault(f"reject {victim.name}")
     directed_links = [link for p in world.processes[1:] for link in ((victim, p), (p, victim))]
-    admit = world.network.reject_all(directed_links, resets=True)
+    admit = world.network.reject_connections(directed_links, resets=True)
     _run_until_or_fail(
         world,
         _REFUSAL_DETECTION_MS,

@@ -39,7 +39,7 @@ class FaultInjector:
         self.world = world
         self.operators = Operators(world)
         self.rng: random.Random = world.rng
-        self.ends_at = 0
+        self.fault_phase_ends_at = 0
         #: Incremented when all faults are healed, which cancels their pending undo callbacks.
         self.heal_generation = 0
         self.fault_log: list[InjectedFault] = []
@@ -52,13 +52,13 @@ class FaultInjector:
 
     def start(self, duration_ms: int) -> None:
         """Inject faults for the given duration."""
-        self.ends_at = self.world.queue.now + duration_ms
+        self.fault_phase_ends_at = self.world.queue.now + duration_ms
         if self.fault_methods:
             self._schedule_next_fault(self.world.options.fault_interval_ms)
 
     def stop(self) -> None:
         """Stop injecting faults."""
-        self.ends_at = 0
+        self.fault_phase_ends_at = 0
         self.heal_generation += 1
         for fault in self.fault_log:
             if fault.end_ms is None:
@@ -70,7 +70,7 @@ class FaultInjector:
         self.world.queue.push(when, self._inject_random_fault, None, None)
 
     def _inject_random_fault(self, _unused: None, _unused2: None) -> None:
-        if self.world.queue.now >= self.ends_at:
+        if self.world.queue.now >= self.fault_phase_ends_at:
             return
         kind = self.fault_methods[self.rng.randrange(len(self.fault_methods))]
         if kind.__self__ is self.operators:
@@ -121,7 +121,7 @@ class FaultInjector:
         return found[self.rng.randrange(len(found))] if found else None
 
     def _cut_links(self, description: str, directions: list[tuple[int, int]]) -> None:
-        self._log_and_schedule_undo(description, self.world.network.cut_all(directions))
+        self._log_and_schedule_undo(description, self.world.network.cut_directions(directions))
 
     # ---- processes ----
 
@@ -274,14 +274,14 @@ class FaultInjector:
             directions = [
                 (other, process) for other in self.world.processes if other is not process
             ]
-            admit = self.world.network.reject_all(directions, resets=True)
+            admit = self.world.network.reject_connections(directions, resets=True)
             self._log_and_schedule_undo(f"proxy of {process.name} down", admit)
             return
-        process.has_proxy = True
+        process.is_behind_live_proxy = True
         self.world.kill(process)
 
         def start() -> None:
-            process.has_proxy = False
+            process.is_behind_live_proxy = False
             self.world.start_if_down(process)
 
         self._log_and_schedule_undo(f"kill {process.name} behind a proxy", start)
@@ -303,10 +303,10 @@ class FaultInjector:
         self.do_kill()
 
     def _kill_election_winners(self) -> None:
-        for process in self.world.election_winners:
+        for process in self.world.unprocessed_election_winners:
             if process.is_up and process.myself.is_primary and self.rng.random() < 0.7:
                 self._kill(process)
-        self.world.election_winners.clear()
+        self.world.unprocessed_election_winners.clear()
 
     # ---- network ----
 
@@ -357,7 +357,7 @@ class FaultInjector:
             (("to", inwards), ("from", outwards), *[("around", both)] * 3)
         )
         names = " ".join(p.name for p in processes if p in inside)
-        admit = self.world.network.reject_all(directions, resets=rng.random() < 0.8)
+        admit = self.world.network.reject_connections(directions, resets=rng.random() < 0.8)
         self._log_and_schedule_undo(f"reject {preposition} {names}", admit)
 
     def do_slow(self) -> None:
@@ -389,4 +389,4 @@ class FaultInjector:
         process.clock.wall_clock_jump_ms += self.rng.randrange(
             -MAX_WALL_CLOCK_JUMP_MS, MAX_WALL_CLOCK_JUMP_MS + 1
         )
-        process.receive(WallClockChanged(process.clock.wall_offset_ms))
+        process.receive(WallClockChanged(process.clock.wall_minus_monotonic_ms))

@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import evolve
 
-from .swarm import RunOptions, draw, with_overrides
+from .swarm import RunOptions, options_from_seed, with_overrides
 
 #: Redis' default.
 DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
@@ -22,7 +22,7 @@ def large_cluster_options(
     timeout_ms = overrides.get("node_timeout_ms", DEFAULT_NODE_TIMEOUT_MS)
     assert isinstance(timeout_ms, int)
     options = evolve(
-        draw(seed),
+        options_from_seed(seed),
         node_count=node_count,
         primary_count=node_count // 2,
         node_timeout_ms=timeout_ms,

@@ -34,13 +34,13 @@ class Peer:
     has_power: bool = field(default=True, init=False)
     is_paused: bool = field(default=False, init=False)
     resets_connections: bool = field(default=False, init=False)
-    has_proxy: bool = field(default=False, init=False)
+    is_behind_live_proxy: bool = field(default=False, init=False)
     #: The listening port, or None to accept connections on any port.
     bus_port: int | None = field(default=None, init=False)
     #: The number of times that the process has been started.
     boot_count: int = field(default=0, init=False)
     #: Events that arrived while the process was paused.
-    inbox: list[inputs.Input] = field(factory=list, init=False)
+    events_queued_while_paused: list[inputs.Input] = field(factory=list, init=False)
     next_inbound_link_id: inputs.LinkId = field(default=-1, init=False)
     pipes: dict[inputs.LinkId, "Pipe"] = field(factory=dict, init=False)
     #: Messages queued on connections that aren't established yet.
@@ -54,7 +54,7 @@ class Peer:
     def receive(self, event: inputs.Input) -> None:
         """Handle an event, or queue it if the process is paused."""
         if self.is_paused:
-            self.inbox.append(event)
+            self.events_queued_while_paused.append(event)
         elif self.is_up:
             self.handle_event(event)
 
@@ -62,7 +62,7 @@ class Peer:
         """Handle an event. Subclasses must implement this method."""
         raise NotImplementedError
 
-    def begin(self) -> None:
+    def boot_process(self) -> None:
         """Start or restart the process, with no connections."""
         self.boot_count += 1
         self.is_up, self.has_power, self.is_paused = True, True, False
@@ -73,7 +73,7 @@ class Peer:
     def resume(self) -> None:
         """Resume a paused process and handle the queued events."""
         self.is_paused = False
-        waiting, self.inbox = self.inbox, []
+        waiting, self.events_queued_while_paused = self.events_queued_while_paused, []
         for event in waiting:
             self.receive(event)
 
@@ -104,14 +104,14 @@ class Network:
     #: The percentage of packets that are delayed by a TCP retransmission.
     loss_percent: int = 0
     #: Whether connecting to a powered-off machine fails with an error instead of hanging.
-    reports_unreachable: bool = True
+    reports_unreachable_hosts: bool = True
     #: A hook that transforms each message in transit, or returns None to drop it.
     transform_message: Callable[[Peer, Peer, Any], Any] | None = None
     peer_by_address: dict[str, Peer] = Factory(dict)
     #: The number of active cuts for each (source, target) pair.
     cut_counts: dict[tuple[int, int], int] = Factory(dict)
     #: The (source, target) pairs for which a firewall rejects connections, once per fault.
-    firewall_rejects: list[tuple[int, int]] = Factory(list)
+    firewall_rejected_pairs: list[tuple[int, int]] = Factory(list)
     #: (process, address) pairs with a refused connection and no successful one since.
     refused_connections: set[tuple[int, str]] = Factory(set)
     extra_delay_ms: dict[int, int] = Factory(dict)
@@ -136,7 +136,7 @@ class Network:
         else:
             self.cut_counts.pop((source, target), None)
 
-    def cut_all(self, directions: Sequence[tuple[int, int]]) -> Callable[[], None]:
+    def cut_directions(self, directions: Sequence[tuple[int, int]]) -> Callable[[], None]:
         """Cut several directions, and return a callback that heals them."""
         for source, target in directions:
             self.cut(source, target)
@@ -144,38 +144,38 @@ class Network:
         def heal() -> None:
             for source, target in directions:
                 self.heal(source, target)
-            self.flush_stalled()
+            self.retransmit_stalled_packets()
 
         return heal
 
     def is_rejected(self, source: Peer, target: Peer) -> bool:
         """Return whether a firewall rejects connections from `source` to `target`."""
-        return (source.index, target.index) in self.firewall_rejects
+        return (source.index, target.index) in self.firewall_rejected_pairs
 
-    def reject_all(
+    def reject_connections(
         self, directions: Sequence[tuple[Peer, Peer]], *, resets: bool
     ) -> Callable[[], None]:
         """Reject new connections, optionally reset open ones, and return an undo callback."""
         for source, target in directions:
-            self.firewall_rejects.append((source.index, target.index))
+            self.firewall_rejected_pairs.append((source.index, target.index))
             for link_id, pipe in list(source.pipes.items()):
                 if resets and link_id > 0 and pipe.target is target:
                     self.reset_connection(source, link_id)
 
         def admit() -> None:
             for source, target in directions:
-                self.firewall_rejects.remove((source.index, target.index))
+                self.firewall_rejected_pairs.remove((source.index, target.index))
 
         return admit
 
     def heal_all(self) -> None:
         """Remove all network faults."""
-        self.firewall_rejects.clear()
+        self.firewall_rejected_pairs.clear()
         self.cut_counts.clear()
         self.extra_delay_ms.clear()
-        self.flush_stalled()
+        self.retransmit_stalled_packets()
 
-    def flush_stalled(self) -> None:
+    def retransmit_stalled_packets(self) -> None:
         """Schedule the retransmission of packets whose direction is no longer cut."""
         waiting, self.stalled_pipes = self.stalled_pipes, []
         for pipe in waiting:
@@ -209,7 +209,7 @@ class Network:
         process.queued_while_connecting[link_id] = []
         boot, target = process.boot_count, self.peer_by_address.get(ip)
         if target is None or not target.has_power:
-            if self.reports_unreachable:
+            if self.reports_unreachable_hosts:
                 when = self.queue.now + UNREACHABLE_ERROR_DELAY_MS
                 self.queue.push(when, self._fail_connect, process, (boot, link_id))
             return
@@ -240,7 +240,7 @@ class Network:
             return
         waiting = process.queued_while_connecting.pop(link_id)
         is_listening = target.is_up and target.bus_port in (None, port)
-        if self.is_rejected(process, target) or not (is_listening or target.has_proxy):
+        if self.is_rejected(process, target) or not (is_listening or target.is_behind_live_proxy):
             self.refused_connections.add((process.index, ip))
             process.receive(inputs.ConnectFailed(link_id, is_refused=True))
             return
@@ -274,7 +274,7 @@ class Network:
         """Kill a process. Its machine closes its connections, unless it has lost power."""
         process.is_up = process.is_paused = False
         process.has_power = not power_loss
-        process.inbox.clear()
+        process.events_queued_while_paused.clear()
         if power_loss:
             process.pipes.clear()
         for link_id in list(process.pipes):

@@ -197,7 +197,10 @@ class Operators:
                 other
                 for other in live
                 if other not in found
-                and (_has_current_address(process, other) or _has_current_address(other, process))
+                and (
+                    _has_current_address_of_peer(process, other)
+                    or _has_current_address_of_peer(other, process)
+                )
             ]
         lost = [process for process in live if process not in found]
         for process in lost:
@@ -231,14 +234,14 @@ class Operators:
         now, writes = self.world.queue.now, source.data.writes_by_slot.get(slot, set())
         if writes:
             target.data.append(DataChange(now, slot, tuple(sorted(writes))))
-            source.data.append(DataChange(now, slot, is_removal=True))
+            source.data.append(DataChange(now, slot, clears_slot=True))
             for number in sorted(writes):
                 # The target is responsible for this write from now on.
                 self.world.acknowledged_writes[number].acknowledged_at = now
                 self.world.acknowledged_writes[number].node_index = target.index
 
 
-def _has_current_address(process: Process, other: Process) -> bool:
+def _has_current_address_of_peer(process: Process, other: Process) -> bool:
     """Return whether `process` has the current address of `other`."""
     node = process.core.state.nodes.get(other.node_id)
     return node is not None and (node.ip, node.cport) == (other.ip, other.config.cport)

@@ -20,7 +20,7 @@ from ....gossip.outputs import (
     BecomePrimary,
     BecomeReplica,
     Connect,
-    DeleteKeys,
+    DeleteKeysInSlots,
     FlushData,
     NodeStateChange,
     Outputs,
@@ -100,7 +100,7 @@ class Process(Peer):
     is_loading: bool = False
     #: Client writes are paused until this time on the node's clock.
     writes_paused_until: int | None = None
-    holds_writes: bool = False
+    is_write_fenced: bool = False
 
     @property
     def myself(self) -> Node:
@@ -117,15 +117,17 @@ class Process(Peer):
         """Return a tip for the offset. The model has no terms, so it ranks copies by offset."""
         return None if self.is_loading else NO_TIP._replace(offset=self.replication_offset())
 
-    def primary_silence_ms(self) -> int | None:
+    def primary_link_down_or_idle_ms(self) -> int | None:
         """Return how long the link to the primary has been down, or None if not synced."""
         if not self.is_synced:
             return None
         return 0 if self.link_down_since is None else self.world.queue.now - self.link_down_since
 
     def current_primary_silence_ms(self) -> int | None:
-        """Return the same as `primary_silence_ms`, since the model notices a dead link at once."""
-        return self.primary_silence_ms()
+        """Return the same as `primary_link_down_or_idle_ms`, since the model notices a dead link at
+        once.
+        """
+        return self.primary_link_down_or_idle_ms()
 
     def replica_silence_ms(self, node_id: NodeId) -> int | None:
         """Return None. The model has no replica acknowledgments, so a primary relies on the bus."""
@@ -155,18 +157,18 @@ class Process(Peer):
 
     def start(self, now: int) -> None:
         """Start the process from the state on its disk."""
-        self.begin()
+        self.boot_process()
         self.up_since = now
         self.primary_id, self.is_synced, self.sync_ends_at = None, False, None
         self.link_down_since = self.writes_paused_until = None
-        self.holds_writes = False
+        self.is_write_fenced = False
         self.core = GossipCore(
             self.config,
             self.rng(),
             self,
             self.clock.monotonic(now),
-            stored=self.disk.synced_content,
-            wall_offset_ms=self.clock.wall_offset_ms,
+            stored=self.disk.synced_nodes_conf,
+            wall_offset_ms=self.clock.wall_minus_monotonic_ms,
             check_all=self.world.checks_all_invariants,
             numbers=self.world.node_bit_index,
         )
@@ -202,7 +204,7 @@ class Process(Peer):
             self.disk.write(outputs.state_to_save, world.queue.now, must_sync=outputs.must_fsync)
         if outputs.events or outputs.state_to_save is not None or outputs.packets_to_send:
             world.on_outputs(self, outputs)
-        for change in outputs.changes:
+        for change in outputs.node_state_changes:
             self.apply_change(change)
         for send in outputs.packets_to_send:
             world.network.send(self, send.link_id, send.message)
@@ -230,8 +232,8 @@ class Process(Peer):
             case UnpauseWrites():
                 self.writes_paused_until = None
             case PhaseChanged():
-                self.holds_writes = change.phase is Phase.FENCED
-            case DeleteKeys():
+                self.is_write_fenced = change.phase is Phase.FENCED
+            case DeleteKeysInSlots():
                 self.delete_keys(change.slots, now)
             case _:
                 pass
@@ -240,7 +242,7 @@ class Process(Peer):
         """Delete the keys in the given slots."""
         for first, last in slot_ranges(slots):
             for slot in [slot for slot in self.data.writes_by_slot if first <= slot <= last]:
-                self.data.append(DataChange(now, slot, is_removal=True))
+                self.data.append(DataChange(now, slot, clears_slot=True))
 
     # ---- serving ----
 
@@ -252,7 +254,7 @@ class Process(Peer):
 
     def is_write_paused(self) -> bool:
         """Return whether writes are paused by a manual failover or a loss of contact."""
-        if self.holds_writes:
+        if self.is_write_fenced:
             return True
         if self.writes_paused_until is None:
             return False

@@ -11,7 +11,7 @@ from typing import Any
 from attrs import Factory, define
 
 #: A callback that receives the two arguments passed to `push`, whose types vary.
-Action = Callable[[Any, Any], object]
+EventCallback = Callable[[Any, Any], object]
 
 
 @define(eq=False)
@@ -21,9 +21,9 @@ class EventQueue:
     rng: random.Random
     now: int = 0
     #: The scheduled events, keyed by the millisecond in which they're due.
-    events_by_time: dict[int, list[tuple[Action, Any, Any]]] = Factory(dict)
+    events_by_time: dict[int, list[tuple[EventCallback, Any, Any]]] = Factory(dict)
 
-    def push(self, when: int, action: Action, first: object, second: object) -> None:
+    def push(self, when: int, action: EventCallback, first: object, second: object) -> None:
         """Schedule `action(first, second)` to run at time `when`."""
         entries = self.events_by_time.get(when)
         if entries is None:

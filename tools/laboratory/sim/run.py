@@ -28,7 +28,7 @@ from .verdict import NotConverged, SimulationOutcome, Verdict
 from .world import World
 
 POLL_INTERVAL_MS: Final = 100
-POLL_SLOWDOWN_NODE_COUNT: Final = 25
+NODES_PER_EXTRA_POLL_INTERVAL: Final = 25
 #: How long a primary must be without replicas before another shard's replica migrates to it.
 REPLICA_MIGRATION_DELAY_MS: Final = 5_000
 
@@ -41,11 +41,11 @@ class ClusterOutcome(SimulationOutcome):
     gossip_event_count: int = 0
     write_count: int = 0
     refused_write_count: int = 0
-    permitted_loss_count: int = 0
+    permitted_write_loss_count: int = 0
     #: How long the cluster took to converge after the faults ended.
     recovery_ms: int | None = None
     #: The time from each kill until all slots were served again.
-    failover_ms: list[int] = Factory(list)
+    failover_durations_ms: list[int] = Factory(list)
 
     @property
     def headline(self) -> str:
@@ -59,8 +59,8 @@ class ClusterOutcome(SimulationOutcome):
         sentence = "The cluster met all guarantees"
         if self.recovery_ms is not None:
             sentence += f", and recovered within {self.recovery_ms / 1000:.1f} s of the last fault"
-        if self.failover_ms:
-            longest_s = max(self.failover_ms) / 1000
+        if self.failover_durations_ms:
+            longest_s = max(self.failover_durations_ms) / 1000
             sentence += f". All slots were served {longest_s:.2f} s after primaries were killed"
         return f"{sentence}."
 
@@ -69,7 +69,7 @@ class ClusterOutcome(SimulationOutcome):
         """A one-line summary."""
         if self.verdict is Verdict.OK:
             healed = "-" if self.recovery_ms is None else f"{self.recovery_ms} ms"
-            failover = ", ".join(f"{ms} ms" for ms in self.failover_ms) or "-"
+            failover = ", ".join(f"{ms} ms" for ms in self.failover_durations_ms) or "-"
             return f"seed {self.seed}: ok (healed in {healed}, failover in {failover})"
         return (
             f"seed {self.seed}: {self.verdict.name} in phase {self.phase} at "
@@ -89,7 +89,7 @@ class Run:
         if options.starts_connected:
             start_connected(self.world)
 
-    def go(self) -> ClusterOutcome:
+    def run(self) -> ClusterOutcome:
         """Run the simulation and return its outcome."""
         outcome, world = self.outcome, self.world
         bug = self.options.bug
@@ -103,7 +103,7 @@ class Run:
         outcome.message_count = world.network.message_count
         outcome.write_count = len(world.acknowledged_writes)
         outcome.refused_write_count = self.clients.refused_write_count
-        outcome.permitted_loss_count = sum(
+        outcome.permitted_write_loss_count = sum(
             bool(write.permitted_loss_reason) for write in world.acknowledged_writes
         )
         return outcome
@@ -165,7 +165,9 @@ class Run:
         """Run until the cluster has converged, and return how long that took."""
         started_at = self.world.queue.now
         # Comparing all views takes quadratic time, so poll large clusters less often.
-        poll_ms = POLL_INTERVAL_MS * max(1, self.options.node_count // POLL_SLOWDOWN_NODE_COUNT)
+        poll_ms = POLL_INTERVAL_MS * max(
+            1, self.options.node_count // NODES_PER_EXTRA_POLL_INTERVAL
+        )
         while True:
             self.world.run(poll_ms)
             unsettled = self._not_converged_reason()
@@ -206,7 +208,7 @@ class Run:
             world.run(POLL_INTERVAL_MS // 4)
             if world.queue.now - started_at > limit_ms:
                 raise NotConverged("failover-time", self._unserved_slot_errors()[0])
-        self.outcome.failover_ms.append(world.queue.now - started_at)
+        self.outcome.failover_durations_ms.append(world.queue.now - started_at)
         self._run_until_converged(
             8 * options.election_timeout_ms
             + 2 * (REPLICA_MIGRATION_DELAY_MS + options.full_sync_ms)

@@ -117,7 +117,7 @@ class RunOptions:
         return found
 
 
-def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions:
+def options_from_seed(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions:
     """Return the options for a seed, with the values in `overrides` overriding them."""
     rng = random.Random(f"swarm {seed}")
     primary_count = rng.choice((3, 3, 3, 3, 4, 5))

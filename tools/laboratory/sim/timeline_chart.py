@@ -12,20 +12,20 @@ from ....gossip import events
 from ..timeline.canvas import Bar, Canvas, node_css_class
 from ..timeline.faults import Fault, draw_faults
 from ..timeline.nodes import LEGEND, STATE_STYLES
-from ..timeline.page import page, render_legend, render_table
+from ..timeline.page import render_legend, render_page, render_table
 from .faults import InjectedFault
 from .run import Run
 from .world import World
 
 SAMPLE_INTERVAL_MS: Final = 100
-MAX_ROWS: Final = 60
+MAX_CHART_ROWS: Final = 60
 _WIDTH: Final = 1_100
 _LEFT_MARGIN: Final = 54
 _MAX_EVENT_ROWS: Final = 400
 
 
 @define
-class Interval:
+class StateInterval:
     """An interval during which a row's value doesn't change."""
 
     start_ms: int
@@ -38,8 +38,8 @@ class NodeStateSampler:
     """The recorded states of each node and the owners of each shard."""
 
     world: World
-    state_intervals: list[list[Interval]] = Factory(list)
-    shard_owner_intervals: list[list[Interval]] = Factory(list)
+    state_intervals: list[list[StateInterval]] = Factory(list)
+    shard_owner_intervals: list[list[StateInterval]] = Factory(list)
 
     def start(self) -> None:
         """Start sampling."""
@@ -67,12 +67,12 @@ class NodeStateSampler:
             self._extend_row(row, " ".join(found))
         world.queue.push(world.queue.now + SAMPLE_INTERVAL_MS, self._sample, None, None)
 
-    def _extend_row(self, row: list[Interval], value: str) -> None:
+    def _extend_row(self, row: list[StateInterval], value: str) -> None:
         now = self.world.queue.now
         if row and row[-1].state_label == value and row[-1].end_ms == now:
             row[-1].end_ms = now + SAMPLE_INTERVAL_MS
         else:
-            row.append(Interval(now, now + SAMPLE_INTERVAL_MS, value))
+            row.append(StateInterval(now, now + SAMPLE_INTERVAL_MS, value))
 
 
 def render_svg(sampler: NodeStateSampler, run: Run) -> str:
@@ -83,11 +83,11 @@ def render_svg(sampler: NodeStateSampler, run: Run) -> str:
         canvas, [_to_timeline_fault(fault, world.queue.now) for fault in run.faults.fault_log]
     )
     canvas.add_heading("nodes: a dot is an election won, or a node that stops serving")
-    for index, intervals in enumerate(sampler.state_intervals[:MAX_ROWS]):
+    for index, intervals in enumerate(sampler.state_intervals[:MAX_CHART_ROWS]):
         canvas.add_row(world.processes[index].name, [_state_bar(index, each) for each in intervals])
         _draw_gossip_event_dots(canvas, world, index)
     canvas.add_heading("who owns the slots")
-    for index, intervals in enumerate(sampler.shard_owner_intervals[:MAX_ROWS]):
+    for index, intervals in enumerate(sampler.shard_owner_intervals[:MAX_CHART_ROWS]):
         canvas.add_row(
             f"shard {index + 1}", [_owner_bar(each) for each in intervals if each.state_label]
         )
@@ -110,7 +110,7 @@ def render_html(svg: str, run: Run) -> str:
 <h2>What the nodes decided</h2>{render_table(event_rows[:_MAX_EVENT_ROWS])}{rest}
 <details><summary>All settings of this run</summary>
 {render_table((name, value) for name, _, value in options)}</details>"""
-    return page(f"clustrio sim gossip --seed {run.options.seed}", run.outcome.headline, body)
+    return render_page(f"clustrio sim gossip --seed {run.options.seed}", run.outcome.headline, body)
 
 
 def _describe_event(world: World, event: events.Event) -> str | None:
@@ -144,13 +144,13 @@ def _to_timeline_fault(fault: InjectedFault, last_ms: int) -> Fault:
     return Fault(fault.start_ms, end_ms, (fault.description, fault.description.partition(" ")[0]))
 
 
-def _state_bar(node: int, interval: Interval) -> Bar:
+def _state_bar(node: int, interval: StateInterval) -> Bar:
     style, height, description = STATE_STYLES[interval.state_label]
     title = f"n{node + 1}: {description}, {interval.start_ms} to {interval.end_ms} ms"
     return Bar(interval.start_ms, interval.end_ms, style or node_css_class(node), title, height)
 
 
-def _owner_bar(interval: Interval) -> Bar:
+def _owner_bar(interval: StateInterval) -> Bar:
     title = f"{interval.state_label}, {interval.start_ms} to {interval.end_ms} ms"
     has_single_owner = " " not in interval.state_label
     style = node_css_class(int(interval.state_label[1:]) - 1) if has_single_owner else "signal"

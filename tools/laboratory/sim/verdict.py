@@ -27,7 +27,7 @@ class RunError(Exception):
     def __init__(self, checker: str, text: str) -> None:
         super().__init__(f"{checker}: {text}")
         self.checker_name = checker
-        self.text = text
+        self.failure_message = text
 
 
 class Violation(RunError):  # noqa: N818 - it is what it says
@@ -69,7 +69,10 @@ class SimulationOutcome:
             yield
         except RunError as failure:
             self.verdict = failure.verdict
-            self.failed_checker, self.failure_message = failure.checker_name, failure.text
+            self.failed_checker, self.failure_message = (
+                failure.checker_name,
+                failure.failure_message,
+            )
         except Exception as failure:  # any exception from the core counts as a failure
             self.verdict = Verdict.UNSAFE
             self.failed_checker, self.failure_message = "crash", repr(failure)

@@ -34,7 +34,7 @@ from .writes import AcknowledgedWrite
 
 PORT: Final = 6_379
 BUS_PORT: Final = 16_379
-STARTUP_SPREAD_MS: Final = 1_000
+MAX_NODE_START_DELAY_MS: Final = 1_000
 
 
 def _no_watchers(world: "World") -> Sequence[Watcher]:
@@ -74,10 +74,10 @@ class World:
         #: Slots that operators assigned to each node with SETSLOT, as opposed to via gossip.
         self.manually_assigned_slots: dict[NodeId, int] = {}
         #: Election winners that `faults` hasn't processed yet.
-        self.election_winners: list[Process] = []
+        self.unprocessed_election_winners: list[Process] = []
         self.processes: list[Process] = []
         #: The indexes of the nodes that are down or paused.
-        self.down_or_paused_indexes: set[int] = set()
+        self.down_or_paused_node_indexes: set[int] = set()
         self.processes_by_id: dict[NodeId, Process] = {}
         self.checkers = make_watchers(self)
         self._subscribe_checkers()
@@ -124,7 +124,7 @@ class World:
             checker.on_world_built()
         if not options.starts_connected:
             for process in self.processes:
-                when = rng.randrange(STARTUP_SPREAD_MS)
+                when = rng.randrange(MAX_NODE_START_DELAY_MS)
                 self.queue.push(when, self.start, process, 1)
 
     def add_process(self, process: Process) -> None:
@@ -187,7 +187,7 @@ class World:
 
     def start(self, process: Process, first_tick_ms: int) -> None:
         """Start a process, and schedule its first tick after `first_tick_ms`."""
-        self.down_or_paused_indexes.discard(process.index)
+        self.down_or_paused_node_indexes.discard(process.index)
         process.start(self.queue.now)
         self.queue.push(self.queue.now + first_tick_ms, self._tick, process, process.boot_count)
 
@@ -225,7 +225,7 @@ class World:
         """Kill a process. With `power_loss`, its machine goes down too and stops responding."""
         if not process.is_up:
             return
-        self.down_or_paused_indexes.add(process.index)
+        self.down_or_paused_node_indexes.add(process.index)
         process.down_since = self.queue.now
         process.disk.crash(self.queue.now, self.rng)
         self.network.kill(process, power_loss=power_loss)
@@ -238,13 +238,13 @@ class World:
     def pause(self, process: Process) -> None:
         """Freeze a process."""
         process.is_paused = process.is_up
-        self.down_or_paused_indexes.add(process.index)
+        self.down_or_paused_node_indexes.add(process.index)
 
     def resume(self, process: Process) -> None:
         """Resume a paused process, which then handles its queued events."""
         if not process.is_paused:
             return
-        self.down_or_paused_indexes.discard(process.index)
+        self.down_or_paused_node_indexes.discard(process.index)
         process.up_since = self.queue.now
         process.resume()
 
@@ -266,7 +266,7 @@ class World:
         """End all faults and bring all nodes up."""
         self.network.heal_all()
         for process in self.processes:
-            process.resets_connections = process.has_proxy = process.is_loading = False
+            process.resets_connections = process.is_behind_live_proxy = process.is_loading = False
             self.resume(process)
             self.start_if_down(process)
         self.active_fault_count = 0
@@ -291,10 +291,10 @@ class World:
     def reaches_quorum(self, process: Process) -> bool:
         """Return whether a node can hear from a majority of the voters in its view."""
         state = process.core.state
-        is_fully_connected = not (self.network.cut_counts or self.network.firewall_rejects)
+        is_fully_connected = not (self.network.cut_counts or self.network.firewall_rejected_pairs)
         if (
             is_fully_connected
-            and len(state.voters) - len(self.down_or_paused_indexes) >= state.quorum
+            and len(state.voters) - len(self.down_or_paused_node_indexes) >= state.quorum
         ):
             return True
         reachable_count = sum(
@@ -347,7 +347,7 @@ class World:
             for checker in self._on_event.get(type(event), ()):
                 checker.on_event(process, event, outputs)
             if type(event) is ElectionWon:
-                self.election_winners.append(process)
+                self.unprocessed_election_winners.append(process)
             elif type(event) is AssertionFailed:
                 raise BrokenInvariant(event.rule)
 

@@ -7,7 +7,7 @@ from attrs import define
 class AcknowledgedWrite:
     """A write that was acknowledged to a client."""
 
-    number: int
+    sequence_number: int
     slot: int
     acknowledged_at: int
     #: The index of the node that acknowledged it.

@@ -16,7 +16,7 @@ THIN_BAR_HEIGHT: Final = 4
 #: The average width of a character, rounded up.
 CHAR_WIDTH: Final = 6.2
 _HEADING_GAP: Final = 20
-_AXIS_STEPS_S: Final = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600)
+_AXIS_TICK_INTERVALS_S: Final = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600)
 
 #: One color per node. The colors repeat after the eighth node.
 _LIGHT_NODE_COLORS: Final = (
@@ -36,7 +36,7 @@ def _css_variables(theme: str, colors: Sequence[str]) -> str:
 
 
 #: CSS shared by the images and the pages that contain them.
-STYLE: Final = (
+SHARED_CSS: Final = (
     f":root{{{_css_variables(_LIGHT_THEME, _LIGHT_NODE_COLORS)}}}"
     "@media "
     f"(prefers-color-scheme:dark){{:root{{{_css_variables(_DARK_THEME, _DARK_NODE_COLORS)}}}}}"
@@ -70,7 +70,7 @@ class Bar:
 
     start_ms: float
     end_ms: float
-    #: A CSS class defined in `STYLE`.
+    #: A CSS class defined in `SHARED_CSS`.
     css_class: str
     tooltip: str
     height: float = BAR_HEIGHT
@@ -147,7 +147,8 @@ class Canvas:
         seconds = self.end_ms / 1000
         max_ticks = max((self.width - self.left_margin) // 48, 2)
         step = next(
-            (s for s in _AXIS_STEPS_S if seconds / s <= max_ticks), int(seconds / max_ticks) + 1
+            (s for s in _AXIS_TICK_INTERVALS_S if seconds / s <= max_ticks),
+            int(seconds / max_ticks) + 1,
         )
         self.next_row_y += 12
         for moment in range(0, int(seconds) + 1, step):
@@ -165,6 +166,6 @@ class Canvas:
         height = round(self.next_row_y + 6)
         return (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {self.width} {height}" '
-            f'role="img" aria-label="{escape(description)}"><style>{STYLE}</style>{HATCH_PATTERN}'
+            f'role="img" aria-label="{escape(description)}"><style>{SHARED_CSS}</style>{HATCH_PATTERN}'
             f"{''.join(self.svg_elements)}</svg>"
         )

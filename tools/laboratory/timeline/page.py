@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from typing import Final
 
-from .canvas import HATCH_PATTERN, STYLE
+from .canvas import HATCH_PATTERN, SHARED_CSS
 
 _LAYOUT_CSS: Final = """
 * { box-sizing: border-box }
@@ -57,11 +57,11 @@ def render_legend(entries: Iterable[tuple[str, int, str]]) -> str:
     return f'<ul class="legend">{items}</ul>'
 
 
-def page(title: str, headline: str, body: str) -> str:
+def render_page(title: str, headline: str, body: str) -> str:
     return f"""<!doctype html>
 <html lang="en"><head><meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
-<title>{escape(title)}</title><style>{STYLE}{_LAYOUT_CSS}</style></head><body><main>
+<title>{escape(title)}</title><style>{SHARED_CSS}{_LAYOUT_CSS}</style></head><body><main>
 <svg width="0" height="0" style="position:absolute">{HATCH_PATTERN}</svg>
 <h1>{escape(headline)}</h1>
 {body}

@@ -13,7 +13,7 @@ from .state import Primary, SentinelState
 from .turn import SentinelTurn
 
 #: The maximum interval between ticks.
-TICK_MS: Final = 1_000
+MAX_TICK_INTERVAL_MS: Final = 1_000
 #: If a tick is later than this, the process was suspended or starved of CPU and couldn't read
 #: replies.
 _STALL_THRESHOLD_MS: Final = 200
@@ -46,7 +46,7 @@ class SentinelCore:
     def tick(self, now: int) -> messages.Outputs:
         """Run all periodic work that is due."""
         turn = self._start_turn(now)
-        self.next_tick_at = now + TICK_MS
+        self.next_tick_at = now + MAX_TICK_INTERVAL_MS
         self._exit_tilt_if_due(turn)
         for primary, instance in self.state.instances():
             links.run_periodic_tasks(turn, instance)
@@ -115,7 +115,7 @@ class SentinelCore:
             for primary in marked_primaries:
                 if self.state.tilt_since is None and not turn.must_crash:
                     _evaluate_primary(turn, primary)
-        if turn.must_save:
+        if turn.must_save_config:
             # There may be new instances to connect to.
             turn.schedule_tick(turn.now + 1)
         if turn.next_tick_at is not None:

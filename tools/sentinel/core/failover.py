@@ -56,8 +56,8 @@ def start_if_needed(turn: SentinelTurn, primary: Primary) -> None:
     down_since, now = primary.odown_since, turn.now
     if down_since is None or primary.failover is not None:
         return
-    if now < primary.next_failover_at and not _has_voted_leader_failed(primary):
-        turn.schedule_tick(primary.next_failover_at)
+    if now < primary.earliest_failover_at and not _has_our_chosen_leader_failed(primary):
+        turn.schedule_tick(primary.earliest_failover_at)
         return
     usable = [peer for peer in primary.peer_sentinels.values() if has_command_connection(peer)]
     if len(usable) + 1 < votes_needed(turn, primary):
@@ -69,7 +69,7 @@ def start_if_needed(turn: SentinelTurn, primary: Primary) -> None:
     start(turn, primary)
 
 
-def _has_voted_leader_failed(primary: Primary) -> bool:
+def _has_our_chosen_leader_failed(primary: Primary) -> bool:
     """Return whether the sentinel we voted for failed before promoting a replica."""
     leader = primary.peer_sentinels.get(primary.expected_leader_id)
     return (
@@ -103,7 +103,7 @@ def abort(
     primary.failover = None
     if retry_ms is not None:
         retry_ms = min(retry_ms, 2 * primary.failover_timeout)
-        primary.next_failover_at = turn.now + retry_ms + turn.rng.randrange(MAX_RETRY_JITTER_MS)
+        primary.earliest_failover_at = turn.now + retry_ms + turn.rng.randrange(MAX_RETRY_JITTER_MS)
 
 
 def _enter_stage(
@@ -154,7 +154,9 @@ def _run_election_stage(turn: SentinelTurn, primary: Primary, failover: Failover
     if leader is not None:
         abort(turn, primary, "not-elected")
         primary.expected_leader_id = leader
-        primary.next_failover_at = turn.now + min(2 * primary.failover_timeout, LEADER_TIMEOUT_MS)
+        primary.earliest_failover_at = turn.now + min(
+            2 * primary.failover_timeout, LEADER_TIMEOUT_MS
+        )
     elif waited_ms >= vote_timeout_ms or have_all_peers_voted(turn, primary, failover.epoch):
         # No sentinel has won, so retry soon in a new epoch.
         abort(turn, primary, "not-elected", retry_ms=vote_timeout_ms // 4)
@@ -228,7 +230,7 @@ def _primary_downtime_ms(turn: SentinelTurn, primary: Primary, replicas: Sequenc
         return min((replica.primary_link_down_ms for replica in replicas), default=0)
     signs = [primary.sdown_since, primary.rebooted_at, primary.link.last_valid_reply_at]
     if primary.reported_role == "slave":
-        signs.append(primary.reported_role_at)
+        signs.append(primary.reported_role_changed_at)
     return turn.now - min(sign for sign in signs if sign is not None)
 
 

@@ -37,18 +37,18 @@ def exclude_stall_from_timers(link: Link, stall_ms: int) -> None:
 
 def check_subjectively_down(turn: SentinelTurn, instance: Instance) -> None:
     """Update an instance's S_DOWN state, and emit an event if it changes."""
-    is_down = _is_down(turn, instance)
+    is_down = _is_subjectively_down(turn, instance)
     if is_down and instance.sdown_since is None:
         instance.sdown_since = instance.sdown_changed_at = turn.now
         turn.emit_instance_event(LogLevel.WARNING, "+sdown", instance)
     elif not is_down and instance.sdown_since is not None:
         instance.sdown_since, instance.sdown_changed_at = None, turn.now
         if isinstance(instance, DataInstance):
-            instance.sent_script_kill = False
+            instance.we_sent_script_kill = False
         turn.emit_instance_event(LogLevel.WARNING, "-sdown", instance)
 
 
-def _is_down(turn: SentinelTurn, instance: Instance) -> bool:
+def _is_subjectively_down(turn: SentinelTurn, instance: Instance) -> bool:
     now, waiting_since = turn.now, instance.link.ping_pending_since
     if waiting_since is not None:
         if now - waiting_since >= instance.down_after:
@@ -62,7 +62,7 @@ def _is_down(turn: SentinelTurn, instance: Instance) -> bool:
     # A primary that reports the replica role counts as down, but only after a grace period in which
     # a newer configuration may arrive.
     grace_ms = instance.down_after + 2 * turn.state.timings.info_period
-    return instance.reported_role == "slave" and now - instance.reported_role_at > grace_ms
+    return instance.reported_role == "slave" and now - instance.reported_role_changed_at > grace_ms
 
 
 def is_responsive(turn: SentinelTurn, primary: Primary) -> bool:

@@ -11,7 +11,7 @@ from .state import PeerSentinel, Primary
 from .storage import EPOCH_MAX, RUN_ID_PATTERN, add_peer, is_valid_host, parse_number, parse_port
 from .switching import switch_primary_address
 from .turn import SentinelTurn
-from .voting import is_plausible_epoch, raise_epoch
+from .voting import advance_current_epoch, is_plausible_epoch
 
 _HELLO_FIELD_COUNT: Final = 8
 #: More peers than this indicate a mistake or an attack. Each one increases the majority required.
@@ -53,7 +53,7 @@ def on_hello(turn: SentinelTurn, event: HelloReceived) -> None:
     peer = _get_or_add_peer(turn, primary, run_id, address)
     if peer is None:
         return
-    raise_epoch(turn, primary, epoch)
+    advance_current_epoch(turn, primary, epoch)
     if is_newer_config(primary, config_epoch):
         _adopt_config(turn, primary, peer, primary_address, config_epoch)
     peer.hello_received_at = turn.now

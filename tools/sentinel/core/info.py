@@ -30,7 +30,7 @@ def on_info(turn: SentinelTurn, event: ReplyReceived) -> None:
     else:
         _record_replica_info(turn, instance, fields)
     if role in ("master", "slave") and role != instance.reported_role:
-        instance.reported_role, instance.reported_role_at = role, turn.now
+        instance.reported_role, instance.reported_role_changed_at = role, turn.now
         sign = "+" if instance_type(instance) == role else "-"
         turn.emit_instance_event(
             LogLevel.VERBOSE, f"{sign}role-change", instance, f"new reported role is {role}"
@@ -112,10 +112,10 @@ def demote_rogue_primary(turn: SentinelTurn, replica: Replica) -> None:
     # Wait in case another sentinel promoted it and is about to announce that. A replaced primary
     # gets no such grace period, because any writes that it still accepts are lost.
     grace_ms = _HELLO_PERIODS_BEFORE_RECONFIG * turn.state.timings.publish_period
-    is_grace_over = turn.now - replica.reported_role_at > grace_ms
+    is_grace_over = turn.now - replica.reported_role_changed_at > grace_ms
     if (
         (is_grace_over or replica.was_primary)
-        and _is_safe_to_reconfigure(turn, replica, replica.reported_role_at)
+        and _is_safe_to_reconfigure(turn, replica, replica.reported_role_changed_at)
         and send_replicaof(turn, replica, primary.address)
     ):
         turn.emit_instance_event(LogLevel.NOTICE, "+convert-to-slave", replica)

@@ -4,7 +4,13 @@ from typing import Final
 
 from ....slots.address import Address
 from .failure import record_valid_reply, start_down_timer
-from .messages import CommandKind, ConnectionClosed, ConnectionOpened, InstanceError, ReplyReceived
+from .messages import (
+    CommandKind,
+    ConnectionClosed,
+    ConnectionOpened,
+    InstanceErrorReply,
+    ReplyReceived,
+)
 from .state import (
     DataInstance,
     Instance,
@@ -28,7 +34,7 @@ _RECONNECT_INTERVAL_MS: Final = 100
 #: The INFO interval while a failover is waiting for the result.
 _INFO_PERIOD_FAILOVER_MS: Final = 100
 _INFO_PERIOD_UNSTABLE_MS: Final = 1_000
-_PERIODIC_TASK_EARLY_MS: Final = 50
+_PERIODIC_TASK_TOLERANCE_MS: Final = 50
 #: Error codes for authentication and ACL failures.
 _AUTH_ERROR_CODES: Final = ("NOAUTH", "NOPERM", "WRONGPASS")
 
@@ -145,7 +151,7 @@ def force_reconnect(turn: SentinelTurn, instance: Instance) -> None:
     instance.link.connect_attempted_at = turn.now - turn.state.timings.ping_period
 
 
-def _connect(turn: SentinelTurn, instance: Instance) -> None:
+def _open_missing_connections(turn: SentinelTurn, instance: Instance) -> None:
     """Open any missing connections, limiting the rate of attempts."""
     link, now = instance.link, turn.now
     if instance.address.port == 0:
@@ -180,7 +186,7 @@ def _reconnect_if_silent(turn: SentinelTurn, instance: Instance) -> None:
         and link.command_opened_at < oldest
         and link.ping_pending_since is not None
         and now - link.ping_pending_since > half
-        and now - link.last_reply_at > half
+        and now - link.last_ping_reply_at > half
     ):
         close_command_connection(turn, link)
     if (
@@ -197,12 +203,12 @@ def _reconnect_if_silent(turn: SentinelTurn, instance: Instance) -> None:
 def run_periodic_tasks(turn: SentinelTurn, instance: Instance) -> None:
     """Run the periodic work that is due for an instance: connect, PING, INFO and hello."""
     _reconnect_if_silent(turn, instance)
-    _connect(turn, instance)
+    _open_missing_connections(turn, instance)
     link, timings = instance.link, turn.state.timings
     if link.command_opened_at is None or link.pending_command_count >= MAX_PENDING_COMMANDS:
         return
     ping_period = min(timings.ping_period, max(100, instance.down_after // 4))
-    if _is_due(turn, link.pinged_at, ping_period):
+    if _is_due(turn, link.ping_sent_at, ping_period):
         _ping(turn, instance)
     if isinstance(instance, DataInstance) and _is_due(
         turn, instance.info_requested_at, _info_period(turn, instance)
@@ -214,14 +220,14 @@ def run_periodic_tasks(turn: SentinelTurn, instance: Instance) -> None:
 
 def _is_due(turn: SentinelTurn, last_at: int, period: int) -> bool:
     """Return whether a periodic action is due, or so nearly due that it can share this tick."""
-    is_due = turn.now - last_at >= period - min(period // 4, _PERIODIC_TASK_EARLY_MS)
+    is_due = turn.now - last_at >= period - min(period // 4, _PERIODIC_TASK_TOLERANCE_MS)
     turn.schedule_tick((turn.now if is_due else last_at) + period)
     return is_due
 
 
 def _ping(turn: SentinelTurn, instance: Instance) -> None:
     if turn.send_command(instance, CommandKind.PING, "PING"):
-        instance.link.pinged_at = turn.now
+        instance.link.ping_sent_at = turn.now
         if instance.link.ping_pending_since is None:
             instance.link.ping_pending_since = turn.now
 
@@ -261,7 +267,7 @@ def request_info(turn: SentinelTurn, instance: DataInstance) -> None:
 
 def format_hello(state: SentinelState, primary: Primary, local_host: str) -> str:
     """Return a hello message: eight comma-separated fields about us and the primary."""
-    address = state.announced_address(primary.current_address)
+    address = state.announced_address(primary.address_for_clients)
     own = (state.announce_ip or local_host, state.announce_port or state.own_port, state.my_id)
     fields = (*own, state.current_epoch, primary.name, address.host, address.port)
     return ",".join(map(str, (*fields, primary.config_epoch)))
@@ -288,7 +294,7 @@ def send_hello_to_all(turn: SentinelTurn, primary: Primary) -> None:
 def on_pong(turn: SentinelTurn, event: ReplyReceived) -> None:
     """Handle a reply to PING. Only some replies count as a sign that the instance is up."""
     instance, link = event.instance, event.instance.link
-    link.last_reply_at = turn.now
+    link.last_ping_reply_at = turn.now
     text = _reply_text(event.reply)
     if text.startswith(("PONG", "LOADING", "MASTERDOWN")):
         record_valid_reply(link, turn.now)
@@ -304,9 +310,11 @@ def on_pong(turn: SentinelTurn, event: ReplyReceived) -> None:
         close_pubsub_connection(turn, link)
     elif text.startswith("BUSY") and isinstance(instance, Primary | Replica):
         # Only try once: a script that has written data can't be killed.
-        if instance.sdown_since is None or instance.sent_script_kill:
+        if instance.sdown_since is None or instance.we_sent_script_kill:
             return
-        instance.sent_script_kill = turn.send_command(instance, CommandKind.OTHER, "SCRIPT", "KILL")
+        instance.we_sent_script_kill = turn.send_command(
+            instance, CommandKind.OTHER, "SCRIPT", "KILL"
+        )
 
 
 def on_subscribed(turn: SentinelTurn, event: ReplyReceived) -> None:
@@ -321,6 +329,6 @@ def on_subscribed(turn: SentinelTurn, event: ReplyReceived) -> None:
 
 
 def _reply_text(reply: object) -> str:
-    if isinstance(reply, InstanceError):
+    if isinstance(reply, InstanceErrorReply):
         return str(reply)
     return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else ""

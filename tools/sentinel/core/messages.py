@@ -14,11 +14,11 @@ from attrs import frozen
 from .state import Instance
 
 
-class InstanceError(Exception):
+class InstanceErrorReply(Exception):
     """An error reply from an instance."""
 
 
-Reply: TypeAlias = bytes | int | float | bool | list["Reply"] | InstanceError | None
+Reply: TypeAlias = bytes | int | float | bool | list["Reply"] | InstanceErrorReply | None
 
 
 class CommandKind(enum.Enum):

@@ -46,10 +46,10 @@ class Link:
     #: The time of the last valid reply to a PING.
     last_valid_reply_at: int
     #: The time of the last reply of any kind to a PING.
-    last_reply_at: int
+    last_ping_reply_at: int
     #: When the oldest PING without a valid reply was sent. Initially, when the link was created.
     ping_pending_since: int | None
-    pinged_at: int = -1_000_000
+    ping_sent_at: int = -1_000_000
     connect_attempted_at: int = -1_000_000
     #: The command connection, which is set as soon as it is requested.
     command_connection_id: int | None = None
@@ -67,7 +67,10 @@ class Link:
 def new_link(now: int) -> Link:
     """Return an unconnected link whose down-after timer starts now."""
     return Link(
-        last_valid_reply_at=now, last_reply_at=now, ping_pending_since=now, pubsub_received_at=now
+        last_valid_reply_at=now,
+        last_ping_reply_at=now,
+        ping_pending_since=now,
+        pubsub_received_at=now,
     )
 
 
@@ -94,8 +97,8 @@ class DataInstance(Instance):
     info_received_at: int | None = None
     info_requested_at: int = -1_000_000
     reported_role: str = ""
-    reported_role_at: int = 0
-    sent_script_kill: bool = False
+    reported_role_changed_at: int = 0
+    we_sent_script_kill: bool = False
     replication_offset: int = 0
 
 
@@ -198,7 +201,7 @@ class Primary(DataInstance):
     #: When its address last changed or a replica was added. More changes are likely to follow.
     topology_changed_at: int = 0
     #: The sentinel that we last voted for, and the epoch of that vote.
-    voted_leader_id: str = ""
+    we_voted_for_id: str = ""
     leader_epoch: int = 0
     #: When a quorum agreed that the primary is objectively down (O_DOWN).
     odown_since: int | None = None
@@ -207,14 +210,14 @@ class Primary(DataInstance):
     failover_attempts: int = 0
     #: The earliest time at which we may start a failover, unless the `expected_leader_id` sentinel
     #: is down.
-    next_failover_at: int = -1_000_000
+    earliest_failover_at: int = -1_000_000
     #: The ID of the other sentinel that is expected to lead the failover, if any.
     expected_leader_id: str = ""
     replicas: dict[str, Replica] = field(factory=dict)
     peer_sentinels: dict[str, PeerSentinel] = field(factory=dict)
 
     @property
-    def current_address(self) -> Address:
+    def address_for_clients(self) -> Address:
         """The address given to clients, which changes as soon as a promotion is confirmed."""
         failover = self.failover
         if (

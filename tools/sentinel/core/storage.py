@@ -54,7 +54,7 @@ def add_primary(
         link=new_link(now),
         down_after=timings.default_down_after,
         reported_role="master",
-        reported_role_at=now,
+        reported_role_changed_at=now,
         topology_changed_at=now,
         name=name,
         quorum=quorum,
@@ -76,7 +76,7 @@ def add_replica(
         down_after=primary.down_after,
         primary=primary,
         reported_role="slave",
-        reported_role_at=now,
+        reported_role_changed_at=now,
         primary_changed_at=now,
     )
     primary.replicas[str(address)] = replica
@@ -111,7 +111,7 @@ def add_peer(
 # ---- reading -------------------------------------------------------------------------------------
 
 
-def _parse_positive(text: str) -> int:
+def _parse_positive_duration(text: str) -> int:
     found = parse_number(text, 2**31 - 1)
     if not found:
         raise SettingError("negative or zero time parameter.")
@@ -127,7 +127,7 @@ def _yes_no_parser(name: str) -> Callable[[str], bool]:
     return read
 
 
-def _parse_non_negative(text: str) -> int:
+def _parse_non_negative_duration(text: str) -> int:
     found = parse_number(text, 2**31 - 1)
     if found is None:
         raise SettingError("negative time parameter.")
@@ -155,14 +155,14 @@ _GLOBAL_DIRECTIVES: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
 }
 #: Per-primary directives, each with its `Primary` attribute and its parser.
 _PRIMARY_DIRECTIVES: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
-    "down-after-milliseconds": ("down_after", _parse_positive),
-    "failover-timeout": ("failover_timeout", _parse_positive),
-    "parallel-syncs": ("parallel_syncs", _parse_positive),
+    "down-after-milliseconds": ("down_after", _parse_positive_duration),
+    "failover-timeout": ("failover_timeout", _parse_positive_duration),
+    "parallel-syncs": ("parallel_syncs", _parse_positive_duration),
     "notification-script": ("notification_script", str),
     "client-reconfig-script": ("reconfig_script", str),
     "auth-pass": ("auth_pass", str),
     "auth-user": ("auth_user", str),
-    "master-reboot-down-after-period": ("reboot_down_after", _parse_non_negative),
+    "master-reboot-down-after-period": ("reboot_down_after", _parse_non_negative_duration),
     "config-epoch": ("config_epoch", _parse_epoch),
     "leader-epoch": ("leader_epoch", _parse_epoch),
 }
@@ -294,7 +294,7 @@ _OMITTED_DIRECTIVE_DEFAULTS: Final = {
 
 
 def _primary_config_lines(state: SentinelState, primary: Primary) -> list[tuple[object, ...]]:
-    name, current = primary.name, primary.current_address
+    name, current = primary.name, primary.address_for_clients
     shown = state.announced_address(current)
     lines: list[tuple[object, ...]] = [
         ("monitor", name, shown.host, shown.port, primary.quorum),

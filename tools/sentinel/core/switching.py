@@ -60,10 +60,10 @@ def _reset_failover_state(turn: SentinelTurn, primary: Primary) -> None:
     primary.failover = None
     primary.sdown_since = primary.odown_since = primary.rebooted_at = None
     primary.expected_leader_id = ""
-    primary.next_failover_at = primary.topology_changed_at = turn.now
+    primary.earliest_failover_at = primary.topology_changed_at = turn.now
     primary.failover_attempts = 0
-    primary.sent_script_kill = False
-    primary.reported_role, primary.reported_role_at = "master", turn.now
+    primary.we_sent_script_kill = False
+    primary.reported_role, primary.reported_role_changed_at = "master", turn.now
     for peer in primary.peer_sentinels.values():
         peer.reports_primary_down = False
 

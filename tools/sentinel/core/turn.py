@@ -39,7 +39,7 @@ class SentinelTurn:
     state: SentinelState
     rng: RandomGenerator
     now: int
-    must_save: bool = False
+    must_save_config: bool = False
     next_tick_at: int | None = None
     must_crash: bool = False
     _primaries_to_evaluate: dict[int, Primary] = field(factory=dict)
@@ -53,8 +53,8 @@ class SentinelTurn:
 
     def take_outputs(self) -> Outputs:
         """Return the collected outputs, and reset them for the next step."""
-        must_save, is_crash = self.must_save, self.must_crash
-        self.must_save, self.must_crash, self.next_tick_at = False, False, None
+        must_save, is_crash = self.must_save_config, self.must_crash
+        self.must_save_config, self.must_crash, self.next_tick_at = False, False, None
         sends, events, connects, closed = (
             self._commands_to_send,
             self._events,
@@ -79,7 +79,7 @@ class SentinelTurn:
 
     def request_config_save(self) -> None:
         """Request that the configuration file is written before any other output takes effect."""
-        self.must_save = True
+        self.must_save_config = True
 
     def mark_for_evaluation(self, primary: Primary) -> None:
         """Mark a primary for reevaluation at the end of this step."""

@@ -22,7 +22,7 @@ def is_plausible_epoch(turn: SentinelTurn, epoch: int) -> bool:
     return 0 <= epoch <= turn.state.current_epoch + MAX_EPOCH_INCREASE
 
 
-def raise_epoch(turn: SentinelTurn, primary: Primary, epoch: int) -> None:
+def advance_current_epoch(turn: SentinelTurn, primary: Primary, epoch: int) -> None:
     """Advance the current epoch to `epoch`, if that is newer."""
     if epoch > turn.state.current_epoch:
         turn.state.current_epoch = epoch
@@ -33,17 +33,17 @@ def raise_epoch(turn: SentinelTurn, primary: Primary, epoch: int) -> None:
 def vote(turn: SentinelTurn, primary: Primary, epoch: int, candidate: str) -> None:
     """Vote for a candidate, unless we have voted in this epoch or have seen a later one."""
     state = turn.state
-    raise_epoch(turn, primary, epoch)
+    advance_current_epoch(turn, primary, epoch)
     if has_voted(primary, epoch) or state.current_epoch > epoch:
         return
-    primary.voted_leader_id, primary.leader_epoch = candidate, epoch
+    primary.we_voted_for_id, primary.leader_epoch = candidate, epoch
     turn.request_config_save()
     turn.emit_event(LogLevel.WARNING, "+vote-for-leader", f"{candidate} {epoch}", primary)
     if candidate != state.my_id:
         delay_ms = min(2 * primary.failover_timeout, LEADER_TIMEOUT_MS) + turn.rng.randrange(
             MAX_RETRY_JITTER_MS
         )
-        primary.next_failover_at = turn.now + delay_ms
+        primary.earliest_failover_at = turn.now + delay_ms
         primary.expected_leader_id = candidate
 
 
@@ -59,8 +59,8 @@ def count_votes(turn: SentinelTurn, primary: Primary, epoch: int) -> Counter[str
         for peer in primary.peer_sentinels.values()
         if peer.voted_leader_id and peer.vote_epoch == epoch
     )
-    if primary.voted_leader_id and primary.leader_epoch == epoch:
-        votes[primary.voted_leader_id] += 1
+    if primary.we_voted_for_id and primary.leader_epoch == epoch:
+        votes[primary.we_voted_for_id] += 1
     return votes
 
 

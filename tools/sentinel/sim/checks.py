@@ -16,7 +16,7 @@ _FAULT_PHASE_MS: Final = 40_000
 _CONVERGENCE_TIMEOUT_MS: Final = 90_000
 #: How long agreement must last to count as convergence.
 _STABLE_AGREEMENT_MS: Final = 5_000
-_STEP_MS: Final = 1_000
+_SIMULATION_STEP_MS: Final = 1_000
 _VOTER_CRASH_PROBABILITY: Final = 0.15
 #: The probability that a server fails permanently at the end of a run.
 _SERVER_LOSS_PROBABILITY: Final = 0.5
@@ -24,13 +24,15 @@ _SERVER_LOSS_PROBABILITY: Final = 0.5
 
 @define
 class InvariantChecker:
-    """Checks invariants on the sentinels' outputs, and collects violations in `problems`."""
+    """Checks invariants on the sentinels' outputs, and collects violations in `violations`."""
 
-    problems: list[str] = field(factory=list)
+    violations: list[str] = field(factory=list)
     leaders_by_epoch: dict[int, set[int]] = field(factory=lambda: defaultdict(set))
     promoted_ports_by_epoch: dict[int, set[int]] = field(factory=lambda: defaultdict(set))
-    votes: dict[tuple[int, str], set[str]] = field(factory=lambda: defaultdict(set))
-    config_epochs: dict[int, int] = field(factory=lambda: defaultdict(int))
+    votes_by_sentinel_and_epoch: dict[tuple[int, str], set[str]] = field(
+        factory=lambda: defaultdict(set)
+    )
+    config_epoch_by_sentinel: dict[int, int] = field(factory=lambda: defaultdict(int))
 
     def check_output(self, sentinel: SentinelProcess, output: Event | SendCommand) -> None:
         """Check the invariants for one output.
@@ -39,13 +41,13 @@ class InvariantChecker:
         configuration epochs never decrease.
         """
         config_epoch = sentinel.core.state.primaries[PRIMARY_NAME].config_epoch
-        is_later = config_epoch >= self.config_epochs[sentinel.port]
+        is_later = config_epoch >= self.config_epoch_by_sentinel[sentinel.port]
         self._check_invariant(is_later, f"{sentinel.port} went back to an older configuration")
-        self.config_epochs[sentinel.port] = config_epoch
+        self.config_epoch_by_sentinel[sentinel.port] = config_epoch
         if isinstance(output, Event):
             if output.name == "+vote-for-leader":
                 leader, epoch = output.text.split()
-                votes = self.votes[sentinel.port, epoch]
+                votes = self.votes_by_sentinel_and_epoch[sentinel.port, epoch]
                 votes.add(leader)
                 self._check_invariant(
                     len(votes) == 1, f"{sentinel.port} voted twice in epoch {epoch}"
@@ -64,8 +66,8 @@ class InvariantChecker:
         self._check_invariant(len(promoted) == 1, f"epoch {failover.epoch} has two promotions")
 
     def _check_invariant(self, condition: bool, problem: str) -> None:
-        if not condition and problem not in self.problems:
-            self.problems.append(problem)
+        if not condition and problem not in self.violations:
+            self.violations.append(problem)
 
 
 def run_seed(seed: int, trace: Callable[[str], None] = lambda line: None) -> list[str]:
@@ -86,12 +88,14 @@ def run_seed(seed: int, trace: Callable[[str], None] = lambda line: None) -> lis
     trace(f"{world.now:>6} everything is repaired")
     if world.rng.random() < _SERVER_LOSS_PROBABILITY:
         # Give the replicas time to reconnect to their primary.
-        world.run_until(world.now + _STEP_MS)
+        world.run_until(world.now + _SIMULATION_STEP_MS)
         trace(f"{world.now:>6} {_kill_server_permanently(world)}")
     if not run_until_converged(world):
         roles = {server.port: server.primary_port for server in world.servers}
-        checker.problems.append(f"no agreement: {world.primary_ports()}, roles {roles}")
-    return checker.problems
+        checker.violations.append(
+            f"no agreement: {world.primary_ports_seen_by_sentinels()}, roles {roles}"
+        )
+    return checker.violations
 
 
 def run_until_converged(world: SentinelWorld) -> bool:
@@ -103,7 +107,7 @@ def run_until_converged(world: SentinelWorld) -> bool:
     while world.now - settled_from < _STABLE_AGREEMENT_MS:
         if world.now - started_at >= _CONVERGENCE_TIMEOUT_MS:
             return False
-        world.run_until(world.now + _STEP_MS)
+        world.run_until(world.now + _SIMULATION_STEP_MS)
         if not world.has_converged():
             settled_from = world.now
     return True

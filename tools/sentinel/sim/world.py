@@ -21,7 +21,7 @@ from ..sentinel import Sentinel as Service
 HOST: Final = "127.0.0.1"
 PRIMARY_NAME: Final = "mymaster"
 PRIMARY_PORT: Final = 7000
-SENTINEL_PORT: Final = 26000
+FIRST_SENTINEL_PORT: Final = 26000
 _REPLICATION_INTERVAL_MS: Final = 250
 
 
@@ -49,7 +49,7 @@ class FakeServer(SimulatedProcess):
         self.queued_multi_commands: dict[LinkId, list[tuple[str, ...]]] = {}
         self.writes_paused_until = 0
         self.run_id = f"{world.rng.getrandbits(160):040x}"
-        world.call_later(_REPLICATION_INTERVAL_MS, self._replicate)
+        world.call_later(_REPLICATION_INTERVAL_MS, self._tick_replication)
 
     def restart(self) -> None:
         """Restart with the role that CONFIG REWRITE saved."""
@@ -57,8 +57,8 @@ class FakeServer(SimulatedProcess):
         self.run_id = f"{self.world.rng.getrandbits(160):040x}"
         self.link_down_since = self.world.now
 
-    def _replicate(self) -> None:
-        self.world.call_later(_REPLICATION_INTERVAL_MS, self._replicate)
+    def _tick_replication(self) -> None:
+        self.world.call_later(_REPLICATION_INTERVAL_MS, self._tick_replication)
         if not self.is_responsive:
             return
         if self.primary_port is None:
@@ -97,7 +97,7 @@ class FakeServer(SimulatedProcess):
             case ("PING",):
                 return b"PONG"
             case ("INFO",):
-                return self._info().encode()
+                return self._build_info_text().encode()
             case ("SUBSCRIBE", _):
                 self.subscribers.append(link_id)
                 return [b"subscribe", HELLO_CHANNEL.encode(), 1]
@@ -124,7 +124,7 @@ class FakeServer(SimulatedProcess):
                 for link_id in server.subscribers:
                     self.world.network.send(server, link_id, messages.HelloReceived(text))
 
-    def _info(self) -> str:
+    def _build_info_text(self) -> str:
         lines = [f"run_id:{self.run_id}"]
         if self.primary_port is None:
             lines += ["role:master", f"master_repl_offset:{self.offset}"]
@@ -217,7 +217,7 @@ class SentinelProcess(SimulatedProcess):
             self.world.network.connect(self, order.connection, str(order.port))
             self.pending_commands[order.connection] = []
         for command in outputs.commands_to_send:
-            self.world.record_send(self, command)
+            self.world.record_sent_command(self, command)
             self.pending_commands[command.connection].append(
                 (command.command_kind, command.instance)
             )
@@ -289,7 +289,8 @@ class SentinelWorld:
             FakeServer(self, port, None if port == PRIMARY_PORT else PRIMARY_PORT) for port in ports
         ]
         self.sentinels = [
-            SentinelProcess(self, SENTINEL_PORT + number, quorum) for number in range(sentinels)
+            SentinelProcess(self, FIRST_SENTINEL_PORT + number, quorum)
+            for number in range(sentinels)
         ]
 
     # ---- time ------------------------------------------------------------------------------------
@@ -343,22 +344,22 @@ class SentinelWorld:
         for watcher in self.output_watchers:
             watcher(sentinel, event)
 
-    def record_send(self, sentinel: SentinelProcess, command: messages.SendCommand) -> None:
+    def record_sent_command(self, sentinel: SentinelProcess, command: messages.SendCommand) -> None:
         """Pass a command sent by a sentinel to the watchers."""
         for watcher in self.output_watchers:
             watcher(sentinel, command)
 
-    def primary_ports(self) -> set[int]:
+    def primary_ports_seen_by_sentinels(self) -> set[int]:
         """Return the ports of the servers that the running sentinels consider the primary."""
         return {
-            each.core.state.primaries[PRIMARY_NAME].current_address.port
+            each.core.state.primaries[PRIMARY_NAME].address_for_clients.port
             for each in self.sentinels
             if each.is_up
         }
 
     def has_converged(self) -> bool:
         """Return whether all sentinels agree on a primary, and all other servers replicate it."""
-        ports = self.primary_ports()
+        ports = self.primary_ports_seen_by_sentinels()
         if len(ports) != 1:
             return False
         (port,) = ports

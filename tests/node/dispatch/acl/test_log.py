@@ -21,7 +21,7 @@ def test_acl_log_merges_identical_denials_within_one_minute() -> None:
         (b"y", 1, 1),
     ]
     assert (entries[0].created_ms, entries[0].updated_ms) == (1_000, 61_000)
-    assert entries[0].client == b"id=61000"
+    assert entries[0].client_info == b"id=61000"
     log_key_denial(log, b"x", 121_001)
     log_key_denial(log, b"x", 121_001, user=b"b")
     assert [entry.count for entry in log.newest(10)] == [1, 1, 2, 1]

@@ -85,10 +85,10 @@ def test_acl_selector_allows_or_denies_request_according_to_rules(
 
 def test_acl_catalog_includes_subcommands_of_container_commands() -> None:
     acl_catalog = catalog()
-    assert "config|set" in acl_catalog.names_including_subcommands["config"]
+    assert "config|set" in acl_catalog.self_and_subcommands_by_name["config"]
     assert "config|set" in acl_catalog.categories["slow"]
     assert "config" not in acl_catalog.acl_cat_listing["admin"]
-    assert acl_catalog.maybe_command("CONFIG|Set") == "config|set"
+    assert acl_catalog.full_name_or_none("CONFIG|Set") == "config|set"
 
 
 def test_key_accesses_is_empty_when_numkeys_exceeds_arguments() -> None:

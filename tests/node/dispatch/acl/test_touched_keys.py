@@ -68,7 +68,7 @@ def install_recording_database(node: MemoryNode, index: int) -> RecordingDatabas
     """Replace one of the node's databases with one that records key accesses."""
     keyspace = node.machine.keyspace
     database = RecordingDatabase(index, node.clock, keyspace.effects)
-    database.packer = keyspace.packer
+    database.collection_packer = keyspace.collection_packer
     database.touched = set()
     keyspace._databases[index] = database
     return database

@@ -19,7 +19,7 @@ SHOP_DOCUMENT = {
 
 
 def matching_values(path: str, document: Any = SHOP_DOCUMENT) -> list[Any]:
-    return parse_path_argument(path.encode()).values(document)
+    return parse_path_argument(path.encode()).matching_values(document)
 
 
 @pytest.mark.parametrize(

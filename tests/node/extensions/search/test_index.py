@@ -9,7 +9,7 @@ import pytest
 
 from clustrio.node.extensions import watching
 from clustrio.node.modules.search import columns
-from clustrio.node.modules.search.definitions import reset_indexes
+from clustrio.node.modules.search.definitions import clear_indexes_for_rebuild
 from clustrio.node.modules.search.schema import parse_schema
 from clustrio.node.modules.search.stemming import _IRREGULAR_STEMS, stem
 from clustrio.node.modules.search.tokenizing import stem_of
@@ -22,7 +22,7 @@ _WORDS = ("red", "green", "apple", "dog", "running")
 @pytest.fixture(autouse=True)
 def _keep_only_search_watchers(monkeypatch: pytest.MonkeyPatch) -> None:
     """The extensions of other tests would make the core report all keys."""
-    own = [each for each in watching._WATCH_CALLBACKS if each.function is reset_indexes]
+    own = [each for each in watching._WATCH_CALLBACKS if each.function is clear_indexes_for_rebuild]
     monkeypatch.setattr(watching, "_WATCH_CALLBACKS", own)
 
 

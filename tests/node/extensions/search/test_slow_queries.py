@@ -53,7 +53,7 @@ class InterleavingNode(MemoryNode):
             self.write(self._random.randrange(_KEY_COUNT))
         self.other.call("DEL", self._random.randrange(_KEY_COUNT))
 
-    def begin(
+    def start_job(
         self, session: Session, job: ThreadJob | AllShardsRequest, done: DoneCallback
     ) -> None:
         """Called by the node."""
@@ -81,9 +81,9 @@ def node(seed: int, monkeypatch: pytest.MonkeyPatch) -> InterleavingNode:
     monkeypatch.setattr(pacing, "_FIRST_BATCH_SIZE", 5)
     monkeypatch.setattr(pacing, "_BATCH_SIZE_MAX", 5)
     monkeypatch.setattr(pacing, "_BATCH_TARGET_DURATION_NS", 10**12)
-    monkeypatch.setattr(vectors, "_INLINE_SCAN_BYTES_MAX", 0)
-    monkeypatch.setattr(execution, "_EXTRA_TOP_RESULTS", 1)
-    monkeypatch.setattr(vector_queries, "_EXTRA_NEIGHBOR_COUNT", 1)
+    monkeypatch.setattr(vectors, "_MAIN_THREAD_SCAN_BYTES_MAX", 0)
+    monkeypatch.setattr(execution, "_TOP_RESULTS_OVERFETCH_COUNT", 1)
+    monkeypatch.setattr(vector_queries, "_KNN_OVERFETCH_COUNT", 1)
     return InterleavingNode(seed)
 
 

@@ -81,7 +81,7 @@ def test_extension_time_limit_does_not_interrupt_index_update(
     node, guard, add = _node_with_hashes(), ExtensionWatchdog(Config()), TextColumn.add
 
     def add_slowly(self: TextColumn, documents: Any) -> None:
-        guard._overdue_command_number = THREAD_STATE.running_command.command_number
+        guard._overdue_command_number = THREAD_STATE.running_command.command_serial
         guard._on_signal(sys._getframe())
         add(self, documents)
 
@@ -96,7 +96,7 @@ def test_time_limit_during_stemming_does_not_lose_indexed_term(
 
     def stem_slowly(word: str) -> str:
         if word == "running":
-            guard._overdue_command_number = THREAD_STATE.running_command.command_number
+            guard._overdue_command_number = THREAD_STATE.running_command.command_serial
             guard._on_signal(sys._getframe())
         return stem_of(word)
 

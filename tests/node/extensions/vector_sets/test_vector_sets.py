@@ -163,7 +163,7 @@ def test_only_slow_vsim_searches_yield_to_other_clients(node: MemoryNode, seed: 
 def test_vsim_result_is_unaffected_by_concurrent_writes(
     node: MemoryNode, option: str, adding: float, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(searching, "_INLINE_SEARCH_COST_MAX", 0)
+    monkeypatch.setattr(searching, "_MAIN_THREAD_SEARCH_COST_MAX", 0)
     monkeypatch.setattr(searching, "_FILTER_BATCH_SIZE", 4)
     random, other = Random(seed), node.connect()
     _add_random_vectors(node, random, 40, option)

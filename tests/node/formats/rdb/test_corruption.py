@@ -146,7 +146,7 @@ def test_snapshot_with_random_corrupt_byte_is_rejected() -> None:
     for offset in random.sample(range(len(data) - 8), 300):
         broken = bytearray(data)
         broken[offset] ^= random.randint(1, 255)
-        reader = SnapshotReader(ReadOptions(total_bytes=len(data)), SnapshotSink())
+        reader = SnapshotReader(ReadOptions(snapshot_size_bytes=len(data)), SnapshotSink())
         with pytest.raises(CorruptSnapshotError):
             feed_whole_snapshot(reader, bytes(broken))
 
@@ -165,7 +165,7 @@ def test_corrupt_snapshot_without_checksum_loads_or_fails_cleanly() -> None:
     for offset in random.sample(range(len(data) - 8), 300):
         broken = bytearray(data)
         broken[offset] ^= random.randint(1, 255)
-        reader = SnapshotReader(ReadOptions(total_bytes=len(data)), SnapshotSink())
+        reader = SnapshotReader(ReadOptions(snapshot_size_bytes=len(data)), SnapshotSink())
         assert loads_or_fails_cleanly(reader, bytes(broken))
 
 

@@ -393,11 +393,11 @@ def test_rdb_load_in_replace_mode_overwrites_existing_keys_and_ttls() -> None:
 def test_rdb_load_accounts_for_memory_and_respects_hash_tags() -> None:
     keyspace = new_keyspace()
     keyspace.database(0)
-    keyspace.set_memory_measuring(True)
+    keyspace.set_collection_accounting(True)
     data = build_snapshot(_STRING_A, b"\x00\x06{a}tag\x01x", b"\x00\x06x{a}y}\x01z")
     read_snapshot_in_chunks(data, KeyspaceSink(keyspace, now_ms=1000, drop_expired=True))
     assert keyspace.budget.used_bytes > 0
     database = keyspace.database(0)
     assert database.slot_of(b"{a}tag") == database.slot_of(b"a")
     assert [database.get(key) for key in (b"a", b"{a}tag", b"x{a}y}")] == [b"x", b"x", b"z"]
-    keyspace.set_memory_measuring(False)
+    keyspace.set_collection_accounting(False)

@@ -20,7 +20,7 @@ from typing import Final
 from attrs import Factory, asdict, evolve, frozen
 
 from ....common.wire import CallError
-from ....local.server_process import CLUSTRIO, StartError
+from ....local.server_process import CLUSTRIO_SERVER_COMMAND, StartError
 from ...workloads.memory.trial import MB, BenchmarkScale, TrialServer
 from ..measure import cache_directory, resolve_server_commands
 from ..report import print_progress, render_table
@@ -35,7 +35,7 @@ from .fills import (
 )
 from .samples import SAMPLE_SETS, SampleSet, compressed_by_client, dictionary_overfit_share, load
 
-_COMPRESSION_OFF, _COMPRESSION_ON = "clustrio", "clustrio, compression"
+_UNCOMPRESSED_SETUP_NAME, _COMPRESSED_SETUP_NAME = "clustrio", "clustrio, compression"
 _QUICK_SAMPLE_SETS_PATTERN: Final = "^(packages|html|vectors)$"
 _LATENCY_SAMPLE_SETS: Final = ("sessions", "packages", "html")
 #: This row shows how much latency the writes and the machine cause by themselves.
@@ -75,7 +75,10 @@ class SampleSetResult:
 
     def relative_keys_per_mb(self, name: str) -> float:
         """Return a setup's keys per MB, relative to Clustrio without compression."""
-        return self.fill_results[name].keys_per_mb / self.fill_results[_COMPRESSION_OFF].keys_per_mb
+        return (
+            self.fill_results[name].keys_per_mb
+            / self.fill_results[_UNCOMPRESSED_SETUP_NAME].keys_per_mb
+        )
 
 
 def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -108,8 +111,8 @@ def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
 def _setups(servers: Mapping[str, Sequence[str]]) -> Iterator[ServerSetup]:
     for name, command in servers.items():
         yield ServerSetup(name, command)
-        if command == CLUSTRIO:
-            yield ServerSetup(_COMPRESSION_ON, command, is_server_compressing=True)
+        if command == CLUSTRIO_SERVER_COMMAND:
+            yield ServerSetup(_COMPRESSED_SETUP_NAME, command, is_server_compressing=True)
         else:
             yield ServerSetup(f"{name}, client zstd", command, is_client_compressing=True)
 
@@ -133,7 +136,7 @@ def _measure_sample_set(
             with setup.start(scale) as trial:
                 fill = fills[setup.name] = measure_fill(trial, keys(setup.is_client_compressing))
         except CallError as error:
-            if setup.command == CLUSTRIO or "unknown command" not in str(error):
+            if setup.command == CLUSTRIO_SERVER_COMMAND or "unknown command" not in str(error):
                 raise
             print_progress(f"    {setup.name} skipped: {str(error).partition(', with args')[0]}")
         else:
@@ -143,14 +146,14 @@ def _measure_sample_set(
 
 
 def _measure_cpu_costs(keys: KeySeries, scale: BenchmarkScale) -> dict[str, list[float]]:
-    scale = evolve(scale, limit_bytes=min(scale.limit_bytes, _CPU_TEST_MAXMEMORY_BYTES))
-    off, on = _setups({_COMPRESSION_OFF: CLUSTRIO})
+    scale = evolve(scale, maxmemory_bytes=min(scale.maxmemory_bytes, _CPU_TEST_MAXMEMORY_BYTES))
+    off, on = _setups({_UNCOMPRESSED_SETUP_NAME: CLUSTRIO_SERVER_COMMAND})
     with off.start(scale) as first, on.start(scale) as second:
         return measure_cpu_costs((first, second), keys)
 
 
 def _measure_latencies(keys: KeySeries, scale: BenchmarkScale) -> dict[str, Latency]:
-    off, on = _setups({_COMPRESSION_OFF: CLUSTRIO})
+    off, on = _setups({_UNCOMPRESSED_SETUP_NAME: CLUSTRIO_SERVER_COMMAND})
     waits = {}
     for name, setup, measure in (
         (_LATENCY_BASELINE_LABEL, off, latency_while_filling),
@@ -170,7 +173,9 @@ def _capacity_table(results: Sequence[SampleSetResult], names: Sequence[str]) ->
     for result in results:
         cells = dict.fromkeys(names, "-")
         for name, fill in result.fill_results.items():
-            is_compared = _COMPRESSION_OFF in result.fill_results and name != _COMPRESSION_OFF
+            is_compared = (
+                _UNCOMPRESSED_SETUP_NAME in result.fill_results and name != _UNCOMPRESSED_SETUP_NAME
+            )
             ratio = f" ({result.relative_keys_per_mb(name):.2f})" if is_compared else ""
             cells[name] = f"{fill.keys_per_mb:,.0f}{ratio}"
         metadata = (f"{result.value_bytes:,}", f"{result.dictionary_overfit_share:.1%}")
@@ -204,7 +209,7 @@ def _goal_table(results: Sequence[SampleSetResult], limit_mb: int) -> Table:
         table.append((name, f"{value:.3g}", f"{sign} {goal:g}", "met" if is_met else "missed"))
 
     if gains := [
-        each.relative_keys_per_mb(_COMPRESSION_ON)
+        each.relative_keys_per_mb(_COMPRESSED_SETUP_NAME)
         for each in results
         if each.sample_set.is_compressible
     ]:
@@ -213,11 +218,11 @@ def _goal_table(results: Sequence[SampleSetResult], limit_mb: int) -> Table:
         if not result.sample_set.is_compressible:
             add(
                 f"keys per MB, {result.sample_set.name}",
-                result.relative_keys_per_mb(_COMPRESSION_ON),
+                result.relative_keys_per_mb(_COMPRESSED_SETUP_NAME),
                 "≥",
                 0.95,
             )
-    fills = [result.fill_results[_COMPRESSION_ON] for result in results]
+    fills = [result.fill_results[_COMPRESSED_SETUP_NAME] for result in results]
     verified = sum(fill.verified_count for fill in fills)
     add(f"wrong values, of {verified:,}", sum(fill.wrong_count for fill in fills), "≤", 0)
     add("highest peak, MB", max(fill.peak_mb for fill in fills), "≤", 1.15 * limit_mb + 16)
@@ -231,7 +236,7 @@ def _goal_table(results: Sequence[SampleSetResult], limit_mb: int) -> Table:
 
 def _tables(results: Sequence[SampleSetResult], names: Sequence[str], limit_mb: int) -> list[Table]:
     tables = [_capacity_table(results, names)]
-    if _COMPRESSION_ON in names:
+    if _COMPRESSED_SETUP_NAME in names:
         tables += [
             _cpu_cost_table(results),
             _latency_table(results),
@@ -252,7 +257,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     names = [setup.name for setup in setups]
     has_latency = not (options.quick or options.no_latency)
     limit_mb = options.maxmemory or (50 if options.quick else 200)
-    scale = BenchmarkScale(limit_bytes=limit_mb * MB, seconds=limit_mb / 200)
+    scale = BenchmarkScale(maxmemory_bytes=limit_mb * MB, seconds=limit_mb / 200)
     results: list[SampleSetResult] = []
     has_failed = False
     try:
@@ -260,7 +265,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print_progress(f"{number}/{len(sample_sets)} {sample_set.name}")
             values = load(options.samples, sample_set)
             result = _measure_sample_set(sample_set, values, setups, scale)
-            if _COMPRESSION_ON in names:
+            if _COMPRESSED_SETUP_NAME in names:
                 keys = KeySeries(sample_set, values)
                 result.cpu_costs_us.update(_measure_cpu_costs(keys, scale))
                 if has_latency and sample_set.name in _LATENCY_SAMPLE_SETS:

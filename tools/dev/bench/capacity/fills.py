@@ -13,7 +13,7 @@ from typing import Final
 from attrs import frozen
 
 from ....common.wire import Argument, CallError, LocalConnection, Reply, encode
-from ....local.server_process import CLUSTRIO
+from ....local.server_process import CLUSTRIO_SERVER_COMMAND
 from ...workloads.memory.loads import TIMEOUT_S
 from ...workloads.memory.trial import MB, TrialServer, peak_memory_bytes, wait_until
 from ..limit.latency import latency_during
@@ -26,8 +26,8 @@ _BATCH_BYTES: Final = 32_768
 _BATCHES_IN_FLIGHT: Final = 4
 #: A fill ends when this share of the written keys has been evicted.
 _STOP_AT_EVICTED_SHARE: Final = 0.2
-_SAMPLED_KEYS: Final = 20_000
-_HOT_KEYS: Final = 200
+_SAMPLED_KEYS_MAX: Final = 20_000
+_HOT_KEY_COUNT: Final = 200
 _PIPELINE_DEPTH: Final = 32
 _ROUND_COUNT: Final = 20
 _READ_COMMANDS: Final = {"string": "GET", "hash": "HGETALL", "document": "JSON.GET"}
@@ -40,7 +40,7 @@ class KeySeries:
     """
 
     def __init__(self, sample_set: SampleSet, values: Sequence[bytes]) -> None:
-        self._kind, self._prefix = sample_set.kind, sample_set.prefix.encode()
+        self._value_kind, self._prefix = sample_set.kind, sample_set.prefix.encode()
         self._values = values
         self.read_command = _READ_COMMANDS[sample_set.kind]
         per_batch = max(1, _BATCH_BYTES * len(values) // sum(map(len, values)))
@@ -60,9 +60,9 @@ class KeySeries:
             b"%s%s%05x" % (self._prefix, _REPEAT_NUMBER_PLACEHOLDER, position),
             self._values[position],
         )
-        if self._kind == "hash":
+        if self._value_kind == "hash":
             return "HSET", key, *(each for pair in json.loads(value).items() for each in pair)
-        if self._kind == "document":
+        if self._value_kind == "document":
             return "JSON.SET", key, "$", value
         return "SET", key, value, "EX", 86_400
 
@@ -80,10 +80,10 @@ class KeySeries:
     def is_expected_reply(self, number: int, reply: Reply) -> bool:
         """Return whether the reply to `read_command` is the value that was written."""
         value = self._values[number % len(self._values)]
-        if self._kind == "hash" and isinstance(reply, list):
+        if self._value_kind == "hash" and isinstance(reply, list):
             fields = {name.encode(): each.encode() for name, each in json.loads(value).items()}
             return dict(zip(reply[::2], reply[1::2], strict=True)) == fields
-        if self._kind == "document" and isinstance(reply, bytes):
+        if self._value_kind == "document" and isinstance(reply, bytes):
             return bool(json.loads(reply) == json.loads(value))
         return reply == value
 
@@ -92,21 +92,21 @@ class _Client:
     """Writes the keys in order, and reads them back."""
 
     def __init__(self, trial: TrialServer, keys: KeySeries) -> None:
-        self._trial, self._keys, self._batches = trial, keys, keys.batches()
+        self._trial_server, self._keys, self._batches = trial, keys, keys.batches()
         self._connection = trial.enter_context(
             closing(LocalConnection(trial.server.port, TIMEOUT_S))
         )
         # Redis and Valkey refuse a few writes with OOM, even if they may evict any key.
         self._error_reply_pattern = re.compile(
-            rb"-(.*)" if trial.command == CLUSTRIO else rb"-(ERR.*)"
+            rb"-(.*)" if trial.command == CLUSTRIO_SERVER_COMMAND else rb"-(ERR.*)"
         )
-        trial.configure("maxmemory", trial.scale.limit_bytes)
+        trial.configure("maxmemory", trial.scale.maxmemory_bytes)
         self.written_count = 0
 
-    def write(self, in_flight: int = _BATCHES_IN_FLIGHT) -> int:
+    def write_new_keys(self, in_flight: int = _BATCHES_IN_FLIGHT) -> int:
         """Write about 1% of the memory limit, and return the number of new keys."""
         pending, before = 0, self.written_count
-        for _ in range(self._trial.scale.limit_bytes // 100 // _BATCH_BYTES + 1):
+        for _ in range(self._trial_server.scale.maxmemory_bytes // 100 // _BATCH_BYTES + 1):
             request_count, batch = next(self._batches)
             self._connection.socket.sendall(batch)
             self.written_count += request_count
@@ -114,15 +114,17 @@ class _Client:
         self._skip_replies(pending, 0)
         return self.written_count - before
 
-    def fill(self, evicted_share: float, in_flight: int = _BATCHES_IN_FLIGHT) -> None:
+    def fill_until_evicting(
+        self, evicted_share: float, in_flight: int = _BATCHES_IN_FLIGHT
+    ) -> None:
         """Write until this share of the written keys has been evicted."""
-        while self._trial.key_count() >= (1 - evicted_share) * self.written_count:
-            self.write(in_flight)
+        while self._trial_server.key_count() >= (1 - evicted_share) * self.written_count:
+            self.write_new_keys(in_flight)
 
     def _skip_replies(self, pending: int, pending_max: int) -> int:
         """Read one-line replies without parsing them. Return how many are still pending."""
         while pending > pending_max:
-            replies = self._connection.receive()
+            replies = self._connection.receive_bytes()
             if error := self._error_reply_pattern.search(replies):
                 raise CallError(error[1].decode().strip())
             pending -= replies.count(b"\n")
@@ -130,8 +132,8 @@ class _Client:
 
     def sample_existing_keys(self) -> list[int]:
         """Choose random keys, and return those that haven't been evicted."""
-        key_count = self._trial.key_count()
-        numbers = Random(1).sample(range(self.written_count), min(key_count, _SAMPLED_KEYS))
+        key_count = self._trial_server.key_count()
+        numbers = Random(1).sample(range(self.written_count), min(key_count, _SAMPLED_KEYS_MAX))
         replies = self._call_all([("EXISTS", self._keys.key(number)) for number in numbers], 1000)
         found = [number for number, exists in zip(numbers, replies, strict=True) if exists]
         if abs(len(found) / len(numbers) - key_count / self.written_count) > 0.05:
@@ -170,7 +172,7 @@ class FillResult:
 def measure_fill(trial: TrialServer, keys: KeySeries) -> FillResult:
     """Write new keys until a fifth of them have been evicted, then read a random sample."""
     client = _Client(trial, keys)
-    client.fill(_STOP_AT_EVICTED_SHARE)
+    client.fill_until_evicting(_STOP_AT_EVICTED_SHARE)
     # Let background work, such as defragmentation, catch up.
     time.sleep(trial.scale.seconds)
     key_count, memory_bytes = trial.key_count(), trial.bytes_above_baseline()
@@ -202,12 +204,12 @@ def measure_cpu_costs(trials: Sequence[TrialServer], keys: KeySeries) -> dict[st
         ]
 
     def read_hot(client: _Client, turn: int) -> int:
-        return len(client.read(samples[client][:_HOT_KEYS] * 8))
+        return len(client.read(samples[client][:_HOT_KEY_COUNT] * 8))
 
     clients = [_Client(trial, keys) for trial in trials]
     for client in clients:
-        client.fill(0.05)
-    write_us = cost(lambda client, _: client.write())
+        client.fill_until_evicting(0.05)
+    write_us = cost(lambda client, _: client.write_new_keys())
     samples = {client: client.sample_existing_keys() for client in clients}
     cold_us = cost(lambda client, turn: len(client.read(samples[client][turn::_ROUND_COUNT])))
     # The first run warms the keys up.
@@ -233,7 +235,7 @@ def _measure_latency(trial: TrialServer, action: Callable[[], object]) -> Latenc
 def latency_while_filling(trial: TrialServer, keys: KeySeries) -> Latency:
     """Measure latency while one client fills the server, until it evicts keys."""
     client = _Client(trial, keys)
-    return _measure_latency(trial, lambda: client.fill(0.02, in_flight=1))
+    return _measure_latency(trial, lambda: client.fill_until_evicting(0.02, in_flight=1))
 
 
 def latency_while_enabling_compression(trial: TrialServer, keys: KeySeries) -> Latency:
@@ -254,6 +256,6 @@ def latency_while_enabling_compression(trial: TrialServer, keys: KeySeries) -> L
         wait_until(has_finished)
 
     client = _Client(trial, keys)
-    while used_bytes() < 0.9 * trial.scale.limit_bytes:
-        client.write()
+    while used_bytes() < 0.9 * trial.scale.maxmemory_bytes:
+        client.write_new_keys()
     return _measure_latency(trial, enable)

@@ -90,7 +90,7 @@ def _replay(column: str, server: Replayer, trace: Trace, limit_bytes: int) -> di
 def _miss_ratios(columns: Mapping[str, Replayer], trace: Trace, limit_bytes: int) -> Row:
     return {
         column: int(_replay(column, server, trace, limit_bytes)["keyspace_misses"])
-        / len(trace.requests)
+        / len(trace.requested_keys)
         for column, server in columns.items()
     }
 
@@ -140,7 +140,7 @@ def _measure(options: argparse.Namespace, columns: Mapping[str, Replayer]) -> It
                 yield row | {"bound": bound} | _miss_ratios(columns, trace, limit_bytes)
 
 
-def _summary(rows: Sequence[Row], *, is_curve: bool) -> str:
+def _format_summary(rows: Sequence[Row], *, is_curve: bool) -> str:
     names = [*rows[0]][2:]
     if is_curve:
         pairs = [*zip(names[::2], names[1::2], strict=True)]
@@ -194,7 +194,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             for row in rows
         ]
         print(render_table([[*rows[0]], *table], is_markdown=options.markdown))
-        print(f"\n{_summary(rows, is_curve=options.curve)}")
+        print(f"\n{_format_summary(rows, is_curve=options.curve)}")
     return 0
 
 

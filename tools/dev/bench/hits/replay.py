@@ -64,14 +64,14 @@ class Replayer(ExitStack):
                 encode(["EVALSHA", digest, 1, f"{key:0{KEY_BYTES}}", size])
                 for key, size in enumerate(trace.value_sizes)
             ]
-            started_s, clock_offset_s, count = time.monotonic(), 0.0, len(trace.requests)
+            started_s, clock_offset_s, count = time.monotonic(), 0.0, len(trace.requested_keys)
             for step in range(_CLOCK_STEPS_PER_TRACE):
                 clock_offset_s = max(
                     clock_offset_s,
                     trace.seconds * step / _CLOCK_STEPS_PER_TRACE - time.monotonic() + started_s,
                 )
                 struct.pack_into("q", self._clock_offset_mmap, 0, int(clock_offset_s * 1e9))
-                keys = trace.requests[
+                keys = trace.requested_keys[
                     step * count // _CLOCK_STEPS_PER_TRACE : (step + 1)
                     * count
                     // _CLOCK_STEPS_PER_TRACE

@@ -18,7 +18,7 @@ from typing import Final
 from attrs import asdict, evolve, frozen
 
 from ....common.wire import CallError
-from ....local.server_process import CLUSTRIO, StartError
+from ....local.server_process import CLUSTRIO_SERVER_COMMAND, StartError
 from ...workloads.memory import overruns
 from ...workloads.memory.trial import MB, BenchmarkCase, BenchmarkScale, MetricGoal, TrialServer
 from ..measure import resolve_server_commands
@@ -27,7 +27,7 @@ from . import latency, memory_usage
 from .container import run_in_cgroup
 
 ALL_BENCHMARKS: Final = (*memory_usage.BENCHMARKS, *overruns.BENCHMARKS, *latency.BENCHMARKS)
-_QUICK_SCALE: Final = BenchmarkScale(limit_bytes=100 * MB, keys=500_000, seconds=4.0)
+_QUICK_SCALE: Final = BenchmarkScale(maxmemory_bytes=100 * MB, keys=500_000, seconds=4.0)
 ServerCommands = Mapping[str, Sequence[str]]
 
 
@@ -100,7 +100,7 @@ def _measure(
                 with TrialServer(command, scale) as trial:
                     found[name] = row.measure(trial)
             except CallError as error:
-                if command == CLUSTRIO:
+                if command == CLUSTRIO_SERVER_COMMAND:
                     raise
                 print_progress(f"    {name} skipped: {str(error).partition(', with args')[0]}")
                 continue

@@ -119,9 +119,9 @@ def _write_during_chores(
     with closing(_run_chores(trial, chore_counts)) as chores:
         for turn, load in zip(count(), cycle(_WRITE_LOADS)):
             # Each turn has new keys.
-            with closing(trial.writer(load, turn % 90 * 1_000_000)) as writer:
+            with closing(trial.open_load_writer(load, turn % 90 * 1_000_000)) as writer:
                 for _ in range(100):
-                    writer.send_bytes(trial.scale.limit_bytes / 80)
+                    writer.send_bytes(trial.scale.maxmemory_bytes / 80)
                     next(chores)
                     if time.monotonic() > deadline_s:
                         return
@@ -160,7 +160,7 @@ def run_in_cgroup(
             survived_s = time.monotonic() - started_s
         kills = _oom_kill_count(group)
     stats = {
-        "maxmemory, MB": trial.scale.limit_bytes / MB,
+        "maxmemory, MB": trial.scale.maxmemory_bytes / MB,
         "processes killed": kills,
         "ran for, s": survived_s,
         "most memory, MB": max(samples) / MB,

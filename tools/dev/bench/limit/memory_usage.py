@@ -17,11 +17,11 @@ from ...workloads.memory.trial import (
     wait_until,
 )
 
-_PEAK_METRIC: Final = MetricGoal("x maxmemory", at_most=1.1)
+_PEAK_MEMORY_GOAL: Final = MetricGoal("x maxmemory", at_most=1.1)
 #: The goal is looser because extension values can't be relocated.
-_EXTENSION_PEAK_METRIC: Final = MetricGoal("x maxmemory", at_most=1.3)
+_EXTENSION_PEAK_MEMORY_GOAL: Final = MetricGoal("x maxmemory", at_most=1.3)
 _MAX_EXCESS_MB: Final = 20
-_EXCESS_MEMORY_METRIC: Final = MetricGoal("MB too many", at_most=_MAX_EXCESS_MB)
+_EXCESS_MEMORY_GOAL: Final = MetricGoal("MB too many", at_most=_MAX_EXCESS_MB)
 _MEMORY_RETURN_TIMEOUT_S: Final = 20.0
 #: Each load writes this multiple of the limit.
 _WRITTEN_MULTIPLE_OF_LIMIT: Final = 1.3
@@ -36,39 +36,39 @@ _BASELINE_CAPACITY_BY_VALUE_SIZE: Final = {
 }
 
 
-def _fill(trial: TrialServer, load: WriteLoad) -> LoadWriter:
-    trial.configure("maxmemory", trial.scale.limit_bytes)
-    writer = trial.writer(load)
-    writer.send_bytes(_WRITTEN_MULTIPLE_OF_LIMIT * trial.scale.limit_bytes)
+def _fill_past_maxmemory(trial: TrialServer, load: WriteLoad) -> LoadWriter:
+    trial.configure("maxmemory", trial.scale.maxmemory_bytes)
+    writer = trial.open_load_writer(load)
+    writer.send_bytes(_WRITTEN_MULTIPLE_OF_LIMIT * trial.scale.maxmemory_bytes)
     return writer
 
 
 def _measure_peak(action: Callable[[TrialServer], None], trial: TrialServer) -> list[float]:
     with sampling_memory(trial.bytes_above_baseline) as samples:
         action(trial)
-    return [max(samples) / trial.scale.limit_bytes]
+    return [max(samples) / trial.scale.maxmemory_bytes]
 
 
 def _fill_with_each_load(sequence: Sequence[WriteLoad], policy: str, trial: TrialServer) -> None:
     trial.configure("maxmemory-policy", policy)
     for load in sequence:
         evicted = trial.info("stats")["evicted_keys"]
-        writer = _fill(trial, load)
+        writer = _fill_past_maxmemory(trial, load)
         # The size of a load is an estimate, and a cache that isn't full proves nothing.
         while trial.info("stats")["evicted_keys"] == evicted:
-            writer.send_bytes(0.3 * trial.scale.limit_bytes)
+            writer.send_bytes(0.3 * trial.scale.maxmemory_bytes)
         writer.close()
 
 
 def _write_during_slow_save(command: str, trial: TrialServer) -> None:
-    writer = _fill(trial, string_load(10_000))
+    writer = _fill_past_maxmemory(trial, string_load(10_000))
     trial.configure("rdb-key-save-delay", int(trial.scale.seconds / 4 * 1e6 / trial.key_count()))
     trial.call(*command.split())
     writer.overwrite_until(trial.has_finished_saving)
 
 
 def _write_during_full_sync(trial: TrialServer) -> None:
-    writer, replica = _fill(trial, string_load(1000)), trial.start_another_server()
+    writer, replica = _fill_past_maxmemory(trial, string_load(1000)), trial.start_another_server()
     replica.replicate_from(trial)
     # A replica that falls behind is dropped and starts again, perhaps forever.
     deadline_s = time.monotonic() + 2 * trial.scale.seconds
@@ -87,20 +87,20 @@ def _excess_memory(trial: TrialServer, needed_bytes: int) -> list[float]:
 
 def _excess_memory_after_flush(trial: TrialServer) -> list[float]:
     for load in (string_load(200), loads.HASH_LOAD):
-        _fill(trial, load)
+        _fill_past_maxmemory(trial, load)
     trial.call("FLUSHALL", "ASYNC")
     return _excess_memory(trial, 0)
 
 
 def _excess_memory_after_halving(trial: TrialServer) -> list[float]:
     trial.configure("maxmemory-policy", "allkeys-random")
-    _fill(trial, string_load(500))
-    trial.configure("maxmemory", trial.scale.limit_bytes // 2)
-    return _excess_memory(trial, trial.scale.limit_bytes // 2)
+    _fill_past_maxmemory(trial, string_load(500))
+    trial.configure("maxmemory", trial.scale.maxmemory_bytes // 2)
+    return _excess_memory(trial, trial.scale.maxmemory_bytes // 2)
 
 
-def _expired_key_percentage(trial: TrialServer) -> list[float]:
-    writer = trial.writer(string_load(16, f"EX {_TTL_S}"))
+def _percent_of_held_keys_expired(trial: TrialServer) -> list[float]:
+    writer = trial.open_load_writer(string_load(16, f"EX {_TTL_S}"))
     rounds_s = [time.monotonic()]
     while rounds_s[-1] < rounds_s[0] + max(trial.scale.seconds, 3 * _TTL_S):
         writer.send_round()
@@ -113,7 +113,7 @@ def _expired_key_percentage(trial: TrialServer) -> list[float]:
 
 def _keys_in_full_cache(size: int, trial: TrialServer) -> list[float]:
     trial.configure("maxmemory", "100mb")
-    writer = trial.writer(string_load(size))
+    writer = trial.open_load_writer(string_load(size))
     while trial.info("stats")["evicted_keys"] == "0":
         writer.send_bytes(10 * MB)
     writer.send_bytes(20 * MB)
@@ -124,7 +124,7 @@ def _peak_memory_benchmark(
     name: str, action: Callable[[TrialServer], None], *, is_quick: bool = True
 ) -> BenchmarkCase:
     return BenchmarkCase(
-        f"memory: {name}", (_PEAK_METRIC,), partial(_measure_peak, action), is_quick
+        f"memory: {name}", (_PEAK_MEMORY_GOAL,), partial(_measure_peak, action), is_quick
     )
 
 
@@ -148,7 +148,7 @@ def _extension_types_benchmark(
     name: str, *sequence: WriteLoad, is_quick: bool = False
 ) -> BenchmarkCase:
     measure = partial(_measure_peak, partial(_fill_with_each_load, sequence, "allkeys-lru"))
-    return BenchmarkCase(f"extensions: {name}", (_EXTENSION_PEAK_METRIC,), measure, is_quick)
+    return BenchmarkCase(f"extensions: {name}", (_EXTENSION_PEAK_MEMORY_GOAL,), measure, is_quick)
 
 
 BENCHMARKS: Final = (
@@ -204,17 +204,17 @@ BENCHMARKS: Final = (
     _extension_types_benchmark("arrays", loads.ARRAY_LOAD),
     _extension_types_benchmark("sketches of each type", *loads.SKETCH_LOADS),
     BenchmarkCase(
-        "returned: 20 s after FLUSHALL ASYNC", (_EXCESS_MEMORY_METRIC,), _excess_memory_after_flush
+        "returned: 20 s after FLUSHALL ASYNC", (_EXCESS_MEMORY_GOAL,), _excess_memory_after_flush
     ),
     BenchmarkCase(
         "returned: 20 s after maxmemory was halved",
-        (_EXCESS_MEMORY_METRIC,),
+        (_EXCESS_MEMORY_GOAL,),
         _excess_memory_after_halving,
     ),
     BenchmarkCase(
         "dead keys: SET with EX 2 at full speed",
         (MetricGoal("%", at_most=25),),
-        _expired_key_percentage,
+        _percent_of_held_keys_expired,
     ),
     *(
         BenchmarkCase(

@@ -17,7 +17,7 @@ from .....node.data.clock import Clock
 from .....node.data.eviction_policies import EvictionPolicy
 from .....node.data.keyspace import Keyspace
 from .....slots.hashing import SLOT_COUNT, key_slot
-from .....slots.plan_moves import Primary, pick_slots
+from .....slots.plan_moves import Primary, pick_slots_proportionally
 from .....slots.slotset import SlotSet
 from ....laboratory.sim.data import DataChange
 from ....laboratory.sim.process import Process
@@ -52,7 +52,9 @@ def _percent_moved_with_modulo_hashing() -> float:
 
 def _percent_moved_with_slots() -> float:
     """Return the percentage of keys in the slots that the new node takes over."""
-    moved = {slot for slot, _ in pick_slots(_three_equal_primaries(), SLOT_COUNT // 4)}
+    moved = {
+        slot for slot, _ in pick_slots_proportionally(_three_equal_primaries(), SLOT_COUNT // 4)
+    }
     return 100 * sum(key_slot(key) in moved for key in _KEYS) / len(_KEYS)
 
 
@@ -158,7 +160,9 @@ def _busiest_node_percentage(*, adds_node: bool, caches: bool) -> float:
     rng = random.Random("hot key")
     primaries = _three_equal_primaries()
     if adds_node:
-        moved = SlotSet.of(slot for slot, _ in pick_slots(primaries, SLOT_COUNT // 4))
+        moved = SlotSet.of(
+            slot for slot, _ in pick_slots_proportionally(primaries, SLOT_COUNT // 4)
+        )
         primaries = [Primary(each.node_id, each.slots - moved) for each in primaries]
         primaries.append(Primary("new", moved))
     load: Counter[str] = Counter()
@@ -256,7 +260,7 @@ class _CachedDatabaseModel:
     def _schedule(self, t: float, step: Callable[[], None]) -> None:
         heapq.heappush(self._scheduled_steps, (t, len(self._scheduled_steps), step))
 
-    def _after_random_delay(self, t: float) -> float:
+    def _time_after_random_delay(self, t: float) -> float:
         return t + self._rng.uniform(1, 10)
 
     def _write_database(self, price: int) -> None:
@@ -267,17 +271,17 @@ class _CachedDatabaseModel:
 
     def _write_cache_first(self, t: float, price: int) -> None:
         self._schedule(t, partial(self._write_cache, price))
-        self._schedule(self._after_random_delay(t), partial(self._write_database, price))
+        self._schedule(self._time_after_random_delay(t), partial(self._write_database, price))
 
     def _write_database_first(self, t: float, price: int) -> None:
         self._schedule(t, partial(self._write_database, price))
-        self._schedule(self._after_random_delay(t), partial(self._write_cache, None))
+        self._schedule(self._time_after_random_delay(t), partial(self._write_cache, None))
 
     def _read(self) -> None:
         if self._cached_value is None:
             # On a miss, the value is read from the database now but cached slightly later.
             self._schedule(
-                self._after_random_delay(self._now),
+                self._time_after_random_delay(self._now),
                 partial(self._write_cache, self._database_value),
             )
         elif self._cached_value != self._database_value:

@@ -67,8 +67,17 @@ class LostWritesScenario(World):
 
     def _primary(self) -> Node | None:
         """Return the node that currently serves clients, if any."""
-        primaries = (node for node in self.nodes if node.is_primary and node.member is not None)
-        return next((n for n in primaries if n.member is not None and n.member.commit_offset), None)
+        primaries = (
+            node for node in self.nodes if node.is_primary and node.consensus_member is not None
+        )
+        return next(
+            (
+                n
+                for n in primaries
+                if n.consensus_member is not None and n.consensus_member.commit_offset
+            ),
+            None,
+        )
 
     def _run_scenario(self) -> None:
         while (primary := self._primary()) is None:
@@ -117,7 +126,7 @@ class LostWritesScenario(World):
             if isinstance(entry, Write):
                 self._record_event("applied", n=node.index, write=entry.appended_number)
                 if node.is_primary and not self._is_durable:
-                    self._acknowledge(entry.appended_number)
+                    self._record_acknowledged_write(entry.appended_number)
 
     def on_reply(self, node: Node, answer: ClientReply) -> None:
         """Record a reply to the client."""
@@ -130,9 +139,9 @@ class LostWritesScenario(World):
                 "read", n=node.index, lost=len(self.acknowledged_writes - self.surviving_writes)
             )
         elif self._is_durable:
-            self._acknowledge(request.number_to_append)
+            self._record_acknowledged_write(request.number_to_append)
 
-    def _acknowledge(self, number: int) -> None:
+    def _record_acknowledged_write(self, number: int) -> None:
         self.acknowledged_writes.add(number)
         self._record_event("ok", write=number)
 

@@ -15,7 +15,7 @@ from .....gossip.outputs import Outputs
 from .....slots.hashing import SLOT_COUNT
 from .....slots.slotset import SlotSet
 from ....laboratory.sim.process import Process
-from ....laboratory.sim.swarm import RunOptions, draw
+from ....laboratory.sim.swarm import RunOptions, options_from_seed
 from ....laboratory.sim.world import World
 from ....observe.event_log import Event, EventLog, NewNode
 from ....observe.reports import REPORTED_EVENT_TYPES, make_report
@@ -39,7 +39,7 @@ _PROBE_RESULT_BY_FAULT: Final = {"kill": "no connection", "pause": "no reply"}
 def playground_options(seed: int, size: int, replicas: int, timeout_ms: int) -> RunOptions:
     """Return the options for a cluster in a single data center, without random faults."""
     return evolve(
-        draw(seed),
+        options_from_seed(seed),
         node_count=size,
         primary_count=max(1, round(size / (1 + replicas))),
         node_timeout_ms=timeout_ms,
@@ -92,7 +92,7 @@ class Playground:
         self._run_until_stable()
         #: Time zero for events: the point at which the cluster became stable.
         self._stable_at = self.world.queue.now
-        self._processed_record_count = len(self.world.event_trace)
+        self._processed_trace_entry_count = len(self.world.event_trace)
         self.event_log = EventLog(map(self._to_event_log_node, self.world.processes), timeout_ms)
         self._client_slot_map: dict[int, int] = {}
         self._next_probe_at = _STEP_MS
@@ -135,7 +135,7 @@ class Playground:
         while self.now < until:
             step = min(until, self._next_probe_at)
             self.world.run(step - self.now)
-            self._process_reports()
+            self._log_new_trace_events()
             if self.now >= self._next_probe_at:
                 self._probe_slots()
                 self._next_probe_at += _STEP_MS
@@ -154,9 +154,9 @@ class Playground:
             self.event_count += 1
             self._events.append({"seq": self.event_count, **event})
 
-    def _process_reports(self) -> None:
+    def _log_new_trace_events(self) -> None:
         record = self.world.event_trace
-        for when, index, event in record[self._processed_record_count :]:
+        for when, index, event in record[self._processed_trace_entry_count :]:
             if isinstance(event, REPORTED_EVENT_TYPES):
                 report = make_report(
                     event, self.world.processes[index].node_id, when - self._stable_at
@@ -166,7 +166,7 @@ class Playground:
                         report.timestamp_ms, report.node_id, report.kind, report.fields
                     )
                 )
-        self._processed_record_count = len(record)
+        self._processed_trace_entry_count = len(record)
         for number in self.event_log.syncing_nodes:
             if self._is_in_sync(self.world.processes[number - 1]):
                 self._add_events(self.event_log.record_in_sync(self.now, number))
@@ -174,7 +174,7 @@ class Playground:
     def _is_in_sync(self, process: Process) -> bool:
         if not process.is_responsive or not process.core.state.is_ok:
             return False
-        is_replaced = self.event_log.is_replaced(process.index + 1)
+        is_replaced = self.event_log.is_unknowingly_replaced(process.index + 1)
         return not is_replaced and (process.primary_id is None or process.is_synced)
 
     # --- clients ----------------------------------------------------------------------------
@@ -226,7 +226,7 @@ class Playground:
 
     # --- user actions -----------------------------------------------------------------------------
 
-    def apply_action(self, kind: str, number: int, more: Mapping[str, int]) -> str:
+    def apply_action(self, kind: str, number: int, options: Mapping[str, int]) -> str:
         """Apply an action to a node. Return an error message, or an empty string on success."""
         if not 1 <= number <= len(self.world.processes):
             return f"there is no node {number}"
@@ -234,7 +234,7 @@ class Playground:
         if kind == "heal":
             return self._heal(number, fault) if fault else f"nothing is wrong with node {number}"
         if kind == "move":
-            return self._move_slots(number, more["to"], more["count"])
+            return self._move_slots(number, options["to"], options["count"])
         if kind == "failover":
             return self._fail_over(number)
         if kind not in _FAULT_INJECTORS:
@@ -242,7 +242,7 @@ class Playground:
         if fault:
             return f"node {number} is broken already"
         details = {"ms": _SLOW_NODE_DELAY_MS} if kind == "slow" else {}
-        by = "demo" if more.get("demo") else "you"
+        by = "demo" if options.get("demo") else "you"
         self._add_events(self.event_log.record_fault(self.now, number, kind, by, details))
         self._fault_by_node[number] = kind
         _FAULT_INJECTORS[kind](self, self.world.processes[number - 1])
@@ -250,7 +250,7 @@ class Playground:
 
     def _heal(self, number: int, fault: str) -> str:
         process, world = self.world.processes[number - 1], self.world
-        self._add_events(self.event_log.record_repair(self.now, number))
+        self._add_events(self.event_log.record_fault_removed(self.now, number))
         del self._fault_by_node[number]
         match fault:
             case "kill":
@@ -261,7 +261,7 @@ class Playground:
                 for other in self._other_node_indexes(process):
                     world.network.heal(process.index, other)
                     world.network.heal(other, process.index)
-                world.network.flush_stalled()
+                world.network.retransmit_stalled_packets()
             case _:
                 world.network.extra_delay_ms.pop(process.index, None)
         return ""
@@ -318,12 +318,13 @@ class Playground:
         part, rest = slots[-size:], slots[:-size]
         now = source.clock.monotonic(self.world.queue.now)
         if epoch <= max(source.myself.config_epoch, target.myself.config_epoch):
-            epoch = self._run_cluster_command(source, commands.ProposeEpoch()) or 0
+            epoch = self._run_cluster_command(source, commands.ProposeHandoverEpoch()) or 0
         request = commands.ReserveEpoch(epoch, source.node_id)
         grants = [self._run_cluster_command(process, request) for process in (source, target)]
         if (
             all(grants)
-            and self._run_cluster_command(source, commands.FreezeEpoch(now + 1_000)) is not None
+            and self._run_cluster_command(source, commands.FreezeOwnConfigEpoch(now + 1_000))
+            is not None
         ):
             taken = self._run_cluster_command(
                 target, commands.TakeSlots(part, source.node_id, epoch)
@@ -331,7 +332,7 @@ class Playground:
             if taken is not None:
                 self._run_cluster_command(source, commands.GiveSlots(part, target.node_id))
                 slots = rest
-            self._run_cluster_command(source, commands.FreezeEpoch(None))
+            self._run_cluster_command(source, commands.FreezeOwnConfigEpoch(None))
         if slots and source.is_responsive and target.is_responsive:
             when = self.world.queue.now + _SLOT_MOVE_STEP_MS
             self.world.queue.push(when, self._move_next_batch, (*job[:3], epoch), slots)

@@ -24,10 +24,10 @@ _SNAPSHOT_CLUSTER_SIZE_MAX: Final = 16
 class Action:
     """A user action and the time at which it is applied."""
 
-    t: int
-    verb: str
+    time_ms: int
+    action_kind: str
     node: int
-    more: dict[str, int] = field(factory=dict)
+    extra_arguments: dict[str, int] = field(factory=dict)
 
 
 class Replay:
@@ -41,7 +41,7 @@ class Replay:
             options["seed"], options["size"], options["replicas"], options.get("timeout")
         )
         self._takes_snapshots = options["size"] <= _SNAPSHOT_CLUSTER_SIZE_MAX
-        self._actions = sorted((Action(*a) for a in options["actions"]), key=lambda a: a.t)
+        self._actions = sorted((Action(*a) for a in options["actions"]), key=lambda a: a.time_ms)
         self._applied_action_count = 0
         self._snapshots = [(0, copy.deepcopy(self._playground))]
 
@@ -55,16 +55,18 @@ class Replay:
             due = [
                 action
                 for action in self._actions[self._applied_action_count :]
-                if action.t <= until
+                if action.time_ms <= until
             ]
             stop = min(
                 until,
-                due[0].t if due else until,
+                due[0].time_ms if due else until,
                 self._snapshots[-1][1].now + _SNAPSHOT_INTERVAL_MS,
             )
             self._playground.run(stop)
-            if due and due[0].t <= stop:
-                self._playground.apply_action(due[0].verb, due[0].node, due[0].more)
+            if due and due[0].time_ms <= stop:
+                self._playground.apply_action(
+                    due[0].action_kind, due[0].node, due[0].extra_arguments
+                )
                 self._applied_action_count += 1
                 continue
             if self._takes_snapshots and stop >= self._snapshots[-1][1].now + _SNAPSHOT_INTERVAL_MS:
@@ -94,7 +96,9 @@ class Replay:
         self._playground.take_events()
         after = self._playground.event_count
         action = Action(t, verb, node, json.loads(more))
-        problem = self._playground.apply_action(action.verb, action.node, action.more)
+        problem = self._playground.apply_action(
+            action.action_kind, action.node, action.extra_arguments
+        )
         del self._actions[self._applied_action_count :]
         if not problem:
             self._actions.append(action)

@@ -212,6 +212,6 @@ class LoadWriter:
     def _read_replies(self, wire: RespConnection) -> None:
         replies = b"\n"
         while not replies.endswith(_END_OF_BATCH_REPLY):
-            replies += wire.receive()
+            replies += wire.receive_bytes()
         if error := self._error_reply_pattern.search(replies):
             raise CallError(error[1].decode())

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from ....common.wire import CallError, RespConnection, connect, encode
-from ....local.server_process import CLUSTRIO
+from ....local.server_process import CLUSTRIO_SERVER_COMMAND
 from ....local.shape import HOST
 from .loads import FIELD_TTL_LOAD, TIMEOUT_S, string_load
 from .trial import (
@@ -33,8 +33,8 @@ def max_growth_bytes(limit_bytes: int) -> float:
     return 1.15 * limit_bytes + 16 * MB
 
 
-def _fill(trial: TrialServer, size: int, share: float = 1.2) -> None:
-    trial.writer(string_load(size)).send_bytes(share * trial.scale.limit_bytes)
+def _fill_with_strings(trial: TrialServer, size: int, share: float = 1.2) -> None:
+    trial.open_load_writer(string_load(size)).send_bytes(share * trial.scale.maxmemory_bytes)
 
 
 def _connect(trial: TrialServer) -> RespConnection:
@@ -47,44 +47,44 @@ def _stall_replica(trial: TrialServer) -> None:
     replica.send(["SYNC"])
     wait_until(lambda: "state=online" in trial.info("replication").get("slave0", ""))
     for _ in range(4):
-        _fill(trial, 10_000, 0.8)
+        _fill_with_strings(trial, 10_000, 0.8)
 
 
 def _fill_with_field_ttls(policy: str, trial: TrialServer) -> None:
     trial.configure("maxmemory-policy", policy)
-    writer = trial.writer(FIELD_TTL_LOAD)
+    writer = trial.open_load_writer(FIELD_TTL_LOAD)
     try:
-        writer.send_bytes(2 * trial.scale.limit_bytes)
+        writer.send_bytes(2 * trial.scale.maxmemory_bytes)
     except CallError as error:
         if policy != "noeviction" or not str(error).startswith("OOM"):
             raise
 
 
 def _grow_tracking_table(trial: TrialServer) -> None:
-    _fill(trial, 10_000)
+    _fill_with_strings(trial, 10_000)
     listener = _connect(trial)
     listener.send(["CLIENT", "TRACKING", "ON"])
-    listener.receive()
-    for batch in range(trial.scale.limit_bytes // 200 // _KEYS_PER_READ):
+    listener.receive_bytes()
+    for batch in range(trial.scale.maxmemory_bytes // 200 // _KEYS_PER_READ):
         listener.send(["EXISTS", *(f"tracked:{batch}:{each}" for each in range(_KEYS_PER_READ))])
-        listener.receive()
+        listener.receive_bytes()
 
 
 def _write_and_disconnect(how: int, trial: TrialServer) -> None:
-    _fill(trial, 200)
-    writer, count = _connect(trial), 3 * trial.scale.limit_bytes // MB
+    _fill_with_strings(trial, 200)
+    writer, count = _connect(trial), 3 * trial.scale.maxmemory_bytes // MB
     writer.socket.sendall(encode(*(f"SETBIT day:{n} 8000000 1".split() for n in range(count))))
     writer.socket.shutdown(how)
     # Other servers may drop the requests of a client that has disconnected.
-    timeout_s = None if trial.command == CLUSTRIO else trial.scale.seconds
+    timeout_s = None if trial.command == CLUSTRIO_SERVER_COMMAND else trial.scale.seconds
     calls = f"calls={count},"
     wait_until(lambda: calls in trial.info("commandstats").get("cmdstat_setbit", ""), timeout_s)
 
 
 def _write_faster_than_eviction(trial: TrialServer) -> None:
-    trial.configure("maxmemory", min(trial.scale.limit_bytes, 30 * MB))
-    trial.writer(string_load(200)).send_bytes(min(trial.scale.limit_bytes, 30 * MB))
-    trial.writer(string_load(500_000)).send_bytes(150 * MB)
+    trial.configure("maxmemory", min(trial.scale.maxmemory_bytes, 30 * MB))
+    trial.open_load_writer(string_load(200)).send_bytes(min(trial.scale.maxmemory_bytes, 30 * MB))
+    trial.open_load_writer(string_load(500_000)).send_bytes(150 * MB)
 
 
 def _replicate_large_value(trial: TrialServer) -> None:
@@ -95,17 +95,17 @@ def _replicate_large_value(trial: TrialServer) -> None:
     replica = trial.start_another_server()
     replica.replicate_from(trial)
     wait_until(lambda: replica.has_finished_full_sync() and trial.has_finished_saving())
-    _fill(trial, 10_000)
-    trial.call("SET", "large", bytes(trial.scale.limit_bytes // 5))
+    _fill_with_strings(trial, 10_000)
+    trial.call("SET", "large", bytes(trial.scale.maxmemory_bytes // 5))
     # The bound allows for one large transfer at a time.
     trial.call("WAIT", 1, 0)
     trial.call("GET", "large")
 
 
-def _measure(
+def _measure_memory_growth(
     action: Callable[[TrialServer], None], in_flight: float, trial: TrialServer
 ) -> list[float]:
-    trial.configure("maxmemory", trial.scale.limit_bytes)
+    trial.configure("maxmemory", trial.scale.maxmemory_bytes)
     with sampling_memory(trial.bytes_above_baseline) as samples:
         action(trial)
     limit_bytes = int(trial.info("memory")["maxmemory"])
@@ -118,7 +118,9 @@ def _overrun_benchmark(
 ) -> BenchmarkCase:
     """Return a row. `in_flight` is the size of its largest request, as a share of the limit."""
     return BenchmarkCase(
-        f"overruns: {name}", (_SHARE_OF_MAX_GROWTH_METRIC,), partial(_measure, action, in_flight)
+        f"overruns: {name}",
+        (_SHARE_OF_MAX_GROWTH_METRIC,),
+        partial(_measure_memory_growth, action, in_flight),
     )
 
 

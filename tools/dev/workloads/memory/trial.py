@@ -11,7 +11,7 @@ from attrs import frozen
 
 from .....node.client.nodes import parse_info_fields
 from ....common.wire import CallError, LocalConnection
-from ....local.server_process import CLUSTRIO, ServerProcess, StartError
+from ....local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 from ....local.shape import HOST
 from .loads import TIMEOUT_S, LoadWriter, WriteLoad
 
@@ -21,7 +21,7 @@ _SERVER_OPTIONS: Final = ("--repl-diskless-sync-delay", "0", "--maxmemory-policy
 
 @frozen
 class BenchmarkScale:
-    limit_bytes: int = 300 * MB
+    maxmemory_bytes: int = 300 * MB
     #: The size of the data in rows without a limit.
     keys: int = 8_000_000
     #: The duration of continuous loads.
@@ -36,15 +36,15 @@ class MetricGoal:
     at_most: float | None = None
     at_least: float | None = None
     #: Whether the goal is a multiple of the lowest figure of the other servers.
-    is_relative_to_best_other: bool = False
+    is_relative_to_best_competitor: bool = False
 
     def is_met(self, value: float, others: Sequence[float]) -> bool | None:
         """Return whether the goal is met, or None if there is nothing to compare with."""
         if self.at_least is not None:
             return value >= self.at_least
-        if self.at_most is None or (self.is_relative_to_best_other and not others):
+        if self.at_most is None or (self.is_relative_to_best_competitor and not others):
             return None
-        return value <= self.at_most * (min(others) if self.is_relative_to_best_other else 1)
+        return value <= self.at_most * (min(others) if self.is_relative_to_best_competitor else 1)
 
     @property
     def goal_text(self) -> str:
@@ -52,7 +52,7 @@ class MetricGoal:
             return f"≥ {self.at_least:,.0f}"
         if self.at_most is None:
             return ""
-        return f"≤ {self.at_most:g}" + " x the best other" * self.is_relative_to_best_other
+        return f"≤ {self.at_most:g}" + " x the best other" * self.is_relative_to_best_competitor
 
 
 @frozen
@@ -156,9 +156,9 @@ class TrialServer(ExitStack):
         """Return the memory usage above the empty server's baseline."""
         return anonymous_memory_bytes(self.server.pid) - self.baseline_bytes
 
-    def writer(self, load: WriteLoad, first_batch: int = 0) -> LoadWriter:
+    def open_load_writer(self, load: WriteLoad, first_batch: int = 0) -> LoadWriter:
         # Redis and Valkey refuse a few writes with OOM, even if they may evict any key.
-        allows_oom = self.command != CLUSTRIO
+        allows_oom = self.command != CLUSTRIO_SERVER_COMMAND
         writer = LoadWriter(self.server.port, load, first_batch, allows_oom=allows_oom)
         return self.enter_context(closing(writer))
 

@@ -29,7 +29,7 @@ MIN_GAP_MS: Final = 500.0
 #: A failover this long after the end of a fault has another cause.
 _FAILOVER_AFTER_FAULT_MAX_MS: Final = 5000.0
 #: How long before a fault the node's last reply may be, since probes only run periodically.
-_LAST_REPLY_BEFORE_FAULT_MS: Final = 500.0
+_LAST_REPLY_TO_FAULT_MAX_MS: Final = 500.0
 
 
 @frozen
@@ -99,7 +99,7 @@ def find_failovers(history: History) -> list[ObservedFailover]:
                 for each in answered
                 if each.node == failover.node and each.end_ms <= failover.end_ms
             )
-            if failover_key not in found or fault.start_ms <= last_ms + _LAST_REPLY_BEFORE_FAULT_MS:
+            if failover_key not in found or fault.start_ms <= last_ms + _LAST_REPLY_TO_FAULT_MAX_MS:
                 found[failover_key] = failover
     return sorted(found.values(), key=lambda failover: failover.start_ms)
 
@@ -164,7 +164,7 @@ def _was_failed_over_during_fault(fault: FaultSpan, writes: list[Operation]) -> 
     return any(write.slot in slots for write in during if write.node not in fault.nodes)
 
 
-def late_minority_writes(history: History) -> list[Finding]:
+def find_late_isolated_writes(history: History) -> list[Finding]:
     """Find writes accepted by an isolated node after it should have noticed."""
     findings = []
     writes = [o for o in history.operations if o.outcome == OUTCOME_OK and o.action == ACTION_WRITE]

@@ -47,7 +47,7 @@ class TimedCall:
     value: OperationValue
 
     @property
-    def has_taken_effect(self) -> bool:
+    def has_definitely_taken_effect(self) -> bool:
         """Whether it has definitely taken effect."""
         return self.end_ms != inf
 
@@ -105,7 +105,9 @@ def search_linearization(
     limit: int = SEARCH_STATES_MAX,
 ) -> SearchResult:
     """Search depth-first for a valid order of the calls."""
-    certain = sum(1 << index for index, call in enumerate(calls) if call.has_taken_effect)
+    certain = sum(
+        1 << index for index, call in enumerate(calls) if call.has_definitely_taken_effect
+    )
     visited: set[tuple[int, str]] = set()
     stack: list[tuple[int, OperationValue]] = [(0, state)]
     while stack:

@@ -42,7 +42,7 @@ class LossWindow:
     #: None means all slots.
     slots: frozenset[int] | None = None
     #: One of these nodes must have taken over. None means any node.
-    successors: frozenset[int] | None = None
+    required_successor_nodes: frozenset[int] | None = None
 
     def contains(self, operation: Operation, moment_ms: float) -> bool:
         """Return whether an operation falls within the window."""
@@ -119,7 +119,9 @@ def _interrupted_replication_windows(history: History) -> list[LossWindow]:
                 if behind and keeps_apart and is_near:
                     reason = "crash" if is_crash else "deposed"
                     first_ms = fault.start_ms - MAX_REPLICATION_LAG_MS
-                    windows.append(LossWindow(reason, first_ms, last_ms, node, successors=behind))
+                    windows.append(
+                        LossWindow(reason, first_ms, last_ms, node, required_successor_nodes=behind)
+                    )
     return windows
 
 
@@ -182,7 +184,10 @@ class LossWindows:
         slot = operation.slot
         return any(
             view.node != operation.node
-            and (window.successors is None or view.node in window.successors)
+            and (
+                window.required_successor_nodes is None
+                or view.node in window.required_successor_nodes
+            )
             and view.role == "primary"
             and view.end_ms > window.start_ms
             and any(first <= slot <= last for first, last in view.slots)

@@ -31,7 +31,7 @@ DIRTY_READS_CHECKER_NAME: Final = "dirty-reads"
 @define
 class ReadCheckResult:
     stale_count: int = 0
-    stale_unexplained: int = 0
+    unexplained_stale_count: int = 0
     dirty_count: int = 0
     findings: list[Finding] = Factory(list)
     stale_cases: list[Anomaly] = Factory(list)
@@ -56,9 +56,9 @@ def check_reads(
             if read.action != ACTION_READ or read.outcome != OUTCOME_OK:
                 continue
             if read.workload == "register":
-                missed = _overwriting_write(read, writes)
+                missed = _find_write_that_made_read_stale(read, writes)
             else:
-                missed = _missed_write(read, writes, final)
+                missed = _find_write_missing_from_read(read, writes, final)
                 _check_dirty_read(result, history, read, final, refused, lost)
             if missed is not None and (key, missed.value) not in lost:
                 _record_stale_read(result, history, windows, read, missed)
@@ -68,7 +68,7 @@ def check_reads(
     return result
 
 
-def _missed_write(
+def _find_write_missing_from_read(
     read: Operation, writes: list[Operation], final: FinalRead | None
 ) -> Operation | None:
     """Return a surviving write that was acknowledged before the read but is missing from it."""
@@ -80,7 +80,7 @@ def _missed_write(
     )
 
 
-def _overwriting_write(read: Operation, writes: list[Operation]) -> Operation | None:
+def _find_write_that_made_read_stale(read: Operation, writes: list[Operation]) -> Operation | None:
     """Return an acknowledged write that overwrote the value read before the read started."""
     source = next((w for w in writes if w.value == read.value), None)
     if source is None and read.value is not None:
@@ -101,7 +101,7 @@ def _record_stale_read(
         # The newer value may have been lost as well, which a register cannot show at the end.
         window = windows.window_for_write(missed)
     result.stale_count += 1
-    result.stale_unexplained += window is None
+    result.unexplained_stale_count += window is None
     broken = is_promise_broken(history.plan.promises.stale_reads, is_excused=window is not None)
     reason = window.reason if window is not None else "unexplained"
     group = f"stale reads ({reason}), answered by {node_name(read.node)}"

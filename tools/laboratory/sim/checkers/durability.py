@@ -20,7 +20,7 @@ class SaveBeforeSendChecker(Checker):
         """Check the packets, after any write of nodes.conf that the core requested."""
         if not outputs.packets_to_send:
             return
-        durable, seen = process.disk.synced_content, None
+        durable, seen = process.disk.synced_nodes_conf, None
         myself, is_primary = durable.myself, process.myself.is_primary
         shown_slots: bytes | None = None
         for send in outputs.packets_to_send:

@@ -27,7 +27,7 @@ class EarlySuspicionChecker(Checker):
     def __init__(self, world: "World") -> None:
         super().__init__(world)
         #: Nodes that have timed out on at least one other node.
-        self.timed_out_nodes: set[NodeId] = set()
+        self.nodes_suspected_after_timeout: set[NodeId] = set()
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         """Check a suspicion or its consequences."""
@@ -36,9 +36,9 @@ class EarlySuspicionChecker(Checker):
             case NodeRefuses(node_id):
                 self.check_refused_connection(process, self.world.processes_by_id[node_id])
             case NodeSuspected(node_id) if NodeRefuses(node_id) not in outputs.events:
-                self.timed_out_nodes.add(node_id)
+                self.nodes_suspected_after_timeout.add(node_id)
             case HealthChanged(reason=UnhealthyReason.FAILED_SLOTS):
-                if not self.timed_out_nodes & state.slot_owners.keys():
+                if not self.nodes_suspected_after_timeout & state.slot_owners.keys():
                     self.fail(f"{process.name} stops serving before the timeout of any primary")
             case HealthChanged(reason=UnhealthyReason.MINORITY):
                 is_early = any(isinstance(other, NodeRefuses) for other in outputs.events)
@@ -49,7 +49,7 @@ class EarlySuspicionChecker(Checker):
                 if (
                     primary
                     and not primary.requests_replacement
-                    and primary.node_id not in self.timed_out_nodes
+                    and primary.node_id not in self.nodes_suspected_after_timeout
                 ):
                     self.fail(f"{process.name} stands early, without the data of its primary")
             case _:

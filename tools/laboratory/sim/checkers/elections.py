@@ -36,7 +36,7 @@ class ElectionChecker(Checker):
     def __init__(self, world: "World") -> None:
         super().__init__(world)
         #: How each process's last election ended, or None if it was won.
-        self.last_end_reasons: dict[tuple[int, int], ElectionEndReason | None] = {}
+        self.last_election_end_reasons: dict[tuple[int, int], ElectionEndReason | None] = {}
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         boot_key = (process.index, process.boot_count)
@@ -46,11 +46,11 @@ class ElectionChecker(Checker):
             case VotesAsked():
                 self.on_votes_requested(process)
             case ElectionWon():
-                self.last_end_reasons[boot_key] = None
+                self.last_election_end_reasons[boot_key] = None
             case ElectionEnded():
-                self.last_end_reasons[boot_key] = event.reason
+                self.last_election_end_reasons[boot_key] = event.reason
             case FailoverNotStarted(reason=NoElectionReason.RETRY_LATER):
-                end = self.last_end_reasons.get(boot_key)
+                end = self.last_election_end_reasons.get(boot_key)
                 if end is not ElectionEndReason.NO_VOTES:
                     outcome = "was won" if end is None else end.value
                     self.fail(f"{process.name} waits for a retry, but the last time {outcome}")
@@ -62,7 +62,7 @@ class ElectionChecker(Checker):
         broken by ID.
         """
         manual = process.core.state.manual_failover
-        if manual is not None and manual.can_start:
+        if manual is not None and manual.can_start_election:
             return
         rank = sum(
             (node.replication_offset, process.node_id)

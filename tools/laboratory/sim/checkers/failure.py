@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from ..world import World
 
 CHECK_EVERY_TICKS = 10
-QUORUM_SLACK_MS = 150
+FAIL_AFTER_QUORUM_SLACK_MS = 150
 
 
 class FailureDetectionChecker(Checker):
@@ -27,7 +27,7 @@ class FailureDetectionChecker(Checker):
         #: For each suspected node, the observers that flag it and when they started to.
         self.suspected_since_by_node: dict[NodeId, dict[NodeId, int]] = {}
         #: When the observer last cleared its flag, keyed by (subject, observer).
-        self.flag_cleared_at: dict[tuple[NodeId, NodeId], int] = {}
+        self.failure_flag_cleared_at: dict[tuple[NodeId, NodeId], int] = {}
         #: When a node was first marked FAIL since it last recovered on all nodes.
         self.first_marked_fail_at: dict[NodeId, int] = {}
 
@@ -36,7 +36,7 @@ class FailureDetectionChecker(Checker):
         if isinstance(event, NodeRecovered):
             flags = self.suspected_since_by_node.get(event.node_id, {})
             if flags.pop(process.node_id, None) is not None:
-                self.flag_cleared_at[event.node_id, process.node_id] = self.now
+                self.failure_flag_cleared_at[event.node_id, process.node_id] = self.now
             if not flags:
                 self.first_marked_fail_at.pop(event.node_id, None)
         elif isinstance(event, NodeSuspected):
@@ -57,7 +57,7 @@ class FailureDetectionChecker(Checker):
         count = 0
         since: list[int] = []
         for voter in state.voters:
-            until = self.flag_cleared_at.get((subject, voter))
+            until = self.failure_flag_cleared_at.get((subject, voter))
             if voter in flags:
                 since.append(flags[voter])
                 count += 1
@@ -84,12 +84,15 @@ class FailureDetectionChecker(Checker):
         ):
             return
         waited_ms = self.now - sorted(since)[quorum - 1]
-        if waited_ms > QUORUM_SLACK_MS + 2 * self.world.max_packet_delay_ms:
+        if waited_ms > FAIL_AFTER_QUORUM_SLACK_MS + 2 * self.world.max_packet_delay_ms:
             self.fail(f"{dead.name} was suspected by a majority for {waited_ms} ms before FAIL")
 
     def on_tick(self, process: "Process") -> None:
         """Check that the process has detected every node that has been down for long enough."""
-        if not self.world.down_or_paused_indexes or process.core.state.ticks % CHECK_EVERY_TICKS:
+        if (
+            not self.world.down_or_paused_node_indexes
+            or process.core.state.ticks % CHECK_EVERY_TICKS
+        ):
             return
         timeout_ms = process.config.node_timeout_ms
         detection_timeout_ms = (
@@ -98,7 +101,7 @@ class FailureDetectionChecker(Checker):
         now = self.now
         if now - process.up_since < detection_timeout_ms:
             return
-        for index in sorted(self.world.down_or_paused_indexes):
+        for index in sorted(self.world.down_or_paused_node_indexes):
             other = self.world.processes[index]
             if (
                 other.is_up

@@ -32,7 +32,7 @@ class LatePacketChecker(Checker):
         seen = self.highest_epochs_seen.get((process.index, process.boot_count))
         if seen is None or header.current_epoch >= seen.get(header.sender, 0):
             return
-        node = process.core.state.maybe_member(header.sender)
+        node = process.core.state.find_member(header.sender)
         if node is not None and link_id in process.core.state.links:
             self.sender_role_before_packet = (node.replica_of, node.slot_mask)
 
@@ -49,10 +49,10 @@ class LatePacketChecker(Checker):
                 if header.current_epoch > seen.get(header.sender, 0):
                     seen[header.sender] = header.current_epoch
             return
-        node = process.core.state.maybe_member(header.sender)
+        node = process.core.state.find_member(header.sender)
         if node is not None and (node.replica_of, node.slot_mask) != self.sender_role_before_packet:
             sender = self.world.name_of(header.sender)
             self.fail(
                 f"{process.name} changed the role of {sender} by a packet of epoch "
-                f"{header.current_epoch}, after one of {node.seen_current_epoch}"
+                f"{header.current_epoch}, after one of {node.highest_reported_current_epoch}"
             )

@@ -47,14 +47,14 @@ class LostWriteChecker(Checker):
         #: (from, until, slots) for each TAKEOVER, or epoch bump while two nodes claimed the slots.
         self.unelected_owner_windows: list[tuple[int, int, int]] = []
         #: Replicas that have caught up with their paused primaries.
-        self.caught_up_replicas: set[int] = set()
+        self.caught_up_failover_replicas: set[int] = set()
         #: When the manual failover of each of those replicas ended.
         self.manual_failover_ended_at: dict[int, int] = {}
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         """Track manual failovers, promotions, and ownership changes that bypass an election."""
         if isinstance(event, OffsetReached):
-            self.caught_up_replicas.add(process.index)
+            self.caught_up_failover_replicas.add(process.index)
         elif isinstance(event, BecamePrimary):
             if event.reason is RoleChangeReason.TAKEOVER:
                 self.record_unelected_owner_window(process.myself.slot_mask, self.now)
@@ -65,8 +65,8 @@ class LostWriteChecker(Checker):
                 if other is not process and other.is_up and both:
                     promoted_at = self.promoted_at.get(other.index, self.now)
                     self.record_unelected_owner_window(both, promoted_at)
-        elif process.index in self.caught_up_replicas:
-            self.caught_up_replicas.discard(process.index)
+        elif process.index in self.caught_up_failover_replicas:
+            self.caught_up_failover_replicas.discard(process.index)
             self.manual_failover_ended_at[process.index] = self.now
 
     def record_unelected_owner_window(self, mask: int, since: int) -> None:
@@ -133,9 +133,9 @@ class LostWriteChecker(Checker):
                 )
                 continue
             owner = next(p for p in world.live_processes() if p.myself.slot_mask >> write.slot & 1)
-            if write.number not in owner.data.writes_by_slot.get(write.slot, ()):
+            if write.sequence_number not in owner.data.writes_by_slot.get(write.slot, ()):
                 by = world.processes[write.node_index].name
                 self.fail(
-                    f"write {write.number} to slot {write.slot}, acknowledged by {by} at "
+                    f"write {write.sequence_number} to slot {write.slot}, acknowledged by {by} at "
                     f"{write.acknowledged_at} ms, is not at {owner.name}"
                 )

@@ -20,23 +20,23 @@ class ManualFailoverChecker(Checker):
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
-        self.paused_for_replica: dict[tuple[int, int], NodeId] = {}
+        self.replica_by_paused_primary: dict[tuple[int, int], NodeId] = {}
 
     def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
         """Record the start or end of a manual failover."""
         boot_key = (process.index, process.boot_count)
         if isinstance(event, ManualFailoverEnded):
-            self.paused_for_replica.pop(boot_key, None)
+            self.replica_by_paused_primary.pop(boot_key, None)
         elif isinstance(event, ManualFailoverStarted) and process.myself.is_primary:
-            other = self.paused_for_replica.get(boot_key)
+            other = self.replica_by_paused_primary.get(boot_key)
             if other is not None and other != event.replica:
                 first, second = map(self.world.name_of, (other, event.replica))
                 self.fail(f"{process.name} holds its clients for {first} and {second} at once")
-            self.paused_for_replica[boot_key] = event.replica
+            self.replica_by_paused_primary[boot_key] = event.replica
 
     def on_outputs(self, process: "Process", outputs: Outputs) -> None:
         """Check that the PAUSED flag is only sent to the replica that requested the failover."""
-        requester = self.paused_for_replica.get((process.index, process.boot_count))
+        requester = self.replica_by_paused_primary.get((process.index, process.boot_count))
         if requester is None:
             return
         for send in outputs.packets_to_send:

@@ -32,7 +32,7 @@ class MinorityPrimaryChecker(Checker):
         #: (node, epoch) for each election requested by an operator.
         self.manual_elections: set[tuple[int, int]] = set()
         #: (epoch, slots) for each of the other elections that was won.
-        self.won_elections: list[tuple[int, int]] = []
+        self.won_automatic_elections: list[tuple[int, int]] = []
 
     def on_tick(self, process: "Process") -> None:
         """Record whether the node is in a minority."""
@@ -56,7 +56,7 @@ class MinorityPrimaryChecker(Checker):
                 self.manual_elections.add((process.index, event.epoch))
         elif isinstance(event, ElectionWon):
             if (process.index, event.epoch) not in self.manual_elections:
-                self.won_elections.append((event.epoch, process.myself.slot_mask))
+                self.won_automatic_elections.append((event.epoch, process.myself.slot_mask))
                 for other in self.world.processes:
                     if other.is_up and other is not process:
                         self.check_early_rejoin(other)
@@ -76,7 +76,7 @@ class MinorityPrimaryChecker(Checker):
         )
         if self.now >= until or not process.core.state.is_ok:
             return
-        for epoch, mask in self.won_elections:
+        for epoch, mask in self.won_automatic_elections:
             if mask & myself.slot_mask and epoch > myself.config_epoch:
                 early_ms = until - self.now
                 self.fail(f"{process.name} serves {early_ms} ms too early: epoch {epoch} was won")

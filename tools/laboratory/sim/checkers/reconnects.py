@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from ..process import Process
     from ..world import World
 
-WINDOW_IN_NODE_TIMEOUTS = 4
+RATE_WINDOW_IN_NODE_TIMEOUTS = 4
 #: Backoff (100 ms, 200, 400 ... half the timeout) allows 12 attempts per window; add a margin.
 MAX_ATTEMPTS = 16
 
@@ -37,7 +37,7 @@ class ReconnectRateChecker(Checker):
 
     def on_connect(self, process: "Process", node_id: NodeId) -> None:
         """Record a connection attempt and check the rate."""
-        window_ms = WINDOW_IN_NODE_TIMEOUTS * process.config.node_timeout_ms
+        window_ms = RATE_WINDOW_IN_NODE_TIMEOUTS * process.config.node_timeout_ms
         key = (process.index, process.boot_count, node_id)
         recent = [at for at in self.attempt_times.get(key, []) if self.now - at < window_ms]
         recent.append(self.now)

@@ -25,16 +25,18 @@ class SlotClaimChecker(Checker):
 
     def __init__(self, world: "World") -> None:
         super().__init__(world)
-        self.claimed_slots: dict[tuple[NodeId, int], int] = {}
+        self.slots_by_owner_and_epoch: dict[tuple[NodeId, int], int] = {}
         self.latest_claims: dict[int, tuple[int, int]] = {}
         #: The last verified view of each owner. A large cluster would recheck it a million times.
-        self.verified_views: dict[NodeId, tuple[int, int]] = {}
+        self.last_verified_view_by_owner: dict[NodeId, tuple[int, int]] = {}
 
     def on_world_built(self) -> None:
         """Record the claims in the initial nodes.conf files."""
         for process in self.world.processes:
-            stored = process.disk.synced_content.myself
-            self.claimed_slots[stored.node_id, stored.config_epoch] = bitmap_to_mask(stored.slots)
+            stored = process.disk.synced_nodes_conf.myself
+            self.slots_by_owner_and_epoch[stored.node_id, stored.config_epoch] = bitmap_to_mask(
+                stored.slots
+            )
 
     def record_claims(self, process: "Process") -> None:
         """Record the slots that the process currently claims."""
@@ -43,7 +45,9 @@ class SlotClaimChecker(Checker):
         if self.latest_claims.get(process.index) != pair:
             self.latest_claims[process.index] = pair
             key = (process.node_id, myself.config_epoch)
-            self.claimed_slots[key] = self.claimed_slots.get(key, 0) | myself.slot_mask
+            self.slots_by_owner_and_epoch[key] = (
+                self.slots_by_owner_and_epoch.get(key, 0) | myself.slot_mask
+            )
 
     def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
         """Record the receiver's claims, and check its view of the sender."""
@@ -82,17 +86,17 @@ class SlotClaimChecker(Checker):
         if not_claimed:
             mask &= ~not_claimed
         pair = (node.config_epoch, mask)
-        if self.verified_views.get(node.node_id) != pair:
+        if self.last_verified_view_by_owner.get(node.node_id) != pair:
             self.check_was_claimed(
                 f"{process.name} believes", node.node_id, node.config_epoch, mask
             )
-            self.verified_views[node.node_id] = pair
+            self.last_verified_view_by_owner[node.node_id] = pair
 
     def check_was_claimed(self, description: str, owner: NodeId, epoch: int, mask: int) -> None:
         """Check that the owner has claimed these slots in this epoch."""
         never_claimed = (
             mask
-            & ~self.claimed_slots.get((owner, epoch), 0)
+            & ~self.slots_by_owner_and_epoch.get((owner, epoch), 0)
             & ~self.world.manually_assigned_slots.get(owner, 0)
         )
         if never_claimed:

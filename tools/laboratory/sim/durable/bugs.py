@@ -39,7 +39,7 @@ def compare_offsets_only(replace: PatchFunction) -> None:
 
 def vote_twice(replace: PatchFunction) -> None:
     """Allow two votes in one term, for example from a witness that two candidates ask."""
-    replace(voting.has_voted, lambda promised, term: 0 < term < promised)
+    replace(voting.is_vote_used_in_term, lambda promised, term: 0 < term < promised)
 
 
 def vote_with_incomplete_log(replace: PatchFunction) -> None:
@@ -57,7 +57,7 @@ def drop_promise_on_restart(replace: PatchFunction) -> None:
     start = core.Member.start
 
     def start_unbound(member: core.Member, now: int) -> object:
-        member.state.promise_expires_at = now
+        member.state.own_promise_expires_at = now
         return start(member, now)
 
     replace(start, start_unbound, only_in=core.Member)
@@ -69,10 +69,10 @@ def ack_after_vote(replace: PatchFunction) -> None:
 
     def vote(turn: MemberTurn, candidate: NodeId, message: VoteRequest) -> None:
         state = turn.state
-        primary_id, term, is_attached = state.primary_id, state.term, state.is_attached
+        primary_id, term, is_attached = state.primary_id, state.term, state.is_attached_to_primary
         grant_or_refuse_vote(turn, candidate, message)
-        if is_attached and not state.is_attached and state.role is Role.FOLLOWER:
-            state.primary_id, state.term, state.is_attached = primary_id, term, True
+        if is_attached and not state.is_attached_to_primary and state.role is Role.FOLLOWER:
+            state.primary_id, state.term, state.is_attached_to_primary = primary_id, term, True
 
     replace(grant_or_refuse_vote, vote)
 
@@ -85,7 +85,8 @@ def commit_old_terms(replace: PatchFunction) -> None:
     figure 8).
     """
     replace(
-        leader.may_commit, lambda turn, offset: turn.primary_state.term_start_offset is not None
+        leader.may_commit_offset,
+        lambda turn, offset: turn.primary_state.term_start_offset is not None,
     )
 
 
@@ -138,7 +139,7 @@ def ignore_promises_during_full_sync(replace: PatchFunction) -> None:
 
     def follow(turn: MemberTurn, sender: NodeId, message: HeartbeatReply) -> None:
         primary_state = turn.state.primary_state
-        if primary_state is not None and leader.progress_of(turn, sender).match_offset > 0:
+        if primary_state is not None and leader.follower_progress(turn, sender).match_offset > 0:
             on_heartbeat_reply(turn, sender, message)
 
     replace(on_heartbeat_reply, follow)

@@ -4,7 +4,7 @@ from argparse import ArgumentParser, Namespace
 
 from ..parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from .bugs import BUGS
-from .run import Run, ShardOutcome
+from .run import DurableRunOutcome, Run
 from .swarm import FAULT_DESCRIPTIONS, options_from_seed
 
 
@@ -31,6 +31,6 @@ def run(options: Namespace) -> int:
     return int(outcome.verdict)
 
 
-def run_job(job: SimulationJob) -> ShardOutcome:
+def run_job(job: SimulationJob) -> DurableRunOutcome:
     """Run one seed, possibly in a worker process."""
     return Run(options_from_seed(job.seed, dict(job.option_overrides))).run()

@@ -19,7 +19,7 @@ class DurableFaultInjector:
     def __init__(self, world: World) -> None:
         self.world = world
         self.rng = random.Random(f"faults {world.options.seed}")
-        self.ends_at = 0
+        self.fault_phase_ends_at = 0
         #: With `reply_deadline_ms`, no fault is injected before this time, so the cluster can
         #: recover.
         self.no_faults_until = 0
@@ -32,7 +32,7 @@ class DurableFaultInjector:
 
     def start(self, duration_ms: int) -> None:
         """Inject faults for the given duration."""
-        self.ends_at = self.world.queue.now + duration_ms
+        self.fault_phase_ends_at = self.world.queue.now + duration_ms
         self._schedule_next_fault()
 
     def _schedule_next_fault(self) -> None:
@@ -42,7 +42,7 @@ class DurableFaultInjector:
         self.world.queue.push(when, self._inject_random_fault, None, None)
 
     def _inject_random_fault(self, unused_first: None, unused_second: None) -> None:
-        if self.world.queue.now < self.ends_at and self.fault_methods:
+        if self.world.queue.now < self.fault_phase_ends_at and self.fault_methods:
             if self.world.queue.now >= self.no_faults_until:
                 self.rng.choice(self.fault_methods)()
             self._schedule_next_fault()
@@ -51,7 +51,7 @@ class DurableFaultInjector:
         self.fault_log.append((self.world.queue.now, description))
 
         def end(unused_first: None, unused_second: None) -> None:
-            if self.world.queue.now < self.ends_at:
+            if self.world.queue.now < self.fault_phase_ends_at:
                 undo()
 
         options = self.world.options
@@ -72,7 +72,7 @@ class DurableFaultInjector:
         network, queue = self.world.network, self.world.queue
 
         def kill(boot: int, unused_first: None) -> None:
-            if queue.now < self.ends_at and node.boot_count == boot and node.is_up:
+            if queue.now < self.fault_phase_ends_at and node.boot_count == boot and node.is_up:
                 self._kill(node)
 
         if self.rng.random() < 0.7:
@@ -129,7 +129,9 @@ class DurableFaultInjector:
         node = self._random_node()
         others = [each for each in self.world.nodes_of(node.shard_id) if each is not node]
         # In a two-member shard, neither member can be elected while one log is incomplete.
-        is_pair = any(len(each.members) == 2 and not each.has_witness for each in [node, *others])
+        is_pair = any(
+            len(each.shard_member_names) == 2 and not each.has_witness for each in [node, *others]
+        )
         if (
             node.is_up
             and not is_pair
@@ -158,7 +160,7 @@ class DurableFaultInjector:
     # ---- network -------------------------------------------------------------------------------
 
     def _cut_links(self, description: str, directed_links: list[tuple[int, int]]) -> None:
-        self._log_and_schedule_undo(description, self.world.network.cut_all(directed_links))
+        self._log_and_schedule_undo(description, self.world.network.cut_directions(directed_links))
 
     def do_isolate(self) -> None:
         """Partition one node from all others."""
@@ -195,24 +197,24 @@ class DurableFaultInjector:
     def do_resign(self) -> None:
         """Ask a primary to hand over to another member."""
         node = self._random_primary()
-        if node is None or node.member is None:
+        if node is None or node.consensus_member is None:
             return
-        successor = self.rng.choice(node.member.state.config_history[-1].config.members)
+        successor = self.rng.choice(node.consensus_member.state.config_history[-1].config.members)
         if successor != node.name:
             self._retry_until_accepted(
                 node, f"resign for {successor}", lambda: self._transfer_leadership(node, successor)
             )
 
     def _transfer_leadership(self, node: Node, successor: str) -> bool:
-        assert node.member is not None
-        has_resigned, outputs = node.member.transfer_leadership_to(successor, node.now)
+        assert node.consensus_member is not None
+        has_resigned, outputs = node.consensus_member.transfer_leadership_to(successor, node.now)
         node.apply_outputs(outputs)
         return has_resigned
 
     def do_membership(self) -> None:
         """Change a shard's members or its witness."""
         node = self._random_primary()
-        if node is None or node.member is None:
+        if node is None or node.consensus_member is None:
             return
         change = self._random_membership_change(node)
         self._retry_until_accepted(
@@ -221,8 +223,8 @@ class DurableFaultInjector:
 
     def _random_membership_change(self, node: Node) -> ShardChange:
         rng, world = self.rng, self.world
-        assert node.member is not None
-        config = node.member.state.config_history[-1].config
+        assert node.consensus_member is not None
+        config = node.consensus_member.state.config_history[-1].config
         insiders = [each.name for each in world.nodes_of(node.shard_id)]
         outsiders = [each.name for each in world.nodes if each.name not in insiders]
         dead = [name for name in config.members if not world.node(name).is_responsive]
@@ -235,13 +237,13 @@ class DurableFaultInjector:
         return AddMember(rng.choice(insiders))
 
     def _request_membership_change(self, node: Node, change: ShardChange) -> bool:
-        assert node.member is not None
-        dead = [name for name in node.members if not self.world.node(name).is_up]
+        assert node.consensus_member is not None
+        dead = [name for name in node.shard_member_names if not self.world.node(name).is_up]
         if isinstance(change, RemoveMember) and dead and change.node_id not in dead:
             return False  # A careful operator waits: two members need each other.
         if isinstance(change, AddMember) and self.world.node(change.node_id).lost_power:
             return False  # Its log will be incomplete, which could break the quorum.
-        refusal, outputs = node.member.apply_config_change(change, node.now)
+        refusal, outputs = node.consensus_member.apply_config_change(change, node.now)
         node.apply_outputs(outputs)
         return refusal is None
 

@@ -12,7 +12,7 @@
 from bisect import bisect_left
 
 from ..verdict import Violation
-from .log import Entry, ShardRecordEntry, Value
+from .log import AppendedNumbers, Entry, ShardRecordEntry
 from .node import Node, Request
 
 
@@ -26,10 +26,10 @@ class GroundTruth:
         self.commit_terms: dict[str, list[int]] = {}
         self.entry_by_position: dict[tuple[str, int, int], Entry] = {}
         self.primary_by_shard_and_term: dict[tuple[str, int], str] = {}
-        #: The longest value of each key. `length_first_seen_times` records when each length was
-        #: first observed.
-        self.longest_values: dict[int, Value] = {}
-        self.length_first_seen_times: dict[int, tuple[list[int], list[int]]] = {}
+        #: The longest value of each key. `value_length_first_seen_times` records when each length
+        #: was first observed.
+        self.longest_seen_value_by_key: dict[int, AppendedNumbers] = {}
+        self.value_length_first_seen_times: dict[int, tuple[list[int], list[int]]] = {}
 
     # ---- logs ----------------------------------------------------------------------------------
 
@@ -66,12 +66,12 @@ class GroundTruth:
 
     def on_commit(self, node: Node) -> None:
         """Record a primary's newly committed entries, or check them against the known ones."""
-        assert node.member is not None
-        until = node.member.commit_offset
+        assert node.consensus_member is not None
+        until = node.consensus_member.commit_offset
         known = self.committed_logs.setdefault(node.shard_id, [])
         if until > len(known):
             terms = self.commit_terms.setdefault(node.shard_id, [])
-            terms.extend([node.member.state.term] * (until - len(known)))
+            terms.extend([node.consensus_member.state.term] * (until - len(known)))
             known.extend(node.log[len(known) : until])
         elif until and node.log[until - 1] is not known[until - 1]:
             raise Violation("complete", f"{node.name} has committed something else at {until - 1}")
@@ -79,22 +79,22 @@ class GroundTruth:
     # ---- replies -------------------------------------------------------------------------------
 
     def check_reply_linearizable(
-        self, request: Request, value: Value, sent_at: int, now: int
+        self, request: Request, value: AppendedNumbers, sent_at: int, now: int
     ) -> None:
         """Check that a reply is linearizable."""
-        key, longest = request.key, self.longest_values.get(request.key, ())
+        key, longest = request.key, self.longest_seen_value_by_key.get(request.key, ())
         common = min(len(value), len(longest))
         if value[:common] != longest[:common]:
             lost = next(old for old, new in zip(longest, value, strict=False) if old != new)
             raise Violation("fresh", f"key {key} lacks {lost}, which a reply has shown")
-        times, lengths = self.length_first_seen_times.setdefault(key, ([], []))
+        times, lengths = self.value_length_first_seen_times.setdefault(key, ([], []))
         before = bisect_left(times, sent_at)
         if before and len(value) < lengths[before - 1]:
             lost = longest[len(value)]
             text = f"key {key} lacks {lost}, which was shown before the request began"
             raise Violation("fresh", text)
         if len(value) > len(longest):
-            self.longest_values[key] = value
+            self.longest_seen_value_by_key[key] = value
         if not lengths or len(value) > lengths[-1]:
             times.append(now)
             lengths.append(len(value))
@@ -108,7 +108,7 @@ class GroundTruth:
 
 def can_serve_key(node: Node, key: int) -> bool:
     """Return whether a node could send a reply for a key right now."""
-    member = node.member
+    member = node.consensus_member
     if not node.is_primary or member is None or not node.serves_key(key):
         return False
     return (

@@ -12,7 +12,7 @@ from attrs import Factory, define, frozen
 from .....gossip.durable.encoding import encode_shard_config, parse_shard_config
 from .....gossip.durable.records import ConfigEntry, ConfigHistory, ShardConfig
 
-Value: TypeAlias = tuple[int, ...]
+AppendedNumbers: TypeAlias = tuple[int, ...]
 
 
 @frozen(eq=False)
@@ -33,7 +33,7 @@ class ImportedKeys:
     """Keys copied from another shard ahead of a handover. Clients can't see them yet."""
 
     import_id: str
-    values: tuple[tuple[int, Value], ...]
+    values: tuple[tuple[int, AppendedNumbers], ...]
 
 
 @frozen(eq=False)
@@ -60,8 +60,8 @@ Entry: TypeAlias = Write | NoOpEntry | ImportedKeys | FlushImportedKeys | ShardR
 class ShardData:
     """The state that results from applying a log."""
 
-    values: dict[int, Value] = Factory(dict)
-    pending_imports: dict[str, tuple[tuple[int, Value], ...]] = Factory(dict)
+    values: dict[int, AppendedNumbers] = Factory(dict)
+    pending_imports: dict[str, tuple[tuple[int, AppendedNumbers], ...]] = Factory(dict)
 
     def apply(self, entry: Entry) -> None:
         """Apply a log entry."""

@@ -20,16 +20,19 @@ class _SlotMigration:
     """A single slot migration."""
 
     def __init__(self, world: World, source: Node, target: str, keys: Sequence[int]) -> None:
-        assert source.member is not None
+        assert source.consensus_member is not None
         self.world, self.source, self.target = world, source, target
         self.slot_mask = sum(1 << key for key in keys)
-        self.boot, self.primary_state = source.boot_count, source.member.state.primary_state
+        self.source_boot_count, self.primary_state = (
+            source.boot_count,
+            source.consensus_member.state.primary_state,
+        )
         self.deadline = world.queue.now + MIGRATION_TIMEOUT_MS
-        world.last_written_number += 1
-        self.import_id = f"copy-{world.last_written_number}"
+        world.last_appended_number += 1
+        self.import_id = f"copy-{world.last_appended_number}"
         source.paused_slots |= self.slot_mask
         values = tuple((key, source.data.values.get(key, ())) for key in keys)
-        self.import_entry = ImportedKeys(self.import_id, values)
+        self.imported_keys_log_entry = ImportedKeys(self.import_id, values)
 
     def schedule_step(self, action: "str") -> None:
         """Schedule the method named `action` after one message delay."""
@@ -44,7 +47,7 @@ class _SlotMigration:
     @property
     def is_source_still_primary(self) -> bool:
         """Whether the source is still the primary that started the migration."""
-        member = self.source.member
+        member = self.source.consensus_member
         return (
             self.source.is_responsive
             and member is not None
@@ -53,23 +56,23 @@ class _SlotMigration:
 
     def abort(self) -> None:
         """Abort the migration and unpause the slots, unless the source has restarted."""
-        if self.source.boot_count == self.boot:
+        if self.source.boot_count == self.source_boot_count:
             self.source.paused_slots &= ~self.slot_mask
 
     def copy_keys(self) -> None:
         """Append the copied keys to the log of the target's primary."""
         for node in self.world.nodes_of(self.target):
             if node.is_primary and node.is_responsive:
-                node.append(self.import_entry)
+                node.append(self.imported_keys_log_entry)
                 self.target_primary, self.import_end_offset = node, len(node.log)
-                self.term = node.member.state.term if node.member else 0
+                self.term = node.consensus_member.state.term if node.consensus_member else 0
                 self.schedule_step("wait_for_import_commit")
                 return
         self.schedule_step("copy_keys")
 
     def wait_for_import_commit(self) -> None:
         """Wait until the target has committed the copy."""
-        member = self.target_primary.member
+        member = self.target_primary.consensus_member
         if (
             member is None
             or member.state.term != self.term
@@ -84,8 +87,8 @@ class _SlotMigration:
     def hand_over_slots(self) -> None:
         """Hand the slots over to the target."""
         source = self.source
-        assert source.member is not None
-        refusal, outputs = source.member.hand_over_slots(
+        assert source.consensus_member is not None
+        refusal, outputs = source.consensus_member.hand_over_slots(
             self.slot_mask, self.target, self.import_id, source.now
         )
         source.apply_outputs(outputs)

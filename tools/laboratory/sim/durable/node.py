@@ -27,9 +27,9 @@ from ..clock import Clocks
 from ..network import Network, Peer
 from ..queue import EventQueue
 from .log import (
+    AppendedNumbers,
     Entry,
     NoOpEntry,
-    Value,
     Write,
     config_entries_in,
     replay_log,
@@ -59,12 +59,12 @@ class Request:
     number_to_append: int | None
 
 
-ClientReply: TypeAlias = tuple[Request, Value | None]
+ClientReply: TypeAlias = tuple[Request, AppendedNumbers | None]
 
 
 @frozen(eq=False)
 class Envelope:
-    """A message on the bus, or `Attach`, `Attached` and `Ack` on a replication link."""
+    """A message on the bus, or `AttachRequest`, `AttachReply` and `Ack` on a replication link."""
 
     sender: str
     shard_id: str
@@ -100,7 +100,7 @@ class World(Protocol):
     def on_event(self, node: "Node", event: Event) -> None:
         """Handle an event that a member emitted."""
 
-    def on_log_appended(self, node: "Node", begin: int) -> None:
+    def on_log_appended(self, node: "Node", start_offset: int) -> None:
         """Handle entries that were appended to a node's log, starting at offset `begin`."""
 
     def on_commit(self, node: "Node") -> None:
@@ -120,16 +120,16 @@ class Node(Peer):
         super().__init__(index, name, name)
         self.world, self.shard_id, self.clock = world, shard_id, clock
         # ---- on disk
-        self.hard_state_fields = encode_hard_state(HardState())
+        self.saved_hard_state = encode_hard_state(HardState())
         self.nodes_conf: dict[str, list[str]] = {}
         self.log: list[Entry] = []
-        self.written_offset = self.synced_offset = self.next_synced_offset = 0
+        self.written_offset = self.synced_offset = self.pending_fsync_offset = 0
         #: False for a node that has no log and only acts as a witness.
         self.stores_data = True
         self.lost_power = False
         self.disk_delay_ms = 0
         self.rng = random.Random(f"{world.options.seed} {name}")
-        self.member: Member | None = None
+        self.consensus_member: Member | None = None
 
     @property
     def now(self) -> int:
@@ -139,31 +139,35 @@ class Node(Peer):
     @property
     def is_primary(self) -> bool:
         """Whether the node considers itself a primary."""
-        return self.is_up and self.member is not None and self.member.state.role is Role.PRIMARY
+        return (
+            self.is_up
+            and self.consensus_member is not None
+            and self.consensus_member.state.role is Role.PRIMARY
+        )
 
     @property
     def has_all_acked_entries(self) -> bool:
         """Whether the node still has every entry that it has acknowledged."""
-        member = self.member
+        member = self.consensus_member
         return member is not None and not member.state.is_log_incomplete and not self.lost_power
 
     @property
-    def members(self) -> tuple[str, ...]:
+    def shard_member_names(self) -> tuple[str, ...]:
         """The members of the shard, according to this node."""
-        config = self.member.state.config if self.member else None
+        config = self.consensus_member.state.config if self.consensus_member else None
         return config.members if config else ()
 
     @property
     def has_witness(self) -> bool:
         """Whether the shard has a witness, according to this node."""
-        config = self.member.state.config if self.member else None
+        config = self.consensus_member.state.config if self.consensus_member else None
         return config is not None and config.witness is not None
 
     # --- lifecycle --------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Start the process from the state on disk."""
-        self.begin()
+        self.boot_process()
         self.witness_states = {
             shard: parse_witness_state(fields) for shard, fields in self.nodes_conf.items()
         }
@@ -183,19 +187,19 @@ class Node(Peer):
         del self.log[self.written_offset :]
         self.data = replay_log(self.log)
         if self.stores_data:
-            self.member = Member(
+            self.consensus_member = Member(
                 self.name,
                 self.shard_id,
                 self.world.options.timeout_ms,
                 self.rng,
                 self,
                 self.now,
-                hard_state=parse_hard_state(self.hard_state_fields),
+                hard_state=parse_hard_state(self.saved_hard_state),
                 history=config_entries_in(self.log, 0),
                 end=len(self.log),
                 may_have_lost_tail=self.lost_power and not self.world.options.syncs_always,
             )
-            self.apply_outputs(self.member.start(self.now))
+            self.apply_outputs(self.consensus_member.start(self.now))
         self.lost_power = False
         self.world.queue.push(
             self.world.queue.now + self.rng.randrange(1, TICK_MS), self._tick, self.boot_count, None
@@ -206,11 +210,11 @@ class Node(Peer):
             return
         now = self.world.queue.now
         self.world.queue.push(now + TICK_MS, self._tick, boot, None)
-        if self.member is None or self.is_paused:
+        if self.consensus_member is None or self.is_paused:
             return
         if now % FSYNC_INTERVAL_MS < TICK_MS:
-            self.synced_offset, self.next_synced_offset = (
-                max(self.synced_offset, self.next_synced_offset),
+            self.synced_offset, self.pending_fsync_offset = (
+                max(self.synced_offset, self.pending_fsync_offset),
                 self.written_offset,
             )
         if (
@@ -219,9 +223,9 @@ class Node(Peer):
         ):
             self.world.network.close(self, self.primary_link_id)
             self.handle_event(inputs.ConnectFailed(self.primary_link_id))
-        self.apply_outputs(self.member.tick(self.now))
+        self.apply_outputs(self.consensus_member.tick(self.now))
         self._stream_to_replicas()
-        self.end_pass()
+        self.end_event_loop_pass()
 
     def crash(self, *, power_loss: bool) -> None:
         """Kill the process. With `power_loss`, the unsynced tail of the log may be lost."""
@@ -230,7 +234,7 @@ class Node(Peer):
             self.written_offset = self.synced_offset + self.rng.randrange(
                 self.written_offset - self.synced_offset + 1
             )
-            self.synced_offset = self.next_synced_offset = self.written_offset
+            self.synced_offset = self.pending_fsync_offset = self.written_offset
         self.world.network.kill(self, power_loss=power_loss)
 
     def has_all_migrated_keys(self, copy_id: str) -> bool:
@@ -243,9 +247,11 @@ class Node(Peer):
         """Append entries to the log as the primary."""
         begin = len(self.log)
         self._extend_log(entries)
-        assert self.member is not None
+        assert self.consensus_member is not None
         self.apply_outputs(
-            self.member.on_log_appended(len(self.log), config_entries_in(entries, begin), self.now)
+            self.consensus_member.on_log_appended(
+                len(self.log), config_entries_in(entries, begin), self.now
+            )
         )
         self._stream_to_replicas()
         self._start_log_flush()
@@ -258,7 +264,7 @@ class Node(Peer):
             if isinstance(entry, Write):
                 self.writes.record(entry.key, len(self.log))
             elif not isinstance(entry, NoOpEntry):
-                self.writes.all_keys_offset = len(self.log)
+                self.writes.last_all_keys_write_offset = len(self.log)
         self.world.on_log_appended(self, begin)
 
     def _stream_to_replicas(self) -> None:
@@ -275,7 +281,7 @@ class Node(Peer):
             self.is_flushing = True
             when = self.world.queue.now + self.disk_delay_ms
             self.world.queue.push(when, self._on_flush_done, self.boot_count, None)
-            self._report_written_offset()
+            self._notify_member_of_written_offset()
         elif not self.is_flushing:
             self._write_log_to_disk()
 
@@ -290,10 +296,10 @@ class Node(Peer):
             self.written_offset = len(self.log)
             if self.syncs_every_write:
                 self.synced_offset = self.written_offset
-        self._report_written_offset()
+        self._notify_member_of_written_offset()
 
-    def _report_written_offset(self) -> None:
-        member, offset = self.member, acknowledgeable_offset(self)
+    def _notify_member_of_written_offset(self) -> None:
+        member, offset = self.consensus_member, acknowledgeable_offset(self)
         if member is not None and offset > member.state.written_offset:
             self.apply_outputs(member.on_log_written(offset, self.now))
 
@@ -303,7 +309,7 @@ class Node(Peer):
             min(self.written_offset, offset),
             min(self.synced_offset, offset),
         )
-        self.next_synced_offset = min(self.next_synced_offset, offset)
+        self.pending_fsync_offset = min(self.pending_fsync_offset, offset)
         self._rebuild_data()
 
     def _rebuild_data(self) -> None:
@@ -321,9 +327,9 @@ class Node(Peer):
             self.syncs_every_write = (
                 outputs.state_to_save.requires_fsync or self.world.options.syncs_always
             )
-            self.hard_state_fields = encode_hard_state(outputs.state_to_save)
-        if outputs.truncate_at is not None:
-            self._truncate_log(outputs.truncate_at)
+            self.saved_hard_state = encode_hard_state(outputs.state_to_save)
+        if outputs.truncate_log_at_offset is not None:
+            self._truncate_log(outputs.truncate_log_at_offset)
         for event in outputs.events:
             if isinstance(event, SteppedDown):
                 close_connections_with_held_replies(self)
@@ -342,12 +348,12 @@ class Node(Peer):
             case messages.HandoverOffer():
                 for node in self.world.nodes_of(receiver):
                     self._send_on_bus(node, envelope)
-            case messages.Attach():
+            case messages.AttachRequest():
                 if self.primary_link_id is not None:
                     self.world.network.close(self, self.primary_link_id)
                 self.primary_link_id = self._connect(self.world.node(receiver), envelope)
                 self.connect_started_at = self.world.queue.now
-            case messages.Attached():
+            case messages.AttachReply():
                 link_id, _ = self.replicas[receiver]
                 self._send_on_link(link_id, envelope)
                 self.replicas[receiver] = link_id, message.resume_offset
@@ -389,13 +395,13 @@ class Node(Peer):
         match event:
             case inputs.MessageReceived():
                 self._handle_message(event.link_id, event.message)
-                self.end_pass()
+                self.end_event_loop_pass()
             case inputs.LinkClosed() | inputs.ConnectFailed() if (
                 event.link_id == self.primary_link_id
             ):
                 self.primary_link_id = None
-                if self.member is not None:
-                    self.member.on_replication_link_lost()
+                if self.consensus_member is not None:
+                    self.consensus_member.on_replication_link_lost()
 
     def _handle_message(self, link_id: LinkId, message: Any) -> None:
         match message:
@@ -417,38 +423,40 @@ class Node(Peer):
                 if reply is not None:
                     self._send(message.sender, reply)
             case Envelope():
-                self._pass_message_to_member(link_id, message)
+                self._forward_to_consensus_member(link_id, message)
 
-    def _pass_message_to_member(self, link_id: LinkId, envelope: Envelope) -> None:
-        if self.member is None:
+    def _forward_to_consensus_member(self, link_id: LinkId, envelope: Envelope) -> None:
+        if self.consensus_member is None:
             return
         match envelope.message:
-            case messages.Attach(term) if self.is_primary and term == self.member.state.term:
+            case messages.AttachRequest(term) if (
+                self.is_primary and term == self.consensus_member.state.term
+            ):
                 self.replicas[envelope.sender] = link_id, len(self.log)
             case messages.Ack():
                 if self.replicas.get(envelope.sender, (None, 0))[0] != link_id:
                     return
-            case messages.Attached(resume_offset=offset, log_end=end):
+            case messages.AttachReply(resume_offset=offset, log_end=end):
                 if link_id != self.primary_link_id:
                     return
-                if self.member.state.is_in_full_sync:
+                if self.consensus_member.state.is_in_full_sync:
                     self.full_sync_entries = []
                 elif (
                     offset < len(self.log) or end - offset > self.world.options.backlog_entries
                 ) and self.rng.random() < self.world.options.full_sync_probability:
-                    self.apply_outputs(self.member.request_full_sync(self.now))
+                    self.apply_outputs(self.consensus_member.request_full_sync(self.now))
                     return
-        self.apply_outputs(self.member.step(envelope.sender, envelope.message, self.now))
+        self.apply_outputs(self.consensus_member.step(envelope.sender, envelope.message, self.now))
 
     def _append_from_primary(self, link_id: LinkId, message: LogEntriesMessage) -> None:
         """Append entries from the primary to the replica's log."""
-        member = self.member
+        member = self.consensus_member
         if member is None or link_id != self.primary_link_id:
             return
         if member.state.is_in_full_sync:
             self._receive_full_sync(message)
             return
-        if not member.state.is_attached:
+        if not member.state.is_attached_to_primary:
             return
         assert message.start_offset == len(self.log), "the stream has a gap"
         self._extend_log(message.entries)
@@ -458,16 +466,16 @@ class Node(Peer):
 
     def _receive_full_sync(self, message: LogEntriesMessage) -> None:
         """Receive part of a full sync, and replace the log once the sync is complete."""
-        member = self.member
+        member = self.consensus_member
         assert member is not None
         assert message.start_offset == len(self.full_sync_entries), "the copy has a gap"
         self.full_sync_entries += message.entries
         if (
-            member.state.complete_at_offset is not None
-            and len(self.full_sync_entries) >= member.state.complete_at_offset
+            member.state.log_complete_at_offset is not None
+            and len(self.full_sync_entries) >= member.state.log_complete_at_offset
         ):
             self.log = self.full_sync_entries
-            self.written_offset = self.synced_offset = self.next_synced_offset = len(self.log)
+            self.written_offset = self.synced_offset = self.pending_fsync_offset = len(self.log)
             self._rebuild_data()
             self.world.on_log_appended(self, 0)
             history = config_entries_in(self.log, 0)
@@ -476,7 +484,7 @@ class Node(Peer):
     # ---- requests ------------------------------------------------------------------------------
 
     def _execute_request(self, request: Request) -> None:
-        member, key = self.member, request.key
+        member, key = self.consensus_member, request.key
         if member is None or not self.serves_key(key) or not member.accepts_requests(self.now):
             self.world.on_reply(self, (request, None))
             return
@@ -491,23 +499,23 @@ class Node(Peer):
     def serves_key(self, key: int) -> bool:
         """Return whether the node currently serves a key."""
         return (
-            self.member is not None
-            and self.member.serves_slot(key)
+            self.consensus_member is not None
+            and self.consensus_member.serves_slot(key)
             and not self.paused_slots >> key & 1
         )
 
-    def end_pass(self) -> None:
+    def end_event_loop_pass(self) -> None:
         """Hold the replies of this pass, and send those whose offset is committed."""
-        member = self.member
+        member = self.consensus_member
         if member is None or not self.is_primary:
             return
         barrier_offset = 0
-        if self.replies.has_replies_in_pass and not (
+        if self.replies.has_replies_in_current_pass and not (
             self.world.options.read_leases and member.has_lease(self.now)
         ):
             self.append(NoOpEntry())
             barrier_offset = len(self.log)
-        self.replies.hold_pass_replies(barrier_offset)
+        self.replies.hold_current_pass_replies(barrier_offset)
         self.world.on_commit(self)
         for _, reply in self.replies.release(member.commit_offset):
             self.world.on_reply(self, reply)

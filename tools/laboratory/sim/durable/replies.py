@@ -6,8 +6,8 @@ connection is never blocked. At the end of an event loop pass, after the last re
 * `add_reply` each reply with the offset of the last write to its keys. The reply must wait for that
   write, because a client must not see data that a failover could roll back. Nil replies and errors
   reveal data too.
-* `hold_pass_replies` the replies. If the member doesn't have a lease (`has_lease`), another node
-  may have been elected. In that case, first write an entry to the stream (GETACK) and hold the
+* `hold_current_pass_replies` the replies. If the member doesn't have a lease (`has_lease`), another
+  node may have been elected. In that case, first write an entry to the stream (GETACK) and hold the
   replies until it's committed, which only happens if there is no new primary.
 * `release` the replies whose offsets are committed, now and on every acknowledgment.
 
@@ -33,7 +33,7 @@ class LastWriteOffsets:
 
     table_size: int = LAST_WRITES_TABLE_SIZE
     #: The offset of the last entry that affects all keys: FLUSHALL, SWAPDB or a shard record.
-    all_keys_offset: int = 0
+    last_all_keys_write_offset: int = 0
     offsets: dict[int, int] = Factory(dict)
 
     def record(self, key_hash: int, end: int) -> None:
@@ -48,7 +48,7 @@ class LastWriteOffsets:
 
 def required_commit_offset(writes: LastWriteOffsets, key_hashes: Iterable[int]) -> int:
     """Return the offset that must be committed before a reply about these keys is sent."""
-    return max(writes.all_keys_offset, writes.latest_offset_for(key_hashes))
+    return max(writes.last_all_keys_write_offset, writes.latest_offset_for(key_hashes))
 
 
 @define(eq=False)
@@ -59,7 +59,7 @@ class HeldReplies(Generic[Reply]):
     _current_pass_replies: list[tuple[int, int, Reply]] = Factory(list)
     _waiting_replies: list[tuple[int, int, int, Reply]] = Factory(list)
     #: The offset that each connection's last reply waits for. Later replies must not overtake it.
-    _last_offset_by_connection: dict[int, int] = Factory(dict)
+    _awaited_offset_by_connection: dict[int, int] = Factory(dict)
     _reply_sequence_number: int = 0
 
     def add_reply(self, connection: int, offset: int, reply: Reply) -> None:
@@ -72,18 +72,18 @@ class HeldReplies(Generic[Reply]):
         return len(self._waiting_replies)
 
     @property
-    def has_replies_in_pass(self) -> bool:
+    def has_replies_in_current_pass(self) -> bool:
         """Whether the current pass has produced any replies."""
         return bool(self._current_pass_replies)
 
-    def hold_pass_replies(self, barrier_offset: int = 0) -> None:
+    def hold_current_pass_replies(self, barrier_offset: int = 0) -> None:
         """Hold this pass's replies.
 
         `barrier_offset` ends the entry written in place of a lease, if any.
         """
         for connection, offset, reply in self._current_pass_replies:
-            offset = self._last_offset_by_connection[connection] = max(
-                offset, barrier_offset, self._last_offset_by_connection.get(connection, 0)
+            offset = self._awaited_offset_by_connection[connection] = max(
+                offset, barrier_offset, self._awaited_offset_by_connection.get(connection, 0)
             )
             self._reply_sequence_number += 1
             heappush(
@@ -97,8 +97,8 @@ class HeldReplies(Generic[Reply]):
         while self._waiting_replies and self._waiting_replies[0][0] <= committed:
             offset, _, connection, reply = heappop(self._waiting_replies)
             released.append((connection, reply))
-            if self._last_offset_by_connection.get(connection) == offset:
-                del self._last_offset_by_connection[connection]
+            if self._awaited_offset_by_connection.get(connection) == offset:
+                del self._awaited_offset_by_connection[connection]
         return released
 
     def discard_all(self) -> set[int]:
@@ -110,5 +110,5 @@ class HeldReplies(Generic[Reply]):
         connections |= {connection for connection, _, _ in self._current_pass_replies}
         self._waiting_replies.clear()
         self._current_pass_replies.clear()
-        self._last_offset_by_connection.clear()
+        self._awaited_offset_by_connection.clear()
         return connections

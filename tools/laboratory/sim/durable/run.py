@@ -17,7 +17,7 @@ RECOVERY_MARGIN_MS: Final = 600
 
 
 @define(eq=False)
-class ShardOutcome(SimulationOutcome):
+class DurableRunOutcome(SimulationOutcome):
     """The result of a run with durable shards."""
 
     reply_count: int = 0
@@ -35,9 +35,9 @@ class Run:
 
     def __init__(self, options: Options) -> None:
         self.options = options
-        self.outcome = ShardOutcome(options.seed)
+        self.outcome = DurableRunOutcome(options.seed)
 
-    def run(self) -> ShardOutcome:
+    def run(self) -> DurableRunOutcome:
         """Run the simulation and return its outcome."""
         outcome, bug = self.outcome, self.options.bug
         with (
@@ -100,9 +100,10 @@ class Run:
     def _is_key_writable(self, key: int) -> bool:
         """Return whether any node can commit writes to a key."""
         return any(
-            node.member is not None
+            node.consensus_member is not None
             and node.serves_key(key)
-            and node.member.commit_offset >= node.member.state.config_history[-1].end_offset
+            and node.consensus_member.commit_offset
+            >= node.consensus_member.state.config_history[-1].end_offset
             for node in self.world.nodes
             if node.is_primary
         )

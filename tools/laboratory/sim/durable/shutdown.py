@@ -13,7 +13,11 @@ _SHUTDOWN_TIMEOUT_MS: Final = 1_000
 
 def stop_gracefully(world: World, node: Node, on_stopped: Callable[[], None]) -> None:
     """Hand over, notify the primary, and stop the process, unless it crashes first."""
-    member, boot, ends_at = node.member, node.boot_count, world.queue.now + _SHUTDOWN_TIMEOUT_MS
+    member, boot, ends_at = (
+        node.consensus_member,
+        node.boot_count,
+        world.queue.now + _SHUTDOWN_TIMEOUT_MS,
+    )
 
     def check(_unused: None, _unused2: None) -> None:
         if not node.is_up or node.boot_count != boot:
@@ -32,7 +36,7 @@ def stop_gracefully(world: World, node: Node, on_stopped: Callable[[], None]) ->
 
 
 def _must_delay_shutdown(node: Node) -> bool:
-    member = node.member
+    member = node.consensus_member
     if member is None:
         return False
     if not node.is_primary:

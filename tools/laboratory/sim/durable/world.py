@@ -51,7 +51,7 @@ class World:
         #: Each client's pending request, with its node and start time.
         self.pending_requests: dict[int, tuple[Request, Node, int]] = {}
         self.are_clients_running = False
-        self.last_written_number = self.last_serial = 0
+        self.last_appended_number = self.last_request_serial = 0
         self.reply_count = 0
         self.last_reply_at = 0
         self.event_trace: list[tuple[int, str, Event]] = []
@@ -76,7 +76,7 @@ class World:
             node.written_offset = node.synced_offset = 1
         for number in range(size, size + self.options.spares):
             spare = self._add_node(f"{shard}{number}", shard)
-            spare.hard_state_fields = encode_hard_state(HardState(is_log_incomplete=True))
+            spare.saved_hard_state = encode_hard_state(HardState(is_log_incomplete=True))
 
     def _add_node(self, name: str, shard: str) -> Node:
         skew = self.options.clock_skew_ppm
@@ -140,13 +140,13 @@ class World:
         node = self.rng.choice(owners or self.nodes)
         number = None
         if self.rng.random() < self.options.write_share:
-            number = self.last_written_number = self.last_written_number + 1
+            number = self.last_appended_number = self.last_appended_number + 1
         self.send_request(client, node, key, number)
 
     def send_request(self, client: int, node: Node, key: int, number: int | None) -> None:
         """Send a request."""
-        self.last_serial += 1
-        request = Request(client, self.last_serial, key, number)
+        self.last_request_serial += 1
+        request = Request(client, self.last_request_serial, key, number)
         now = self.queue.now
         self.pending_requests[client] = request, node, now
         self.queue.push(now + 1, self._deliver_request, node, (node.boot_count, request))
@@ -210,28 +210,28 @@ class World:
 
         With `keeps_one_member_down`, one member per shard may stay down permanently.
         """
-        lost = self._choose_permanently_down() if self.options.keeps_one_member_down else []
+        lost = self._choose_members_to_keep_down() if self.options.keeps_one_member_down else []
         self.network.heal_all()
         for node in self.nodes:
             node.disk_delay_ms = 0
             if node.is_paused:
                 node.resume()
-            if node.member is not None and node.member.state.is_stopping:
+            if node.consensus_member is not None and node.consensus_member.state.is_stopping:
                 self.crash(node)
             if node in lost:
                 self.crash(node)
             else:
                 self.restart(node)
 
-    def _choose_permanently_down(self) -> list[Node]:
+    def _choose_members_to_keep_down(self) -> list[Node]:
         """Choose a member from each shard that would still have a quorum without it."""
         lost: list[Node] = []
-        if not all(node.has_all_acked_entries for node in self.nodes if node.members):
+        if not all(node.has_all_acked_entries for node in self.nodes if node.shard_member_names):
             return lost
         for shard in self.shard_ids:
             nodes = list(self.nodes_of(shard))
-            members = {name for node in nodes for name in node.members}
-            if all(len(node.members) >= 3 for node in nodes if node.members):
+            members = {name for node in nodes for name in node.shard_member_names}
+            if all(len(node.shard_member_names) >= 3 for node in nodes if node.shard_member_names):
                 lost.append(self.node(self.rng.choice(sorted(members))))
         return lost
 

@@ -23,10 +23,10 @@ from .faults import FAULT_DESCRIPTIONS
 from .isolation import preload_server, run_in_simulated_child
 from .run import Run, RunOutcome
 from .swarm import ClusterKind, Settings, settings_from_seed
-from .triggers import REQUIRED_EVENT_NAMES
+from .triggers import COVERAGE_REQUIRED_EVENT_NAMES
 
 #: These bugs are injected into the durable simulator's node model, so real nodes can't have them.
-_MODEL_ONLY_BUGS: Final = (
+_BUGS_ONLY_IN_MODEL_NODES: Final = (
     "ack_before_log_write",
     "answer_dirty_reads",
     "witness_forgets_leading_node",
@@ -34,10 +34,10 @@ _MODEL_ONLY_BUGS: Final = (
     "read_before_new_term_commits",
 )
 BUGS: Final[Mapping[str, Bug]] = {
-    name: bug for name, bug in DURABLE_BUGS.items() if name not in _MODEL_ONLY_BUGS
+    name: bug for name, bug in DURABLE_BUGS.items() if name not in _BUGS_ONLY_IN_MODEL_NODES
 }
 #: In a series of this many unrestricted runs, every kind of protocol event must happen.
-_RUNS_FOR_FULL_COVERAGE: Final = 300
+_RUNS_TO_COVER_ALL_EVENT_KINDS: Final = 300
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -79,7 +79,7 @@ def run(options: Namespace) -> int:
         outcomes: list[RunOutcome] = []
         code = run_jobs(run_job, jobs, max(1, options.jobs), outcomes.append)
         print(_format_event_and_loss_counts(outcomes))
-        is_complete = len(jobs) >= _RUNS_FOR_FULL_COVERAGE and not any(overrides.values())
+        is_complete = len(jobs) >= _RUNS_TO_COVER_ALL_EVENT_KINDS and not any(overrides.values())
         if is_complete and (missing := uncovered_event_kinds(outcomes)):
             print(f"These events never happened, so nothing tested them: {', '.join(missing)}")
             return code or int(Verdict.STUCK)
@@ -106,7 +106,7 @@ def uncovered_event_kinds(outcomes: Sequence[RunOutcome]) -> list[str]:
     """Return the kinds of protocol events that happened in none of the runs."""
     return [
         name
-        for name in REQUIRED_EVENT_NAMES
+        for name in COVERAGE_REQUIRED_EVENT_NAMES
         if not any(each.event_counts[name] for each in outcomes)
     ]
 
@@ -118,7 +118,7 @@ def _format_event_and_loss_counts(outcomes: Sequence[RunOutcome]) -> str:
     lines = [
         "",
         "Protocol events:",
-        *(f"{events[name]:9,}  {name}" for name in REQUIRED_EVENT_NAMES),
+        *(f"{events[name]:9,}  {name}" for name in COVERAGE_REQUIRED_EVENT_NAMES),
     ]
     writes = sum(each.write_count for each in outcomes)
     lines += ["", f"Of {writes:,} acknowledged writes, {losses.total():,} were lost with a cause:"]

@@ -48,7 +48,7 @@ class Task(Generic[T]):
     result: T
 
     def __init__(self, process: Process, operation: SimCoroutine[T]) -> None:
-        self._world, self._operation = process.world, operation
+        self._world, self._coroutine = process.world, operation
         self.is_done = False
         #: Increases with each step, which invalidates the wakeups that are still scheduled.
         self._wakeup_generation = 0
@@ -62,7 +62,7 @@ class Task(Generic[T]):
         if self._current_socket_wait is not None:
             self.on_file_close(self._current_socket_wait.socket)
         try:
-            wait = next(self._operation)
+            wait = next(self._coroutine)
         except StopIteration as end:
             self.is_done, self.result = True, end.value
             return
@@ -99,13 +99,13 @@ class Client:
         #: The address that last served each slot.
         self.slot_owners: dict[int, str] = {}
         #: The address to which the last command was sent.
-        self.last_ip = ""
+        self.last_contacted_ip = ""
 
     def call_node(
         self, ip: str, *arguments: Argument, on_reply_sent: ReplyCallback | None = None
     ) -> SimCoroutine[Any]:
         """Send a command to one node. `on_reply_sent` is called at the moment the node replies."""
-        self.last_ip = ip
+        self.last_contacted_ip = ip
         if not self._is_connected(ip):
             self.disconnect(ip)
             connection = Socket(self._process)
@@ -130,9 +130,13 @@ class Client:
         self, *arguments: Argument, on_reply_sent: ReplyCallback | None = None
     ) -> SimCoroutine[Any]:
         """Send a command that must use the same connection as the last one, such as WAIT."""
-        if not self._is_connected(self.last_ip):
-            return NoReplyError(f"{self.last_ip}: the node closed the connection")
-        return (yield from self.call_node(self.last_ip, *arguments, on_reply_sent=on_reply_sent))
+        if not self._is_connected(self.last_contacted_ip):
+            return NoReplyError(f"{self.last_contacted_ip}: the node closed the connection")
+        return (
+            yield from self.call_node(
+                self.last_contacted_ip, *arguments, on_reply_sent=on_reply_sent
+            )
+        )
 
     def _is_connected(self, ip: str) -> bool:
         # An idle connection is only readable if the node has closed it.

@@ -28,7 +28,7 @@ from .clients import PORT, Argument, Client, SimCoroutine, Task
 from .system.disk import DATA_DIRECTORY, Disk
 from .system.tcp import Socket
 from .system.trio_process import TrioProcess, seed_trio
-from .system.world import CurrentProcess, FirewallRule, Host, Process, ProcessKilled, World
+from .system.world import CurrentProcess, FirewallAction, Host, Process, ProcessKilled, World
 
 T = TypeVar("T")
 
@@ -42,7 +42,7 @@ DEFAULT_DIRECTIVES: Final[Mapping[str, object]] = {
     "save": '""',
 }
 #: The changes to `DEFAULT_DIRECTIVES` for a classic cluster, which an operator creates and manages.
-CLASSIC_DIRECTIVES: Final[dict[str, Any]] = {
+CLASSIC_CLUSTER_DIRECTIVES: Final[dict[str, Any]] = {
     "cluster_enabled": "yes",
     **dict.fromkeys(("cluster_join", "cluster_secret", "cluster_shards", "cluster_replicas")),
 }
@@ -143,7 +143,7 @@ class Node(Host):
             (self.power_off if loses_power else self.kill)()
             raise ProcessKilled
 
-        self.disk.schedule_crash_at_change(number, crash)
+        self.disk.schedule_crash_at_nth_change(number, crash)
 
     def terminate(self) -> None:
         """Send SIGTERM."""
@@ -195,12 +195,12 @@ class Node(Host):
         return self.process.is_alive
 
     @property
-    def is_serving(self) -> bool:
+    def has_opened_ports(self) -> bool:
         """Whether the process exists and has opened its ports."""
         return self.is_up and self._server is not None
 
     @property
-    def machine(self) -> Machine:
+    def server_state_machine(self) -> Machine:
         """The state of the server; after a crash, as it was at that moment."""
         assert self._server is not None, f"{self.name} hasn't started"
         return self._server.machine
@@ -214,14 +214,14 @@ class Node(Host):
             self.process,
         )
         try:
-            yield self.machine
+            yield self.server_state_machine
         finally:
             self.process.local_time_s, CurrentProcess.process = time, running
 
     @property
     def cluster_part(self) -> ClusterPart:
         """The part of the server that connects it to the cluster."""
-        return self.machine.parts[ClusterPart]
+        return self.server_state_machine.parts[ClusterPart]
 
     @property
     def gossip_state(self) -> ClusterState:
@@ -241,12 +241,12 @@ class Node(Host):
     @property
     def is_primary(self) -> bool:
         """Whether the node is running, and isn't a replica. This includes spares."""
-        return self.is_serving and not self.machine.replication.is_replica
+        return self.has_opened_ports and not self.server_state_machine.replication.is_replica
 
     @property
     def primary(self) -> "Node | None":
         """The node that this one replicates."""
-        address = self.machine.replication.primary if self.is_serving else None
+        address = self.server_state_machine.replication.primary if self.has_opened_ports else None
         host = None if address is None else self.world.hosts.get(address.host)
         return host if isinstance(host, Node) else None
 
@@ -257,14 +257,14 @@ class Node(Host):
 
     def owns_key(self, key: str) -> bool:
         """Return whether the node is running and considers itself the owner of a key's slot."""
-        return self.is_serving and bool(
+        return self.has_opened_ports and bool(
             self.gossip_state.myself.slot_mask >> key_slot(key.encode()) & 1
         )
 
     @property
     def plan_state_and_reason(self) -> tuple[str, str]:
         """The state of the plan and its reason, as in CLUSTER INFO."""
-        cluster = self.machine.cluster if self.is_serving else None
+        cluster = self.server_state_machine.cluster if self.has_opened_ports else None
         if cluster is None or cluster.planning is None:
             return "down" if cluster is None else "off", ""
         fields = self._plan_fields()
@@ -284,7 +284,7 @@ class Node(Host):
     @property
     def not_ready_reason(self) -> str | None:
         """Why `GET /ready` would fail, or None if it would pass."""
-        if not self.is_serving:
+        if not self.has_opened_ports:
             return "down"
         with self.in_process_context() as machine:
             parts = machine.loading, machine.persistence, machine.replication, machine.cluster
@@ -298,11 +298,11 @@ class Node(Host):
     @property
     def has_leftover_keys(self) -> bool:
         """Whether this primary still has to delete keys of other nodes' slots, or to log that."""
-        if not (self.is_serving and self.gossip_state.myself.is_primary):
+        if not (self.has_opened_ports and self.gossip_state.myself.is_primary):
             return False
         return bool(
             self.cluster_part.unowned_slots_with_keys()
-            or self.cluster_part.trimmer.pending_slot_count
+            or self.cluster_part.slot_trimmer.pending_slot_count
         )
 
     def info(self, section: str) -> dict[str, str]:
@@ -312,7 +312,7 @@ class Node(Host):
 
     def string_values(self) -> dict[str, bytes]:
         """Return the string keys in the node's memory, with their values."""
-        items = self.machine.keyspace.database(0).items() if self._server else ()
+        items = self.server_state_machine.keyspace.database(0).items() if self._server else ()
         return {
             key.decode(): bytes(value)
             for key, value, _ in items
@@ -328,7 +328,7 @@ class Node(Host):
 class Cluster(World):
     """Starts nodes with `cluster-join`. Keyword arguments are directives, with underscores.
 
-    For a classic cluster, pass the directives in `CLASSIC_DIRECTIVES`, and call
+    For a classic cluster, pass the directives in `CLASSIC_CLUSTER_DIRECTIVES`, and call
     `create_classic_cluster`.
     """
 
@@ -392,12 +392,12 @@ class Cluster(World):
 
     def node_with_id(self, node_id: str | None) -> Node | None:
         """Return the running node that has an ID."""
-        return next((n for n in self.nodes if n.is_serving and n.node_id == node_id), None)
+        return next((n for n in self.nodes if n.has_opened_ports and n.node_id == node_id), None)
 
     # --- the network ------------------------------------------------------------------------------
 
     def cut(
-        self, sources: Sequence[Node], targets: Sequence[Node], rule: FirewallRule = "drop"
+        self, sources: Sequence[Node], targets: Sequence[Node], rule: FirewallAction = "drop"
     ) -> None:
         """Drop or reject the packets from some nodes to others, in that direction only."""
         self.log_line("net", f"== {rule} {list(sources)} -> {list(targets)}")
@@ -427,7 +427,7 @@ class Cluster(World):
         self.packets_held_until[source.ip, target.ip, is_bus] = self.now + seconds
         self.record_disturbance(source, target, seconds=seconds)
 
-    def reset_connections(self, node: Node, peer: Node) -> None:
+    def reset_non_bus_connections(self, node: Node, peer: Node) -> None:
         """Break all connections between two nodes, except those of the bus."""
         self.log_line("net", f"== reset the data connections between {node} and {peer}")
         self.record_disturbance(node, peer)
@@ -435,7 +435,7 @@ class Cluster(World):
             if (
                 isinstance(file, Socket)
                 and file.remote_address[0] == peer.ip
-                and not file.is_on_bus
+                and not file.is_cluster_bus_connection
             ):
                 file.reset()
 
@@ -541,7 +541,7 @@ class Cluster(World):
         """Send a command to the owner of its key, with retries. Return the reply or error."""
         return self.run_to_completion(self.client.call_with_retries(command, key, *arguments))
 
-    def owner(self, key: str) -> Node:
+    def owner_of_key(self, key: str) -> Node:
         """Return the running node that owns a key."""
         (owner,) = [node for node in self.nodes if node.owns_key(key)]
         return owner

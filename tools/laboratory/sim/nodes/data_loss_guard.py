@@ -35,7 +35,9 @@ class DataLossGuard:
             tag: stored_writes.tokens_in_memory(node, tag) for tag in stored_writes.TRACKED_TAGS
         }
         if not node.is_primary:
-            needed = {tag: needed[tag] & self._ledger.required_tokens_by_tag[tag] for tag in needed}
+            needed = {
+                tag: needed[tag] & self._ledger.required_writes_by_hash_tag[tag] for tag in needed
+            }
         primary = node.primary or node
         return any(
             all(
@@ -51,7 +53,11 @@ class DataLossGuard:
         nodes, config = self._cluster.nodes, node.shard.latest_shard_record
         if not all(other.is_up and other.is_loaded for other in nodes):
             return False
-        if config is not None and config.witness is not None and _witness_may_consider_ahead(node):
+        if (
+            config is not None
+            and config.witness is not None
+            and _may_be_witness_only_candidate(node)
+        ):
             return False
         # While the members change, the previous record may be the last one that is committed.
         count = 1 if self._cluster.is_settled else 2
@@ -65,7 +71,7 @@ class DataLossGuard:
         return True
 
 
-def _witness_may_consider_ahead(node: Node) -> bool:
+def _may_be_witness_only_candidate(node: Node) -> bool:
     """Return whether a witness may consider this member ahead, and so vote for no other."""
     member = (node.primary or node).shard.member
     leading = None if member is None else member.state.primary_state

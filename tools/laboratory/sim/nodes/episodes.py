@@ -19,7 +19,7 @@ from .faults import FAULT_DESCRIPTIONS, FaultInjector
 from .load import ClientLoad
 from .operators import SlotMigrationOperator
 from .swarm import ClusterKind, Settings
-from .system.world import FirewallRule
+from .system.world import FirewallAction
 from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
 
 F = TypeVar("F", bound=Callable[..., None])
@@ -50,16 +50,21 @@ class FaultEpisodeRunner:
     def __init__(
         self, cluster: Cluster, settings: Settings, checks: InvariantChecks, load: ClientLoad
     ) -> None:
-        self._cluster, self._settings, self._checks, self._load = cluster, settings, checks, load
-        self._timeout_s = settings.node_timeout_s
+        self._cluster, self._settings, self._checks, self._client_load = (
+            cluster,
+            settings,
+            checks,
+            load,
+        )
+        self._node_timeout_s = settings.node_timeout_s
         self._rng = Random(f"episodes {cluster.seed}")
         self.faults = FaultInjector(cluster, settings, checks)
-        self.operator = SlotMigrationOperator(cluster, settings, checks, load)
+        self.migration_operator = SlotMigrationOperator(cluster, settings, checks, load)
         self.triggers = FaultTriggers(cluster, self.faults, load)
 
     def run_random_episode(self, *, prefers_healthy_start: bool = False) -> bool:
         """Play one random episode. Return False if it doesn't apply to this cluster."""
-        rng, names = self._rng, self.faults.filter_enabled(_EPISODE_REGISTRY)
+        rng, names = self._rng, self.faults.filter_enabled_faults(_EPISODE_REGISTRY)
         if prefers_healthy_start:
             names = [name for name in names if _EPISODE_REGISTRY[name][2]]
         weights = [_EPISODE_REGISTRY[name][1] for name in names]
@@ -76,7 +81,7 @@ class FaultEpisodeRunner:
                 False,
             )
         if not needs_healthy_cluster:
-            self.operator.is_paused = False
+            self.migration_operator.is_paused = False
             self.triggers.arm(rng.choice([0, 1, 2]))
         tag = rng.choice(TRACKED_TAGS)
         owners = [node for node in self._cluster.nodes if node.is_primary and node.owns_key(tag)]
@@ -95,21 +100,21 @@ class FaultEpisodeRunner:
     def _wait_for_recovery(self, seconds: float = 0) -> bool:
         """Wait for all faults to end, and for the cluster to recover. Give up after a while."""
         cluster = self._cluster
-        self.operator.is_paused = True
+        self.migration_operator.is_paused = True
         self.triggers.arm(0)
         for node in cluster.nodes:
             if node.disk.is_crash_armed:
                 node.disk.repair()
-        if not cluster.run_until(self.is_healthy_and_idle, seconds or 4 * self._timeout_s + 1):
+        if not cluster.run_until(self.is_healthy_and_idle, seconds or 4 * self._node_timeout_s + 1):
             return False
         if self._checks.slot_owner_checks is not None:
-            self._checks.slot_owner_checks.promotions.record_fault_free()
+            self._checks.slot_owner_checks.promotion_checks.record_fault_free()
         return True
 
     def is_healthy_and_idle(self) -> bool:
         """Return whether no fault or migration is under way, and all nodes are healthy."""
         cluster, nodes = self._cluster, self._cluster.nodes
-        if not self.faults.have_all_ended or self.operator.is_busy:
+        if not self.faults.have_all_ended or self.migration_operator.is_migrating:
             return False
         if not all(node.is_loaded and _is_healthy(node) for node in nodes):
             return False
@@ -150,28 +155,28 @@ class FaultEpisodeRunner:
         """Keep writing to a slot until a request sent after some time succeeds."""
 
         def is_written() -> bool:
-            last = self._load.last_writes.get(tag)
+            last = self._client_load.last_acked_write_by_tag.get(tag)
             if last is not None and last.started_s > since_s:
                 return True
-            if self._rng.random() < 0.6 / self._timeout_s**0.5:
-                self._load.write(tag)
+            if self._rng.random() < 0.6 / self._node_timeout_s**0.5:
+                self._client_load.write(tag)
             return False
 
         return self._cluster.run_until(is_written, seconds)
 
     def _require_writes_resume(self, tag: str, since_s: float, after: str) -> None:
         # A new primary isn't replaced for a while, and a replica reconnects only once a second.
-        limit_s = since_s - self._cluster.now + 5 * self._timeout_s + 3
+        limit_s = since_s - self._cluster.now + 5 * self._node_timeout_s + 3
         if not self._write_until_success(tag, since_s, limit_s):
             raise NotConverged("progress", f"no write to {tag} for {limit_s:g} s after {after}")
 
     def _make_replicas_lag(self, tag: str, primary: Node, seconds: float) -> None:
         """Make the logs of a shard differ, because otherwise a failover tests little."""
         rng, replicas = self._rng, primary.replicas
-        if replicas and rng.random() < 0.6 and self.faults.filter_enabled(_EPISODE_REGISTRY):
+        if replicas and rng.random() < 0.6 and self.faults.filter_enabled_faults(_EPISODE_REGISTRY):
             lagging = rng.sample(replicas, rng.randint(1, len(replicas)))
             self.faults.hold_packets(primary, lagging, seconds, is_bus=False)
-        self._load.send_burst(tag, 6)
+        self._client_load.send_burst(tag, 6)
         self._cluster.run(self._cluster.latency_s * rng.uniform(2, 12))
 
     def _new_slot_owner(self, tag: str, primary: Node) -> Node | None:
@@ -187,15 +192,15 @@ class FaultEpisodeRunner:
     def _is_replica_stalled(self, replica: Node) -> bool:
         """Return whether a replica is missing writes, and has received nothing for a while."""
         primary = replica.primary
-        if primary is None or not primary.is_serving:
+        if primary is None or not primary.has_opened_ports:
             return False
         with replica.in_process_context() as machine:
             silence_ms, offset = (
                 replica.cluster_part.current_primary_silence_ms(),
                 machine.replication.offset,
             )
-        is_behind = offset < primary.machine.replication.lineage.last_write_offset
-        return is_behind and (silence_ms or 0) > 1000 * (self._timeout_s + 1)
+        is_behind = offset < primary.server_state_machine.replication.lineage.last_write_offset
+        return is_behind and (silence_ms or 0) > 1000 * (self._node_timeout_s + 1)
 
     # --- aimed episodes ---------------------------------------------------------------------------
 
@@ -203,15 +208,17 @@ class FaultEpisodeRunner:
         rng, cluster, kinds = (
             self._rng,
             self._cluster,
-            self.faults.filter_enabled(FAULT_DESCRIPTIONS),
+            self.faults.filter_enabled_faults(FAULT_DESCRIPTIONS),
         )
         started_s = cluster.now
-        self._make_replicas_lag(tag, primary, self._timeout_s * rng.uniform(0.1, 2))
+        self._make_replicas_lag(tag, primary, self._node_timeout_s * rng.uniform(0.1, 2))
         for node in (primary, rng.choice(cluster.nodes))[: rng.choice([1, 1, 2]) if kinds else 0]:
             self.faults.inject(rng.choice(kinds), node)
-        cluster.run(self._timeout_s * rng.choice([0.3, 1, 1.5]))
+        cluster.run(self._node_timeout_s * rng.choice([0.3, 1, 1.5]))
         # Go on as soon as the shard serves again, so that the next fault has something to hit.
-        self._write_until_success(tag, started_s + 0.2 * self._timeout_s, 3 * self._timeout_s)
+        self._write_until_success(
+            tag, started_s + 0.2 * self._node_timeout_s, 3 * self._node_timeout_s
+        )
 
     @_register_episode(3)
     def lagging_failover(self, tag: str, primary: Node) -> None:
@@ -225,8 +232,8 @@ class FaultEpisodeRunner:
     @_register_episode(5)
     def isolate_primary(self, tag: str, primary: Node) -> None:
         """a primary is cut off until it is replaced, and then maybe its successor"""
-        rng, cluster, timeout_s = self._rng, self._cluster, self._timeout_s
-        if not primary.replicas or not primary.is_serving or primary.process.is_paused:
+        rng, cluster, timeout_s = self._rng, self._cluster, self._node_timeout_s
+        if not primary.replicas or not primary.has_opened_ports or primary.process.is_paused:
             return
         self._make_replicas_lag(tag, primary, timeout_s * rng.uniform(0.1, 2))
         if rng.random() < 0.25:
@@ -234,7 +241,7 @@ class FaultEpisodeRunner:
                 rng.choice(["power", "restart"]), rng.choice(primary.replicas or [primary])
             )
         self._isolate_primary(primary)
-        self._load.send_burst(tag, 8)
+        self._client_load.send_burst(tag, 8)
         cluster.run_until(lambda: self._new_slot_owner(tag, primary), 4 * timeout_s)
         if rng.random() < 0.7:
             self._write_until_success(tag, cluster.now, 2 * timeout_s)
@@ -246,7 +253,7 @@ class FaultEpisodeRunner:
             cluster.cut([primary], [successor])
             cluster.cut([successor], [primary])
             for _ in range(8):
-                self._load.send_to_node(primary, tag)
+                self._client_load.send_to_node(primary, tag)
                 cluster.run(0.15 * timeout_s)
             cluster.heal()
         elif successor is not None and rng.random() < 0.5:
@@ -259,15 +266,15 @@ class FaultEpisodeRunner:
         method = self._rng.choice(
             methods + ["unlink"] * (self._settings.kind is ClusterKind.DURABLE)
         )
-        rule: FirewallRule = "drop" if method == "drop" else "reject"
+        rule: FirewallAction = "drop" if method == "drop" else "reject"
         if method == "pause" and primary.is_up:
             primary.pause()
         elif method == "unlink":
             for replica in primary.replicas:
-                cluster.reset_connections(primary, replica)
-                self.faults.hold_packets(replica, [primary], 4 * self._timeout_s, is_bus=False)
+                cluster.reset_non_bus_connections(primary, replica)
+                self.faults.hold_packets(replica, [primary], 4 * self._node_timeout_s, is_bus=False)
         elif method == "hold":
-            seconds = self._timeout_s * self._rng.uniform(1, 2.5)
+            seconds = self._node_timeout_s * self._rng.uniform(1, 2.5)
             self.faults.hold_packets(primary, others, seconds, is_bus=True)
         else:
             cluster.cut(others, [primary], rule)
@@ -276,32 +283,34 @@ class FaultEpisodeRunner:
     @_register_episode(3)
     def interrupted_migration(self, tag: str, primary: Node) -> None:
         """a fault at one step of a migration, and then maybe a failover of either shard"""
-        cluster, rng, operator = self._cluster, self._rng, self.operator
+        cluster, rng, operator = self._cluster, self._rng, self.migration_operator
         self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES)
-        if operator.can_migrate and not operator.is_busy:
+        if operator.can_migrate and not operator.is_migrating:
             cluster.spawn(operator.migrate(tag, by_keys=False))
-        elif len(self._settings.layout.shapes) > 1:
+        elif len(self._settings.layout.alternating_shapes) > 1:
             self.faults.reshape(primary)
         else:
             return
-        cluster.run_until(lambda: self._new_slot_owner(tag, primary), 0.5 + self._timeout_s**0.5)
+        cluster.run_until(
+            lambda: self._new_slot_owner(tag, primary), 0.5 + self._node_timeout_s**0.5
+        )
         if rng.random() < 0.6:
             victim = rng.choice([primary, self._new_slot_owner(tag, primary) or primary])
             self.faults.inject(rng.choice(["failover", "failover", "kill"]), victim)
-        self._write_until_success(tag, cluster.now + 0.1, 3 * self._timeout_s)
+        self._write_until_success(tag, cluster.now + 0.1, 3 * self._node_timeout_s)
 
     @_register_episode(3, needs_healthy_cluster=True)
     def split_handover(self, tag: str, primary: Node) -> None:
         """the source and the target of a migration are cut off from a majority together"""
         cluster, replicas = self._cluster, primary.replicas
-        if not self.operator.can_migrate or len(primary.gossip_state.voters) < 5:
+        if not self.migration_operator.can_migrate or len(primary.gossip_state.voters) < 5:
             return
         self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES[:3], ["isolate-two"])
-        cluster.spawn(self.operator.migrate(tag, by_keys=False))
-        cluster.run_until(lambda: any(n.is_primary for n in replicas), 4 * self._timeout_s)
+        cluster.spawn(self.migration_operator.migrate(tag, by_keys=False))
+        cluster.run_until(lambda: any(n.is_primary for n in replicas), 4 * self._node_timeout_s)
         for replica in filter(lambda node: node.is_primary, replicas):
-            self._load.send_to_node(replica, tag)
-        self._write_until_success(tag, cluster.now + 0.1, 3 * self._timeout_s)
+            self._client_load.send_to_node(replica, tag)
+        self._write_until_success(tag, cluster.now + 0.1, 3 * self._node_timeout_s)
 
     @_register_episode(1.5, needs_healthy_cluster=True)
     def idle_partition(self, tag: str, primary: Node) -> None:
@@ -309,17 +318,17 @@ class FaultEpisodeRunner:
         cluster, rng, replicas = self._cluster, self._rng, primary.replicas
         if not replicas:
             return
-        self._load.pause()
+        self._client_load.pause()
         candidate = rng.choice(replicas)
         cluster.cut([primary], [candidate])
         cluster.cut([candidate], [primary])
-        cluster.run(self._timeout_s * rng.uniform(0.8, 1.3))
+        cluster.run(self._node_timeout_s * rng.uniform(0.8, 1.3))
         if rng.random() < 0.5:
             rng.choice(self.faults.other_nodes(primary, candidate) or [candidate]).restart()
-        cluster.run(0.7 * self._timeout_s)
-        self._load.is_paused = False
-        self._load.send_burst(tag, 6)
-        cluster.run(0.2 * self._timeout_s)
+        cluster.run(0.7 * self._node_timeout_s)
+        self._client_load.is_paused = False
+        self._client_load.send_burst(tag, 6)
+        cluster.run(0.2 * self._node_timeout_s)
         cluster.heal()
 
     @_register_episode(1.5, needs_healthy_cluster=True)
@@ -328,12 +337,12 @@ class FaultEpisodeRunner:
         rng, cluster, replicas = self._rng, self._cluster, primary.replicas
         if replicas:
             self.faults.hold_packets(
-                primary, [rng.choice(replicas)], 3 * self._timeout_s, is_bus=False
+                primary, [rng.choice(replicas)], 3 * self._node_timeout_s, is_bus=False
             )
-            self._load.send_burst(tag, 10)
+            self._client_load.send_burst(tag, 10)
             cluster.run(rng.choice([0.1, 0.4]))
             self.faults.inject(rng.choice(["kill", "restart", "power", "pause"]), primary)
-            self._write_until_success(tag, cluster.now, 4 * self._timeout_s)
+            self._write_until_success(tag, cluster.now, 4 * self._node_timeout_s)
 
     @_register_episode(1.5, needs_healthy_cluster=True)
     def stale_restart(self, tag: str, primary: Node) -> None:
@@ -343,7 +352,7 @@ class FaultEpisodeRunner:
             return
         self.faults.nodes_awaiting_restart += shard
         rng.choice(shard[1:]).kill()
-        self._load.send_burst(tag, 10)
+        self._client_load.send_burst(tag, 10)
         cluster.run(0.4)
         loses_disk = self._settings.kind is ClusterKind.MANAGED and rng.random() < 0.7
         for node in shard:
@@ -354,11 +363,11 @@ class FaultEpisodeRunner:
             self.faults.nodes_awaiting_restart.remove(node)
             if not node.is_up:
                 node.start()
-        self._write_until_success(tag, cluster.now, 6 * self._timeout_s + 3)
+        self._write_until_success(tag, cluster.now, 6 * self._node_timeout_s + 3)
         if old_disk is not None and self._settings.has_aof and rng.random() < 0.4:
-            self._load.pause()
+            self._client_load.pause()
             cluster.run(_FORGET_BAN_S)
-            self._load.is_paused = False
+            self._client_load.is_paused = False
             primary.swap_disk(old_disk)
 
     @_register_episode(0.3, needs_healthy_cluster=True)
@@ -372,7 +381,7 @@ class FaultEpisodeRunner:
             and has_other_shard
         ):
             disks = [node.swap_disk() for node in shard]
-            cluster.run(self.faults.random_duration_s() + 2 * self._timeout_s)
+            cluster.run(self.faults.random_duration_s() + 2 * self._node_timeout_s)
             for node, disk in zip(shard, disks, strict=True):
                 node.swap_disk(disk)
 
@@ -399,14 +408,14 @@ class FaultEpisodeRunner:
             cluster.cut(self.faults.other_nodes(victim), [victim])
             cluster.cut([victim] if method == "isolated" else [], self.faults.other_nodes(victim))
         if victim is primary:
-            limit_s = 5 * self._timeout_s + 3
+            limit_s = 5 * self._node_timeout_s + 3
             if not cluster.run_until(lambda: self._new_slot_owner(tag, primary), limit_s):
                 raise NotConverged("progress", f"{victim} is {method}, but wasn't replaced")
         self._require_writes_resume(
-            tag, max(cluster.now, started_s + self._timeout_s), f"{victim} was {method}"
+            tag, max(cluster.now, started_s + self._node_timeout_s), f"{victim} was {method}"
         )
         if victim is primary and method == "isolated":
-            cluster.run(max(0, started_s + 1.5 * self._timeout_s + 0.5 - cluster.now))
+            cluster.run(max(0, started_s + 1.5 * self._node_timeout_s + 0.5 - cluster.now))
             if not isinstance(primary.call("GET", tag), Exception):
                 raise Violation("split brain", f"{primary} still serves reads in a minority")
         cluster.heal()
@@ -416,19 +425,22 @@ class FaultEpisodeRunner:
     @_register_episode(1.5, needs_healthy_cluster=True)
     def migrate(self, tag: str, primary: Node) -> None:
         """a slot migration or a new shape without faults, during which no request may fail"""
-        cluster, load, started_s = self._cluster, self._load, self._cluster.now
+        cluster, load, started_s = self._cluster, self._client_load, self._cluster.now
         with self._checks.ledger.forbid_losses("a migration"):
-            if not self.operator.can_migrate:
+            if not self.migration_operator.can_migrate:
                 self.faults.reshape(primary)
                 cluster.run(0.3)
                 self._require_recovery("a change of shape")
-                if len(self._settings.layout.shapes) > 1 and primary.shape != self.faults.shape:
+                if (
+                    len(self._settings.layout.alternating_shapes) > 1
+                    and primary.shape != self.faults.shape
+                ):
                     raise Violation("shape", f"the cluster ignored the shape {self.faults.shape}")
                 return
             load.pause()
             load.is_paused, started_s = False, cluster.now
-            task = cluster.spawn(self.operator.migrate(tag))
-            cluster.run_until(lambda: task.is_done, 10 * self._timeout_s + 10)
+            task = cluster.spawn(self.migration_operator.migrate(tag))
+            cluster.run_until(lambda: task.is_done, 10 * self._node_timeout_s + 10)
             if not (task.is_done and task.result and task.result.owns_key(tag)):
                 raise NotConverged("migration", f"{tag} couldn't be migrated without faults")
             cluster.run(20 * cluster.latency_s)
@@ -443,22 +455,22 @@ class FaultEpisodeRunner:
         if not primary.replicas:
             return
         with self._checks.ledger.forbid_losses("a manual failover"):
-            if self.operator.can_migrate and rng.random() < 0.6:
-                cluster.spawn(self.operator.migrate(tag))
+            if self.migration_operator.can_migrate and rng.random() < 0.6:
+                cluster.spawn(self.migration_operator.migrate(tag))
                 cluster.run(cluster.latency_s * rng.uniform(0, 30))
                 primary = rng.choice([node for node in cluster.nodes if node.replicas])
-            self._load.send_burst(tag, 10)
+            self._client_load.send_burst(tag, 10)
             replica = rng.choice(primary.replicas)
             self.faults.send_operator_command(replica, "CLUSTER", "FAILOVER")
             if cluster.run_until(lambda: replica.is_primary, 5):
                 self._require_writes_resume(tag, cluster.now, "a manual failover")
-            elif not self.operator.can_migrate:
+            elif not self.migration_operator.can_migrate:
                 raise NotConverged("progress", f"the manual failover to {replica} didn't happen")
 
     @_register_episode(3, needs_healthy_cluster=True)
     def open_slot(self, tag: str, primary: Node) -> None:
         """a manual failover or restart while a slot is open, which may lose nothing"""
-        cluster, rng, operator = self._cluster, self._rng, self.operator
+        cluster, rng, operator = self._cluster, self._rng, self.migration_operator
         if self._settings.kind is not ClusterKind.CLASSIC:
             return
         with self._checks.ledger.forbid_losses("a key-by-key migration"):
@@ -492,11 +504,11 @@ class FaultEpisodeRunner:
             return
         with self._checks.ledger.forbid_losses("a rolling restart"):
             for node in self._rng.sample([primary, *primary.replicas], 1 + len(primary.replicas)):
-                first = len(self._load.append_records)
+                first = len(self._client_load.append_records)
                 is_redundant = node.primary is not None and self._can_elect_successor(node.primary)
                 self._stop_and_start(tag, [node])
                 if not cluster.run_until(
-                    lambda: self._write_until_ready(tag), 5 * self._timeout_s + 12
+                    lambda: self._maybe_write_and_check_ready(tag), 5 * self._node_timeout_s + 12
                 ):
                     raise NotConverged(
                         "progress", f"{node} isn't ready again: {node.not_ready_reason}"
@@ -504,28 +516,28 @@ class FaultEpisodeRunner:
                 if is_redundant and self._settings.kind is ClusterKind.DURABLE:
                     self._check_writes_not_delayed(tag, first)
 
-    def _write_until_ready(self, tag: str) -> bool:
-        if self._rng.random() < 0.5 / self._timeout_s:
-            self._load.write(tag)
+    def _maybe_write_and_check_ready(self, tag: str) -> bool:
+        if self._rng.random() < 0.5 / self._node_timeout_s:
+            self._client_load.write(tag)
         return not any(node.not_ready_reason for node in self._cluster.nodes)
 
     def _stop_and_start(self, tag: str, nodes: list[Node]) -> None:
         self.faults.nodes_awaiting_restart += nodes
-        self._load.send_burst(tag, 10)
+        self._client_load.send_burst(tag, 10)
         for node in nodes:
             node.terminate()
         if not self._cluster.run_until(lambda: not any(node.is_up for node in nodes), 15):
             raise NotConverged("progress", "a node doesn't exit after SIGTERM")
         for node in nodes:
-            self._load.write(tag)
+            self._client_load.write(tag)
             self._cluster.run(0.02)
             self.faults.nodes_awaiting_restart.remove(node)
             node.start()
 
     def _check_writes_not_delayed(self, tag: str, first: int) -> None:
         """Check that a member that shut down and returned didn't delay any write."""
-        limit_s = 0.3 * self._timeout_s + 40 * self._cluster.latency_s
-        for record in self._load.append_records[first:]:
+        limit_s = 0.3 * self._node_timeout_s + 40 * self._cluster.latency_s
+        for record in self._client_load.append_records[first:]:
             seconds = record.ended_s - record.started_s
             if record.key.startswith(tag) and record.is_write and seconds > limit_s:
                 raise NotConverged("latency", f"{record} took {seconds:.3f} s during a restart")
@@ -543,7 +555,7 @@ class FaultEpisodeRunner:
             self._require_recovery("a restart of the cluster")
         if counts[set_aside] > before:
             text = f"{counts[set_aside] - before} files were written"
-            self._checks.violation_reporter.fail("needless set-aside", text)
+            self._checks.violation_reporter.fail_job("needless set-aside", text)
 
     @_register_episode(0.7, needs_healthy_cluster=True)
     def replace_machine(self, tag: str, primary: Node) -> None:
@@ -557,7 +569,7 @@ class FaultEpisodeRunner:
         old_id = node.node_id
         self.faults.nodes_awaiting_restart.append(node)
         node.power_off()
-        self._require_writes_resume(tag, cluster.now + self._timeout_s, f"{node} died")
+        self._require_writes_resume(tag, cluster.now + self._node_timeout_s, f"{node} died")
         if node.directives.get("cluster_replace_after") == 4:
             node.directives["cluster_announce_human_nodename"] = f"new-{cluster.now:.0f}"
         node.swap_disk()
@@ -567,10 +579,10 @@ class FaultEpisodeRunner:
             for other in self.faults.other_nodes(node):
                 other.call("CLUSTER", "FORGET", old_id)
                 other.call("CLUSTER", "MEET", node.ip, PORT)
-            cluster.replicate(node, cluster.owner(tag))
+            cluster.replicate(node, cluster.owner_of_key(tag))
 
     def _require_recovery(self, operation: str) -> None:
-        if not self._wait_for_recovery(10 * self._timeout_s + 20):
+        if not self._wait_for_recovery(10 * self._node_timeout_s + 20):
             raise NotConverged("progress", f"after {operation}: {self._cluster.unsettled_reason()}")
 
 
@@ -578,8 +590,10 @@ def _is_healthy(node: Node) -> bool:
     """Return whether a node serves, and has working links to all nodes that it has heard of."""
     state = node.gossip_state
     has_links = all(other.is_linked and not other.is_failing for other in state.other_nodes())
-    is_idle = state.manual_failover is None and not node.shard.slots.migrations.is_active
-    return has_links and is_idle and node.cluster_part.routing_state.is_healthy
+    is_idle = (
+        state.manual_failover is None and not node.shard.slots.migrations.is_any_migration_active
+    )
+    return has_links and is_idle and node.cluster_part.routing_state.is_cluster_state_ok
 
 
 #: The description of each episode.

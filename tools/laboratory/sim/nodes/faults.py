@@ -14,7 +14,7 @@ from .cluster import Cluster, Node
 from .data_loss_guard import DataLossGuard
 from .swarm import ClusterKind, Settings
 from .system.disk import Disk
-from .system.world import FirewallRule
+from .system.world import FirewallAction
 
 F = TypeVar("F", bound=Callable[..., None])
 
@@ -43,7 +43,7 @@ class FaultInjector:
         self._checks, self._ledger = checks, checks.ledger
         self.data_loss_guard = DataLossGuard(cluster, checks.ledger)
         self.rng = Random(f"faults {cluster.seed}")
-        self.shape = settings.layout.shapes[0]
+        self.shape = settings.layout.alternating_shapes[0]
         #: While this is set, faults that were scheduled earlier are skipped.
         self.is_stopped = False
         self._active_count = 0
@@ -51,17 +51,19 @@ class FaultInjector:
         self.nodes_awaiting_restart: list[Node] = []
         cluster.spawn(self._restart_exited_nodes())
 
-    def filter_enabled(self, kinds: Iterable[str]) -> list[str]:
+    def filter_enabled_faults(self, kinds: Iterable[str]) -> list[str]:
         """Return those of some faults that this run uses."""
         return [kind for kind in kinds if kind in self._settings.faults]
 
-    def filter_enabled_or_all(self, kinds: Sequence[str]) -> Sequence[str]:
+    def enabled_faults_or_all(self, kinds: Sequence[str]) -> Sequence[str]:
         """Return those of some faults that this run uses, or all of them if it uses none."""
-        return self.filter_enabled(kinds) or (kinds if self.filter_enabled(_FAULT_METHODS) else ())
+        return self.filter_enabled_faults(kinds) or (
+            kinds if self.filter_enabled_faults(_FAULT_METHODS) else ()
+        )
 
     def inject(self, kind: str, node: Node, peer: Node | None = None) -> None:
         """Apply a fault to a node, or to its link to a peer, unless that is impossible."""
-        if self.is_stopped or not node.is_serving or node.process.is_paused:
+        if self.is_stopped or not node.has_opened_ports or node.process.is_paused:
             return
         if kind not in _LINK_FAULTS:
             _FAULT_METHODS[kind](self, node)
@@ -97,7 +99,7 @@ class FaultInjector:
                 if not node.is_up and node not in self.nodes_awaiting_restart:
                     code = node.process.exit_code
                     if code and not self._ledger.has_disk_fault(node):
-                        self._checks.violation_reporter.fail(
+                        self._checks.violation_reporter.fail_job(
                             "exit", f"{node} exited with code {code}"
                         )
                     self._restart_after(self.random_duration_s(), node)
@@ -112,13 +114,13 @@ class FaultInjector:
         self.nodes_awaiting_restart.append(node)
         self._schedule_fault_end(seconds, start)
 
-    def _may_lose_power(self, node: Node) -> bool:
+    def _try_permit_power_loss(self, node: Node) -> bool:
         is_harmless = (
             self._settings.kind is not ClusterKind.DURABLE or self._settings.syncs_every_write
         )
         return is_harmless or self.data_loss_guard.try_permit_data_loss(node)
 
-    def _may_lose_disk(self, node: Node) -> bool:
+    def _try_permit_disk_loss(self, node: Node) -> bool:
         # In a classic cluster, an operator would have to introduce the new node.
         return (
             self._settings.kind is not ClusterKind.CLASSIC
@@ -157,7 +159,7 @@ class FaultInjector:
     @_register_fault
     def power(self, node: Node) -> None:
         """a power failure, which loses unsynced writes"""
-        if self._may_lose_power(node):
+        if self._try_permit_power_loss(node):
             node.power_off()
 
     @_register_fault
@@ -247,7 +249,7 @@ class FaultInjector:
     @_register_fault
     def wipe(self, node: Node) -> None:
         """a node restarts with an empty disk"""
-        if self._may_lose_disk(node):
+        if self._try_permit_disk_loss(node):
             node.swap_disk()
 
     # --- the network ------------------------------------------------------------------------------
@@ -257,7 +259,7 @@ class FaultInjector:
         self._cluster.cut(right, left)
         self._schedule_fault_end(seconds, self._cluster.heal)
 
-    def _cut_one_way(self, node: Node, rule: FirewallRule) -> None:
+    def _cut_one_way(self, node: Node, rule: FirewallAction) -> None:
         sources, targets = self.rng.sample([[node], self.other_nodes(node)], 2)
         self._cluster.cut(sources, targets, rule)
         self._schedule_fault_end(self.random_duration_s(), self._cluster.heal)
@@ -329,7 +331,7 @@ class FaultInjector:
     @_register_link_fault
     def reset(self, node: Node, peer: Node) -> None:
         """a replication or migration link breaks, and loses the data in transit"""
-        self._cluster.reset_connections(node, peer)
+        self._cluster.reset_non_bus_connections(node, peer)
         if self.rng.random() < 0.5:
             self.hold_packets(node, [peer], self.random_duration_s(), is_bus=True)
 
@@ -337,7 +339,9 @@ class FaultInjector:
 
     def reshape(self, node: Node) -> None:
         """Declare another of the run's shapes."""
-        others = [shape for shape in self._settings.layout.shapes if shape != self.shape]
+        others = [
+            shape for shape in self._settings.layout.alternating_shapes if shape != self.shape
+        ]
         if others:
             self.shape = self.rng.choice(others)
             self.send_operator_command(node, "CLUSTER", "SHAPE", *self.shape)
@@ -354,7 +358,7 @@ class FaultInjector:
         replica = self.rng.choice(node.replicas or [node])
         options = self.rng.choice([(), (), ("FORCE",)])
         if options and self._checks.slot_owner_checks is not None:
-            self._checks.slot_owner_checks.promotions.forced_failover_at[replica] = (
+            self._checks.slot_owner_checks.promotion_checks.forced_failover_at[replica] = (
                 self._cluster.now
             )
         self.send_operator_command(replica, "CLUSTER", "FAILOVER", *options)

@@ -16,7 +16,7 @@ class OperationRecord(NamedTuple):
 
     key: str
     #: What a write appended, or the whole value that a read returned.
-    appended_or_read: bytes
+    appended_or_read_bytes: bytes
     #: The length of the value after the operation.
     value_length_after: int
     is_write: bool
@@ -25,16 +25,18 @@ class OperationRecord(NamedTuple):
     #: The name of the node that replied.
     node_name: str
 
-    def is_consistent_with(self, value: bytes) -> bool:
+    def agrees_with_later_value(self, value: bytes) -> bool:
         """Return whether a later value of the key agrees with this operation."""
         return (
-            value[self.value_length_after - len(self.appended_or_read) : self.value_length_after]
-            == self.appended_or_read
+            value[
+                self.value_length_after - len(self.appended_or_read_bytes) : self.value_length_after
+            ]
+            == self.appended_or_read_bytes
         )
 
     def __str__(self) -> str:
         action = (
-            f"APPEND {self.key} {self.appended_or_read.decode()}"
+            f"APPEND {self.key} {self.appended_or_read_bytes.decode()}"
             if self.is_write
             else f"GET {self.key}"
         )
@@ -77,7 +79,7 @@ class Workload:
                 text = reply if isinstance(reply, bytes) else b""
                 length = len(text)
             if not isinstance(reply, Exception):
-                node = str(cluster.hosts.get(client.last_ip))
+                node = str(cluster.hosts.get(client.last_contacted_ip))
                 self.records.append(
                     OperationRecord(key, text, length, is_write, started_s, cluster.now, node)
                 )
@@ -107,7 +109,7 @@ class Workload:
         return [
             write
             for write in self.acknowledged_writes
-            if not write.is_consistent_with(values[write.key])
+            if not write.agrees_with_later_value(values[write.key])
         ]
 
 
@@ -121,7 +123,7 @@ def linearizability_violations(
             yield f"a write to {key} was applied twice"
         own = sorted((each for each in records if each.key == key), key=lambda each: each.ended_s)
         for record in own:
-            if not record.is_consistent_with(value):
+            if not record.agrees_with_later_value(value):
                 kind = "was lost" if record.is_write else "returned a write that was undone"
                 yield f"{record} {kind}"
         yield from _stale_operations(own)
@@ -137,7 +139,7 @@ def _stale_operations(by_end: Sequence[OperationRecord]) -> Iterator[str]:
                 newest = by_end[ended]
             ended += 1
         seen = (
-            record.value_length_after - len(record.appended_or_read)
+            record.value_length_after - len(record.appended_or_read_bytes)
             if record.is_write
             else record.value_length_after
         )

@@ -19,7 +19,7 @@ from .clients import SimCoroutine
 from .cluster import Cluster
 
 #: For each limit, the small values that it can have instead of its default.
-_SMALL_VALUES_BY_LIMIT: Final = (
+_SHRUNKEN_LIMIT_CHOICES: Final = (
     (exports, "CHUNK_KEYS_MAX", (1, 4)),
     (slot_transfer, "_DIRTY_KEYS_BEFORE_PAUSE_MAX", (0,)),
     (trimming, "_KEYS_PER_UNLINK_MAX", (1,)),
@@ -31,7 +31,7 @@ _COMPRESSED_BYTES_PER_PASS: Final = 1 << 16
 def vary_limits(cluster: Cluster) -> None:
     """Shrink some limits, slow down some threads, and maybe split TCP segments."""
     rng = Random(f"limits {cluster.seed}")
-    for module, name, values in _SMALL_VALUES_BY_LIMIT:
+    for module, name, values in _SHRUNKEN_LIMIT_CHOICES:
         setattr(module, name, rng.choice([getattr(module, name), *values]))
     cluster.segment_split_probability = rng.choice([0, 0.2])
     for node in cluster.nodes:
@@ -44,7 +44,7 @@ def compress_all_values(cluster: Cluster) -> None:
     samples = [b"".join(map(token_for_write, range(first, first + 40))) for first in range(200)]
     if not codec.set_dictionary(train(samples) or b""):
         raise RuntimeError("failed to train a dictionary for the simulated values")
-    codec.compresses_everything, codec.decompress_below_bytes = True, 1 << 62
+    codec.compresses_everything, codec.decompress_below_used_bytes = True, 1 << 62
     initialize = Keyspace.__init__
 
     def initialize_with_codec(keyspace: Keyspace, *arguments: Any, **options: Any) -> None:

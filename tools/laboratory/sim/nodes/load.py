@@ -42,13 +42,13 @@ class ClientLoad:
         #: The operations on the strings in `APPEND_KEY_SUFFIXES`, for the linearizability check.
         self.append_records: list[OperationRecord] = []
         #: The latest acknowledged write in each slot.
-        self.last_writes: dict[str, OperationRecord] = {}
+        self.last_acked_write_by_tag: dict[str, OperationRecord] = {}
         #: The time, the tag and the error of each request that failed.
         self.errors: list[tuple[float, str, Exception]] = []
         self.is_paused = False
         self._idle_clients: list[Client] = []
         self._slot_owners: dict[int, str] = {}
-        self._busy_client_count = self._serial = 0
+        self._busy_client_count = self._last_write_serial = 0
         self._idle_register_keys: dict[str, list[str]] = {tag: [] for tag in TRACKED_TAGS}
         self._request_weights: dict[_RequestSender, float] = {
             self._append: 6,
@@ -60,7 +60,7 @@ class ClientLoad:
             self._read_or_write_register: 5,
             self._write_and_check_wait: 1.5 * (settings.kind is not ClusterKind.DURABLE),
             self._write_on_readonly_connection: 0.5,
-            self._write_untracked: 3,
+            self._write_untracked_key: 3,
         }
 
     def start(self) -> None:
@@ -157,23 +157,23 @@ class ClientLoad:
         return lambda ip, reply: check(self._cluster.node_at(ip), reply)
 
     def _new_token(self) -> bytes:
-        self._serial += 1
-        return stored_writes.token_for_write(self._serial)
+        self._last_write_serial += 1
+        return stored_writes.token_for_write(self._last_write_serial)
 
     # --- strings ----------------------------------------------------------------------------------
 
     def _on_appended(self, node: Node, key: str, token: bytes, length: int, sent_s: float) -> None:
-        earlier = self._checks.required_writes(key, sent_s)
+        earlier = self._checks.writes_request_must_see(key, sent_s)
         if (
             self._checks.on_write(node, key, token, sent_s)
             and length <= len(earlier) * WRITE_TOKEN_BYTES
         ):
             text = f"{node} appended to {key}, but without {len(earlier)} earlier writes"
-            self._checks.violation_reporter.fail("lost write", text)
+            self._checks.violation_reporter.fail_job("lost write", text)
         record = OperationRecord(key, token, length, True, sent_s, self._cluster.now, node.name)
         self.append_records.append(record)
         tag = stored_writes.tag_of(key)
-        previous, self.last_writes[tag] = self.last_writes.get(tag), record
+        previous, self.last_acked_write_by_tag[tag] = self.last_acked_write_by_tag.get(tag), record
         if previous is not None and previous.node_name != node.name:
             former = next(each for each in self._cluster.nodes if each.name == previous.node_name)
             self._cluster.call_at(
@@ -185,7 +185,7 @@ class ClientLoad:
         for _ in range(5):
             self.send_to_node(former, tag)
             yield 0.35 * self._settings.node_timeout_s
-            if former.is_serving and not former.owns_key(tag):
+            if former.has_opened_ports and not former.owns_key(tag):
                 return
 
     def _append(self, client: Client, tag: str, token: bytes = b"") -> SimCoroutine[Any]:
@@ -258,7 +258,7 @@ class ClientLoad:
 
     def _create_key(self, client: Client, tag: str) -> SimCoroutine[Any]:
         token, sent_s = self._new_token(), self._cluster.now
-        key = f"{tag}key{self._serial}"
+        key = f"{tag}key{self._last_write_serial}"
 
         def check(node: Node, reply: bytes) -> None:
             self._checks.on_write(node, key, token, sent_s)
@@ -285,10 +285,10 @@ class ClientLoad:
         """Read, overwrite or delete a key that no other request is using."""
         checks, free, sent_s = self._checks, self._idle_register_keys[tag], self._cluster.now
         registers, choice = checks.ledger.possible_register_values, self._rng.random()
-        self._serial += 1
+        self._last_write_serial += 1
         is_new = len(free) < _MAX_REGISTER_KEYS and (not free or choice < 0.5)
-        key = f"{tag}register{self._serial}" if is_new else free.pop(0)
-        value = b"value%d" % self._serial if is_new or choice < 0.35 else None
+        key = f"{tag}register{self._last_write_serial}" if is_new else free.pop(0)
+        value = b"value%d" % self._last_write_serial if is_new or choice < 0.35 else None
         is_write = is_new or choice < 0.65
 
         def check(node: Node, reply: Any) -> None:
@@ -310,7 +310,7 @@ class ClientLoad:
             free.append(key)
         return reply
 
-    def _write_untracked(self, client: Client, tag: str) -> SimCoroutine[Any]:
+    def _write_untracked_key(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Send a command with a short TTL, a random result or a large value."""
         rng, prefix = self._rng, tag + UNTRACKED_KEY_MARKER
         ttl_ms = rng.choice([100, 2000, 10**7])
@@ -356,9 +356,11 @@ class ClientLoad:
                 claimed = sum(reply)
                 disks = (each.disk for each in cluster.nodes)
                 found = sum(stored_writes.is_in_aof(disk, token, is_synced=True) for disk in disks)
-            if found < claimed and len(node.replicas) >= len(node.machine.replication.replicas):
+            if found < claimed and len(node.replicas) >= len(
+                node.server_state_machine.replication.replicas
+            ):
                 text = f"{node} counted {claimed} copies of {token.decode()}, but there are {found}"
-                self._checks.violation_reporter.fail("WAIT", text)
+                self._checks.violation_reporter.fail_job("WAIT", text)
 
         asks_for_aof = self._settings.has_aof and self._rng.random() < 0.5
         command = ("WAITAOF", 1, 1, 200) if asks_for_aof else ("WAIT", self._rng.randint(1, 2), 200)
@@ -396,12 +398,12 @@ class ClientLoad:
 
         def on_timeout() -> None:
             # The reply may have to wait for an fsync, during which the slot can move.
-            had_slot.extend(n for n in self._cluster.nodes if n.is_serving and has_slot(n))
+            had_slot.extend(n for n in self._cluster.nodes if n.has_opened_ports and has_slot(n))
 
         def check(node: Node, reply: None) -> None:
             if not has_slot(node) and node not in had_slot:
                 text = f"{node} kept a client blocked on {tag}, which it no longer owns"
-                self._checks.violation_reporter.fail("routing", text)
+                self._checks.violation_reporter.fail_job("routing", text)
 
         self._cluster.call_at(self._cluster.now + seconds, on_timeout)
         key = f"{tag}{UNTRACKED_KEY_MARKER}empty"

@@ -16,16 +16,16 @@ class SlotMigrationOperator:
     def __init__(
         self, cluster: Cluster, settings: Settings, checks: InvariantChecks, load: ClientLoad
     ) -> None:
-        self._cluster, self._settings, self._load = cluster, settings, load
+        self._cluster, self._settings, self._client_load = cluster, settings, load
         self._slot_owner_checks = checks.slot_owner_checks
         self._rng = Random(f"operator {cluster.seed}")
         self._client = cluster.new_client(2 * settings.node_timeout_s + 3)
         self.is_paused = True
-        self.is_busy = False
+        self.is_migrating = False
         #: While this is set, the operator stops after the first keys, and leaves the slot open.
         self.should_leave_slot_open = False
         self.is_keeping_slot_open = False
-        shapes = settings.layout.shapes
+        shapes = settings.layout.alternating_shapes
         #: Whether there are several shards, whose slots the planner leaves alone.
         self.can_migrate = len(shapes) == 1 and shapes[0][0] > 1
         if self.can_migrate:
@@ -34,7 +34,7 @@ class SlotMigrationOperator:
     def _migrate_periodically(self) -> SimCoroutine[None]:
         while True:
             yield self._settings.node_timeout_s * self._rng.uniform(0.3, 1.5)
-            if not (self.is_paused or self.is_busy):
+            if not (self.is_paused or self.is_migrating):
                 yield from self.migrate(self._rng.choice(TRACKED_TAGS))
 
     def migrate(self, tag: str, *, by_keys: bool | None = None) -> SimCoroutine[Node | None]:
@@ -51,9 +51,9 @@ class SlotMigrationOperator:
         if len(sources) != 1 or not targets or _shard_identifying_slot(sources[0]) < 0:
             return None
         source, target = sources[0], self._rng.choice(targets)
-        self.is_busy = True
+        self.is_migrating = True
         self._client.disconnect_all()
-        self._load.send_burst(tag, 16)
+        self._client_load.send_burst(tag, 16)
         by_keys = self._rng.random() < 0.6 if by_keys is None else by_keys
         if self._settings.kind is ClusterKind.CLASSIC and by_keys:
             yield from self._migrate_key_by_key(
@@ -61,7 +61,7 @@ class SlotMigrationOperator:
             )
         else:
             yield from self._migrate_atomically(tag, source, target)
-        self.is_busy = False
+        self.is_migrating = False
         return target
 
     def _migrate_atomically(self, tag: str, source: Node, target: Node) -> SimCoroutine[None]:
@@ -75,7 +75,8 @@ class SlotMigrationOperator:
         if isinstance(reply := (yield from self._client.call_node(source.ip, *command)), Exception):
             source.log_action(f"refuses: {reply}")
         while any(
-            node.is_serving and node.shard.slots.migrations.is_active for node in (source, target)
+            node.has_opened_ports and node.shard.slots.migrations.is_any_migration_active
+            for node in (source, target)
         ):
             yield 0.05
 
@@ -125,7 +126,7 @@ class SlotMigrationOperator:
             )
             if is_open or owner is None or owner.node_id != target.node_id:
                 return False
-        return target.cluster_part.routing_state.is_healthy
+        return target.cluster_part.routing_state.is_cluster_state_ok
 
     def _setslot(self, node: Node, tag: str, *arguments: Argument) -> SimCoroutine[bool]:
         reply = yield from self._client.call_node(
@@ -146,7 +147,9 @@ class SlotMigrationOperator:
                 return False
         if not (yield from self._setslot(target, tag, "NODE", target_id)):
             return False
-        if source.owns_key(tag) and source.machine.keyspace.count_keys_in_slot(TRACKED_SLOTS[tag]):
+        if source.owns_key(tag) and source.server_state_machine.keyspace.count_keys_in_slot(
+            TRACKED_SLOTS[tag]
+        ):
             # A failover has brought back keys, so give the slot to the target regardless.
             yield from self._client.call_node(target.ip, "CLUSTER", "BUMPEPOCH")
         for node in self._cluster.nodes:

@@ -26,12 +26,12 @@ _UNTRACKED_KEY_COUNT: Final = 8
 #: A run plays episodes until it has reached either limit. Time is measured in node timeouts.
 _MAX_EPISODES: Final = 10
 _RUN_LENGTH_IN_NODE_TIMEOUTS: Final = 40
-_DEFAULTS_RUN_LENGTH_IN_TIMEOUTS: Final = 3
+_DEFAULT_CONFIG_RUN_NODE_TIMEOUTS: Final = 3
 #: The time for recovery. It covers the minute for which a forgotten node is banned, and the minute
 #: for which the planner skips a step that has failed repeatedly.
 _RECOVERY_TIMEOUT_S: Final = 150
 #: A classic cluster only has to wait for `repl-timeout`.
-_CLASSIC_RECOVERY_TIMEOUT_S: Final = 65
+_CLASSIC_CLUSTER_RECOVERY_S: Final = 65
 #: A recovery with more of these events than `_LIVELOCK_THRESHOLD` is a livelock.
 _LIVELOCK_EVENTS: Final = (
     "votes requested", "durable: election won", "migration: failed",
@@ -59,7 +59,9 @@ class Run(Cluster):
 
     def __init__(self, seed: int, settings: Settings) -> None:
         layout = settings.layout
-        shards, replicas = (layout.node_count, 0) if layout.replica_counts else layout.shapes[0]
+        shards, replicas = (
+            (layout.node_count, 0) if layout.replica_counts else layout.alternating_shapes[0]
+        )
         spares = layout.node_count - shards * (replicas + 1)
         super().__init__(seed, shards, replicas, spares, **settings.directives)
         self.latency_s = settings.latency_s
@@ -114,7 +116,7 @@ class Run(Cluster):
         episodes = FaultEpisodeRunner(self, settings, self._checks, load)
         self.outcome.event_counts = episodes.triggers.event_counts
         timeouts = (
-            _DEFAULTS_RUN_LENGTH_IN_TIMEOUTS
+            _DEFAULT_CONFIG_RUN_NODE_TIMEOUTS
             if settings.uses_defaults
             else _RUN_LENGTH_IN_NODE_TIMEOUTS
         )
@@ -125,7 +127,7 @@ class Run(Cluster):
                 prefers_healthy_start=not played and not settings.uses_defaults
             )
             self.run(0.01)
-        episodes.faults.is_stopped = episodes.operator.is_paused = True
+        episodes.faults.is_stopped = episodes.migration_operator.is_paused = True
         self.log_line("app", "== no more faults")
         load.pause()
         self._wait_for_recovery(episodes)
@@ -142,7 +144,7 @@ class Run(Cluster):
         """Wait until the cluster reports that it is healthy, and has done so for a moment."""
         settings, counts = self._settings, episodes.triggers.event_counts
         seconds = (
-            _CLASSIC_RECOVERY_TIMEOUT_S
+            _CLASSIC_CLUSTER_RECOVERY_S
             if settings.kind is ClusterKind.CLASSIC
             else _RECOVERY_TIMEOUT_S
         )
@@ -155,12 +157,12 @@ class Run(Cluster):
                     raise NotConverged(
                         "livelock", f"'{name}' keeps happening: {self.unsettled_reason()}"
                     )
-            if self.now > deadline or self.crashes:
+            if self.now > deadline or self.uncaught_exceptions:
                 raise NotConverged("recovery", self.unsettled_reason())
             self.run(0.25)
 
     def _stays_settled(self, episodes: FaultEpisodeRunner) -> bool:
-        if not episodes.faults.have_all_ended or episodes.operator.is_busy:
+        if not episodes.faults.have_all_ended or episodes.migration_operator.is_migrating:
             return False
         episodes.resume_planner()
         episodes.give_up_on_lost_disks()
@@ -184,7 +186,7 @@ class Run(Cluster):
             _describe_error_replies("SET", {tag: self.call("SET", tag, 1) for tag in TRACKED_TAGS}),
         )
         for tag in TRACKED_TAGS:
-            self._checks.ledger.check_required_writes(
+            self._checks.ledger.check_owner_has_required_writes(
                 self.node_at(self.client.slot_owners[TRACKED_SLOTS[tag]]), tag
             )
         if self._settings.kind is ClusterKind.DURABLE:
@@ -239,7 +241,7 @@ class Run(Cluster):
                 yield f"{node} has {len(node.replicas)} replicas instead of {replicas}"
 
     def _check_crashes(self) -> None:
-        for name, crash in self.crashes[:1]:
+        for name, crash in self.uncaught_exceptions[:1]:
             cause = crash
             while isinstance(cause, BaseExceptionGroup):
                 cause = cause.exceptions[0]

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from attrs import frozen
 
-from .cluster import CLASSIC_DIRECTIVES
+from .cluster import CLASSIC_CLUSTER_DIRECTIVES
 
 Shape = tuple[int, int]
 
@@ -32,7 +32,7 @@ class Layout(NamedTuple):
     kind: ClusterKind
     node_count: int
     #: The numbers of shards and replicas between which the cluster changes.
-    shapes: Sequence[Shape]
+    alternating_shapes: Sequence[Shape]
     #: In a classic cluster, the number of replicas of each shard.
     replica_counts: Sequence[int] = ()
 
@@ -54,17 +54,17 @@ _LAYOUTS: Final = (
     Layout(ClusterKind.MANAGED, 4, [(1, 1), (2, 1), (1, 3)]),
 )
 #: These take several times as long, so they replace the others only once in
-#: `_LARGE_LAYOUT_SEED_PERIOD` seeds.
+#: `_LARGE_LAYOUT_EVERY_NTH_SEED` seeds.
 _LARGE_LAYOUTS: Final = {
     ClusterKind.CLASSIC: Layout(ClusterKind.CLASSIC, 6, [(3, 1)], (1, 1, 1)),
     ClusterKind.MANAGED: Layout(ClusterKind.MANAGED, 6, [(2, 1), (3, 1), (2, 2)]),
     ClusterKind.DURABLE: Layout(ClusterKind.DURABLE, 6, [(2, 1), (3, 1), (2, 2)]),
 }
-_LARGE_LAYOUT_SEED_PERIOD: Final = 23
+_LARGE_LAYOUT_EVERY_NTH_SEED: Final = 23
 _DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
 #: One in this many seeds uses the default settings. It shares no factor with the number of layouts
 #: of any kind.
-_DEFAULT_SETTINGS_SEED_PERIOD: Final = 11
+_DEFAULT_SETTINGS_EVERY_NTH_SEED: Final = 11
 _MAX_FAULT_KINDS: Final = 16
 
 
@@ -106,7 +106,7 @@ class Settings:
 
     def __str__(self) -> str:
         layout = self.layout
-        shapes = ", ".join(f"{shards}x{replicas}" for shards, replicas in layout.shapes)
+        shapes = ", ".join(f"{shards}x{replicas}" for shards, replicas in layout.alternating_shapes)
         shards = (
             f"replicas {layout.replica_counts}" if layout.replica_counts else f"shapes {shapes}"
         )
@@ -130,17 +130,19 @@ def settings_from_seed(
     rng = Random(f"settings {seed}")
     layouts = [layout for layout in _LAYOUTS if kind in (None, layout.kind)]
     layout = layouts[seed % len(layouts)]
-    if seed % _LARGE_LAYOUT_SEED_PERIOD == _LARGE_LAYOUT_SEED_PERIOD - 1:
+    if seed % _LARGE_LAYOUT_EVERY_NTH_SEED == _LARGE_LAYOUT_EVERY_NTH_SEED - 1:
         layout = _LARGE_LAYOUTS[layout.kind]
-    layout = layout._replace(shapes=rng.sample(layout.shapes, len(layout.shapes)))
+    layout = layout._replace(
+        alternating_shapes=rng.sample(layout.alternating_shapes, len(layout.alternating_shapes))
+    )
     is_durable = layout.kind is ClusterKind.DURABLE
-    uses_defaults = seed % _DEFAULT_SETTINGS_SEED_PERIOD == _DEFAULT_SETTINGS_SEED_PERIOD - 1
+    uses_defaults = seed % _DEFAULT_SETTINGS_EVERY_NTH_SEED == _DEFAULT_SETTINGS_EVERY_NTH_SEED - 1
     has_aof = is_durable or rng.random() < (0.3 if uses_defaults else 0.7)
     directives: dict[str, object] = {"appendonly": "yes" if has_aof else "no", "save": None}
     if is_durable:
         directives["cluster_durable"] = "yes"
     if layout.kind is ClusterKind.CLASSIC:
-        directives |= CLASSIC_DIRECTIVES
+        directives |= CLASSIC_CLUSTER_DIRECTIVES
         if len(layout.replica_counts) < 3:
             directives["cluster_replicas_vote"] = "yes"
     if not uses_defaults:

@@ -66,7 +66,7 @@ _MIGRATION_STATES: Final = (
 )  # fmt: skip
 _PLANNER_STEP_KINDS: Final = ("follow", "detach", "forget", "lead", "take-over", "move")
 #: The events that a long series of runs must contain.
-REQUIRED_EVENT_NAMES: Final = (
+COVERAGE_REQUIRED_EVENT_NAMES: Final = (
     *_EVENT_NAMES_BY_TYPE.values(),
     *_ROUTINE_EVENT_NAMES.values(),
     *(step.value for step in (*SyncStep, *PersistenceStep)),
@@ -78,7 +78,7 @@ RISKY_MIGRATION_EVENT_NAMES: Final = tuple(
     f"migration: {state}" for state in _MIGRATION_STATES[1:5]
 )
 #: Requests are sent at these events, because they must not slip through.
-_HANDOVER_EVENTS: Final = (MigrationStepped, KeysMigrated, events.PausedOffsetReceived)
+_HANDOVER_EVENT_TYPES: Final = (MigrationStepped, KeysMigrated, events.PausedOffsetReceived)
 _INSTANT_NODE_FAULTS: Final = (
     "kill", "restart", "power", "isolate", "pause", "one-way", "failover", "crash", "sigterm",
     "rewrite",
@@ -106,7 +106,7 @@ class FaultTriggers:
     """Spends a budget of faults on protocol events, preferring the kinds that are rare."""
 
     def __init__(self, cluster: Cluster, faults: FaultInjector, load: ClientLoad) -> None:
-        self._cluster, self._faults, self._load = cluster, faults, load
+        self._cluster, self._faults, self._client_load = cluster, faults, load
         self._rng = Random(f"triggers {cluster.seed}")
         self.event_counts: Counter[str] = Counter()
         #: The number of faults that may still be injected, and the probability for each event.
@@ -125,7 +125,7 @@ class FaultTriggers:
             self._probability_by_event = {self._rng.choice(names): 1}
             return
         names = self._rng.sample(
-            [n for n in REQUIRED_EVENT_NAMES if n not in _ROUTINE_EVENT_NAMES.values()], 18
+            [n for n in COVERAGE_REQUIRED_EVENT_NAMES if n not in _ROUTINE_EVENT_NAMES.values()], 18
         )
         self._probability_by_event = {
             name: 0.8 / (1 + self.event_counts[name]) ** 0.3 for name in names
@@ -136,12 +136,12 @@ class FaultTriggers:
         if name is None:
             return
         self.event_counts[name] += 1
-        is_handover = isinstance(event, _HANDOVER_EVENTS)
+        is_handover = isinstance(event, _HANDOVER_EVENT_TYPES)
         owner = node.primary or node
         for tag in (
             filter(owner.owns_key, TRACKED_TAGS) if is_handover and rng.random() < 0.5 else ()
         ):
-            cluster.call_at(cluster.now, self._load.write_each_kind, tag)
+            cluster.call_at(cluster.now, self._client_load.write_each_kind, tag)
         if (
             self._fault_budget > 0
             and name in self._probability_by_event
@@ -167,7 +167,7 @@ class FaultTriggers:
 
     def _inject_fault(self, node: Node, peer: Node) -> None:
         cluster, faults, rng = self._cluster, self._faults, self._rng
-        kinds = faults.filter_enabled_or_all(
+        kinds = faults.enabled_faults_or_all(
             self._fault_kinds or (_LINK_FAULTS if rng.random() < 0.5 else _INSTANT_NODE_FAULTS)
         )
         if not kinds:

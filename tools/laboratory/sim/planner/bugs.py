@@ -24,7 +24,9 @@ def form_cluster_by_majority(replace: PatchFunction) -> None:
 
     def accept_majority(discovery: discovery.Discovery, *addresses: list[Address]) -> Plan | None:
         settings = discovery.settings
-        discovery.settings = evolve(settings, shape=Shape(settings.shape.node_count // 2 + 1, 0))
+        discovery.settings = evolve(
+            settings, initial_shape=Shape(settings.initial_shape.node_count // 2 + 1, 0)
+        )
         try:
             return maybe_obstacle(discovery, *addresses)
         finally:
@@ -75,7 +77,7 @@ def shape_from_command_line(replace: PatchFunction) -> None:
 
     def start(planner: core.Planner, *arguments: Any) -> None:
         initialize(planner, *arguments)
-        saved, shape = planner.declaration, planner.discovery.settings.shape
+        saved, shape = planner.declaration, planner.discovery.settings.initial_shape
         if saved is not None and saved.shape != shape:
             planner.declaration = saved._replace(version=saved.version + 1, shape=shape)
 
@@ -100,7 +102,7 @@ def leave_before_in_sync(replace: PatchFunction) -> None:
 
 def move_to_shard_without_replicas(replace: PatchFunction) -> None:
     """Move slots to a new shard before it has all its nodes."""
-    replace(rules.missing_nodes_plan, do_nothing)
+    replace(rules.plan_for_incomplete_shards, do_nothing)
 
 
 def reassign_slots_despite_aof(replace: PatchFunction) -> None:
@@ -110,7 +112,7 @@ def reassign_slots_despite_aof(replace: PatchFunction) -> None:
 
 def reassign_slots_while_primary_down(replace: PatchFunction) -> None:
     """Reassign a shard's slots while its former primary is down."""
-    replace(non_durable.possible_data_holders, _return_empty_list)
+    replace(non_durable.silent_nodes_that_may_have_data, _return_empty_list)
 
 
 def sync_from_unknown_node(replace: PatchFunction) -> None:
@@ -121,7 +123,7 @@ def sync_from_unknown_node(replace: PatchFunction) -> None:
 def take_over_without_proof(replace: PatchFunction) -> None:
     """Treat prolonged silence as proof that a node has been replaced."""
     replace(
-        layout.is_superseded_by_name,
+        layout.is_name_taken_by_live_node,
         lambda node, _: node.availability >= NodeAvailability.LONG_UNRESPONSIVE,
     )
 
@@ -146,7 +148,7 @@ def leave_without_release(replace: PatchFunction) -> None:
 
 def swap_member_without_spare(replace: PatchFunction) -> None:
     """Move one of a shard's two members to another shard without a spare to stand in."""
-    replace(placement.can_spare_replica, always_true)
+    replace(placement.has_redundancy_without_replica, always_true)
 
 
 def keep_badly_placed_witness(replace: PatchFunction) -> None:
@@ -180,7 +182,7 @@ def swap_without_gain(replace: PatchFunction) -> None:
             if (
                 home.placement_penalty(node)
                 and shard is not home
-                and other.report.location != node.report.location
+                and other.self_report.location != node.self_report.location
             ):
                 yield home, node, shard, other
 

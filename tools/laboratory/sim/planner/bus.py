@@ -47,12 +47,12 @@ class Link:
     cut_detected_at: int | None = None
 
 
-class Network(Protocol):
+class BusEnvironment(Protocol):
     """The interface between the bus and the rest of the simulation."""
 
     now: int
     node_timeout_ms: int
-    link_count: int
+    last_link_id: int
     all_slots: SlotSet
     links: dict[int, Link]
     forgotten_ids: set[str]
@@ -66,9 +66,9 @@ class Network(Protocol):
 class BusNode:
     """A node whose ID persists until its disk is lost."""
 
-    def __init__(self, world: Network, node_id: str, name: str, place: Location) -> None:
+    def __init__(self, world: BusEnvironment, node_id: str, name: str, location: Location) -> None:
         self.world = world
-        self.node_id, self.name, self.place = node_id, name, place
+        self.node_id, self.name, self.location = node_id, name, location
         self.myself = NodeRecord(node_id, node_id, NO_ADDRESS, name)
         self.known_nodes = {node_id: self.myself}
         self.is_up = False
@@ -79,22 +79,22 @@ class BusNode:
         #: (send time, link, message). A message of None represents a heartbeat.
         self.inbox: deque[tuple[int, Link, Message | None]] = deque()
         #: The members without a working link, and when each link was lost.
-        self.link_lost_at: dict[str, int] = {}
+        self.link_lost_at_by_peer: dict[str, int] = {}
         self.unresponsive_ids: set[str] = set()
-        self._banned_until: dict[str, int] = {}
+        self._ban_expiry_by_node_id: dict[str, int] = {}
         self._peers: dict[str, Peer] = {}
         self._peer_list: tuple[Peer, ...] = ()
         #: A cache of the unassigned slots, or None if it must be recomputed.
         self._unassigned_slots_cache: SlotSet | None = None
-        self._stale_peer_ids: dict[str, None] = {}
+        self._peer_ids_to_rebuild: dict[str, None] = {}
 
     def start_bus(self, address: Address) -> None:
         self.is_up, self.myself.address = True, address
-        self.link_lost_at = dict.fromkeys(self.known_nodes, self.world.now)
-        del self.link_lost_at[self.node_id]
-        for collection in (self.unresponsive_ids, self._banned_until, self.inbox):
+        self.link_lost_at_by_peer = dict.fromkeys(self.known_nodes, self.world.now)
+        del self.link_lost_at_by_peer[self.node_id]
+        for collection in (self.unresponsive_ids, self._ban_expiry_by_node_id, self.inbox):
             collection.clear()
-        self._stale_peer_ids.update(dict.fromkeys(self.known_nodes))
+        self._peer_ids_to_rebuild.update(dict.fromkeys(self.known_nodes))
 
     def can_reach(self, other: "BusNode") -> bool:
         return self.is_up and other.is_up and self.partition_side == other.partition_side
@@ -102,13 +102,13 @@ class BusNode:
     # --- the planner's view -----------------------------------------------------------------------
 
     def peers(self) -> tuple[Peer, ...]:
-        if self._stale_peer_ids:
-            for node_id in self._stale_peer_ids:
+        if self._peer_ids_to_rebuild:
+            for node_id in self._peer_ids_to_rebuild:
                 if node_id in self.known_nodes:
                     self._peers[node_id] = self._build_peer(self.known_nodes[node_id])
                 else:
                     self._peers.pop(node_id, None)
-            self._stale_peer_ids.clear()
+            self._peer_ids_to_rebuild.clear()
             self._peer_list = tuple(self._peers.values())
         return self._peer_list
 
@@ -137,7 +137,7 @@ class BusNode:
         if link.cut_detected_at is None:
             link.cut_detected_at = self.world.now + delay_ms
             if link.acceptor.node_id in self.known_nodes:
-                self.link_lost_at.setdefault(link.acceptor.node_id, self.world.now)
+                self.link_lost_at_by_peer.setdefault(link.acceptor.node_id, self.world.now)
         if not delay_ms:
             self._close_link(link)
 
@@ -145,18 +145,18 @@ class BusNode:
         other = link.acceptor
         del self.outbound_links[other.node_id], other.inbound_links[self.node_id]
         del self.world.links[link.link_id]
-        self._stale_peer_ids[other.node_id] = other._stale_peer_ids[self.node_id] = None
+        self._peer_ids_to_rebuild[other.node_id] = other._peer_ids_to_rebuild[self.node_id] = None
 
     def tick_links(self) -> None:
         world = self.world
-        for node_id, since in list(self.link_lost_at.items()):
+        for node_id, since in list(self.link_lost_at_by_peer.items()):
             link, other = self.outbound_links.get(node_id), world.nodes_by_id.get(node_id)
             if link is not None and world.now >= (link.cut_detected_at or 0):
                 self._close_link(link)
                 link = None
             if (
                 node_id in world.forgotten_ids
-                and (until := self._latest_peer_ban_expiry(node_id)) > world.now
+                and (until := self._latest_ban_expiry_among_peers(node_id)) > world.now
             ):
                 self.forget(node_id, until)
             if node_id not in self.known_nodes:
@@ -170,26 +170,26 @@ class BusNode:
                 world.now - since >= world.node_timeout_ms and node_id not in self.unresponsive_ids
             ):
                 self.unresponsive_ids.add(node_id)
-                self._stale_peer_ids[node_id] = None
+                self._peer_ids_to_rebuild[node_id] = None
 
-    def _latest_peer_ban_expiry(self, node_id: str) -> int:
+    def _latest_ban_expiry_among_peers(self, node_id: str) -> int:
         others = [
             link.acceptor for link in self.outbound_links.values() if link.cut_detected_at is None
         ]
-        return max((other._banned_until.get(node_id, 0) for other in others), default=0)
+        return max((other._ban_expiry_by_node_id.get(node_id, 0) for other in others), default=0)
 
     def _connect(self, other: "BusNode") -> None:
         world = self.world
-        world.link_count += 1
+        world.last_link_id += 1
         world.count_heartbeats(self, 2)
-        link = world.links[world.link_count] = Link(world.link_count, self, other)
+        link = world.links[world.last_link_id] = Link(world.last_link_id, self, other)
         self.outbound_links[other.node_id] = other.inbound_links[self.node_id] = link
-        del self.link_lost_at[other.node_id]
+        del self.link_lost_at_by_peer[other.node_id]
         self.unresponsive_ids.discard(other.node_id)
-        self._stale_peer_ids[other.node_id] = other._stale_peer_ids[self.node_id] = None
+        self._peer_ids_to_rebuild[other.node_id] = other._peer_ids_to_rebuild[self.node_id] = None
         if self.node_id in other.known_nodes:
             other.add_known_node(self)
-        for node_id, until in list(other._banned_until.items()):
+        for node_id, until in list(other._ban_expiry_by_node_id.items()):
             if until > world.now:
                 self.forget(node_id, until)
         for node_id in sorted(other.outbound_links.keys() - self.known_nodes.keys()):
@@ -204,19 +204,19 @@ class BusNode:
     # ---- members and slots ----
 
     def is_banned(self, node_id: str) -> bool:
-        return self._banned_until.get(node_id, 0) > self.world.now
+        return self._ban_expiry_by_node_id.get(node_id, 0) > self.world.now
 
     def add_known_node(self, other: "BusNode") -> None:
         """Add a node to this node's view, or update its address."""
         self.world.on_link_opened(self, other)
-        self._banned_until.pop(other.node_id, None)
+        self._ban_expiry_by_node_id.pop(other.node_id, None)
         self._get_or_create_record(other.node_id).address = other.myself.address
 
     def _get_or_create_record(self, node_id: str) -> NodeRecord:
         if node_id not in self.known_nodes:
             self.known_nodes[node_id] = NodeRecord(node_id, node_id, NO_ADDRESS)
-            self.link_lost_at[node_id] = self.world.now
-        self._stale_peer_ids[node_id] = None
+            self.link_lost_at_by_peer[node_id] = self.world.now
+        self._peer_ids_to_rebuild[node_id] = None
         return self.known_nodes[node_id]
 
     def forget(self, node_id: str, until: int) -> None:
@@ -228,11 +228,11 @@ class BusNode:
             self.cut_link(self.outbound_links[node_id], 0)
         if (link := self.inbound_links.get(node_id)) is not None:
             link.opener.cut_link(link, 0)
-        self.link_lost_at.pop(node_id, None)
+        self.link_lost_at_by_peer.pop(node_id, None)
         self.unresponsive_ids.discard(node_id)
-        self._banned_until[node_id] = until
+        self._ban_expiry_by_node_id[node_id] = until
         self.world.forgotten_ids.add(node_id)
-        self._stale_peer_ids[node_id] = None
+        self._peer_ids_to_rebuild[node_id] = None
         for link in list(self.inbound_links.values()):
             if link.cut_detected_at is None:
                 link.opener.forget(node_id, until)
@@ -249,7 +249,7 @@ class BusNode:
 
     def broadcast_heartbeat(self) -> None:
         """Send a heartbeat to all peers after this node's role or slots have changed."""
-        self._stale_peer_ids[self.node_id] = None
+        self._peer_ids_to_rebuild[self.node_id] = None
         for link in self.inbound_links.values():
             if link.cut_detected_at is None:
                 link.opener.inbox.append((self.world.now, link, None))
@@ -261,7 +261,7 @@ class BusNode:
         if reported.primary_id != other.node_id:
             successor = other.known_nodes.get(reported.primary_id)
             if record.slots and successor is not None and successor.node_id in self.known_nodes:
-                self._update_owner(successor)
+                self._apply_newer_owner_claim(successor)
             if record.slots:
                 self._unassigned_slots_cache = None
             record.slots = NO_SLOTS
@@ -281,9 +281,9 @@ class BusNode:
         if ours.slots:
             for owner in list(other.known_nodes.values()):
                 if owner.epoch > ours.epoch and not owner.slots.is_disjoint(ours.slots):
-                    self._update_owner(owner)
+                    self._apply_newer_owner_claim(owner)
 
-    def _update_owner(self, owner: NodeRecord) -> None:
+    def _apply_newer_owner_claim(self, owner: NodeRecord) -> None:
         record = self.known_nodes.get(owner.node_id)
         if record is not None and record is not self.myself and owner.epoch > record.epoch:
             self.apply_slot_claim(record, owner.slots, owner.epoch)
@@ -297,13 +297,13 @@ class BusNode:
             if record.slots is not NO_SLOTS and record.slots.mask & mask and record is not claimer:
                 if record.epoch < epoch:
                     record.slots -= slots
-                    self._stale_peer_ids[record.node_id] = None
+                    self._peer_ids_to_rebuild[record.node_id] = None
                 else:
                     won -= record.slots
         claimer.slots |= won
         if self._unassigned_slots_cache is not None:
             self._unassigned_slots_cache -= slots
-        self._stale_peer_ids[claimer.node_id] = None
+        self._peer_ids_to_rebuild[claimer.node_id] = None
         if claimer is self.myself or claimer is ours or previous_slots == ours.slots:
             return
         if not ours.slots and previous_slots == slots:

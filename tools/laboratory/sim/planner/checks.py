@@ -42,20 +42,20 @@ class PlannerInvariantChecks:
         self._world = world
         #: Excludes FORGET steps, which may become due long after all the others.
         self.non_forget_step_count = 0
-        self.may_move_slots = self.may_full_sync = True
+        self.may_move_slots = self.is_full_sync_allowed = True
         #: When the last fault started. A node may act before it has detected the fault.
         self.last_fault_at = 0
         #: When an operator last moved slots manually.
         self.manual_move_at: int | None = None
         #: Whether a later fault may have erased the nodes' record of the manual move.
         self.may_have_forgotten_manual_move = False
-        self._all_connected_at = 0
+        self._last_fully_connected_at = 0
         #: The spares that have joined a shard while a node was silent, and may leave it again.
         self._substitute_spare_ids: set[str] = set()
         #: Slots whose copies may be deleted, because their shard has continued without that data.
         self._slots_safe_to_delete = SlotSet()
         #: Slots whose keys were fully replicated at some point, and must be served at the end.
-        self._replicated_slots = SlotSet()
+        self._slots_that_must_survive = SlotSet()
         #: The total number of steps.
         self._total_step_count = 0
         #: For each actor: when it asked, and each voter's ID with the step count at its consent.
@@ -66,26 +66,28 @@ class PlannerInvariantChecks:
     def on_round(self) -> None:
         world = self._world
         if all(
-            node.is_up and not node.partition_side and not node.link_lost_at
+            node.is_up and not node.partition_side and not node.link_lost_at_by_peer
             for node in world.nodes.values()
         ):
-            self._all_connected_at = world.now
-            if self.may_full_sync and world.now > self.last_fault_at + world.node_timeout_ms:
-                self.may_move_slots = self.may_full_sync = not world.are_all_in_state(
+            self._last_fully_connected_at = world.now
+            if self.is_full_sync_allowed and world.now > self.last_fault_at + world.node_timeout_ms:
+                self.may_move_slots = self.is_full_sync_allowed = not world.are_all_in_state(
                     PlanState.DONE
                 )
         elif self._is_long_outage():
-            self.may_full_sync = True
+            self.is_full_sync_allowed = True
 
     def on_write(self) -> None:
         """Record a write to all slots. Clients wait for the connected replicas."""
         nodes = self._world.nodes.values()
-        if all(node.is_up and not node.is_saving and not node.link_lost_at for node in nodes):
+        if all(
+            node.is_up and not node.is_saving and not node.link_lost_at_by_peer for node in nodes
+        ):
             for node in nodes:
-                self._replicated_slots |= node.slots_with_data & node.myself.slots
+                self._slots_that_must_survive |= node.slots_with_data & node.myself.slots
 
     def on_disk_lost(self, node: Node) -> None:
-        self._replicated_slots -= self._slots_held_only_by(node, node.slots_with_data)
+        self._slots_that_must_survive -= self._slots_held_only_by(node, node.slots_with_data)
 
     def _slots_held_only_by(self, node: Node, slots: SlotSet) -> SlotSet:
         for holder in self._nodes_with_slot_data(slots):
@@ -93,7 +95,7 @@ class PlannerInvariantChecks:
         return slots
 
     def check_no_data_lost(self, checker: str) -> None:
-        lost = self._replicated_slots
+        lost = self._slots_that_must_survive
         for node in self._world.nodes.values():
             lost -= node.slots_with_data & node.myself.slots
         if lost:
@@ -102,7 +104,7 @@ class PlannerInvariantChecks:
     def _is_long_outage(self) -> bool:
         world = self._world
         return (
-            world.now - self._all_connected_at
+            world.now - self._last_fully_connected_at
             >= world.options.replace_after_ms - world.node_timeout_ms
         )
 
@@ -111,7 +113,7 @@ class PlannerInvariantChecks:
 
     def on_cluster_formed(self, founder: Node) -> None:
         world = self._world
-        self.may_move_slots = self.may_full_sync = True
+        self.may_move_slots = self.is_full_sync_allowed = True
         for node in world.nodes.values():
             if node.declaration is not None:
                 is_listed = node.myself.address in founder.resolved_addresses
@@ -197,7 +199,7 @@ class PlannerInvariantChecks:
             self._substitute_spare_ids.remove(node.node_id)
         elif (
             is_costly or step.kind in (StepKind.REPLICATE, StepKind.LEAVE_SHARD)
-        ) and not self.may_full_sync:
+        ) and not self.is_full_sync_allowed:
             raise Violation("still", f"{node.name} takes the step {step.kind.value} for no reason")
         at = self.manual_move_at
         is_operator_active = (
@@ -240,13 +242,13 @@ class PlannerInvariantChecks:
                 raise Violation("kept", f"{node.name} gives up what {holders[0].name} has")
             self._slots_safe_to_delete |= lost.slots
             for holder in self._nodes_with_slot_data(lost.slots):
-                self._replicated_slots -= holder.slots_with_data & lost.slots
+                self._slots_that_must_survive -= holder.slots_with_data & lost.slots
 
     def _check_membership_step(self, node: DurableNode, step: Step) -> None:
         group, shape = node.shard_record, node.declaration and node.declaration.shape
         if group is None or shape is None:
             return
-        is_counted_on = node.is_member and not node.is_primary and node.has_quorum
+        is_counted_on = node.is_shard_member and not node.is_primary and node.has_quorum
         is_led = (
             group.primary_id in self._world.nodes_by_id and group.primary_id in node.outbound_links
         )
@@ -262,13 +264,13 @@ class PlannerInvariantChecks:
             if step.target_node_ids[0] in ids and len(ids) <= min(2, shape.nodes_per_shard):
                 raise Violation("members", f"{node.name} releases a member that it needs")
 
-    def _check_witness(self, primary: DurableNode, active: list[Node]) -> None:
+    def _check_members_and_witness(self, primary: DurableNode, active: list[Node]) -> None:
         shard, group = self._in_sync_nodes_of(primary.node_id), primary.shard_record
         if group is None or set(group.member_ids) != {node.node_id for node in shard}:
             raise Violation("members", f"the members of {primary.name} are not its replicas")
         others = [node for node in active if node not in shard]
-        zones = {node.place.zone for node in shard} - {""}
-        best = [node for node in others if node.place.zone not in zones] or others
+        zones = {node.location.zone for node in shard} - {""}
+        best = [node for node in others if node.location.zone not in zones] or others
         if len(shard) == 2 and best and group.witness_id not in [node.node_id for node in best]:
             raise Violation("members", f"the witness of {primary.name} is a spare, or too near")
 
@@ -281,7 +283,7 @@ class PlannerInvariantChecks:
             return
         slots = node.known_nodes[node.myself.primary_id].slots & node.slots_with_data
         others = [each for each in self._nodes_with_slot_data(slots) if each is not node]
-        is_crowded = any(colocation_penalty(node.place, each.place) for each in others)
+        is_crowded = any(colocation_penalty(node.location, each.location) for each in others)
         copies = node.declaration.shape.nodes_per_shard
         if slots and len(others) < (min(2, copies) if is_crowded else copies):
             raise Violation("kept", f"{node.name} leaves a shard that has too few copies then")
@@ -325,11 +327,11 @@ class PlannerInvariantChecks:
             raise NotConverged("ends", "a spare is not empty")
         self.check_no_data_lost("kept")
         for owner in [each for each in owners if isinstance(each, DurableNode)]:
-            self._check_witness(owner, active)
+            self._check_members_and_witness(owner, active)
         if not world.options.zone_count or not shape.replicas:
             return
-        is_exposed = any(len({node.place.zone for node in shard}) == 1 for shard in shards)
-        most = max(Counter(owner.place.zone for owner in owners).values())
+        is_exposed = any(len({node.location.zone for node in shard}) == 1 for shard in shards)
+        most = max(Counter(owner.location.zone for owner in owners).values())
         is_outvoted = 2 * most >= len(owners) and not world.options.is_durable
         if (is_exposed or is_outvoted) and not all(node.planner.plan.warnings for node in active):
             raise Violation("spread", "the loss of a zone would be fatal, and no plan says so")

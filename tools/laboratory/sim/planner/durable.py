@@ -47,7 +47,7 @@ class DurableNode(Node):
         super().start(address)
 
     @property
-    def is_member(self) -> bool:
+    def is_shard_member(self) -> bool:
         return self.shard_record is not None and self.node_id in self.shard_record.member_ids
 
     def _is_voter_available(self, node_id: str) -> bool:
@@ -81,12 +81,12 @@ class DurableNode(Node):
         elif record is not None and record.primary_id == self.node_id:
             self._tick_as_primary(record)
         elif record is not None and self.myself.primary_id != record.primary_id:
-            self._follow(record.primary_id)
+            self._follow_primary(record.primary_id)
         if record is None or (self.has_quorum and self._is_voter_available(record.primary_id)):
             self._last_primary_contact_at = self.world.now
         super().tick()
 
-    def _follow(self, primary_id: str) -> None:
+    def _follow_primary(self, primary_id: str) -> None:
         if self._is_voter_available(primary_id) and primary_id in self.outbound_links:
             self.process_heartbeat(self.world.nodes_by_id[primary_id])
             self.replicate(primary_id)
@@ -98,10 +98,10 @@ class DurableNode(Node):
             each: at for each, at in record.replica_released_at.items() if at > oldest
         }
         for node in self._replicas() if self.has_quorum else ():
-            node.shard_record = node.shard_record if node.is_member else record
+            node.shard_record = node.shard_record if node.is_shard_member else record
             if (
                 node.is_in_sync
-                and not node.is_member
+                and not node.is_shard_member
                 and node.node_id not in record.replica_released_at
             ):
                 self._change_members([*record.member_ids, node.node_id])
@@ -124,7 +124,7 @@ class DurableNode(Node):
         is_current = (
             self.shard_record is not None and self.shard_record.primary_id == self.myself.primary_id
         )
-        return is_current and self.is_member and self.has_quorum
+        return is_current and self.is_shard_member and self.has_quorum
 
     def promote(self) -> None:
         if self.shard_record is not None:
@@ -150,9 +150,11 @@ class DurableNode(Node):
             is_leaderless=self.world.now - self._last_primary_contact_at
             > 2 * self.world.node_timeout_ms,
         )
-        is_in_sync = self.is_in_sync and self.is_member and self.has_quorum
+        is_in_sync = self.is_in_sync and self.is_shard_member and self.has_quorum
         is_in_sync = is_in_sync and record.primary_id == self.myself.primary_id
-        return local._replace(report=local.report._replace(is_in_sync=is_in_sync, membership=known))
+        return local._replace(
+            report=local.report._replace(is_in_sync=is_in_sync, durable_membership=known)
+        )
 
     def run_step_commands(self, step: Step) -> None:
         record, other_id = self.shard_record, "".join(step.target_node_ids[:1])
@@ -161,7 +163,11 @@ class DurableNode(Node):
         elif step.kind in (StepKind.REPLICATE, StepKind.LEAVE_SHARD):
             primary = cast("DurableNode | None", self.world.nodes_by_id.get(self.myself.primary_id))
             has_left = primary is not None and primary.shard_record is not record
-            if self.is_member and self.known_nodes[self.myself.primary_id].slots and not has_left:
+            if (
+                self.is_shard_member
+                and self.known_nodes[self.myself.primary_id].slots
+                and not has_left
+            ):
                 return
             self.shard_record = None
         elif record is not None and record.primary_id == self.node_id:

@@ -23,7 +23,7 @@ from .....slots.address import Address
 from .....slots.planner.rules import PlannerInput
 from .....slots.planner.shape import Location, NodeReport, Plan, PlanState, Step, StepKind
 from .....slots.slotset import SlotSet
-from .bus import NO_SLOTS, BusNode, Network
+from .bus import NO_SLOTS, BusEnvironment, BusNode
 from .swarm import Options
 
 _DATA_LOAD_MS: Final = 500
@@ -38,7 +38,7 @@ class PlannerCheckHooks(Protocol):
     def on_step(self, node: "Node", step: Step) -> None: ...
 
 
-class Environment(Network, Protocol):
+class Environment(BusEnvironment, Protocol):
     """The interface through which nodes and checks access the simulation."""
 
     options: Options
@@ -52,7 +52,7 @@ class Environment(Network, Protocol):
     @property
     def checks(self) -> PlannerCheckHooks: ...
     def log_line(self, text: str) -> None: ...
-    def draw_tick_is_on_time(self) -> bool: ...
+    def decide_if_tick_is_on_time(self) -> bool: ...
     def count_message(self, message: Message, receiver_count: int) -> None: ...
     def plan_function_for(self, node: "Node") -> Callable[[PlannerInput], Plan]: ...
     def resolve_dns_name(self) -> list[Address]: ...
@@ -77,11 +77,11 @@ class Node(BusNode):
         #: When the planner's next tick is due.
         self.next_tick_at = 0
         self.resolved_addresses: list[Address] = []
-        self.started_at = self._loaded_at = 0
+        self.started_at = self._loading_ends_at = 0
         self._full_sync_ends_at: int | None = None
         #: The migration or failover in progress, and when it completes.
         self._running_step: tuple[Step, int] | None = None
-        self._importing_until = 0
+        self._importing_slots_until = 0
         self._node_report = NodeReport(location)
 
     def start(self, address: Address) -> None:
@@ -90,7 +90,7 @@ class Node(BusNode):
         self.started_at, self.next_tick_at = world.now, 0
         self.synced_primary_id, self._full_sync_ends_at, self._running_step = "", None, None
         self.is_stopping = self.is_saving = False
-        self._loaded_at = world.now + _DATA_LOAD_MS * bool(self.slots_with_data)
+        self._loading_ends_at = world.now + _DATA_LOAD_MS * bool(self.slots_with_data)
         limits = options.slots_per_step, options.probes_per_second
         settings = Settings(
             self.name, options.shape, world.node_timeout_ms, options.replace_after_ms, *limits
@@ -109,10 +109,10 @@ class Node(BusNode):
 
     def tick(self) -> None:
         world = self.world
-        if self.link_lost_at:
+        if self.link_lost_at_by_peer:
             self.tick_links()
         inbox, has_messages = self.inbox, bool(self.inbox)
-        for _ in range(len(inbox) if world.draw_tick_is_on_time() else len(inbox) // 2):
+        for _ in range(len(inbox) if world.decide_if_tick_is_on_time() else len(inbox) // 2):
             if world.now - inbox[0][0] < self.message_delay_ms:
                 break
             _, link, message = inbox.popleft()
@@ -124,9 +124,9 @@ class Node(BusNode):
                 self.process_heartbeat(link.acceptor)
         if self._running_step is not None and world.now >= self._running_step[1]:
             self._finish_running_step(self._running_step[0])
-        if not self.is_primary and world.now >= self._loaded_at:
+        if not self.is_primary and world.now >= self._loading_ends_at:
             self._tick_replica()
-        if has_messages or self._stale_peer_ids or world.now >= self.next_tick_at:
+        if has_messages or self._peer_ids_to_rebuild or world.now >= self.next_tick_at:
             self.planner.tick(world.now)
             self.next_tick_at = world.now + self.planner.max_tick_delay_ms
 
@@ -143,7 +143,9 @@ class Node(BusNode):
     def maybe_primary(self) -> "Node | None":
         """Return the primary from which the node is currently replicating, if any."""
         primary = self._maybe_linked_node(self.myself.primary_id)
-        is_able = primary is not None and primary.is_primary and self.world.now >= self._loaded_at
+        is_able = (
+            primary is not None and primary.is_primary and self.world.now >= self._loading_ends_at
+        )
         return primary if is_able else None
 
     def _handshake_succeeds(self, other: "Node") -> bool:
@@ -152,7 +154,7 @@ class Node(BusNode):
             None, None, 6_379, None, self.node_id, self.myself.primary_id
         )
         handshake = Handshake(introduction, None)
-        handshake.begin()
+        handshake.build_first_command()
         replies = {
             HandshakeStep.PRIMARY_ID: [b"$40", other.node_id.encode()],
             HandshakeStep.HISTORY: [b"-ERR the model has no histories"],
@@ -258,10 +260,10 @@ class Node(BusNode):
 
     def local_status(self) -> LocalStatus:
         now, options = self.world.now, self.world.options
-        is_busy = self._running_step is not None or now < self._importing_until
+        is_busy = self._running_step is not None or now < self._importing_slots_until
         has_keys, primary_id = bool(self.slots_with_data), self.myself.primary_id
         if (
-            primary_id in self.link_lost_at
+            primary_id in self.link_lost_at_by_peer
             and not self.is_in_sync
             and self.known_nodes[primary_id].slots
         ):
@@ -269,9 +271,9 @@ class Node(BusNode):
         state = (self.is_in_sync, has_keys, is_busy, bool(self.slots_with_data))
         if state != self._node_report[1:5] or options.has_aof != self._node_report.has_aof:
             self._node_report = NodeReport(
-                self.place, *state, has_aof=options.has_aof, is_durable=options.is_durable
+                self.location, *state, has_aof=options.has_aof, is_durable=options.is_durable
             )
-        return LocalStatus(now < self._loaded_at, self.is_stopping, self._node_report)
+        return LocalStatus(now < self._loading_ends_at, self.is_stopping, self._node_report)
 
     def resolve_seeds(self) -> None:
         self.resolved_addresses = self.world.resolve_dns_name()
@@ -340,7 +342,7 @@ class Node(BusNode):
                 world.now + (world.options.full_sync_ms if self.slots_with_data else 0),
             )
             if (other := self._maybe_linked_node(step.target_node_ids[0])) is not None:
-                other._importing_until = self._running_step[1]
+                other._importing_slots_until = self._running_step[1]
 
     def last_step_failure(self) -> str:
         return "that has had no effect"

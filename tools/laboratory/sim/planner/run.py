@@ -122,7 +122,7 @@ class Run:
         self._report_phase("form a cluster")
         self._run_for(IDLE_PROBE_INTERVAL_MS)
         self._report_phase("are idle")
-        zone = [node for node in world.nodes.values() if node.place.zone == "a"]
+        zone = [node for node in world.nodes.values() if node.location.zone == "a"]
         world.checks.last_fault_at = world.now
         for node in zone:
             world.stop_node(node, is_silent=True)
@@ -180,7 +180,7 @@ class Run:
         while world.now < limit:
             self._run_round()
             is_done = world.are_all_in_state(PlanState.DONE)
-            if is_done and self._has_declared_shape():
+            if is_done and self._is_target_shape_declared():
                 world.checks.check_final_shape(self._target_shape)
                 return True
             stuck_rounds = (stuck_rounds + 1) * world.are_all_in_state(
@@ -194,7 +194,7 @@ class Run:
         plans = {node.planner.plan.reason for node in world.nodes.values()}
         raise NotConverged("ends", " | ".join(sorted(plans)))
 
-    def _has_declared_shape(self) -> bool:
+    def _is_target_shape_declared(self) -> bool:
         declaration = self.world.nodes[0].declaration
         return declaration is not None and declaration.shape == self._target_shape
 
@@ -206,20 +206,20 @@ class Run:
             if record.node_id not in world.nodes_by_id and not record.slots:
                 world.log_line(f"** clustrio cluster forget {record.name}")
                 first.forget(record.node_id, world.now + BAN_DURATION_MS)
-        if not self._has_declared_shape():
+        if not self._is_target_shape_declared():
             self._declare_shape()
         elif lost := world.nodes[0].unassigned_slots():
             if any(not node.slots_with_data.is_disjoint(lost) for node in world.nodes.values()):
                 return
             world.log_line("** clustrio cluster fix")
-            world.checks.may_move_slots = world.checks.may_full_sync = True
+            world.checks.may_move_slots = world.checks.is_full_sync_allowed = True
             next((n for n in world.nodes.values() if n.is_primary), world.nodes[0]).claim_slots(
                 lost
             )
 
     # ---- faults ----
 
-    def _random_duration(self) -> int:
+    def _random_fault_duration_ms(self) -> int:
         if "outage" in self.options.faults and self._rng.random() < 0.4:
             return self.options.replace_after_ms + self._rng.choice((0, 4_000, 10_000))
         return self._rng.choice((0, 500, 2_000, 5_000, 9_000))
@@ -233,7 +233,7 @@ class Run:
             self.world.log_line(f"** {node.name} starts")
             self.world.start_node(node, changes_address=self._rng.random() < 0.5)
 
-    def _take_down(self, node: Node, duration_ms: int, *, wipes: bool = False) -> None:
+    def _take_node_down(self, node: Node, duration_ms: int, *, wipes: bool = False) -> None:
         world = self.world
         world.log_line(f"** {node.name} {'loses its disk' if wipes else 'goes down'}")
         world.stop_node(node, is_silent=self._rng.random() < 0.5)
@@ -243,7 +243,7 @@ class Run:
         self._schedule_repair(duration_ms, partial(self._start_node, node))
 
     def _replace_with_empty_node(self, node: Node) -> Node:
-        self.world.checks.may_full_sync = True
+        self.world.checks.is_full_sync_allowed = True
         return self.world.create_node(int(node.name.rpartition("-")[2]))
 
     def _run_sigterm_handover(self, node: Node, *, is_undisturbed: bool = False) -> None:
@@ -258,7 +258,7 @@ class Run:
     def _save_data_and_exit(self, node: Node, save_ms: int) -> None:
         def end() -> None:
             if node.is_up and node.is_saving:
-                self._take_down(node, self._random_duration())
+                self._take_node_down(node, self._random_fault_duration_ms())
                 self.world.checks.last_fault_at = self.world.now
 
         node.is_saving = True
@@ -268,7 +268,7 @@ class Run:
         for node in self._random_running_nodes(2):
             if self._rng.random() < 0.3:
                 self._run_sigterm_handover(node)
-            self._take_down(node, self._random_duration())
+            self._take_node_down(node, self._random_fault_duration_ms())
 
     def _inject_stop(self) -> None:
         is_undisturbed = not self._scheduled_repairs and self.world.are_all_in_state(PlanState.DONE)
@@ -308,43 +308,46 @@ class Run:
 
     def _inject_wipe(self) -> None:
         for node in self._random_running_nodes(3):
-            self._take_down(node, self._random_duration(), wipes=True)
+            self._take_node_down(node, self._random_fault_duration_ms(), wipes=True)
 
     def _inject_wipe_successor(self) -> None:
         world = self.world
         for node in [each for each in world.nodes.values() if each.is_up and each.myself.slots][:1]:
-            self._take_down(node, 15_000)
+            self._take_node_down(node, 15_000)
             world.checks.last_fault_at = world.now
             self._run_for(world.node_timeout_ms + 2_000)
             for other in list(world.nodes.values()):
                 if other.is_up and not other.myself.slots.is_disjoint(node.myself.slots):
-                    self._take_down(other, 0, wipes=True)
+                    self._take_node_down(other, 0, wipes=True)
 
     def _inject_restart_all(self) -> None:
         share = self._rng.choice((0, 0, 0.3, 0.8, 1))
         for node in [node for node in self.world.nodes.values() if node.is_up]:
             duration_ms = self._rng.choice((0, 1_000, 5_000))
-            self._take_down(node, duration_ms, wipes=self._rng.random() < share)
+            self._take_node_down(node, duration_ms, wipes=self._rng.random() < share)
 
     def _inject_zone_outage(self) -> None:
-        duration_ms = self._random_duration()
+        duration_ms = self._random_fault_duration_ms()
         for first in self._random_running_nodes(1):
             for node in list(self.world.nodes.values()):
-                if node.is_up and node.place.zone == first.place.zone:
-                    self._take_down(node, duration_ms)
+                if node.is_up and node.location.zone == first.location.zone:
+                    self._take_node_down(node, duration_ms)
 
     def _inject_partition(self) -> None:
         cut_off = self._random_running_nodes(len(self.world.nodes) * 2 // 3)
         self.world.log_line(f"** cut off: {' '.join(node.name for node in cut_off)}")
         self.world.set_partition(cut_off)
-        self._schedule_repair(self._random_duration(), partial(self.world.set_partition, []))
+        self._schedule_repair(
+            self._random_fault_duration_ms(), partial(self.world.set_partition, [])
+        )
 
     def _inject_dns(self) -> None:
         world, share = self.world, self._rng.choice((0, 0.5, 0.8, 1))
-        found = world.correct_dns_addresses()
+        found = world.accurate_dns_addresses()
         world.wrong_dns_addresses = [address for address in found if self._rng.random() < share]
         self._schedule_repair(
-            self._random_duration() + 5_000, partial(setattr, world, "wrong_dns_addresses", None)
+            self._random_fault_duration_ms() + 5_000,
+            partial(setattr, world, "wrong_dns_addresses", None),
         )
 
     def _inject_foreign_node(self) -> None:
@@ -352,7 +355,7 @@ class Run:
         if not world.are_all_in_state(PlanState.DONE):
             return
         for node in [each for each in self._random_running_nodes(1) if each.myself.slots]:
-            self._take_down(node, 11_000)
+            self._take_node_down(node, 11_000)
             world.checks.last_fault_at, address = world.now, node.myself.address
         foreign_node = world.add_foreign_node(address)
         self._run_for(11_000)
@@ -367,7 +370,7 @@ class Run:
                 world.log_line(
                     f"** the shape is {self._target_shape.shards}x{self._target_shape.replicas}"
                 )
-                world.checks.may_move_slots = world.checks.may_full_sync = True
+                world.checks.may_move_slots = world.checks.is_full_sync_allowed = True
                 world.checks.manual_move_at, world.checks.last_fault_at = None, world.now
 
     def _inject_shape_change(self) -> None:
@@ -385,7 +388,7 @@ class Run:
             ):
                 world.log_line(f"** cache-{number} is removed")
                 world.remove_node(number)
-            world.checks.may_full_sync = True
+            world.checks.is_full_sync_allowed = True
 
     def _inject_manual_move(self) -> None:
         world = self.world
@@ -406,7 +409,7 @@ class Run:
                 world.now,
                 False,
             )
-            world.checks.may_move_slots = world.checks.may_full_sync = True
+            world.checks.may_move_slots = world.checks.is_full_sync_allowed = True
 
     def _inject_mixed_versions(self) -> None:
         world = self.world
@@ -417,8 +420,8 @@ class Run:
         ):
             return
         for node in [each for each in world.nodes.values() if not each.is_primary][:1]:
-            world.other_version_ids = set(world.nodes_by_id)
-            self._take_down(node, 0, wipes=True)
+            world.other_version_node_ids = set(world.nodes_by_id)
+            self._take_node_down(node, 0, wipes=True)
             world.checks.last_fault_at = world.now
             self._run_round()
             limit = world.now + 60_000
@@ -426,4 +429,4 @@ class Run:
                 if world.now > limit:
                     raise NotConverged("ends", "a rolling upgrade waits for ever")
                 self._run_round()
-            world.other_version_ids = set()
+            world.other_version_node_ids = set()

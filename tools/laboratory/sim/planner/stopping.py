@@ -26,12 +26,12 @@ def is_ready(node: Node) -> bool:
         link_state = LinkState.CONNECTED if node.is_in_sync else LinkState.SYNC
         link_state = link_state if node.maybe_primary() else LinkState.CONNECT
     owner_ids = [record.node_id for record in node.known_nodes.values() if record.slots]
-    reachable_count = sum(each not in node.link_lost_at for each in owner_ids)
+    reachable_count = sum(each not in node.link_lost_at_by_peer for each in owner_ids)
     condition = readiness.ReadinessInputs(
         local.is_stopping,
         local.is_loading,
         link_state,
-        is_idle_spare=node.node_id in node.planner.plan.spare_ids,
+        is_idle_spare=node.node_id in node.planner.plan.idle_spare_ids,
         is_shard_missing_replica=node.planner.plan.is_missing_replica,
         is_degraded=node.planner.plan.is_degraded,
         has_slots=node.myself.primary_id in owner_ids,
@@ -42,7 +42,7 @@ def is_ready(node: Node) -> bool:
 
 class _Replica(NamedTuple):
     node: Node
-    acked_offset: int
+    receiver_acked_offset: int
 
 
 class ShutdownHandover:
@@ -54,7 +54,7 @@ class ShutdownHandover:
         self._successor: Node | None = None
         node.is_stopping = bool(self._replicas())
         #: Whether conditions are good enough that a long write pause is a violation.
-        self._forbids_long_write_pause = is_undisturbed and any(
+        self._is_long_pause_a_violation = is_undisturbed and any(
             is_ready(each.node) for each in self._replicas()
         )
 
@@ -71,7 +71,7 @@ class ShutdownHandover:
         paused_ms = node.world.now - self._started_at
         if not (node.is_up and node.myself.slots and replicas) or paused_ms >= _SHUTDOWN_TIMEOUT_MS:
             return True
-        if self._forbids_long_write_pause and paused_ms > _MAX_WRITE_PAUSE_MS:
+        if self._is_long_pause_a_violation and paused_ms > _MAX_WRITE_PAUSE_MS:
             raise Violation("ready", f"{node.name} keeps writes paused beside a ready replica")
         if self._successor not in [each.node for each in replicas]:
             found = readiness.eligible_successors(replicas, _ACKED_GETACK)

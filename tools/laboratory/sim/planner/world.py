@@ -29,7 +29,7 @@ class World:
     def __init__(self, options: Options) -> None:
         self.options = options
         self.rng = random.Random(options.seed)
-        self.now = self.highest_epoch = self.link_count = self.message_count = 0
+        self.now = self.highest_epoch = self.last_link_id = self.message_count = 0
         self.traffic = Traffic()
         self.all_slots = SlotSet.of_ranges([(0, options.slot_count - 1)])
         #: All nodes that have a disk, even if they're down, keyed by the number in their name.
@@ -43,12 +43,12 @@ class World:
         #: A node of another cluster that appears in DNS.
         self.foreign_node: Node | None = None
         #: Nodes that simulate a different planner version by never planning a FOLLOW step.
-        self.other_version_ids: set[str] = set()
+        self.other_version_node_ids: set[str] = set()
         self.forgotten_ids: set[str] = set()
         self.log_lines: list[str] = []
         self.checks: PlannerInvariantChecks = PlannerInvariantChecks(self)
         self._locations: list[Location] = []
-        self._address_count = 0
+        self._allocated_address_count = 0
         self._plan_cache: deque[tuple[PlannerInput, Plan]] = deque(maxlen=16)
 
     def log_line(self, text: str) -> None:
@@ -57,7 +57,7 @@ class World:
     def on_link_opened(self, opener: BusNode, acceptor: BusNode) -> None:
         self.checks.on_link(opener, acceptor)
 
-    def draw_tick_is_on_time(self) -> bool:
+    def decide_if_tick_is_on_time(self) -> bool:
         return 100 * self.rng.random() >= self.options.late_tick_percent
 
     def count_message(self, message: Message, receiver_count: int) -> None:
@@ -80,7 +80,7 @@ class World:
     def plan_function_for(self, node: Node) -> Callable[[PlannerInput], Plan]:
         def decide(view: PlannerInput) -> Plan:
             plan = self._cached_plan(view)
-            is_other_version = node.node_id in self.other_version_ids and plan.step is not None
+            is_other_version = node.node_id in self.other_version_node_ids and plan.step is not None
             if is_other_version and plan.step is not None and plan.step.kind is StepKind.REPLICATE:
                 return Plan(PlanState.WAITING, "this version would do something else")
             return plan
@@ -112,8 +112,8 @@ class World:
         address = node.myself.address
         if changes_address or not address.host:
             self.nodes_by_address.pop(address, None)
-            self._address_count += 1
-            address = Address(f"10.0.0.{self._address_count}", 16_379)
+            self._allocated_address_count += 1
+            address = Address(f"10.0.0.{self._allocated_address_count}", 16_379)
         self.nodes_by_address[address] = node
         node.start(address)
         node.message_delay_ms = self.rng.choice((0, self.options.message_delay_ms))
@@ -142,7 +142,7 @@ class World:
         self.start_node(node)
         return node
 
-    def correct_dns_addresses(self) -> list[Address]:
+    def accurate_dns_addresses(self) -> list[Address]:
         nodes = [
             node for node in self.nodes.values() if node.is_up or self.options.dns_lists_down_nodes
         ]
@@ -151,7 +151,7 @@ class World:
     def resolve_dns_name(self) -> list[Address]:
         if self.wrong_dns_addresses is not None:
             return self.wrong_dns_addresses
-        found = self.correct_dns_addresses()
+        found = self.accurate_dns_addresses()
         # An unconfigured node can't recognize the wrong cluster without a shared secret.
         is_safe = all(node.declaration is not None for node in self.nodes.values())
         return (
@@ -180,7 +180,7 @@ class World:
             other = self.nodes_by_address.get(address)
             if other is None or node.planner is not planner or not node.can_reach(other):
                 continue
-            if other.is_saving or not self.draw_tick_is_on_time():
+            if other.is_saving or not self.decide_if_tick_is_on_time():
                 self.probes_in_flight.append(entry)
                 continue
             self.count_message(probe, 1)
@@ -218,7 +218,7 @@ class World:
         if any(node.is_saving for node in nodes):
             return False
         is_linked = all(
-            len(node.outbound_links.keys() - node.link_lost_at.keys()) == len(nodes) - 1
+            len(node.outbound_links.keys() - node.link_lost_at_by_peer.keys()) == len(nodes) - 1
             for node in nodes
         )
         return is_linked and len({node.declaration for node in nodes}) == 1

@@ -54,15 +54,18 @@ class InvariantChecks:
     def _check_last_replica_stays(self, node: Node) -> None:
         """Check that the planner doesn't reduce a shard to a single copy of its data."""
         primary = node.primary
-        if primary is None or not (primary.is_serving and primary.gossip_state.myself.slot_mask):
+        if primary is None or not (
+            primary.has_opened_ports and primary.gossip_state.myself.slot_mask
+        ):
             return
         has_replicated_data = (
-            node.machine.replication.is_link_up and primary.machine.keyspace.key_count()
+            node.server_state_machine.replication.is_link_up
+            and primary.server_state_machine.keyspace.key_count()
         )
         known = primary.gossip_state.replicas_of(primary.gossip_state.myself)
         has_sibling = any(each.node_id != node.node_id for each in known)
         if has_replicated_data and node.shape[1] and not has_sibling:
-            self.violation_reporter.fail(
+            self.violation_reporter.fail_job(
                 "last replica", f"{node} leaves {primary} without a replica"
             )
 
@@ -119,14 +122,14 @@ class InvariantChecks:
         is_promised = is_synced or (settings.has_aof and not self.ledger.has_disk_fault(node))
         if is_promised and not stored_writes.is_in_aof(node.disk, token, is_synced=is_synced):
             text = f"{node} acknowledged {token.decode()} before it was in the AOF"
-            self.violation_reporter.fail("reply on disk", text)
+            self.violation_reporter.fail_job("reply on disk", text)
         return cause is None
 
-    def required_writes(self, key: str, sent_s: float) -> set[bytes]:
+    def writes_request_must_see(self, key: str, sent_s: float) -> set[bytes]:
         """Return the writes to a key that a request sent at some time must see."""
         writes, required = (
             self.ledger.writes,
-            self.ledger.required_tokens_by_tag[stored_writes.tag_of(key)],
+            self.ledger.required_writes_by_hash_tag[stored_writes.tag_of(key)],
         )
         return {
             each
@@ -138,8 +141,8 @@ class InvariantChecks:
         """Check the value that a node returns for a key."""
         if self.reply_loss_cause(node, key, sent_s, is_write=False) is not None:
             return
-        if missing := self.required_writes(key, sent_s).difference(
+        if missing := self.writes_request_must_see(key, sent_s).difference(
             stored_writes.find_tokens(value)
         ):
             text = f"{node} returned {key} without {self.ledger.describe_oldest_write(missing)}"
-            self.violation_reporter.fail("stale read", text)
+            self.violation_reporter.fail_job("stale read", text)

@@ -18,7 +18,7 @@ from .stored_writes import TRACKED_SLOTS, TRACKED_TAGS, synced_nodes_conf_variab
 
 _ZERO_POSITION: Final = LogPosition(0, 0)
 #: Clocks have a resolution of a millisecond.
-_ROUNDING_S: Final = 0.001
+_CLOCK_RESOLUTION_S: Final = 0.001
 #: A primary may only use this part of a promise, because real clocks don't run at the same rate.
 _USABLE_PROMISE_FRACTION: Final = 0.9
 
@@ -30,14 +30,14 @@ class ConsensusChecks:
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
         self._cluster, self._settings = cluster, settings
-        self._ledger, self._fail = ledger, report.fail
+        self._ledger, self._report_violation = ledger, report.fail_job
         # The keys of these tables start with the ID of the shard.
         self._primary_by_term: dict[tuple[str, int], str] = {}
         self._votes: dict[tuple[str, str, int], str] = {}
         self._last_vote_terms: dict[tuple[str, str], int] = {}
         self._acknowledged_positions: dict[tuple[str, str], LogPosition] = {}
-        self._promised_at: dict[tuple[str, str], float] = {}
-        self._vote_request_positions: dict[tuple[str, str, int], LogPosition] = {}
+        self._follower_last_promised_at: dict[tuple[str, str], float] = {}
+        self._candidate_log_positions: dict[tuple[str, str, int], LogPosition] = {}
         self._commit_position_by_term: dict[str, dict[int, LogPosition]] = {}
         self._last_power_loss_at = -1e9
 
@@ -61,27 +61,33 @@ class ConsensusChecks:
         for node, state in self._members():
             if state.primary_state is None:
                 continue
-            usable_s = _USABLE_PROMISE_FRACTION * self._settings.node_timeout_s + _ROUNDING_S
+            usable_s = (
+                _USABLE_PROMISE_FRACTION * self._settings.node_timeout_s + _CLOCK_RESOLUTION_S
+            )
             for follower_id, progress in state.primary_state.followers.items():
-                promised_at = self._promised_at.get((state.shard_id, follower_id))
+                promised_at = self._follower_last_promised_at.get((state.shard_id, follower_id))
                 if (
                     promised_at
                     and _to_simulation_time(node, progress.promise_expires_at)
                     > promised_at + usable_s
                 ):
-                    self._fail("lease within promise", f"{node} relies on a promise for too long")
+                    self._report_violation(
+                        "lease within promise", f"{node} relies on a promise for too long"
+                    )
             with node.in_process_context():
-                now_ms, has_lease = node.shard.now_ms(), node.shard.has_lease()
+                now_ms, has_lease = node.shard.read_monotonic_ms(), node.shard.has_leader_lease()
             if (
                 has_lease
                 and now_ms > state.primary_state.lease_expires_at
                 and not may_commit_alone(state)
             ):
-                self._fail("lease within promise", f"{node} uses a lease that has expired")
+                self._report_violation(
+                    "lease within promise", f"{node} uses a lease that has expired"
+                )
             may_serve = has_lease and state.primary_state.commit_offset
             for tag in TRACKED_TAGS if may_serve else ():
                 if node.shard.served_slots >> TRACKED_SLOTS[tag] & 1:
-                    self._ledger.check_required_writes(node, tag)
+                    self._ledger.check_owner_has_required_writes(node, tag)
 
     def check_acked_write_on_disk(self, node: Node, token: bytes) -> None:
         """Check that an acknowledged write is in the files that were promised."""
@@ -98,11 +104,13 @@ class ConsensusChecks:
             may_be_alone = len(config.members) == 1 or config.witness is not None
             if may_be_alone and stored_writes.is_in_aof(node.disk, token, is_synced=True):
                 return
-        self._fail("reply on disk", f"{node} acknowledged {token.decode()} without enough copies")
+        self._report_violation(
+            "reply on disk", f"{node} acknowledged {token.decode()} without enough copies"
+        )
 
     def _members(self, shard_id: str | None = None) -> Iterator[tuple[Node, MemberState]]:
         for node in self._cluster.nodes:
-            member = node.shard.member if node.is_serving else None
+            member = node.shard.member if node.has_opened_ports else None
             if member is not None and shard_id in (None, member.state.shard_id):
                 yield node, member.state
 
@@ -111,15 +119,21 @@ class ConsensusChecks:
     def _on_election(self, node: Node, state: MemberState, term: int) -> None:
         shard_id, config = state.shard_id, state.config
         if self._primary_by_term.setdefault((shard_id, term), state.node_id) != state.node_id:
-            self._fail("one winner per term", f"{node} is the second primary of term {term}")
+            self._report_violation(
+                "one winner per term", f"{node} is the second primary of term {term}"
+            )
         for entry in self._commit_position_by_term.get(shard_id, {}).values():
-            if entry.term < term and not _has_entry(state, entry):
-                self._fail("complete leader", f"{node} won term {term} without the entry {entry}")
+            if entry.term < term and not _log_contains_position(state, entry):
+                self._report_violation(
+                    "complete leader", f"{node} won term {term} without the entry {entry}"
+                )
         if config is not None:
             votes = (self._votes.get((shard_id, voter, term)) for voter in config.voters)
             count = sum(vote == state.node_id for vote in votes)
             if len(config.voters) > 1 and 2 * count <= len(config.voters):
-                self._fail("elected by a majority", f"{node} won term {term} with {count} votes")
+                self._report_violation(
+                    "elected by a majority", f"{node} won term {term} with {count} votes"
+                )
 
     def _on_message(self, node: Node, sent: ShardMessageSent) -> None:
         sender = sent.shard_id, node.node_id
@@ -127,15 +141,15 @@ class ConsensusChecks:
             case messages.Ack(term, offset, True):
                 if term < self._last_vote_terms.get(sender, 0):
                     text = f"{node} acknowledged a write of term {term} after a later vote"
-                    self._fail("no acknowledgment after a vote", text)
+                    self._report_violation("no acknowledgment after a vote", text)
                 last = self._acknowledged_positions.get(sender, _ZERO_POSITION)
                 # A replica that is catching up acknowledges entries of earlier terms.
                 entry = LogPosition(_term_at_offset(_member_state(node), offset) or term, offset)
                 self._acknowledged_positions[sender] = max(last, entry)
             case messages.HeartbeatReply():
-                self._promised_at[sender] = node.process.local_time_s
+                self._follower_last_promised_at[sender] = node.process.local_time_s
             case messages.VoteRequest(term, position) if term:
-                self._vote_request_positions[*sender, term] = position
+                self._candidate_log_positions[*sender, term] = position
                 self._on_vote(node, sent.shard_id, node.node_id, term)
             case messages.Vote(term) if term:
                 self._on_vote(node, sent.shard_id, sent.receiver, term)
@@ -146,11 +160,11 @@ class ConsensusChecks:
         voter_id = node.node_id
         text = f"{node} voted for {self._cluster.node_with_id(candidate_id)} in term {term}"
         if self._votes.setdefault((shard_id, voter_id, term), candidate_id) != candidate_id:
-            self._fail("one vote per term", text)
+            self._report_violation("one vote per term", text)
         is_member = shard_id == node.shard.shard_id and node.shard.promised_term == term
         name = "durable-member" if is_member else f"durable-witness/{shard_id}"
         if int(synced_nodes_conf_variable(node.disk, f"{name}/promised")) < term:
-            self._fail("vote on disk", f"{text} before saving that")
+            self._report_violation("vote on disk", f"{text} before saving that")
         if not is_member:
             return
         self._last_vote_terms[shard_id, voter_id] = term
@@ -158,11 +172,15 @@ class ConsensusChecks:
         committed = self._commit_position_by_term.get(shard_id, {}).get(
             acknowledged.term, _ZERO_POSITION
         )
-        position = self._vote_request_positions[shard_id, candidate_id, term]
+        position = self._candidate_log_positions[shard_id, candidate_id, term]
         if position < min(acknowledged, committed):
-            self._fail("no vote for an older log", f"{text}, whose log ends at {position}")
+            self._report_violation(
+                "no vote for an older log", f"{text}, whose log ends at {position}"
+            )
         if _member_state(node).log_position < min(acknowledged, committed):
-            self._fail("no vote with an incomplete log", f"{text}, but has lost committed entries")
+            self._report_violation(
+                "no vote with an incomplete log", f"{text}, but has lost committed entries"
+            )
         newest = max((term for each, term in self._primary_by_term if each == shard_id), default=0)
         for other, state in self._members(shard_id):
             followers = state.primary_state.followers if state.primary_state else {}
@@ -173,7 +191,9 @@ class ConsensusChecks:
                 else 0
             )
             if state.node_id != candidate_id and ends_at > node.process.local_time_s:
-                self._fail("no vote during a promise", f"{text}, but {other} relies on its promise")
+                self._report_violation(
+                    "no vote during a promise", f"{text}, but {other} relies on its promise"
+                )
 
     def _check_witness(self, witness: Node, shard_id: str) -> None:
         """Check that each member for which a witness would vote has all committed entries."""
@@ -193,9 +213,11 @@ class ConsensusChecks:
                 is_eligible
                 and is_appointed
                 and state.has_complete_data
-                and not _has_entry(state, entry)
+                and not _log_contains_position(state, entry)
             ):
-                self._fail("witness", f"{witness} would elect {node}, which is missing {entry}")
+                self._report_violation(
+                    "witness", f"{witness} would elect {node}, which is missing {entry}"
+                )
 
     # --- commits ----------------------------------------------------------------------------------
 
@@ -203,7 +225,9 @@ class ConsensusChecks:
         entry, config = LogPosition(state.term, offset), state.config_history[-1].config
         self._commit_position_by_term.setdefault(state.shard_id, {})[state.term] = entry
         if _term_at_offset(state, offset) != state.term:
-            self._fail("commit in the current term", f"{node} committed {offset} in {state.term}")
+            self._report_violation(
+                "commit in the current term", f"{node} committed {offset} in {state.term}"
+            )
         others = (each for each in config.members if each != state.node_id)
         acknowledged = (
             self._acknowledged_positions.get((state.shard_id, each), _ZERO_POSITION)
@@ -219,7 +243,9 @@ class ConsensusChecks:
             None if config.witness is None else self._ledger.disk_by_node_id[config.witness.node_id]
         )
         if disk is None or synced_nodes_conf_variable(disk, variable) != state.node_id:
-            self._fail("commit on a quorum", f"{node} committed {entry} with {count} copies")
+            self._report_violation(
+                "commit on a quorum", f"{node} committed {entry} with {count} copies"
+            )
 
 
 def _member_state(node: Node) -> MemberState:
@@ -236,7 +262,7 @@ def _term_at_offset(state: MemberState, offset: int) -> int | None:
     return next((entry.config.version.term for entry in earlier), None)
 
 
-def _has_entry(state: MemberState, entry: LogPosition) -> bool:
+def _log_contains_position(state: MemberState, entry: LogPosition) -> bool:
     return state.log_end >= entry.offset and _term_at_offset(state, entry.offset) in (
         entry.term,
         None,

@@ -11,10 +11,10 @@ class ElectionChecks:
     """Counts the votes that were really cast."""
 
     def __init__(self, report: ViolationReporter) -> None:
-        self._report_violation = report.fail
+        self._report_violation = report.fail_job
         #: The candidate that each voter has chosen, by epoch and voter.
         self._votes: dict[int, dict[str, str]] = {}
-        self._voter_counts: dict[tuple[str, int], int] = {}
+        self._eligible_voter_counts: dict[tuple[str, int], int] = {}
         #: The slots for which each candidate stands in an epoch, and their last config epoch.
         self._candidate_slot_claims: dict[tuple[str, int], tuple[int, int]] = {}
         self._winners: dict[int, str] = {}
@@ -25,7 +25,7 @@ class ElectionChecks:
             case events.VotesAsked(epoch):
                 voters = node.gossip_state.voters
                 # A node that has won in the same step already counts its own slots.
-                self._voter_counts[node.node_id, epoch] = len(voters)
+                self._eligible_voter_counts[node.node_id, epoch] = len(voters)
                 if node.node_id in voters:
                     self._on_vote(node, node.node_id, epoch)
                 primary = (
@@ -73,7 +73,7 @@ class ElectionChecks:
                 "one winner per epoch", f"{node} is the second winner of epoch {epoch}"
             )
         count = [*self._votes.get(epoch, {}).values()].count(node.node_id)
-        if 2 * count <= self._voter_counts[node.node_id, epoch]:
+        if 2 * count <= self._eligible_voter_counts[node.node_id, epoch]:
             self._report_violation(
                 "elected by a majority", f"{node} won epoch {epoch} with {count} votes"
             )

@@ -47,7 +47,7 @@ class LossCause(Enum):
 
 
 #: With `cluster-join`, a node that still has writes lost in any other way must set them aside.
-_CAUSES_THAT_ALLOW_ERASING: Final = (None, LossCause.INTERRUPTED_MIGRATION)
+_CAUSES_ALLOWING_LAST_COPY_LOSS: Final = (None, LossCause.INTERRUPTED_MIGRATION)
 
 
 class AcknowledgedWrite(NamedTuple):
@@ -62,23 +62,27 @@ class WriteLedger:
     """Follows each tracked write through the memory and the files of all nodes."""
 
     def __init__(self, cluster: Cluster, settings: Settings, report: ViolationReporter) -> None:
-        self._cluster, self._settings, self._report = cluster, settings, report
+        self._cluster, self._settings, self._reporter = cluster, settings, report
         self.writes: dict[bytes, AcknowledgedWrite] = {}
-        self.required_tokens_by_tag: dict[str, set[bytes]] = {tag: set() for tag in TRACKED_TAGS}
+        self.required_writes_by_hash_tag: dict[str, set[bytes]] = {
+            tag: set() for tag in TRACKED_TAGS
+        }
         self._loss_causes: dict[bytes, LossCause] = {}
         #: The values that each register may have. A register is a key with a TTL, which one client
         #: overwrites and deletes.
         self.possible_register_values: dict[str, set[bytes | None]] = {}
         #: The writes that a node has had since it last loaded a file or a snapshot, by slot.
-        self.seen_tokens: defaultdict[tuple[Node, str], set[bytes]] = defaultdict(set)
+        self.writes_seen_since_load: defaultdict[tuple[Node, str], set[bytes]] = defaultdict(set)
         #: The writes that each node had at the last inspection, by slot.
-        self._last_inspected_tokens: defaultdict[tuple[Node, str], set[bytes]] = defaultdict(set)
+        self._writes_at_last_inspection: defaultdict[tuple[Node, str], set[bytes]] = defaultdict(
+            set
+        )
         #: The writes that the next process on each disk must load, by slot.
         self._expected_on_disk: defaultdict[Disk, dict[str, set[bytes]]] = defaultdict(dict)
         #: The disk that holds the nodes.conf of each node ID.
         self.disk_by_node_id: dict[str, Disk] = {}
         #: The acknowledged writes that each process had at the earlier checks of its AOF.
-        self._acked_at_past_aof_checks: defaultdict[Process, list[tuple[float, set[bytes]]]] = (
+        self._writes_at_past_aof_checks: defaultdict[Process, list[tuple[float, set[bytes]]]] = (
             defaultdict(list)
         )
         self._disk_fault_ends_at: dict[Node, float] = {}
@@ -103,7 +107,7 @@ class WriteLedger:
         """Record an acknowledged write. With a `cause`, it may be lost from the start."""
         tag = stored_writes.tag_of(key)
         self.writes[token] = AcknowledgedWrite(key, node, self._cluster.now)
-        self.required_tokens_by_tag[tag].add(token)
+        self.required_writes_by_hash_tag[tag].add(token)
         if cause is not None:
             self.permit_loss(tag, {token}, cause)
 
@@ -114,7 +118,7 @@ class WriteLedger:
                 f"{self.describe_oldest_write(tokens)} was lost through {cause.value}"
             )
         self._loss_causes |= dict.fromkeys(tokens, cause)
-        self.required_tokens_by_tag[tag] = self.required_tokens_by_tag[tag] - tokens
+        self.required_writes_by_hash_tag[tag] = self.required_writes_by_hash_tag[tag] - tokens
         for key in [key for key in self.possible_register_values if key.startswith(tag)]:
             del self.possible_register_values[key]
 
@@ -128,17 +132,17 @@ class WriteLedger:
     def fail_if_losses_forbidden(self, loss: str) -> None:
         """Report a loss that only a fault could excuse, if no fault is being injected."""
         if self._lossless_operation:
-            self._report.fail(
+            self._reporter.fail_job(
                 "lost write", f"during {self._lossless_operation} without faults, {loss}"
             )
 
-    def check_required_writes(self, node: Node, tag: str) -> None:
+    def check_owner_has_required_writes(self, node: Node, tag: str) -> None:
         """Check that the node that serves a slot has all its required writes."""
         keys = stored_writes.slot_contents(node, tag)
-        if missing := self.required_tokens_by_tag[tag].difference(
-            stored_writes.tokens_in_keys(keys)
+        if missing := self.required_writes_by_hash_tag[tag].difference(
+            stored_writes.write_tokens_in_values(keys)
         ):
-            self._report.fail(
+            self._reporter.fail_job(
                 "lost write", f"{node} serves {tag} without {self.describe_oldest_write(missing)}"
             )
         for key in self.possible_register_values:
@@ -147,7 +151,9 @@ class WriteLedger:
                 self.check_register(node, key, value)
                 ttl_s = (expires_at_ms or 0) / 1000 - START_UNIX_TIME_S - self._cluster.now
                 if value is not None and abs(ttl_s - REGISTER_TTL_S) > REGISTER_TTL_S / 10:
-                    self._report.fail("lost write", f"{key} has a TTL of {ttl_s:.0f} s on {node}")
+                    self._reporter.fail_job(
+                        "lost write", f"{key} has a TTL of {ttl_s:.0f} s on {node}"
+                    )
 
     def check_migrating_slot(self, tag: str) -> None:
         """Check that the source and the target of a slot together have all its required writes."""
@@ -158,15 +164,19 @@ class WriteLedger:
             if node.gossip_state.myself.is_primary
         )
         if all(node.is_loaded for node in self._cluster.nodes) and (
-            missing := self.required_tokens_by_tag[tag].difference(*found)
+            missing := self.required_writes_by_hash_tag[tag].difference(*found)
         ):
-            self._report.fail("lost write", f"no primary has {self.describe_oldest_write(missing)}")
+            self._reporter.fail_job(
+                "lost write", f"no primary has {self.describe_oldest_write(missing)}"
+            )
 
     def check_register(self, node: Node, key: str, value: bytes | None) -> None:
         """Check a value that the owner of a register has, or has returned."""
         if key in self.possible_register_values and value not in self.possible_register_values[key]:
             expected = " or ".join(sorted(map(repr, self.possible_register_values[key])))
-            self._report.fail("lost write", f"{key} is {value!r} on {node} instead of {expected}")
+            self._reporter.fail_job(
+                "lost write", f"{key} is {value!r} on {node} instead of {expected}"
+            )
 
     # --- memory -----------------------------------------------------------------------------------
 
@@ -177,8 +187,8 @@ class WriteLedger:
             self._check_loaded_writes(node)
         if event is PersistenceStep.DATA_LOADED or event is SyncStep.SNAPSHOT_LOADED:
             for tag in TRACKED_TAGS:
-                self.seen_tokens[node, tag] = set()
-            self._acked_at_past_aof_checks[node.process].clear()
+                self.writes_seen_since_load[node, tag] = set()
+            self._writes_at_past_aof_checks[node.process].clear()
             self.check_writes_in_memory(node)
         elif isinstance(event, SlotKeysDeleted | KeysMigrated):
             self._forget_moved_writes(node)
@@ -191,41 +201,41 @@ class WriteLedger:
         """
         kept = set().union(*(stored_writes.tokens_in_memory(primary, tag) for tag in TRACKED_TAGS))
         for node in (primary, *primary.replicas):
-            for _, held in self._acked_at_past_aof_checks[node.process]:
+            for _, held in self._writes_at_past_aof_checks[node.process]:
                 held.intersection_update(kept)
 
     def check_writes_in_memory(self, node: Node) -> None:
         """Record the writes in a node's memory, and check those that have disappeared."""
         for tag in TRACKED_TAGS:
-            found = stored_writes.tokens_in_keys(stored_writes.slot_contents(node, tag))
+            found = stored_writes.write_tokens_in_values(stored_writes.slot_contents(node, tag))
             held = set(found)
             if len(held) < len(found):
                 duplicate = Counter(found).most_common(1)[0][0].decode()
-                self._report.fail("duplicate write", f"{node} has applied {duplicate} twice")
+                self._reporter.fail_job("duplicate write", f"{node} has applied {duplicate} twice")
             if self._settings.kind is ClusterKind.MANAGED and (
-                dropped := self._last_inspected_tokens[node, tag] - held
+                dropped := self._writes_at_last_inspection[node, tag] - held
             ):
                 self._check_last_copy_not_erased(node, tag, dropped)
-            self._last_inspected_tokens[node, tag] = held
-            self.seen_tokens[node, tag] |= held
+            self._writes_at_last_inspection[node, tag] = held
+            self.writes_seen_since_load[node, tag] |= held
 
     def _check_last_copy_not_erased(self, node: Node, tag: str, dropped: set[bytes]) -> None:
         """Check that a node hasn't erased the last copy of writes that its shard has lost."""
         erased = {
             each
             for each in dropped
-            if self._loss_causes.get(each) not in _CAUSES_THAT_ALLOW_ERASING
+            if self._loss_causes.get(each) not in _CAUSES_ALLOWING_LAST_COPY_LOSS
         }
         if erased:
             erased -= stored_writes.tokens_in_set_aside_files(self.disk_by_node_id.values())
         for other in self._cluster.nodes if erased else ():
             if other is not node and other.is_loaded:
                 # A node that is down, or that has just dropped them too, is judged separately.
-                erased -= self._last_inspected_tokens[other, tag] | stored_writes.tokens_in_memory(
+                erased -= self._writes_at_last_inspection[
                     other, tag
-                )
+                ] | stored_writes.tokens_in_memory(other, tag)
         if erased:
-            self._report.fail(
+            self._reporter.fail_job(
                 "last copy", f"{node} erased the last copy of {self.describe_oldest_write(erased)}"
             )
 
@@ -243,7 +253,7 @@ class WriteLedger:
 
     def check_aof(self, node: Node) -> None:
         """Check that a node's AOF has its acknowledged writes, and has synced them in time."""
-        machine, now = node.machine, self._cluster.now
+        machine, now = node.server_state_machine, self._cluster.now
         is_complete = machine.persistence.aof_state is AofState.ON and not node.process.is_paused
         # Otherwise, tokens can hide in the compressed payloads of RESTORE commands.
         if not is_complete or self.has_disk_fault(node) or machine.config.rdbcompression:
@@ -251,11 +261,11 @@ class WriteLedger:
         # A write that the node has only just received may be waiting for the end of its pass.
         held = set().union(
             *(
-                self._last_inspected_tokens[node, tag] & self.required_tokens_by_tag[tag]
+                self._writes_at_last_inspection[node, tag] & self.required_writes_by_hash_tag[tag]
                 for tag in TRACKED_TAGS
             )
         )
-        history = self._acked_at_past_aof_checks[node.process]
+        history = self._writes_at_past_aof_checks[node.process]
         history.append((now, held))
         for is_synced, age_s in ((False, 0.5), (True, _UNSYNCED_WINDOW_S)):
             earlier = next(
@@ -268,22 +278,26 @@ class WriteLedger:
                 node.disk, is_synced=is_synced
             ):
                 text = f"{node} hasn't {'synced' if is_synced else 'written'} its AOF up to"
-                self._report.fail("complete AOF", f"{text} {self.describe_oldest_write(missing)}")
+                self._reporter.fail_job(
+                    "complete AOF", f"{text} {self.describe_oldest_write(missing)}"
+                )
 
     def loss_cause_on_exit(self, node: Node) -> LossCause | None:
         """Return why the process that has just exited may not find its writes on its disk."""
         has_disk_fault = self.has_disk_fault(node)
         if not self._settings.has_aof:
-            has_saved = node.process.exit_code == 0 and node.machine.config.save
+            has_saved = node.process.exit_code == 0 and node.server_state_machine.config.save
             return None if has_saved and not has_disk_fault else LossCause.NO_AOF
-        is_complete = node.machine.persistence.aof_state is AofState.ON and not has_disk_fault
+        is_complete = (
+            node.server_state_machine.persistence.aof_state is AofState.ON and not has_disk_fault
+        )
         is_kept = is_complete and (node.is_powered_on or self._settings.syncs_every_write)
         return None if is_kept else LossCause.UNSYNCED
 
-    def expect_on_disk(self, node: Node, tag: str, owned_since: float) -> None:
+    def expect_writes_after_restart(self, node: Node, tag: str, owned_since: float) -> None:
         """Record which writes the owner of a slot, which has just exited, must load again."""
         stored, cause = (
-            self.required_tokens_by_tag[tag] & stored_writes.tokens_in_memory(node, tag),
+            self.required_writes_by_hash_tag[tag] & stored_writes.tokens_in_memory(node, tag),
             self.loss_cause_on_exit(node),
         )
         if cause is not None:
@@ -296,8 +310,8 @@ class WriteLedger:
 
     def _check_loaded_writes(self, node: Node) -> None:
         for tag in TRACKED_TAGS:
-            self._last_inspected_tokens[node, tag] = set()
+            self._writes_at_last_inspection[node, tag] = set()
         for tag, stored in self._expected_on_disk.pop(node.disk, {}).items():
             if missing := stored - stored_writes.tokens_in_memory(node, tag):
                 text = f"{node} restarted without {self.describe_oldest_write(missing)}"
-                self._report.fail("lost write", text)
+                self._reporter.fail_job("lost write", text)

@@ -20,11 +20,11 @@ from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process
 from . import stored_writes
+from .give_up_never import GiveUpNeverChecks
 from .ledger import LossCause, WriteLedger
 from .promotions import Promotion, PromotionChecks
 from .report import ViolationReporter
 from .stored_writes import TRACKED_SLOTS, TRACKED_TAGS
-from .strict_waits import GiveUpNeverChecks
 
 #: A primary holds back writes "after about half a second" without contact.
 _FENCING_WINDOW_S: Final = 0.75
@@ -52,7 +52,7 @@ class _RivalClaimant:
     fencing_window_s: float
     #: Until this time, it must not serve the slot at all, because it has agreed to the change.
     paused_until: float = 0
-    outvoted_at: float | None = None
+    rejected_by_majority_at: float | None = None
 
 
 @define(eq=False)
@@ -65,7 +65,7 @@ class _Owner:
     #: Why the owner may be missing writes once it has restarted.
     exit_loss_cause: LossCause | None = None
     #: The shard from which the slot was migrated, if its last owner was in another shard.
-    source_shard_id: str | None = None
+    migrated_from_shard_id: str | None = None
     key_migration: KeyMigrationState = KeyMigrationState.NONE
     rivals: dict[str, _RivalClaimant] = Factory(dict)
 
@@ -77,10 +77,10 @@ class SlotOwnerChecks:
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
         self._cluster, self._settings = cluster, settings
-        self._ledger, self._report = ledger, report
-        self.promotions = PromotionChecks(cluster, settings, ledger, report)
+        self._ledger, self._reporter = ledger, report
+        self.promotion_checks = PromotionChecks(cluster, settings, ledger, report)
         self._give_up_never_checks = GiveUpNeverChecks(cluster, settings, ledger, report)
-        self._owners = {tag: _new_owner(cluster.owner(tag)) for tag in TRACKED_TAGS}
+        self._owners = {tag: _owner_record_for(cluster.owner_of_key(tag)) for tag in TRACKED_TAGS}
         self._last_claims_by_node: dict[Node, tuple[object, ...]] = {}
         #: The promotion, or the source of the import, that explains a node's next claim.
         self._claim_reasons: dict[Node, Promotion | str] = {}
@@ -91,10 +91,10 @@ class SlotOwnerChecks:
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Record how a node is about to get slots."""
-        self.promotions.on_event(node, event)
+        self.promotion_checks.on_event(node, event)
         match event:
             case events.BecamePrimary(RoleChangeReason.ELECTED | RoleChangeReason.TAKEOVER):
-                promotion = self._claim_reasons[node] = self.promotions.classify_promotion(
+                promotion = self._claim_reasons[node] = self.promotion_checks.classify_promotion(
                     node, event
                 )
                 if self._states_at_clean_shutdown.get(event.former) == _migration_state(node):
@@ -108,7 +108,7 @@ class SlotOwnerChecks:
 
     def on_step(self, node: Node) -> None:
         """Process any change to the slots that a node claims or serves."""
-        state, is_healthy = node.gossip_state, node.cluster_part.routing_state.is_healthy
+        state, is_healthy = node.gossip_state, node.cluster_part.routing_state.is_cluster_state_ok
         myself = state.myself
         claims = (
             node.process,
@@ -134,13 +134,15 @@ class SlotOwnerChecks:
         for tag in filter(node.owns_key, TRACKED_TAGS):
             owner = self._owners[tag]
             rival = owner.rivals.get(node.node_id)
-            is_known = rival is not None and rival.outvoted_at is not None
+            is_known = rival is not None and rival.rejected_by_majority_at is not None
             if (
                 is_known
                 and node.gossip_state.myself.config_epoch < owner.epoch
-                and self._is_outvoted(node, tag)
+                and self._has_lost_voter_majority(node, tag)
             ):
-                self._report.fail("split brain", f"{node} serves {tag} again after it was replaced")
+                self._reporter.fail_job(
+                    "split brain", f"{node} serves {tag} again after it was replaced"
+                )
 
     def on_exit(self, node: Node) -> None:
         """Record what a process that has just exited leaves on its disk."""
@@ -159,7 +161,7 @@ class SlotOwnerChecks:
                     # It may have become the owner since the last inspection.
                     self._give_up_never_checks.record_serving_shard(node, tag)
                 if owner.key_migration is KeyMigrationState.NONE and owner.process is node.process:
-                    self._ledger.expect_on_disk(node, tag, owner.owned_since)
+                    self._ledger.expect_writes_after_restart(node, tag, owner.owned_since)
 
     def check_owners_and_rivals(self) -> None:
         """Audit the owners, and start the fencing window of each rival that a majority rejects."""
@@ -167,15 +169,19 @@ class SlotOwnerChecks:
             claimants = [node for node in self._cluster.nodes if _is_claiming_slot(node, tag)]
             for node in claimants:
                 rival = owner.rivals.get(node.node_id)
-                if rival is not None and rival.outvoted_at is None and self._is_outvoted(node, tag):
-                    rival.outvoted_at = self._cluster.now
+                if (
+                    rival is not None
+                    and rival.rejected_by_majority_at is None
+                    and self._has_lost_voter_majority(node, tag)
+                ):
+                    rival.rejected_by_majority_at = self._cluster.now
             is_serving = owner.process.is_alive and owner.node in claimants
             if is_serving:
                 self._give_up_never_checks.record_serving_shard(owner.node, tag)
             if owner.key_migration is KeyMigrationState.IN_PROGRESS:
                 self._ledger.check_migrating_slot(tag)
             elif is_serving and owner.key_migration is KeyMigrationState.NONE:
-                self._ledger.check_required_writes(owner.node, tag)
+                self._ledger.check_owner_has_required_writes(owner.node, tag)
             elif len(claimants) == 1 and self._has_abandoned_claim(owner, tag):
                 self._on_claim(claimants[0], tag, None, wins=claimants[0].node_id != owner.node_id)
 
@@ -195,15 +201,20 @@ class SlotOwnerChecks:
             return None
         rival, kind = owner.rivals.get(node.node_id), "write" if is_write else "read"
         if rival is None:
-            self._report.fail("routing", f"{node} served a {kind} in {owner.node}'s slot {tag}")
+            self._reporter.fail_job(
+                "routing", f"{node} served a {kind} in {owner.node}'s slot {tag}"
+            )
             return None
         is_paused = node.process is rival.process and self._cluster.now < rival.paused_until
         if is_paused and (is_write or rival.loss_cause is LossCause.INTERRUPTED_MIGRATION):
             return None
         window_s = rival.fencing_window_s if is_write else 2 * self._settings.node_timeout_s + 1
-        if rival.outvoted_at is not None and sent_s > rival.outvoted_at + window_s:
-            text = f"{node} served a {kind} in {tag} {sent_s - rival.outvoted_at:.2f} s after"
-            self._report.fail("split brain", f"{text} a majority had heard of its successor")
+        if (
+            rival.rejected_by_majority_at is not None
+            and sent_s > rival.rejected_by_majority_at + window_s
+        ):
+            text = f"{node} served a {kind} in {tag} {sent_s - rival.rejected_by_majority_at:.2f} s after"
+            self._reporter.fail_job("split brain", f"{text} a majority had heard of its successor")
         return rival.loss_cause
 
     def _is_handing_over(self, node: Node) -> bool:
@@ -212,7 +223,7 @@ class SlotOwnerChecks:
         successor = None if manual is None else self._cluster.node_with_id(manual.replica_id)
         return successor is not None and successor.is_primary
 
-    def _is_outvoted(self, node: Node, tag: str) -> bool:
+    def _has_lost_voter_majority(self, node: Node, tag: str) -> bool:
         """Return whether too few of a node's voters still regard it as the owner of a slot."""
         voters = filter(None, map(self._cluster.node_with_id, node.gossip_state.voters))
         owners = (voter.gossip_state.owner_of(TRACKED_SLOTS[tag]) for voter in voters)
@@ -228,7 +239,10 @@ class SlotOwnerChecks:
         owner, epoch = self._owners[tag], node.gossip_state.myself.config_epoch
         if node.node_id == owner.node_id:
             owner.epoch = epoch
-            if node.process is not owner.process and node.cluster_part.routing_state.is_healthy:
+            if (
+                node.process is not owner.process
+                and node.cluster_part.routing_state.is_cluster_state_ok
+            ):
                 self._on_restart(node, tag, owner)
             return
         is_successor = isinstance(reason, Promotion) and reason.former_primary_id == owner.node_id
@@ -252,22 +266,22 @@ class SlotOwnerChecks:
         """Return whether the owner will never defend its claim, although its epoch is greater."""
         if not self._is_disk_gone(owner):
             return owner.node.is_up and owner.node.is_loaded and not owner.node.owns_key(tag)
-        running = (node for node in self._cluster.nodes if node.is_serving)
+        running = (node for node in self._cluster.nodes if node.has_opened_ports)
         return not any(owner.node_id in node.gossip_state.slot_owners for node in running)
 
     def _on_restart(self, node: Node, tag: str, owner: _Owner) -> None:
         owner.process, cause, owner.exit_loss_cause = node.process, owner.exit_loss_cause, None
         if owner.key_migration is KeyMigrationState.NONE and cause is not None:
-            missing = self._ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(
-                node, tag
-            )
-            self.promotions.check_restart(node, tag, missing)
+            missing = self._ledger.required_writes_by_hash_tag[
+                tag
+            ] - stored_writes.tokens_in_memory(node, tag)
+            self.promotion_checks.check_restart_missing_writes(node, tag, missing)
             self._give_up_never_checks.check_no_avoidable_rollback(node, tag, missing)
             self._ledger.permit_loss(tag, missing, cause)
 
     def _transfer_ownership(self, node: Node, tag: str, reason: Promotion | str | None) -> None:
         ledger, now, old = self._ledger, self._cluster.now, self._owners[tag]
-        new = self._owners[tag] = _new_owner(node)
+        new = self._owners[tag] = _owner_record_for(node)
         new.key_migration, new.rivals = old.key_migration, old.rivals
         new.rivals.pop(node.node_id, None)
         rival = _RivalClaimant(
@@ -277,9 +291,9 @@ class SlotOwnerChecks:
             return
         new.rivals[old.node_id] = rival
         if reason == old.node_id and old.exit_loss_cause is not None:
-            self._on_migration_before_serving(tag, old)
+            self._on_export_by_restarted_owner(tag, old)
         missing, cause = (
-            ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(node, tag),
+            ledger.required_writes_by_hash_tag[tag] - stored_writes.tokens_in_memory(node, tag),
             None,
         )
         if reason == old.node_id:
@@ -288,12 +302,12 @@ class SlotOwnerChecks:
                 now + _CLIENT_PAUSE_S,
             )
             self._record_migration(tag, old.node)
-            self.promotions.check_import(node, tag)
+            self.promotion_checks.check_target_replicas_have_keys(node, tag)
         elif isinstance(reason, Promotion) and reason.former_primary_id == old.node_id:
-            new.source_shard_id = old.source_shard_id
+            new.migrated_from_shard_id = old.migrated_from_shard_id
             # A primary that restarted has already lost writes, even if it agrees to the failover.
             reason = reason._replace(is_planned=reason.is_planned and old.exit_loss_cause is None)
-            cause = self.promotions.check_promoted_replica(
+            cause = self.promotion_checks.check_promoted_replica(
                 node, tag, missing, reason, self._is_disk_gone(old)
             )
             if not reason.is_forced:
@@ -306,24 +320,24 @@ class SlotOwnerChecks:
             cause = self._indirect_transfer_loss_cause(node, tag, old, missing, reason)
         if cause not in (None, LossCause.LOST_DISK, LossCause.TAKEOVER):
             # A node may fail to receive a write, but has no reason to drop one.
-            missing -= ledger.seen_tokens[node, tag]
+            missing -= ledger.writes_seen_since_load[node, tag]
         if cause is not None:
             ledger.permit_loss(tag, missing, cause)
-        ledger.check_required_writes(node, tag)
+        ledger.check_owner_has_required_writes(node, tag)
 
-    def _on_migration_before_serving(self, tag: str, old: _Owner) -> None:
+    def _on_export_by_restarted_owner(self, tag: str, old: _Owner) -> None:
         """Handle an export by a restarted primary that hasn't served any client yet."""
         if old.node.is_loaded and old.node.gossip_state.availability.phase is Phase.SERVING:
             # It has compared its data, but the cluster is down because of another shard.
             self._on_restart(old.node, tag, old)
-        missing = self._ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(
+        missing = self._ledger.required_writes_by_hash_tag[tag] - stored_writes.tokens_in_memory(
             self._owners[tag].node, tag
         )
         if missing:
             text = (
                 f"{old.node} exported {tag} without {self._ledger.describe_oldest_write(missing)}"
             )
-            self._report.fail("handover", text)
+            self._reporter.fail_job("handover", text)
 
     def _indirect_transfer_loss_cause(
         self, node: Node, tag: str, old: _Owner, missing: set[bytes], reason: Promotion | str | None
@@ -331,7 +345,7 @@ class SlotOwnerChecks:
         """Explain why a node has won a slot without getting it from its true owner."""
         if self._is_disk_gone(old):
             return LossCause.LOST_DISK
-        if node.gossip_state.myself.shard_id == old.source_shard_id:
+        if node.gossip_state.myself.shard_id == old.migrated_from_shard_id:
             self._ledger.fail_if_losses_forbidden(f"{node} took back the migrated slot {tag}")
             return LossCause.INTERRUPTED_MIGRATION
         if isinstance(reason, Promotion):
@@ -340,15 +354,17 @@ class SlotOwnerChecks:
         if missing:
             oldest_write = self._ledger.describe_oldest_write(missing)
             text = f"{node} took {tag} from {old.node} without {oldest_write}"
-            self._report.fail("epoch", text)
+            self._reporter.fail_job("epoch", text)
         return None
 
     def _record_migration(self, tag: str, source: Node) -> None:
-        shard_id = self._owners[tag].source_shard_id = source.gossip_state.myself.shard_id
+        shard_id = self._owners[tag].migrated_from_shard_id = source.gossip_state.myself.shard_id
         for node in self._cluster.nodes:
             if node.is_loaded and node.gossip_state.myself.shard_id != shard_id:
                 # It may have dropped these writes when its shard last gave the slot away.
-                self._ledger.seen_tokens[node, tag] = stored_writes.tokens_in_memory(node, tag)
+                self._ledger.writes_seen_since_load[node, tag] = stored_writes.tokens_in_memory(
+                    node, tag
+                )
 
     # --- key-by-key migrations --------------------------------------------------------------------
 
@@ -382,7 +398,7 @@ class SlotOwnerChecks:
     def finish_key_migration(self, tag: str, source: Node, target: Node) -> None:
         """Record that all nodes agree on the new owner of an open slot."""
         old, ledger = self._owners[tag], self._ledger
-        self._owners[tag] = _new_owner(target)
+        self._owners[tag] = _owner_record_for(target)
         # Replies that wait for an fsync may still be on their way.
         rival = _RivalClaimant(
             source.process, LossCause.INTERRUPTED_MIGRATION, 0, self._cluster.now + _CLIENT_PAUSE_S
@@ -390,14 +406,14 @@ class SlotOwnerChecks:
         self._owners[tag].rivals[source.node_id] = rival
         self._record_migration(tag, source)
         if old.key_migration is KeyMigrationState.INTERRUPTED:
-            missing = ledger.required_tokens_by_tag[tag] - stored_writes.tokens_in_memory(
+            missing = ledger.required_writes_by_hash_tag[tag] - stored_writes.tokens_in_memory(
                 target, tag
             )
             ledger.permit_loss(tag, missing, LossCause.INTERRUPTED_MIGRATION)
-        ledger.check_required_writes(target, tag)
+        ledger.check_owner_has_required_writes(target, tag)
 
 
-def _new_owner(node: Node) -> _Owner:
+def _owner_record_for(node: Node) -> _Owner:
     return _Owner(
         node, node.node_id, node.gossip_state.myself.config_epoch, node.world.now, node.process
     )

@@ -40,18 +40,18 @@ class PromotionChecks:
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
         self._cluster, self._settings = cluster, settings
-        self._ledger, self._report = ledger, report
+        self._ledger, self._reporter = ledger, report
         #: The last time at which no fault was active, and all links had recovered.
-        self._fault_free_at = 0.0
+        self._last_fault_free_at = 0.0
         #: When an operator last sent CLUSTER FAILOVER FORCE to each node.
         self.forced_failover_at: dict[Node, float] = {}
         self._manual_failover_started_at: dict[Node, float] = {}
-        self._is_manual_by_node: dict[Node, bool] = {}
-        self._is_forced_by_node: dict[Node, bool] = {}
+        self._is_election_manual_by_node: dict[Node, bool] = {}
+        self._is_failover_forced_by_node: dict[Node, bool] = {}
         #: For each candidate, the writes that its siblings had when it scheduled its election.
         self._sibling_writes_at_election: dict[Node, dict[tuple[Node, str], set[bytes]]] = {}
         #: The shards with which each process has been in sync.
-        self._synced_shards: set[tuple[Process, str]] = set()
+        self._synced_process_shard_pairs: set[tuple[Process, str]] = set()
         self._replication_linked_at: dict[Node, float] = {}
         self._import_started_at: dict[Node, float] = {}
         #: When each target had last heard from its replicas as the import started, by address.
@@ -61,7 +61,7 @@ class PromotionChecks:
 
     def record_fault_free(self) -> None:
         """Record that all earlier faults and commands have had their effect."""
-        self._fault_free_at = self._cluster.now
+        self._last_fault_free_at = self._cluster.now
         self.forced_failover_at.clear()
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
@@ -69,7 +69,9 @@ class PromotionChecks:
         now = self._cluster.now
         match event:
             case SyncStep.LINK_UP | SyncStep.SNAPSHOT_LOADED:
-                self._synced_shards.add((node.process, node.gossip_state.myself.shard_id))
+                self._synced_process_shard_pairs.add(
+                    (node.process, node.gossip_state.myself.shard_id)
+                )
                 self._replication_linked_at[node] = now
             case events.ManualFailoverStarted(node.node_id):
                 self._manual_failover_started_at[node] = now
@@ -81,12 +83,12 @@ class PromotionChecks:
                 may_be_forced = (
                     now < forced_at + _HANDOVER_TIMEOUT_S + 4 * self._settings.node_timeout_s
                 )
-                self._is_forced_by_node[node] = may_be_forced and (
-                    manual is None or manual.can_start
+                self._is_failover_forced_by_node[node] = may_be_forced and (
+                    manual is None or manual.can_start_election
                 )
             case events.ElectionScheduled():
                 election = node.gossip_state.election
-                self._is_manual_by_node[node] = election is not None and election.is_manual
+                self._is_election_manual_by_node[node] = election is not None and election.is_manual
                 siblings = self._replicas_of(node.gossip_state.myself.replica_of)
                 self._sibling_writes_at_election[node] = {
                     (each, tag): stored_writes.tokens_in_memory(each, tag)
@@ -107,8 +109,8 @@ class PromotionChecks:
             event.reason is RoleChangeReason.TAKEOVER,
             self._manual_failover_started_at.get(node, -inf),
         )
-        is_manual = self._is_manual_by_node.pop(node, False) and not is_takeover
-        is_forced = is_manual and self._is_forced_by_node[node]
+        is_manual = self._is_election_manual_by_node.pop(node, False) and not is_takeover
+        is_forced = is_manual and self._is_failover_forced_by_node[node]
         former = self._cluster.node_with_id(event.former)
         has_paused = former is not None and former.started_at < started_s
         is_planned = is_manual and not is_forced and has_paused
@@ -125,7 +127,9 @@ class PromotionChecks:
             self._check_takeover(node, tag, missing, is_disk_gone)
         elif missing and is_empty and not self._has_shard_data(node):
             text = f"{node} was elected without any data of its shard, such as"
-            self._report.fail("promotion", f"{text} {self._ledger.describe_oldest_write(missing)}")
+            self._reporter.fail_job(
+                "promotion", f"{text} {self._ledger.describe_oldest_write(missing)}"
+            )
         if missing and not promotion.is_forced:
             self._check_siblings(node, tag, missing, promotion)
         if promotion.is_takeover:
@@ -133,15 +137,18 @@ class PromotionChecks:
         return LossCause.FAILOVER
 
     def _has_shard_data(self, node: Node) -> bool:
-        has_synced = (node.process, node.gossip_state.myself.shard_id) in self._synced_shards
-        return has_synced or node.machine.keyspace.key_count() > 0
+        has_synced = (
+            node.process,
+            node.gossip_state.myself.shard_id,
+        ) in self._synced_process_shard_pairs
+        return has_synced or node.server_state_machine.keyspace.key_count() > 0
 
     def _check_takeover(
         self, node: Node, tag: str, missing: set[bytes], is_disk_gone: bool
     ) -> None:
         text = f"{node} took over {tag} without {self._ledger.describe_oldest_write(missing)}"
         if self._settings.has_aof and not is_disk_gone:
-            self._report.fail("promotion", f"{text}, although its primary still has its disk")
+            self._reporter.fail_job("promotion", f"{text}, although its primary still has its disk")
         if stored_writes.tokens_in_memory(node, tag):
             return
         for other in self._cluster.nodes:
@@ -152,13 +159,13 @@ class PromotionChecks:
                 and other.gossip_state.myself.shard_id == node.gossip_state.myself.shard_id
             )
             if is_member and missing & stored_writes.tokens_in_memory(other, tag) and other.primary:
-                self._report.fail("promotion", f"{text}, although {other} has a copy")
+                self._reporter.fail_job("promotion", f"{text}, although {other} has a copy")
 
     def _check_siblings(
         self, node: Node, tag: str, missing: set[bytes], promotion: Promotion
     ) -> None:
         earlier = self._sibling_writes_at_election.get(node, {})
-        others = [each for each in self._cluster.nodes if each.is_serving]
+        others = [each for each in self._cluster.nodes if each.has_opened_ports]
         others = [each for each in others if each.node_id != promotion.former_primary_id]
         for sibling in self._replicas_of(promotion.former_primary_id):
             newer = missing & stored_writes.tokens_in_memory(sibling, tag)
@@ -172,13 +179,13 @@ class PromotionChecks:
                 self._cluster.nodes
             ) and self._has_no_recent_faults(others)
             is_settled = is_only_fault and all(
-                n.started_at < self._fault_window_start for n in others
+                n.started_at < self._recent_fault_cutoff_time for n in others
             )
             # A restarted sibling receives no writes, so its reports can't be out of date.
-            if is_settled or not sibling.machine.replication.is_synced:
-                self._report.fail("promotion", text)
+            if is_settled or not sibling.server_state_machine.replication.is_synced:
+                self._reporter.fail_job("promotion", text)
 
-    def check_restart(self, node: Node, tag: str, missing: set[bytes]) -> None:
+    def check_restart_missing_writes(self, node: Node, tag: str, missing: set[bytes]) -> None:
         """Check a primary that serves again after a restart, but is missing writes."""
         for replica in self._replicas_of(node.node_id) if missing else ():
             newer = missing & stored_writes.tokens_in_memory(replica, tag)
@@ -186,14 +193,14 @@ class PromotionChecks:
                 continue
             oldest_write = self._ledger.describe_oldest_write(newer)
             text = f"{node} serves again, although {replica} has {oldest_write}"
-            self._report.fail("promotion", text)
+            self._reporter.fail_job("promotion", text)
 
-    def check_import(self, target: Node, tag: str) -> None:
+    def check_target_replicas_have_keys(self, target: Node, tag: str) -> None:
         """Check that the target's replicas had received the older keys before the handover."""
         ledger, started_s = self._ledger, self._import_started_at[target]
         old = {
             each
-            for each in ledger.required_tokens_by_tag[tag]
+            for each in ledger.required_writes_by_hash_tag[tag]
             if ledger.writes[each].acknowledged_at_s < started_s
         }
         for replica in self._replicas_of(target.node_id):
@@ -206,16 +213,19 @@ class PromotionChecks:
             ):
                 continue
             was_linked = self._replication_linked_at.get(replica, started_s) < min(
-                started_s - 0.5, self._fault_free_at
+                started_s - 0.5, self._last_fault_free_at
             )
             is_linked = (
-                replica.machine.replication.is_link_up and target.started_at < self._fault_free_at
+                replica.server_state_machine.replication.is_link_up
+                and target.started_at < self._last_fault_free_at
             )
-            peers = target.machine.replication.replicas
+            peers = target.server_state_machine.replication.replicas
             is_awaited = was_linked and is_linked and any(peer.ip == replica.ip for peer in peers)
             if is_awaited and (missing := old - stored_writes.tokens_in_memory(replica, tag)):
                 text = f"{target} took {tag} before its replica {replica} had received"
-                self._report.fail("handover", f"{text} {ledger.describe_oldest_write(missing)}")
+                self._reporter.fail_job(
+                    "handover", f"{text} {ledger.describe_oldest_write(missing)}"
+                )
 
     def _replicas_of(self, primary_id: str | None) -> Iterator[Node]:
         for node in self._cluster.nodes:
@@ -223,12 +233,14 @@ class PromotionChecks:
                 yield node
 
     @property
-    def _fault_window_start(self) -> float:
+    def _recent_fault_cutoff_time(self) -> float:
         """The time after which a fault may still affect the links, because TCP backs off."""
-        return max(self._fault_free_at, self._cluster.now - 3 * self._settings.node_timeout_s - 3)
+        return max(
+            self._last_fault_free_at, self._cluster.now - 3 * self._settings.node_timeout_s - 3
+        )
 
     def _has_no_recent_faults(self, nodes: list[Node]) -> bool:
-        return not self._cluster.was_disturbed(nodes, self._fault_window_start)
+        return not self._cluster.was_disturbed(nodes, self._recent_fault_cutoff_time)
 
     def _is_reachable(self, node: Node, other: Node) -> bool:
         is_started = node.started_at < self._cluster.now - _RECONNECT_GRACE_S

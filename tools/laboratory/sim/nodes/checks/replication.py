@@ -14,9 +14,11 @@ class ReplicationChecks:
     """Compares each replica with what its primary had at the same offset."""
 
     def __init__(self, report: ViolationReporter) -> None:
-        self._report_violation = report.fail
+        self._report_violation = report.fail_job
         #: The primary and the slots that it was responsible for, by replication ID and offset.
-        self._primary_contents: dict[tuple[bytes, int], tuple[Node, dict[str, SlotContents]]] = {}
+        self._primary_data_by_offset: dict[
+            tuple[bytes, int], tuple[Node, dict[str, SlotContents]]
+        ] = {}
         self._last_checked_states: dict[Node, tuple[object, ...]] = {}
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
@@ -28,7 +30,10 @@ class ReplicationChecks:
 
     def on_step(self, node: Node) -> None:
         """Record a primary's data, or check a replica's, if its offset has changed."""
-        replication, mask = node.machine.replication, node.gossip_state.myself.slot_mask
+        replication, mask = (
+            node.server_state_machine.replication,
+            node.gossip_state.myself.slot_mask,
+        )
         position = replication.ids.replid, replication.offset
         state = position, mask, replication.link_state
         if state == self._last_checked_states.get(node) or replication.is_data_ahead_of_offset:
@@ -42,12 +47,12 @@ class ReplicationChecks:
                 for tag in TRACKED_TAGS
                 if served >> TRACKED_SLOTS[tag] & 1 or TRACKED_SLOTS[tag] in importing
             )
-            self._primary_contents[position] = (
+            self._primary_data_by_offset[position] = (
                 node,
                 {tag: stored_writes.slot_contents(node, tag) for tag in tags},
             )
-        elif replication.is_link_up and position in self._primary_contents:
-            self._compare_with_primary(node, *self._primary_contents[position])
+        elif replication.is_link_up and position in self._primary_data_by_offset:
+            self._compare_with_primary(node, *self._primary_data_by_offset[position])
 
     def _compare_with_primary(
         self, replica: Node, primary: Node, slots: dict[str, SlotContents]
@@ -56,6 +61,6 @@ class ReplicationChecks:
             found = stored_writes.slot_contents(replica, tag)
             if found != expected:
                 key = min(key for key, _ in found.items() ^ expected.items())
-                offset = replica.machine.replication.offset
+                offset = replica.server_state_machine.replication.offset
                 text = f"{replica} differs from {primary} in {key.decode()} at offset {offset}"
                 self._report_violation("same offset, same data", text)

@@ -10,7 +10,7 @@ class ViolationReporter:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    def fail(self, invariant: str, text: str) -> None:
+    def fail_job(self, invariant: str, text: str) -> None:
         """End the run at its next event. An exception raised here could be caught by a node."""
 
         def stop() -> None:

@@ -65,14 +65,14 @@ def slot_contents(node: Node, tag: str) -> SlotContents:
         }
 
 
-def tokens_in_keys(keys: SlotContents) -> list[bytes]:
+def write_tokens_in_values(keys: SlotContents) -> list[bytes]:
     """Return the tokens in some keys, including any duplicates."""
     return find_tokens(b"".join(value for value, _ in keys.values()))
 
 
 def tokens_in_memory(node: Node, tag: str) -> set[bytes]:
     """Return the tokens of a slot in a node's memory."""
-    return set(tokens_in_keys(slot_contents(node, tag)))
+    return set(write_tokens_in_values(slot_contents(node, tag)))
 
 
 class _SnapshotTokenCollector(SnapshotSink):

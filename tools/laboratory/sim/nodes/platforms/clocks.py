@@ -7,10 +7,10 @@ from ..system.world import START_UNIX_TIME_S, CurrentProcess, calling_process
 
 __all__ = [
     "cpu_clock_of_this_thread",
-    "elapsed_ns",
     "format_local_time",
     "monotonic",
     "monotonic_ns",
+    "monotonic_with_suspend_ns",
     "sleep",
     "thread_cpu_time",
     "unix_time",
@@ -28,7 +28,7 @@ def monotonic_ns() -> int:
     return int((process.now() + process.host.monotonic_offset_s) * 1e9)
 
 
-elapsed_ns = monotonic_ns
+monotonic_with_suspend_ns = monotonic_ns
 thread_cpu_time = monotonic
 
 

@@ -12,7 +12,7 @@ from ......node.platforms.files import (
     sync_directory,
     write_bytes,
 )
-from ..system.disk import DATA_DIRECTORY, Directory, Disk, Inode, absolute
+from ..system.disk import DATA_DIRECTORY, Directory, Disk, Inode, absolute_path_of
 from ..system.files import BinaryFileReader, File
 from ..system.world import calling_process
 
@@ -28,7 +28,6 @@ __all__ = [
     "list_directory",
     "make_directory",
     "open_descriptor",
-    "open_file_size",
     "open_for_reading",
     "read",
     "read_at",
@@ -36,6 +35,7 @@ __all__ = [
     "read_text",
     "replace",
     "size_of",
+    "size_of_open_file",
     "sync",
     "sync_directory",
     "truncate",
@@ -53,7 +53,7 @@ def _current_disk() -> Disk:
 
 
 def _file_for_descriptor(descriptor: int) -> File:
-    file: File = calling_process().file(descriptor)
+    file: File = calling_process().file_for_descriptor(descriptor)
     return file
 
 
@@ -74,7 +74,7 @@ def open_for_reading(path: StrPath) -> BinaryIO:
 
 def duplicate(descriptor: int) -> int:
     file = _file_for_descriptor(descriptor)
-    return File(file.target, file.flags).descriptor
+    return File(file.inode_or_directory, file.flags).descriptor
 
 
 def close(descriptor: int) -> None:
@@ -105,8 +105,8 @@ def sync(descriptor: int) -> None:
     _file_for_descriptor(descriptor).sync()
 
 
-def open_file_size(descriptor: int) -> int:
-    return _size(_file_for_descriptor(descriptor).target)
+def size_of_open_file(descriptor: int) -> int:
+    return _size(_file_for_descriptor(descriptor).inode_or_directory)
 
 
 def try_lock(descriptor: int) -> None:
@@ -115,7 +115,7 @@ def try_lock(descriptor: int) -> None:
 
 # --- names ---------------------------------------------------------------------------------------
 
-absolute_path = absolute
+absolute_path = absolute_path_of
 
 
 def working_directory() -> str:
@@ -127,7 +127,10 @@ def exists(path: StrPath) -> bool:
 
 
 def is_same_file(path: StrPath, descriptor: int) -> bool:
-    return _current_disk().lookup(os.fspath(path)) is _file_for_descriptor(descriptor).target
+    return (
+        _current_disk().lookup(os.fspath(path))
+        is _file_for_descriptor(descriptor).inode_or_directory
+    )
 
 
 def size_of(path: StrPath) -> int:

@@ -14,7 +14,7 @@ class Poller(Pollable):
     """Behaves like epoll, so the poller is itself a file that trio can wait for."""
 
     #: Makes the compiled core call `poll` instead of the real `epoll_wait`.
-    epoll = -1
+    epoll_fd = -1
 
     def __init__(self) -> None:
         super().__init__(calling_process())
@@ -25,20 +25,22 @@ class Poller(Pollable):
     def watch(self, descriptor: int, *, writable: bool) -> None:
         if descriptor in self._event_masks:
             raise os_error(errno.EEXIST)
-        self.process.file(descriptor).watchers.append(self)
+        self.process.file_for_descriptor(descriptor).watchers.append(self)
         self._event_masks[descriptor] = 0
-        self.change(descriptor, writable=writable)
+        self.change_watched_events(descriptor, writable=writable)
 
-    def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+    def change_watched_events(
+        self, descriptor: int, *, writable: bool, readable: bool = True
+    ) -> None:
         if descriptor not in self._event_masks:
             raise os_error(errno.ENOENT)
         self._event_masks[descriptor] = ERROR_OR_HANGUP | readable * READABLE | writable * WRITABLE
-        self.on_file_change(self.process.file(descriptor))
+        self.on_file_change(self.process.file_for_descriptor(descriptor))
 
     def forget(self, descriptor: int, /) -> None:
         if descriptor not in self._event_masks:
             raise os_error(errno.ENOENT)
-        self.on_file_close(self.process.file(descriptor))
+        self.on_file_close(self.process.file_for_descriptor(descriptor))
 
     def on_file_change(self, file: Pollable) -> None:
         self._maybe_ready_files[file.descriptor] = file

@@ -3,9 +3,9 @@
 import errno
 
 from ......node.platforms.sockets import (
+    allows_direct_descriptor_io,
     connect,
     is_address_unavailable,
-    is_raw_socket,
     reset_on_close,
     resolve,
     send_all,
@@ -27,7 +27,7 @@ __all__ = [
     "host_name",
     "is_address_unavailable",
     # This is always false, so the compiled core never calls the real `recv` or `send`.
-    "is_raw_socket",
+    "allows_direct_descriptor_io",
     "is_unix",
     "listen_tcp",
     "notify_systemd",

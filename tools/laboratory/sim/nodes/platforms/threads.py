@@ -42,11 +42,11 @@ def start(function: Callable[[], object], name: str, *, is_daemon: bool = True) 
 def _run_as_thread(job: Callable[[], Any]) -> Any:
     """Run a job of a background thread, whose slow syncs don't block the main thread."""
     process = calling_process()
-    process.is_in_thread = True
+    process.is_in_background_thread = True
     try:
         return job()
     finally:
-        process.is_in_thread = False
+        process.is_in_background_thread = False
 
 
 async def run_in_thread(function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:

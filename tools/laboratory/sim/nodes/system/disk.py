@@ -63,7 +63,7 @@ class Disk:
 
     # --- faults and inspection --------------------------------------------------------------------
 
-    def schedule_crash_at_change(self, operation: int, crash: Callable[[], None]) -> None:
+    def schedule_crash_at_nth_change(self, operation: int, crash: Callable[[], None]) -> None:
         """Call `crash` instead of the nth change from now on. It must not return."""
         self._scheduled_crash = operation, crash
 
@@ -106,7 +106,7 @@ class Disk:
         undone = reversed(self._directory_undo_log) if is_synced else ()
         older = {(each.directory, each.name): each.target for change in undone for each in change}
         found: Inode | Directory | None = self._root
-        for name in filter(None, absolute(path).split("/")):
+        for name in filter(None, absolute_path_of(path).split("/")):
             if not isinstance(found, Directory):
                 return b""
             found = older.get((found, name), found.entries.get(name))
@@ -122,7 +122,7 @@ class Disk:
 
     @property
     def is_crash_armed(self) -> bool:
-        """Whether a crash from `schedule_crash_at_change` is still to come."""
+        """Whether a crash from `schedule_crash_at_nth_change` is still to come."""
         return self._scheduled_crash is not None
 
     @property
@@ -151,7 +151,7 @@ class Disk:
     def lookup(self, path: str) -> Inode | Directory | None:
         """Return what a path refers to, or None if it doesn't exist."""
         found: Inode | Directory | None = self._root
-        for name in filter(None, absolute(path).split("/")):
+        for name in filter(None, absolute_path_of(path).split("/")):
             found = found.entries.get(name) if isinstance(found, Directory) else None
         return found
 
@@ -173,7 +173,7 @@ class Disk:
         return found
 
     def _make_directory_entry(self, path: str, target: Inode | Directory | None) -> _DirectoryEntry:
-        parent, name = os.path.split(absolute(path))
+        parent, name = os.path.split(absolute_path_of(path))
         return _DirectoryEntry(self._require_directory(parent), name, target)
 
     def _change_entries(self, *entries: _DirectoryEntry) -> None:
@@ -255,6 +255,6 @@ class Disk:
         self._directory_undo_log = unsynced[::-1]
 
 
-def absolute(path: str) -> str:
+def absolute_path_of(path: str) -> str:
     """Resolve a path against the working directory."""
     return os.path.normpath(os.path.join(DATA_DIRECTORY, path))

@@ -20,7 +20,7 @@ class File:
     def __init__(self, target: Inode | Directory, flags: int) -> None:
         self._process = calling_process()
         self._disk = self._process.host.disk
-        self.target, self.flags = target, flags
+        self.inode_or_directory, self.flags = target, flags
         self._offset = 0
         self.descriptor = self._process.add_file(self)
 
@@ -37,9 +37,9 @@ class File:
 
     @property
     def inode(self) -> Inode:
-        if isinstance(self.target, Directory):
+        if isinstance(self.inode_or_directory, Directory):
             raise os_error(errno.EISDIR)
-        return self.target
+        return self.inode_or_directory
 
     def pread(self, size: int, offset: int) -> bytes:
         return bytes(self.inode.data[offset : offset + size])
@@ -63,9 +63,9 @@ class File:
         self._disk.truncate(self.inode, size)
 
     def sync(self) -> None:
-        if not self._process.is_in_thread:
+        if not self._process.is_in_background_thread:
             self._process.block(self._disk.sync_delay_s)
-        self._disk.sync(self.target)
+        self._disk.sync(self.inode_or_directory)
 
     def close(self) -> None:
         self._process.files.pop(self.descriptor, None)

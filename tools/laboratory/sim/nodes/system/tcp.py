@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from .files import ERROR_OR_HANGUP, READABLE, WRITABLE, Pollable
-from .world import FirewallRule, Process, os_error
+from .world import FirewallAction, Process, os_error
 
 BUS_PORT: Final = 16379
 _WINDOW_BYTES: Final = 256 * 1024
@@ -48,7 +48,7 @@ class Socket(Pollable):
         self.on_peer_send: Callable[[bytes], None] | None = None
 
     @property
-    def is_on_bus(self) -> bool:
+    def is_cluster_bus_connection(self) -> bool:
         """Whether this is a connection of the cluster bus."""
         return BUS_PORT in (self._port, self.remote_address[1])
 
@@ -84,13 +84,13 @@ class Socket(Pollable):
     def _latency(self) -> float:
         world, remote_ip = self._world, self.remote_address[0]
         held_until = (
-            world.packets_held_until.get((self._ip, remote_ip, self.is_on_bus), 0)
+            world.packets_held_until.get((self._ip, remote_ip, self.is_cluster_bus_connection), 0)
             if world.packets_held_until
             else 0
         )
         return world.random_latency_s(self._ip, remote_ip) + max(0.0, held_until - world.now)
 
-    def _firewall_rules(self) -> tuple[FirewallRule | None, FirewallRule | None]:
+    def _firewall_rules(self) -> tuple[FirewallAction | None, FirewallAction | None]:
         """Return the firewall rules for the way to the peer, and for the way back."""
         ours, theirs, rules = self._ip, self.remote_address[0], self._world.firewall_rules
         target = self._world.hosts.get(theirs)
@@ -194,7 +194,9 @@ class Socket(Pollable):
         world, segment = self._world, bytes(data[:size])
         if self._peer.on_peer_send is not None:
             self._peer.on_peer_send(segment)
-        may_split = world.segment_split_probability and size > 1 and not self.is_on_bus
+        may_split = (
+            world.segment_split_probability and size > 1 and not self.is_cluster_bus_connection
+        )
         if may_split and world.rng.random() < world.segment_split_probability:
             cut = world.rng.randrange(1, size)
             self._enqueue_segment(segment[:cut])

@@ -23,7 +23,7 @@ _trio_run_module: Final[Any] = import_module("trio._core._run")
 #: The exit code after an uncaught exception (EX_SOFTWARE).
 _CRASH_EXIT_CODE: Final = 70
 #: Dead processes are kept, because collecting one would run the `finally` blocks of its tasks.
-_kept_alive_processes: Final[list[Process]] = []
+_dead_processes_kept_from_gc: Final[list[Process]] = []
 
 
 class TrioProcess(Process):
@@ -31,7 +31,7 @@ class TrioProcess(Process):
 
     def __init__(self, host: Host, main: Callable[[], Awaitable[int]]) -> None:
         super().__init__(host)
-        _kept_alive_processes.append(self)
+        _dead_processes_kept_from_gc.append(self)
         self.signal_channel: trio.MemorySendChannel[int] | None = None
         self._clock_offset_s = host.rng.random()
         #: When the next step is scheduled; negative during a step.
@@ -57,7 +57,7 @@ class TrioProcess(Process):
         except BaseException as failure:
             code = _CRASH_EXIT_CODE
             if self.is_alive:
-                self.world.crashes.append((self.host.name, failure))
+                self.world.uncaught_exceptions.append((self.host.name, failure))
         if self.is_alive:
             self.exit(code)
         await trio.sleep_forever()
@@ -126,7 +126,7 @@ class TrioProcess(Process):
         await self._wait_for_file_event(file, WRITABLE)
 
     async def _wait_for_file_event(self, target: Pollable | int, mask: int) -> None:
-        file: Pollable = self.file(target) if isinstance(target, int) else target
+        file: Pollable = self.file_for_descriptor(target) if isinstance(target, int) else target
         if mask in file.waiting_tasks:
             raise trio.BusyResourceError
         file.waiting_tasks[mask] = trio.lowlevel.current_task()
@@ -156,17 +156,17 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
     type, family = socket.SOCK_STREAM, socket.AF_INET
 
     def __init__(self, inner: Socket) -> None:
-        self._inner = inner
+        self._simulated_socket = inner
         for name in ("fileno", "setsockopt", "getsockname", "getpeername", "shutdown"):
             setattr(self, name, getattr(inner, name))
 
     def is_readable(self) -> bool:
-        return bool(self._inner.pending_event_mask() & READABLE)
+        return bool(self._simulated_socket.pending_event_mask() & READABLE)
 
     def close(self) -> None:
-        if self._inner.descriptor >= 0:
-            trio.lowlevel.notify_closing(self._inner)
-            self._inner.close()
+        if self._simulated_socket.descriptor >= 0:
+            trio.lowlevel.notify_closing(self._simulated_socket)
+            self._simulated_socket.close()
 
     async def _call_when_ready(
         self, wait: Callable[[Socket], Awaitable[None]], call: Callable[..., Any], *arguments: Any
@@ -174,12 +174,12 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
         await trio.lowlevel.checkpoint_if_cancelled()
         has_waited = False
         while True:
-            if self._inner.descriptor < 0:
+            if self._simulated_socket.descriptor < 0:
                 raise os_error(errno.EBADF)
             try:
                 result = call(*arguments)
             except BlockingIOError:
-                await wait(self._inner)
+                await wait(self._simulated_socket)
                 has_waited = True
                 continue
             if not has_waited:
@@ -187,20 +187,26 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
             return result
 
     async def recv(self, size: int) -> Any:
-        return await self._call_when_ready(trio.lowlevel.wait_readable, self._inner.recv, size)
+        return await self._call_when_ready(
+            trio.lowlevel.wait_readable, self._simulated_socket.recv, size
+        )
 
     async def send(self, data: bytes) -> Any:
-        return await self._call_when_ready(trio.lowlevel.wait_writable, self._inner.send, data)
+        return await self._call_when_ready(
+            trio.lowlevel.wait_writable, self._simulated_socket.send, data
+        )
 
     async def accept(self) -> tuple["_TrioSocket", Address]:
-        accepted = await self._call_when_ready(trio.lowlevel.wait_readable, self._inner.accept)
+        accepted = await self._call_when_ready(
+            trio.lowlevel.wait_readable, self._simulated_socket.accept
+        )
         return _TrioSocket(accepted), accepted.remote_address
 
     async def connect(self, address: Address) -> None:
-        self._inner.start_connecting(address)
-        await trio.lowlevel.wait_writable(self._inner)
-        if self._inner.error_number:
-            raise os_error(self._inner.error_number)
+        self._simulated_socket.start_connecting(address)
+        await trio.lowlevel.wait_writable(self._simulated_socket)
+        if self._simulated_socket.error_number:
+            raise os_error(self._simulated_socket.error_number)
 
 
 def getaddrinfo(host: str | bytes, port: int | None, *hints: int, **more: int) -> list[Any]:
@@ -212,7 +218,7 @@ def getaddrinfo(host: str | bytes, port: int | None, *hints: int, **more: int) -
     return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (ip, port or 0)) for ip in ips]
 
 
-async def _resolve(host: str, port: int | None, *hints: int, **more: int) -> list[Any]:
+async def _async_getaddrinfo(host: str, port: int | None, *hints: int, **more: int) -> list[Any]:
     await trio.sleep(0 if host[0].isdigit() else calling_process().world.latency_s)
     return getaddrinfo(host, port)
 
@@ -221,9 +227,9 @@ def patch_trio() -> None:
     """Make trio's scheduling repeatable, and replace its sockets."""
     streams = import_module("trio._highlevel_open_tcp_stream")
     vars(_trio_run_module).update(_ALLOW_DETERMINISTIC_SCHEDULING=True)
-    vars(trio.socket).update(from_stdlib_socket=_TrioSocket, getaddrinfo=_resolve)
+    vars(trio.socket).update(from_stdlib_socket=_TrioSocket, getaddrinfo=_async_getaddrinfo)
     vars(streams).update(
-        getaddrinfo=_resolve, socket=lambda *_: _TrioSocket(Socket(calling_process()))
+        getaddrinfo=_async_getaddrinfo, socket=lambda *_: _TrioSocket(Socket(calling_process()))
     )
 
 

@@ -22,7 +22,7 @@ START_UNIX_TIME_S: Final = 1_800_000_000
 THREAD_DELAY_S: Final = 0.001
 
 #: What a firewall does with a packet: discard it, or answer with a TCP reset.
-FirewallRule = Literal["drop", "reject"]
+FirewallAction = Literal["drop", "reject"]
 
 
 class ProcessKilled(BaseException):
@@ -45,7 +45,7 @@ class World:
         #: The DNS zone.
         self.dns_records: dict[str, list[str]] = {}
         #: Firewall rules and additional one-way latencies, by source and destination address.
-        self.firewall_rules: dict[tuple[str, str], FirewallRule] = {}
+        self.firewall_rules: dict[tuple[str, str], FirewallAction] = {}
         self.extra_latencies_s: dict[tuple[str, str], float] = {}
         #: Until when packets are held back, by source, destination, and whether they're on the bus.
         self.packets_held_until: dict[tuple[str, str, bool], float] = {}
@@ -54,7 +54,7 @@ class World:
         self.segment_split_probability = 0.0
         self.log: list[str] = []
         #: Exceptions that terminated a process, with the name of its host.
-        self.crashes: list[tuple[str, BaseException]] = []
+        self.uncaught_exceptions: list[tuple[str, BaseException]] = []
         self._event_heap: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._event_count = 0
         self._fingerprint_hash = hashlib.sha256()
@@ -145,7 +145,7 @@ class Process:
         self.is_alive, self.is_paused = True, False
         self.exit_code: int | None = None
         #: Whether the code that is running stands in for a background thread.
-        self.is_in_thread = False
+        self.is_in_background_thread = False
         self._calls_held_by_pause: list[Callable[[], object]] = []
         self._clock_read_cost_s = host.rng.choice([2e-6, 5e-6, 20e-6])
 
@@ -173,7 +173,7 @@ class Process:
         self.files[descriptor] = file
         return descriptor
 
-    def file(self, descriptor: int) -> Any:
+    def file_for_descriptor(self, descriptor: int) -> Any:
         """Return the file that a descriptor refers to."""
         if descriptor not in self.files:
             raise os_error(errno.EBADF)

@@ -7,7 +7,7 @@ from typing import Final
 
 from ...slots.keyspec import single_key_spec
 from ..core import StreamValue
-from ..dispatch.registry import DELETE_KEY, command_group, since
+from ..dispatch.registry import DELETE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError
 from ..resp.encoder import array
@@ -98,7 +98,7 @@ class StreamRemovalBatch:
 @command(
     f"XDELEX key {REFERENCE_POLICY_SYNTAX} ids:block(IDS numids:integer id...)",
     "write fast",
-    DELETE_KEY,
+    DELETE_KEY_SPECS,
 )
 @since("8.2.0", "O(1) for each entry and consumer group")
 def xdelex(session: Session, args: list[bytes]) -> bytes:
@@ -113,7 +113,7 @@ def xdelex(session: Session, args: list[bytes]) -> bytes:
     for entry_id in [parse_id(text) for text in id_args]:
         if policy == b"DELREF":
             removals.acknowledge_in_all_groups(entry_id)
-        if policy == b"ACKED" and stream.is_referenced(entry_id):
+        if policy == b"ACKED" and stream.is_entry_needed_by_group(entry_id):
             outcomes.append(b":2\r\n")
         else:
             outcomes.append(b":1\r\n" if removals.delete(entry_id) else b":-1\r\n")
@@ -141,7 +141,7 @@ def xackdel(session: Session, args: list[bytes]) -> bytes:
         if not removals.acknowledge(entry_id, name):
             outcomes.append(b":-1\r\n")
             continue
-        if policy == b"ACKED" and stream.is_referenced(entry_id):
+        if policy == b"ACKED" and stream.is_entry_needed_by_group(entry_id):
             outcomes.append(b":2\r\n")
             continue
         if policy == b"DELREF":

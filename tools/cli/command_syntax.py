@@ -42,7 +42,7 @@ def find_command(tokens: Sequence[str]) -> tuple[CommandSpec | None, int]:
     return spec, 1
 
 
-def command_title(spec: CommandSpec) -> str:
+def full_command_name(spec: CommandSpec) -> str:
     """Return a command's full name, such as `CLIENT LIST`."""
     return spec.full_name.replace("|", " ").upper()
 
@@ -89,7 +89,7 @@ def _format_argument_syntax(argument: Argument) -> str:
 
 def usage_line(spec: CommandSpec) -> str:
     """Return a usage line, such as `SET key value [NX|XX] ...`."""
-    return " ".join([command_title(spec), *_argument_syntaxes(spec.args_syntax)])
+    return " ".join([full_command_name(spec), *_argument_syntaxes(spec.args_syntax)])
 
 
 def completions(tokens: Sequence[str], start: str) -> Iterator[tuple[str, str]]:
@@ -130,7 +130,7 @@ def help_text(tokens: Sequence[str]) -> str:
         return f"{name} {args}\n  {summary}."
     spec, _ = find_command(tokens)
     if spec is None:
-        from ..common.parsing import did_you_mean
+        from ..common.argument_parsing import did_you_mean
 
         return f"Unknown command {name}.{did_you_mean(name, command_specs())}"
     lines = [usage_line(spec), f"  {spec.summary}."]

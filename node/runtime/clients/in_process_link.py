@@ -56,7 +56,7 @@ class InProcessLink:
         self, plane: DataPlane, address: str, local_address: str, channel: Channel | None = None
     ) -> None:
         self._plane = plane
-        self._channel = channel or Channel()
+        self._resp_channel = channel or Channel()
         self._fake_socket = _InMemorySocket()
         self._session = plane.add_client(self._fake_socket)
         self._session.address, self._session.local_address = address, local_address
@@ -79,7 +79,7 @@ class InProcessLink:
         session.start_feature(ClusterAwareClient())
         session.uses_tls = session.context.config.tls_cluster
         session.last_write_offset = max(session.last_write_offset, client.last_write_offset)
-        session.stream.on_authenticated()
+        session.request_stream.on_authenticated()
         session.use_protocol(protocol or client.encoder.protocol)
 
     def enable_script_error_marks(self) -> None:
@@ -89,13 +89,13 @@ class InProcessLink:
     async def call(self, commands: Sequence[Command]) -> list[Reply]:
         """Send commands as a pipeline and return their replies, including error replies."""
         buffer = self._fake_socket
-        ticket, buffer.pending_request_data = self._channel.encode_pipeline(*commands)
+        ticket, buffer.pending_request_data = self._resp_channel.encode_pipeline(*commands)
         while buffer.pending_request_data and not buffer.is_closed:
             self._plane.run_one_pass([(self._session.descriptor, READABLE)])
         while True:
             data = b"".join(buffer.replies)
             buffer.replies.clear()
-            for event in self._channel.receive(data):
+            for event in self._resp_channel.receive(data):
                 if isinstance(event, PipelineReplies) and event.pipeline_id == ticket:
                     return event.replies
             if buffer.is_closed:

@@ -17,7 +17,7 @@ from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
 
 #: The variable with the path of a file that is created once the cluster has been repaired.
-DONE_FILE_VARIABLE: Final = "CHAOS_DONE_FILE"
+DONE_FILE_ENV_VARIABLE: Final = "CHAOS_DONE_FILE"
 
 
 class NeverConnectedError(LocalServerError):
@@ -36,14 +36,16 @@ class UserProgram:
     def running(self, cluster: LocalCluster) -> Iterator[None]:
         """Start the program, run the block once it has connected, and wait for it to exit."""
         done_file = cluster.directory / "chaos-done"
-        connections = cluster.relay.connection_count
+        connections = cluster.relay.total_client_connections
         process = self._process = self._start(cluster, done_file)
         try:
             poll_until(
-                lambda: process.poll() is None and cluster.relay.connection_count == connections,
+                lambda: (
+                    process.poll() is None and cluster.relay.total_client_connections == connections
+                ),
                 lambda reason, elapsed_s: None,
             )
-            if cluster.relay.connection_count == connections:
+            if cluster.relay.total_client_connections == connections:
                 raise NeverConnectedError(
                     f"{self.command[0]} exited with code {process.returncode} without connecting "
                     "to the cluster, so nothing was tested: connect to the address in REDIS_URL"
@@ -61,7 +63,7 @@ class UserProgram:
             **os.environ,
             "REDIS_URL": cluster.url,
             "REDIS_NODES": ",".join(cluster.addresses),
-            DONE_FILE_VARIABLE: str(done_file),
+            DONE_FILE_ENV_VARIABLE: str(done_file),
         }
         try:
             return children.start(
@@ -90,6 +92,6 @@ class UserProgram:
         if self.exit_code == 0 and self._exited_before_faults_ended:
             text += (
                 " before the last fault had ended; keep it running until the file "
-                f"named in {DONE_FILE_VARIABLE} exists"
+                f"named in {DONE_FILE_ENV_VARIABLE} exists"
             )
         return text

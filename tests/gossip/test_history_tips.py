@@ -24,7 +24,7 @@ from clustrio.slots.history import (
 from ..support.gossip_world import SimNode, World, header
 
 #: The body of the extension for `BranchTip(1, 2, 3, "0123456789abcdef")` from a connected replica.
-DATA_TIP_BODY = bytes.fromhex(
+HISTORY_TIP_BODY = bytes.fromhex(
     "0000000000000001 00000002 0000000000000003 0123456789abcdef 01 000000"
 )
 
@@ -52,24 +52,24 @@ def round_trip_extension(extension: HistoryTipExtension | UnknownExtension) -> o
         ),
     ],
 )
-def test_data_tip_extension_round_trips_through_wire_format(report: HistoryTipExtension) -> None:
+def test_history_tip_extension_round_trips_through_wire_format(report: HistoryTipExtension) -> None:
     assert round_trip_extension(report) == report
 
 
 @pytest.mark.parametrize("more", [b"", b"12345678"])
-def test_data_tip_extension_has_fixed_layout_and_ignores_trailing_bytes(more: bytes) -> None:
-    found = round_trip_extension(UnknownExtension(0x4348, DATA_TIP_BODY + more))
+def test_history_tip_extension_has_fixed_layout_and_ignores_trailing_bytes(more: bytes) -> None:
+    found = round_trip_extension(UnknownExtension(0x4348, HISTORY_TIP_BODY + more))
     assert found == HistoryTipExtension(BranchTip(1, 2, 3, "0123456789abcdef"), True)
 
 
-@pytest.mark.parametrize("size", range(0, len(DATA_TIP_BODY), 8))
-def test_truncated_data_tip_extension_is_rejected(size: int) -> None:
+@pytest.mark.parametrize("size", range(0, len(HISTORY_TIP_BODY), 8))
+def test_truncated_history_tip_extension_is_rejected(size: int) -> None:
     with pytest.raises(BadPacket) as caught:
-        round_trip_extension(UnknownExtension(ExtensionType.HISTORY_TIP, DATA_TIP_BODY[:size]))
+        round_trip_extension(UnknownExtension(ExtensionType.HISTORY_TIP, HISTORY_TIP_BODY[:size]))
     assert caught.value.reason is BadPacketReason.EXTENSION_TOO_SHORT
 
 
-def has_data_tip(message: Message) -> bool:
+def has_history_tip(message: Message) -> bool:
     extensions = message.extensions if isinstance(message, Ping | Pong) else ()
     return any(isinstance(each, HistoryTipExtension) for each in extensions)
 
@@ -85,13 +85,13 @@ def receivers_of_tips(sim: SimNode) -> set[str]:
     }
     sends = sim.core._finish_turn(turn).packets_to_send
     receivers = {
-        links[send.link_id].node_id[0].upper() for send in sends if has_data_tip(send.message)
+        links[send.link_id].node_id[0].upper() for send in sends if has_history_tip(send.message)
     }
-    assert receivers == {name for _, name, message in sim.sent if has_data_tip(message)}
+    assert receivers == {name for _, name, message in sim.sent if has_history_tip(message)}
     return receivers
 
 
-def test_data_tip_extension_is_sent_only_within_shard() -> None:
+def test_history_tip_extension_is_sent_only_within_shard() -> None:
     world = World().cluster(2, 2)
     for sim in world.sims.values():
         sim.sent.clear()
@@ -100,7 +100,7 @@ def test_data_tip_extension_is_sent_only_within_shard() -> None:
     assert receivers_of_tips(world.sims["D"]) == {"B", "F"}
 
 
-def test_data_tip_extension_is_not_sent_to_node_without_history_flag() -> None:
+def test_history_tip_extension_is_not_sent_to_node_without_history_flag() -> None:
     """Redis would log a warning for every unknown extension."""
 
     def without_flag_from_b(message: Message) -> Message:
@@ -113,7 +113,7 @@ def test_data_tip_extension_is_not_sent_to_node_without_history_flag() -> None:
     assert receivers_of_tips(world.sims["A"]) == {"C"}
 
 
-def test_reported_data_tip_is_marked_stale_while_sender_is_loading() -> None:
+def test_reported_history_tip_is_marked_stale_while_sender_is_loading() -> None:
     world = World().cluster(1, 1)
     primary, replica = world.sims["A"], world.sims["B"]
     primary.own_offset = 7

@@ -12,9 +12,9 @@ class DumpOptions:
 
     path: Path
     out: TextIO
-    as_json: bool
+    prints_json: bool
     #: Only check whether the file is valid.
-    only_checks: bool
+    only_validates: bool
     #: Whether to list all keys, not only totals.
     lists_keys: bool
     #: The number of largest keys to list.

@@ -1,4 +1,5 @@
-"""`python trial.py PACKAGE` installs Clustrio into a clean environment and runs a smoke test.
+"""`python smoke_test_install.py PACKAGE` installs Clustrio into a clean environment and runs a
+smoke test.
 
 PACKAGE is a source distribution, a wheel, or a directory of wheels from which pip selects one. The
 script only requires Python, so that it can run on every target platform.

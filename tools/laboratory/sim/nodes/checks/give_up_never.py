@@ -29,7 +29,7 @@ class GiveUpNeverChecks:
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
         self._cluster, self._settings = cluster, settings
-        self._ledger, self._report = ledger, report
+        self._ledger, self._reporter = ledger, report
         self._last_serving_states: dict[str, _LastServingState] = {}
 
     def record_serving_shard(self, node: Node, tag: str) -> None:
@@ -45,7 +45,11 @@ class GiveUpNeverChecks:
     def check_no_avoidable_rollback(self, node: Node, tag: str, missing: set[bytes]) -> None:
         """Check a node that starts to serve a slot without some writes, and without an operator."""
         last = self._last_serving_states.get(tag)
-        if last is None or not missing or node.machine.config.cluster_give_up != "never":
+        if (
+            last is None
+            or not missing
+            or node.server_state_machine.config.cluster_give_up != "never"
+        ):
             return
         if any(process.is_alive for process in last.replicas):
             # An ordinary failover may roll back recent writes.
@@ -57,7 +61,7 @@ class GiveUpNeverChecks:
             if kept := missing & self._writes_of(member_id, tag):
                 oldest_write = self._ledger.describe_oldest_write(kept)
                 text = f"{node} serves without {oldest_write}, which a member has"
-                self._report.fail("give-up never", text)
+                self._reporter.fail_job("give-up never", text)
 
     def _writes_of(self, node_id: str, tag: str) -> set[bytes]:
         node, disk = self._cluster.node_with_id(node_id), self._ledger.disk_by_node_id.get(node_id)

@@ -48,7 +48,7 @@ class ReadThrough:
         self._context = context
         self._clients = clients
         self._gate = gate
-        self._loads = loads
+        self._source_loads = loads
         #: The clients waiting for each key, and their requests.
         self._waiting_clients_by_key: dict[bytes, dict[Session, list[bytes]]] = {}
         #: Newly parked clients, which may have more requests pipelined behind the parked one.
@@ -74,9 +74,9 @@ class ReadThrough:
             for command, args in requests
             if command.key_finder is not None and _needs_existing_key_values(command, args)
             for key in command.key_finder(args)
-            if (source := self._loads.source_of(key)) is not None
+            if (source := self._source_loads.source_of(key)) is not None
             and not database.is_unexpired(key)
-            and not self._loads.restore_unsaved_value(session, key)
+            and not self._source_loads.restore_unsaved_value(session, key)
         }
 
     def park_if_loading(self, session: Session, command: Command, args: list[bytes]) -> bool:
@@ -94,9 +94,9 @@ class ReadThrough:
             return False
         awaited_keys: list[bytes] = []
         for key, source in missing.items():
-            outcome = self._loads.cached_no_value_reason(key)
+            outcome = self._source_loads.cached_no_value_reason(key)
             if outcome is None:
-                self._loads.schedule_load(source, key)
+                self._source_loads.schedule_load(source, key)
                 awaited_keys.append(key)
             elif outcome:
                 raise handle_rejected_request(session, CommandError(outcome), command)
@@ -169,35 +169,35 @@ class ReadThrough:
             assert isinstance(reader, _WaitingClientState)
             missing = reader.missing_keys
             # Report errors immediately.
-            if not self._loads.cached_no_value_reason(key):
-                while len(missing) > 1 and not self._loads.is_loading(missing[-1]):
+            if not self._source_loads.cached_no_value_reason(key):
+                while len(missing) > 1 and not self._source_loads.is_loading(missing[-1]):
                     missing.pop()
-                if self._loads.is_loading(missing[-1]):
+                if self._source_loads.is_loading(missing[-1]):
                     self._waiting_clients_by_key.setdefault(missing[-1], {})[session] = args
                     continue
-            self._loads.rerun_request(session, args)
+            self._source_loads.rerun_request(session, args)
 
     def _prefetch_pipelined_keys(self) -> None:
         """Schedule loads for parked clients' pipelined requests, to batch them with the first."""
         latest, self._newly_parked_clients = self._newly_parked_clients, {}
         served = self._gate.served_slots
         for session in latest:
-            if session.queue is not None:
+            if session.multi_queue is not None:
                 continue
             requests = [
                 (command, args)
-                for args in session.backlog[:_LOOKAHEAD_REQUESTS_MAX]
+                for args in session.request_backlog[:_LOOKAHEAD_REQUESTS_MAX]
                 if args
                 and (command := self._gate.find_command(args[0])) is not None
                 and command.min_args <= len(args) <= command.max_args
             ]
             for key, source in self._find_missing_keys(session, requests).items():
                 is_local = served is None or served[key_slot(key)]
-                if is_local and self._loads.cached_no_value_reason(key) is None:
-                    self._loads.schedule_load(source, key)
+                if is_local and self._source_loads.cached_no_value_reason(key) is None:
+                    self._source_loads.schedule_load(source, key)
 
 
 def _needs_existing_key_values(command: Command, args: Sequence[bytes]) -> bool:
     """Return whether a command needs the existing values of its keys."""
-    depends = command.spec.needs_existing_value
+    depends = command.spec.should_load_from_source
     return Trait.LOADS_MISSING_FROM_SOURCE in command.traits and (depends is None or depends(args))

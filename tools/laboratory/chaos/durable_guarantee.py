@@ -12,13 +12,13 @@ from typing import Final
 import attrs
 from attrs import evolve, frozen
 
-from .compare import CLUSTRIO_SERVER_NAME, RunOutcome, compare, estimate_s
+from .compare import CLUSTRIO_SERVER_NAME, RunOutcome, compare, estimate_comparison_s
 from .history import History
 from .plan import FaultPlan, Plan, Promises, WorkloadPlan
 from .random_faults import plan_from_seed
 from .run import run_plan
 
-RANDOM_PLANS_NAME: Final = "random"
+RANDOM_SCENARIO_NAME: Final = "random"
 DURABLE_SERVER_CONFIG: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}
 #: The fraction of keys for which the linearizability check may be inconclusive.
 INCONCLUSIVE_SHARE_MAX: Final = 0.01
@@ -119,9 +119,9 @@ def random_plan(seed: int) -> Plan:
 
 def estimate_duration_s(names: Sequence[str], rounds: int, random_plan_count: int) -> float:
     """Estimate the duration in seconds on an idle machine."""
-    own = [plan_for_scenario(name) for name in names if name != RANDOM_PLANS_NAME]
-    random = [random_plan(0)] * random_plan_count if RANDOM_PLANS_NAME in names else []
-    return estimate_s(own, [CLUSTRIO_SERVER_NAME], rounds) + estimate_s(
+    own = [plan_for_scenario(name) for name in names if name != RANDOM_SCENARIO_NAME]
+    random = [random_plan(0)] * random_plan_count if RANDOM_SCENARIO_NAME in names else []
+    return estimate_comparison_s(own, [CLUSTRIO_SERVER_NAME], rounds) + estimate_comparison_s(
         random, [CLUSTRIO_SERVER_NAME], 1
     )
 
@@ -135,10 +135,10 @@ def run_scenarios(
 ) -> Iterator[RunOutcome]:
     """Run the named faults in rounds, followed by the random plans."""
     own = [
-        evolve(plan_for_scenario(name), seed=seed) for name in names if name != RANDOM_PLANS_NAME
+        evolve(plan_for_scenario(name), seed=seed) for name in names if name != RANDOM_SCENARIO_NAME
     ]
     yield from compare(own, [CLUSTRIO_SERVER_NAME], rounds, directory, _run_without_test_presets)
-    if RANDOM_PLANS_NAME in names:
+    if RANDOM_SCENARIO_NAME in names:
         for number in range(seed, seed + random_plan_count):
             yield from compare(
                 [random_plan(number)],
@@ -191,7 +191,7 @@ def totals_by_scenario(outcomes: Iterable[RunOutcome]) -> list[ScenarioTotals]:
     groups: dict[str, list[RunOutcome]] = {}
     for each in outcomes:
         groups.setdefault(
-            each.plan if each.plan in FAULT_SCENARIOS else RANDOM_PLANS_NAME, []
+            each.plan if each.plan in FAULT_SCENARIOS else RANDOM_SCENARIO_NAME, []
         ).append(each)
     return [_total_scenario_runs(name, runs) for name, runs in groups.items()]
 

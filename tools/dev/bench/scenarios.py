@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from ...common.wire import LocalConnection
 from ...local.server_process import ServerProcess, StartError
 from .measure import BenchmarkStats, measure_alternately, pin_to_cpu, run_workload_without_setup
-from .report import Comparison, compare
+from .report import Comparison, compare_with_best_baseline
 from .workloads import CPU_TIME_GOALS, VALUE_BYTES, Goal, Workload
 
 _SET_COMMAND: Final = ("SET", "key:__rand_int__", "v" * VALUE_BYTES)
@@ -31,7 +31,7 @@ class BenchmarkScenario:
     server_options: tuple[str, ...] = ()
     command: tuple[str, ...] = _SET_COMMAND
     has_replica: bool = False
-    pipeline: int = 16
+    pipeline_depth: int = 16
 
 
 #: 10 MB is enough for less than half of the 100,000 keys of the load.
@@ -61,7 +61,7 @@ SCENARIOS: Final = (
     ),
     BenchmarkScenario("SET EX -P 16", command=_SET_WITH_TTL),
     BenchmarkScenario("SET -P 16, replica and log", ("--appendonly", "yes"), has_replica=True),
-    BenchmarkScenario("SET, two threads beside one", _IO_THREADS_OPTIONS, pipeline=1),
+    BenchmarkScenario("SET, two threads beside one", _IO_THREADS_OPTIONS, pipeline_depth=1),
     BenchmarkScenario("SET -P 16, two threads beside one", _IO_THREADS_OPTIONS),
 )
 
@@ -80,17 +80,23 @@ def compare_scenarios(
             # minutes without spare CPUs.
             both = (evolve(each, server_options=()), each)
             runs = [partial(_measure, one, commands[-1], processor, scale) for one in both]
-            yield compare(each.name, _IO_THREADS_GOALS, measure_alternately(runs, rounds))
+            yield compare_with_best_baseline(
+                each.name, _IO_THREADS_GOALS, measure_alternately(runs, rounds)
+            )
             continue
         runs = [partial(_measure, each, command, processor, scale) for command in commands]
-        yield compare(each.name, CPU_TIME_GOALS, measure_alternately(runs, rounds))
+        yield compare_with_best_baseline(
+            each.name, CPU_TIME_GOALS, measure_alternately(runs, rounds)
+        )
 
 
 def _measure(
     condition: BenchmarkScenario, command: tuple[str, ...], processor: int | None, scale: float
 ) -> BenchmarkStats:
-    requests = _REQUEST_COUNT if condition.pipeline > 1 else _REQUEST_COUNT // 4
-    workload = Workload(condition.name, condition.command, 50, condition.pipeline, requests, ())
+    requests = _REQUEST_COUNT if condition.pipeline_depth > 1 else _REQUEST_COUNT // 4
+    workload = Workload(
+        condition.name, condition.command, 50, condition.pipeline_depth, requests, ()
+    )
     with ExitStack() as stack:
         server = stack.enter_context(ServerProcess(command, condition.server_options))
         pin_to_cpu(server, processor)

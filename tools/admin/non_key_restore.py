@@ -156,7 +156,7 @@ def _index_restore_steps(
             created.add(name)
     for (verb, name), (index, *_) in newest.items():
         if verb == b"ALIAS" and index in created:
-            is_taken = node.supports("FT.INFO", name)
+            is_taken = node.supports_command("FT.INFO", name)
             if not is_taken or should_replace(f"the alias {quote_bytes(name)}"):
                 yield RestoreStep(node, (b"FT.ALIASUPDATE", name, index))
 
