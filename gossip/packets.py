@@ -88,7 +88,7 @@ def _build_gossip_section(turn: GossipTurn) -> GossipSection:
 
 
 def _pop_recently_replied(state: ClusterState, count: int) -> list[Node]:
-    """Remove the members that replied most recently from `state.news` and return them."""
+    """Remove and return the members that were last added to `state.recently_replied`."""
     latest = list(islice(reversed(state.recently_replied), count))
     for node in latest:
         del state.recently_replied[node]

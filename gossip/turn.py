@@ -1,9 +1,9 @@
 """The context for one step of the core: its state and the outputs collected so far.
 
-Every handler receives a `GossipTurn`. Handlers modify the state and call `schedule_save`, `change`,
-`send_*` and `emit`, which have no effect until the caller applies the outputs. Packets are built
-from the state at the time of the call, and nodes.conf from the state at the end of the step, so the
-file is never older than a packet.
+Every handler receives a `GossipTurn`. Handlers modify the state and call `schedule_save`,
+`request_node_state_change`, `send_*` and `emit`, which have no effect until the caller applies the
+outputs. Packets are built from the state at the time of the call, and nodes.conf from the state at
+the end of the step, so the file is never older than a packet.
 """
 
 from typing import Final

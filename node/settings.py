@@ -24,7 +24,7 @@ _COMMANDLOG_DIRECTIVES: Final = (
     *("commandlog-request-larger-than", "commandlog-large-request-max-len"),
     *("commandlog-reply-larger-than", "commandlog-large-reply-max-len"),
 )
-#: The attributes of `kernel.limits`, each named after its directive.
+#: The attributes of `context.encoding_limits`, each named after its directive.
 _ENCODING_LIMIT_NAMES: Final = (
     "hash_max_listpack_entries",
     "hash_max_listpack_value",

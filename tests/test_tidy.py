@@ -115,13 +115,13 @@ VIOLATION_CASES = {
         "from ..errors import SYNTAX\n",
         "a.py:5: imports clustrio.node.errors.SYNTAX: use clustrio.extension",
     ),
-    "check_shared_test_code": ("tests/a/test_a.py", "from ..b.c import d\n", "to tests/support/"),
-    "check_shared_test_code, support": (
+    "check_imports_between_tests": ("tests/a/test_a.py", "from ..b.c import d\n", "to tests/support/"),
+    "check_imports_between_tests, support": (
         "tests/support/a.py",
         "from ..b import c\n",
         "to tests/support/",
     ),
-    "check_shared_test_code, benchmarks": (
+    "check_imports_between_tests, benchmarks": (
         "tests/a/test_a.py",
         "from clustrio.tools.dev.bench import b\n",
         "move it to tools/dev/workloads/",

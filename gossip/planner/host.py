@@ -91,10 +91,10 @@ class PlannerHost(Protocol):
     def unassigned_slots(self) -> SlotSet: ...
 
     def resolve_seeds(self) -> None:
-        """Resolve the `cluster-join` host names, then call `Search.on_addresses_resolved`."""
+        """Resolve the `cluster-join` host names, then call `Discovery.on_addresses_resolved`."""
 
     def probe(self, address: Address, probe: Probe, timeout_ms: int) -> None:
-        """Send a probe over a new connection, and pass the answer to `Search.on_probe_reply`."""
+        """Send a probe over a new connection, and pass the answer to `Discovery.on_probe_reply`."""
 
     def pending_probes(self) -> Container[Address]:
         """Return the addresses whose last probe has neither been answered nor failed."""

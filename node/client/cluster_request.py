@@ -60,7 +60,7 @@ def is_final_error(text: str) -> bool:
 
 @frozen
 class Send:
-    """A step: wait for `pause_ms`, then send the commands to `address`."""
+    """A step: wait for `delay_ms`, then send the commands to `address`."""
 
     address: Address
     commands: Sequence[Command]

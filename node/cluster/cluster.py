@@ -624,8 +624,8 @@ class Cluster:
         is_settled = self.routing_state.is_cluster_state_ok and not self._loading.is_active
         if is_settled and self._context.clock.monotonic_ms >= (self._foreign_key_check_due_ms or 0):
             self._foreign_key_check_due_ms = None
-            # Don't use `view.primary_id`, which is also None on a replica whose primary has no
-            # address. That replica may have the last copy of its shard's keys.
+            # Don't use `routing_state.primary_id`, which is also None on a replica whose primary
+            # has no address. That replica may have the last copy of its shard's keys.
             if self.core.state.myself.is_primary:
                 self.drop_foreign_keys()
 

@@ -129,7 +129,7 @@ def sunsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
 @in_core
 def publish(call: Call) -> None:
     """Sends a message to the subscribers of a channel."""
-    shared: Subscriptions = call.client.channels
+    shared: Subscriptions = call.client.all_subscriptions
     channel, text = slice_to_bytes(call.arg(1)), slice_to_bytes(call.arg(2))
     call.reply_integer(publish_message(shared, channel, text))
     if shared.forward_to_cluster is not None:
@@ -203,7 +203,7 @@ def pubsub_shardchannels(session: Session, args: list[bytes], pubsub: PubSub) ->
 @in_core
 def numsub(call: Call) -> None:
     """Counts the subscribers of channels, excluding pattern subscribers."""
-    shared: Subscriptions = call.client.channels
+    shared: Subscriptions = call.client.all_subscriptions
     _reply_subscriber_counts(call, shared.by_channel)
 
 
@@ -212,7 +212,7 @@ def numsub(call: Call) -> None:
 @in_core
 def shard_numsub(call: Call) -> None:
     """Counts the subscribers of shard channels."""
-    shared: Subscriptions = call.client.channels
+    shared: Subscriptions = call.client.all_subscriptions
     _reply_subscriber_counts(call, shared.by_shard_channel)
 
 

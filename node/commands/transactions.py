@@ -1,6 +1,6 @@
 """MULTI, EXEC, and WATCH for optimistic locking.
 
-Between MULTI and EXEC, requests are queued in `session.queue`. If a request cannot be queued,
+Between MULTI and EXEC, requests are queued in `session.multi_queue`. If a request cannot be queued,
 the whole transaction is rejected. Errors during execution are ordinary replies.
 """
 
@@ -31,10 +31,10 @@ _NESTED_MULTI = CommandError(b"ERR MULTI calls can not be nested")
 def multi(call: Call) -> None:
     """Starts a transaction: further commands are queued until EXEC."""
     client = call.client
-    if client.queue is not None:
+    if client.multi_queue is not None:
         raise _NESTED_MULTI
-    client.queue, client.is_multi_aborted = [], False
-    client.gated, client.is_gated_only_by_multi = True, not client.gated
+    client.multi_queue, client.is_multi_aborted = [], False
+    client.must_use_gate, client.is_gated_only_by_multi = True, not client.must_use_gate
     call.reply_ok()
 
 

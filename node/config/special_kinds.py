@@ -237,7 +237,7 @@ class SeedsKind(ValueKind[tuple[Seed, ...]]):
         return " ".join(seed.text for seed in value)
 
     def format_for_file(self, value: tuple[Seed, ...]) -> str:
-        """Like `text`, but write an empty list as a pair of quotes."""
+        """Like `format_for_config_get`, but write an empty list as a pair of quotes."""
         return self.format_for_config_get(value) or '""'
 
 
@@ -288,7 +288,7 @@ class SecretsKind(ValueKind[tuple[str, ...]]):
         return " ".join(f"sha256:{digest}" if digest else '""' for digest in digests)
 
     def format_for_file(self, value: tuple[str, ...]) -> str:
-        """Like `text`, but write an empty list as a pair of quotes."""
+        """Like `format_for_config_get`, but write an empty list as a pair of quotes."""
         return " ".join(secret or '""' for secret in value) or '""'
 
 
@@ -321,7 +321,7 @@ class KeyspaceEventsKind(ValueKind[frozenset[str]]):
         return classes + "".join(letter for letter in "KEmSTIV" if letter in value)
 
     def format_for_file(self, value: frozenset[str]) -> str:
-        """Like `text`, but quoted and including the rare classes, which must not be lost."""
+        """Like `format_for_config_get`, but quoted, and with the rare classes to preserve them."""
         uses_alias_a = value >= set(_EVENT_CLASSES_IN_ALL_ALIAS)
         rare = "".join(
             each for each in _EVENT_CLASSES_NOT_IN_ALL_ALIAS if uses_alias_a and each in value

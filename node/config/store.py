@@ -162,7 +162,7 @@ class Config(AllDirectives):
     def set_without_hooks(self, directive: Directive[T], value: T) -> None:
         """Store a value that the node itself changed, bypassing validation and hooks.
 
-        For example: `config.put(Config.replicaof, HostAndPort("10.0.0.1", 7000))`
+        For example: `config.set_without_hooks(Config.replicaof, HostAndPort("10.0.0.1", 7000))`
         """
         self.__dict__[directive.attribute_name] = value
 

@@ -9,7 +9,8 @@ cdef enum:
 
 
 cdef class ClockBase:
-    cdef public int64_t now_ms, monotonic_ms, cluster_tick_deadline_ms, advanced_by_ms, test_time_shift_ms
+    cdef public int64_t now_ms, monotonic_ms, cluster_tick_deadline_ms
+    cdef public int64_t advanced_by_ms, test_time_shift_ms
     cdef public bint is_replaying, is_system_clock, reads_time_through_python
 
     def __init__(self, int64_t now_ms=0, int64_t monotonic_ms=0):
@@ -19,8 +20,8 @@ cdef class ClockBase:
 
 cdef class EffectsBase:
     cdef public int64_t dirty
-    cdef public bint has_consumers, has_propagation_consumers, wants_events, wants_miss_and_new_events
-    cdef public bint wants_full_effects
+    cdef public bint has_consumers, has_propagation_consumers, wants_events
+    cdef public bint wants_miss_and_new_events, wants_full_effects
     cdef public bint has_pending_effects, has_untracked_writes
     cdef public int nesting_depth, propagation_target
     cdef uint32_t marks[SLOT_COUNT]

@@ -47,7 +47,7 @@ class PropagatedCommand:
 
 
 class KeyEvent(NamedTuple):
-    """One keyspace event: `kind` is its class in `notify-keyspace-events`."""
+    """One keyspace event: `event_class` is its class in `notify-keyspace-events`."""
 
     event_class: str
     name: bytes
@@ -334,7 +334,7 @@ class Effects(EffectsBase):
         self.deliver()
 
     def propagate_encoded(self, database: int, encoded: bytes) -> None:
-        """Propagate independent commands unchanged. Don't call this if `wants_all` is set."""
+        """Propagate independent commands unchanged. Requires `wants_full_effects` to be False."""
         self.has_untracked_writes = True
         for consume in self._encoded_command_callbacks:
             consume(database, encoded)

@@ -107,7 +107,7 @@ class Trait(IntEnum):
     IGNORES_NO_TOUCH = auto()
     #: Doesn't consume CLIENT CACHING, which then applies to the next command.
     KEEPS_CLIENT_CACHING = auto()
-    #: Allowed in scripts when a test has enabled the `scripts_may_all` debug switch.
+    #: Allowed in scripts when a test has enabled the `allow_noscript_commands` debug switch.
     SCRIPTABLE_WITH_DEBUG_SWITCH = auto()
     #: Its run time depends only on the number of arguments, so short requests are fast.
     TIME_LINEAR_IN_ARG_COUNT = auto()

@@ -26,7 +26,7 @@ class SlotMigrations(Protocol):
         """Whether any migration is in progress."""
 
     def has_all_migrated_keys(self, migration_id: str) -> bool:
-        """Return whether all keys of the migration `copy_id` are in the log."""
+        """Return whether all keys of the migration `migration_id` are in the log."""
 
     def on_slots_acquired(self, migration_id: str) -> None:
         """Handle this shard taking ownership of the slots of a migration."""
@@ -60,7 +60,7 @@ class ShardSlots:
         self.migrations = migrations
 
     def has_all_migrated_keys(self, migration_id: str) -> bool:
-        """Return whether all keys of the migration `copy_id` are in the log."""
+        """Return whether all keys of the migration `migration_id` are in the log."""
         return self.migrations.has_all_migrated_keys(migration_id)
 
     def on_shard_record(self, old: ShardConfig | None, new: ShardConfig) -> None:

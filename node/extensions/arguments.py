@@ -177,7 +177,7 @@ class CommandArgumentParser:
                 consumer.repeat_count_arg_index = index - 1
 
     def parse_args(self, args: Sequence[bytes]) -> list[Any]:
-        """Return the function's arguments. `words[0]` is the command name."""
+        """Return the function's arguments. `args[0]` is the command name."""
         values = [*self._defaults]
         index, position, end = 0, 1, len(args)
         while index < len(self._consumers):

@@ -76,7 +76,7 @@ class CommandDeclaration:
         return [*map(str, astuple(self))]
 
     def key_specs(self) -> Sequence[KeySpec]:
-        """Convert `keys` to key specs. A write command only writes to the keys of the first."""
+        """Convert `key_positions` to key specs. Only the first spec's keys can be written."""
         is_write = "write" in self.flags.split()
         specs: list[KeySpec] = []
         for position in self.key_positions.split():

@@ -14,7 +14,7 @@ def unhealthy_reason(
 ) -> str | None:
     """Return the reason why a node can't serve requests, or None if it can.
 
-    `close_if_stale` means that a replica has lost its primary and must not serve stale data.
+    `is_stale` means that a replica has lost its primary and must not serve stale data.
     """
     if is_loading:
         return LOADING_REASON

@@ -272,9 +272,9 @@ class SlotMigrationCoordinator:
         self._context.observers.notify(MigrationStepped(state.value, job.source_id, job.target_id))
 
     def reserve_epoch(self, job: SlotMigrationJob) -> str | None:
-        """Ask a majority for `job.epoch`, choosing it if necessary. Return None once it's granted.
+        """Ask a majority for `job.handover_epoch`, choosing it if necessary.
 
-        Until then, return the reason for the delay.
+        Return None once it's granted. Until then, return the reason for the delay.
         """
         answer: commands.CommandResult = commands.Done(job.handover_epoch)
         if not job.handover_epoch:

@@ -57,7 +57,8 @@ _REDIS_STATE_NAMES: Final = {
 def _format_job_error(job: SlotMigrationJob) -> str:
     if not job.error_message:
         return ""
-    return f"{job.error_message} (state: {_REDIS_STATE_NAMES[job.previous_state]}, rdb_channel_state: none)"
+    state = _REDIS_STATE_NAMES[job.previous_state]
+    return f"{job.error_message} (state: {state}, rdb_channel_state: none)"
 
 
 @define(eq=False)

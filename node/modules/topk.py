@@ -249,9 +249,7 @@ def topk_reserve(key: Key[TopK], *args: bytes) -> Status:
 
 
 def _get_topk_and_charge_budget(key: Key[TopK], item_count: int) -> TopK:
-    """Return the Top-K list, after charging the cost of `key_reader_pair_count` lookups to the
-    budget.
-    """
+    """Return the Top-K list, after charging the cost of `item_count` lookups to the budget."""
     topk = _require_topk(key)
     budget().spend(item_count * (topk.depth + len(topk.heap) / 8))
     return topk

@@ -106,7 +106,8 @@ def credential_reload_fields(context: NodeContext) -> Sequence[InfoField]:
     return [
         (
             f"credentials_{kind}",
-            f"failing={int(bool(each.current_error))},reloads={each.count},failures={each.failure_count}",
+            f"failing={int(bool(each.current_error))},"
+            f"reloads={each.count},failures={each.failure_count}",
         )
         for kind, each in context.request_stats.credential_reloads.items()
     ]

@@ -41,7 +41,7 @@ class SnapshotScheduler:
             high_backlog=_INFINITE_CHORE_BACKLOG_LIMIT,
             share=_SNAPSHOT_MIN_CPU_SHARE,
         )
-        #: When the next key is due, while `rdb-key-save-delay` is set.
+        #: When the snapshot started, and the delay per key that `rdb-key-save-delay` sets.
         self._started_ns = self._key_save_delay_ns = 0
 
     def set_spill_function(self, spill: SpillFunction) -> None:

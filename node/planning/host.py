@@ -40,7 +40,7 @@ def _to_printable_text(text: str) -> str:
 
 
 class NodePlannerHost:
-    """The server's implementation of the planner's `Host` protocol."""
+    """The server's implementation of the planner's `PlannerHost` protocol."""
 
     def __init__(
         self,

@@ -7,10 +7,10 @@ starts at a request boundary, and its result is only used if it's a regular requ
 
 A stream is in one of two states:
 
-* Between requests (`exact` is None): new input goes to hiredis if it looks like the start of a
-  request and contains no large array header (`FIND_LARGE_ARRAY_HEADER`).
-* Inside a request (`exact` is set): the exact parser holds all input since the last boundary. Once
-  it completes the current request, the stream is between requests again.
+* Between requests (`exact_parser` is None): new input goes to hiredis if it looks like the start of
+  a request and contains no large array header (`FIND_LARGE_ARRAY_HEADER`).
+* Inside a request (`exact_parser` is set): the exact parser holds all input since the last
+  boundary. Once it completes the current request, the stream is between requests again.
 
 If hiredis encounters an incomplete, unusual or invalid request, that request's offset is computed
 from the lengths of the preceding ones. The exact parser takes over at that offset, and hiredis is
@@ -72,10 +72,10 @@ Request = list[bytes]
 class RequestStream:
     """An incremental parser for a client's input. `parse_requests` returns the complete requests.
 
-    All arguments are bytes. After `parse_requests`, `failure` holds any protocol error that follows
-    the returned requests, and `has_unparsed_input` is set if `read(b"")` would return more. That
-    happens for unauthenticated clients, whose requests are returned one at a time because logging
-    in changes the limits.
+    All arguments are bytes. After `parse_requests`, `protocol_error` holds any protocol error that
+    follows the returned requests, and `has_unparsed_input` is set if `parse_requests(b"")` would
+    return more. That happens for unauthenticated clients, whose requests are returned one at a time
+    because logging in changes the limits.
     """
 
     __slots__ = (

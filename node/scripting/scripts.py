@@ -36,7 +36,7 @@ class Script(CachedScript):
         self.text, self.interpreter, self.index_in_lua_state = text, lua, lua.compile(body)
         self.sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
         self.permissions = self.declared_flags.to_permissions(read_only=False)
-        self.read_only_command_rules = self.declared_flags.to_permissions(read_only=True)
+        self.read_only_permissions = self.declared_flags.to_permissions(read_only=True)
         self.has_no_flags, self.is_recently_used = self.declared_flags.flags is None, False
 
 

@@ -35,7 +35,10 @@ def plan_succession(layout: Layout, shard: Shard) -> Plan:
     if (blocked := maybe_blocked_by_missing_nodes(layout, shard)) is not None:
         return blocked
     if not successor.self_report.may_be_promoted:
-        text = f"{lost.display_name} is gone, and {successor.display_name} {HAS_NO_FAILOVER_SETTING_TEXT}"
+        text = (
+            f"{lost.display_name} is gone, "
+            f"and {successor.display_name} {HAS_NO_FAILOVER_SETTING_TEXT}"
+        )
         return Plan(PlanState.BLOCKED, f"{text}; unset it, or use CLUSTER FAILOVER TAKEOVER")
     may_be_elected = successor.is_in_sync or successor.self_report.data_history
     if (

@@ -98,7 +98,10 @@ def plan_temporary_replicas(layout: Layout) -> CandidatePlans:
 
 
 def _plan_replica_move(layout: Layout, node: Member, shard: Shard) -> Plan:
-    reason = f"becomes a replica of {shard.primary.display_name} to spread the shard across zones or hosts"
+    reason = (
+        f"becomes a replica of {shard.primary.display_name} "
+        "to spread the shard across zones or hosts"
+    )
     return layout.shard_rules.plan_leave_shard(layout, node, reason, shard.primary)
 
 

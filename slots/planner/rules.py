@@ -424,7 +424,10 @@ def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
             option = plan_with_step(
                 StepKind.FAILOVER, node, reason, kept.primary, needs_consent_from=[kept.primary]
             )
-            text = f"{kept.primary.display_name} is a spare, but its replica {node.display_name} {HAS_NO_FAILOVER_SETTING_TEXT}"
+            text = (
+                f"{kept.primary.display_name} is a spare, "
+                f"but its replica {node.display_name} {HAS_NO_FAILOVER_SETTING_TEXT}"
+            )
             yield option if node.self_report.may_be_promoted else Plan(PlanState.BLOCKED, text)
     surplus = _surplus_shards(layout)
     if surplus:

@@ -19,7 +19,7 @@ SETTINGS: Final = Settings("name", Shape(1, 0), 15_000, 300_000)
 
 
 def make_fake_host(**parts: object) -> PlannerHost:
-    """Return a fake Host that doesn't resolve addresses or save state."""
+    """Return a fake `PlannerHost` that doesn't resolve addresses or save state."""
     parts = {
         "resolve_seeds": lambda: None,
         "save_declaration": lambda _: None,

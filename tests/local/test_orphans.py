@@ -22,7 +22,7 @@ import json, os, sys, time
 import clustrio
 from clustrio.node.platforms import children
 from clustrio.tools.local.sentinel import LocalSentinel
-from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 {}
 print(json.dumps([os.getpid(), str(directory), pids]), flush=True)
 time.sleep(600)
@@ -37,7 +37,7 @@ _SETUP_CODE_BY_KIND = {
     "server": "server = clustrio.Server().start(); directory, pids = server.directory, []",
     "cluster": _CLUSTER_SETUP_CODE.format(""),
     "process": """
-server = ServerProcess(CLUSTRIO)
+server = ServerProcess(CLUSTRIO_SERVER_COMMAND)
 directory, pids = server.directory, [server.pid]
 children.pause(server.pid)
 """,

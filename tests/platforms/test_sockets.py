@@ -97,7 +97,7 @@ def test_unusable_unix_socket_path_raises_error_with_reason(tmp_path: Path) -> N
 async def test_child_process_inherits_passed_sockets() -> None:
     script = (
         "from clustrio.node.platforms import sockets\n"
-        "with sockets.receive_passed()[0] as line: print(line.recv(5).decode())"
+        "with sockets.receive_inherited_sockets()[0] as line: print(line.recv(5).decode())"
     )
     ours, theirs = sockets.open_pair()
     with ours, theirs:

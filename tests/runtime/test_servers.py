@@ -48,7 +48,7 @@ def test_redis_start_error_includes_log() -> None:
 def test_server_process_exits_when_parent_is_killed() -> None:
     text = (
         "from clustrio.tools.local.server_process import *; import time;"
-        "server = ServerProcess(REDIS);"
+        "server = ServerProcess(REDIS_SERVER_COMMAND);"
         "print(server.pid, server.directory, flush=True); time.sleep(60)"
     )
     with subprocess.Popen([sys.executable, "-c", text], stdout=subprocess.PIPE) as parent:

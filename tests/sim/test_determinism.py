@@ -34,9 +34,9 @@ def test_serializing_bus_messages_does_not_change_gossip_simulation() -> None:
 def test_gossip_simulation_is_independent_of_pythonhashseed() -> None:
     script = (
         "from clustrio.tools.laboratory.sim.run import Run\n"
-        "from clustrio.tools.laboratory.sim.swarm import draw\n"
-        f"run = Run(draw({SEED}, {SHORT_RUN_OPTIONS!r}))\n"
-        "run.go()\n"
+        "from clustrio.tools.laboratory.sim.swarm import options_from_seed\n"
+        f"run = Run(options_from_seed({SEED}, {SHORT_RUN_OPTIONS!r}))\n"
+        "run.run()\n"
         "print(run.event_fingerprint())\n"
     )
     found = set()

@@ -129,7 +129,7 @@ def test_plan_is_blocked_while_former_primary_is_unreachable() -> None:
     "nodes",
     [
         pytest.param(
-            (silent(primary()), replica("a", OLD_HISTORY, may_give_up_lost_data=True)), id="auto"
+            (silent(primary()), replica("a", OLD_HISTORY, may_accept_data_loss=True)), id="auto"
         ),
         pytest.param(
             (silent(primary()), replica("a", OLD_HISTORY, is_in_sync=True)), id="connected"

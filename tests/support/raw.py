@@ -1,6 +1,6 @@
 """A small blocking client that preserves the RESP type of every reply.
 
-A reply is a `TypedReply(kind, value)`, where `kind` is its first byte. So `+OK` differs from a bulk
+A reply is a `TypedReply`, whose `type_byte` is its first byte. So `+OK` differs from a bulk
 string `OK`, and the RESP2 nulls (`$-1`, `*-1`) differ from each other and from RESP3's `_`. The
 text of doubles, big numbers and errors is kept unchanged. Two replies are equal if and only if
 their bytes are.

@@ -1,8 +1,8 @@
 """`clustrio cluster`: subcommand dispatch and error reporting.
 
 A subcommand is a lazily imported module with two functions: `add_arguments()` adds its options, and
-`run()` returns a Report. The exit code is 0 on success, 1 on a failure or if a problem was found,
-and 2 on a usage error.
+`run()` returns a `CommandResult`. The exit code is 0 on success, 1 on a failure or if a problem was
+found, and 2 on a usage error.
 """
 
 import argparse

@@ -163,7 +163,7 @@ class LiveView:
                 self._control_client.send_action(f"/nodes/{row['number']}/{verb}")
         except LocalServerError as failure:
             text = str(failure)
-            self._schedule_callback(lambda: setattr(self._dashboard, "message", text))
+            self._schedule_callback(lambda: setattr(self._dashboard, "footer_message", text))
 
 
 @contextlib.contextmanager

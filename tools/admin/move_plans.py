@@ -64,7 +64,8 @@ def execute_moves(
         else f"with {stats.moved_key_count:,} keys"
     )
     per_second = stats.moved_slot_count / stats.seconds if stats.seconds else 0.0
-    text = f"{format_count(stats.moved_slot_count, 'slot')} moved {method_text} in {stats.seconds:.1f} s"
+    slots = format_count(stats.moved_slot_count, "slot")
+    text = f"{slots} moved {method_text} in {stats.seconds:.1f} s"
     screen.print_result(f"{text}, {per_second:,.0f} slots/s", "green")
     return stats
 

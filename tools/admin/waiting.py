@@ -24,7 +24,7 @@ def wait_until(
     screen: CommandOutput,
     hint: str,
 ) -> float:
-    """Poll until `complaint` returns an empty string, and return the elapsed seconds."""
+    """Poll until `not_ready_reason` returns an empty string, and return the elapsed seconds."""
     shown = ""
 
     def check() -> str:

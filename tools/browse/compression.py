@@ -71,7 +71,7 @@ def actual_compression_saving(samples: Sequence[NodeInfoSample]) -> dict[str, Js
 
 @frozen
 class _SampledValue:
-    """A value that was read. `form` is None if it is too large to be stored inline."""
+    """A sampled value. `inline_encoded_value` is None if it is too large to be stored inline."""
 
     key: KeyMetadata
     weight: float

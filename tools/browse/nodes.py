@@ -64,7 +64,7 @@ class ReplyTooLargeError(AdminError):
 
 
 class _SizeLimitedConnection(RespConnection):
-    """A Wire that aborts replies that exceed the size limit."""
+    """A `RespConnection` that aborts replies that exceed the size limit."""
 
     remaining_bytes, reply_prefix = _REPLY_BYTES_MAX, b""
 

@@ -110,7 +110,7 @@ class AccessGuard:
 
 
 class WebServer:
-    """A context manager that runs a web server. Subclasses implement `answer`."""
+    """A context manager that runs a web server. Subclasses implement `handle_request`."""
 
     def __init__(self, port: int | None = None, host: str = _LOOPBACK) -> None:
         """Listen on `port`, or on a free port if it's None. Raise OSError on failure."""

@@ -28,7 +28,7 @@ class InstanceConnection:
         self._connect_request = request
         self._send_event_to_core = step
         self._pending_commands: deque[tuple[messages.CommandKind, Instance]] = deque()
-        self._reader: Any = hiredis.Reader(replyError=messages.InstanceErrorReply)
+        self._reader: Any = hiredis.Reader(replyError=messages.InstanceReplyError)
         self._unsent_bytes = b""
         self._unsent_data_event = trio.Event()
         #: Canceled when the core closes the connection. No further events are reported after that.

@@ -286,7 +286,7 @@ class Call:
     def may_delete_expired_keys(self) -> bool:
         """Return whether this node may delete expired keys."""
         clock = self._store.clock
-        return not (self._store.is_replica or clock.is_replaying or clock.is_loading)
+        return not (self._store.is_replica or clock.is_replaying or clock.is_loading_data)
 
     def count_expired_key(self) -> None:
         """Increment `expired_keys` in INFO stats."""

@@ -58,7 +58,7 @@ class ScriptState:
     name: bytes
     #: The request that started it.
     request_args: list[bytes]
-    #: The `Rules` for its commands, followed by the ones that the core reads directly.
+    #: The `ScriptPermissions` for its commands, followed by the ones that the core reads directly.
     command_rules: Any
     read_only: bool
     allows_any_slot: bool
@@ -99,7 +99,7 @@ class ScriptState:
     ) -> None:
         """Start a script. If `first_key` isn't 0, that argument may determine the slot."""
         gate = self._command_gate
-        if session.gated and gate.monitor_callback is not None:
+        if session.must_use_gate and gate.monitor_callback is not None:
             # MONITOR must show the script before its commands, so the gate can't do this.
             gate.monitor_callback(session, args)
         if rules is not self.command_rules:
@@ -108,7 +108,7 @@ class ScriptState:
         self.session, self.name, self.request_args = session, name, args
         session.is_in_script = True
         self.is_function = self.has_written = self.must_stop = self.is_stopped_by_shutdown = False
-        if gate.route is None:
+        if gate.routing_check is None:
             self.allows_any_slot = True
         else:
             config = self._node_context.config
@@ -154,7 +154,7 @@ class LuaState:
         """Run a script or function and return its reply, or raise CommandError.
 
         `chunk` is the script's number, or the function. `keys` is the number of keys, which start
-        at `words[3]` and are followed by the other arguments.
+        at `args[3]` and are followed by the other arguments.
         """
         state: ScriptState = self.script_state
         effects: EffectsBase = session.db.effects
@@ -191,7 +191,7 @@ class CachedScript:
     index_in_lua_state: int
     #: The rules for its commands, normally and when run by a read-only command.
     permissions: Any
-    read_only_command_rules: Any
+    read_only_permissions: Any
     #: Whether it declares no flags.
     has_no_flags: bool
     #: Set whenever the script is reused.
@@ -237,10 +237,10 @@ class EvalCommand:
             script = self.find_uncached_script(args[1])
         else:
             script.is_recently_used = True
-        if session.gated or not script.has_no_flags:
+        if session.must_use_gate or not script.has_no_flags:
             self.check_can_start(session, script)
-        rules = script.read_only_permissions if self.is_read_only else script.command_rules
-        return script.lua.evaluate(
+        rules = script.read_only_permissions if self.is_read_only else script.permissions
+        return script.interpreter.evaluate(
             session, script.index_in_lua_state, script.sha, args, keys, rules
         )
 
@@ -253,11 +253,15 @@ class ExecCommand:
     end_transaction: Callable[[Any], bool]
 
     def __call__(self, session: SessionBase, arguments: list[bytes]) -> bytes:
-        queue: list[Any] | None = session.queue
+        queue: list[Any] | None = session.multi_queue
         effects: EffectsBase = session.db.effects
         dirty: int = effects.dirty
         if session.is_gated_only_by_multi and not (session.is_multi_aborted or session.is_watching):
-            session.queue, session.gated, session.is_gated_only_by_multi = None, False, False
+            session.multi_queue, session.must_use_gate, session.is_gated_only_by_multi = (
+                None,
+                False,
+                False,
+            )
         elif not self.end_transaction(session):
             return session.encoder.null_array  # type: ignore[no-any-return]
         assert queue is not None

@@ -215,7 +215,7 @@ cdef class IoThreads:
             start = loop.ends[index - 1] if index else loop.sent
             client = <SessionBase>PyList_GetItem(loop.clients_with_replies, index)
             client.has_buffered_reply = False
-            if not client.is_direct:
+            if not client.core_may_use_socket:
                 loop._send_one(
                     client, loop.replies.at + start, loop.ends[index] - start, loop.unsent)
                 continue
@@ -297,7 +297,7 @@ cdef class IoThreads:
             client = <SessionBase>PyList_GetItem(self.clients_with_replies, index)
             client.sent_bytes += done
             if done < each.size:
-                client.is_direct = False
+                client.core_may_use_socket = False
                 loop.unsent.append(
                     (client, PyBytes_FromStringAndSize(each.at + done, each.size - done)))
         self.turn.sent_count = 0

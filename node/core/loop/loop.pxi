@@ -128,7 +128,7 @@ cdef class Loop(Requests):
     cdef public HeldReplies held_replies
     # The I/O threads, or None without `io-threads`.
     cdef IoThreads threads
-    #: I/O statistics for `read` and `send`.
+    #: I/O statistics for `read_and_run_requests` and `send`.
     cdef public int64_t read_count, write_count, input_bytes, output_bytes, pass_count
     #: How many batches of requests have run, and how many requests they contained.
     cdef public int64_t pipeline_count, pipelined_requests
@@ -227,7 +227,7 @@ cdef class Loop(Requests):
                 break
             client.request_count += 1
             found = self._find(count)
-            if client.gated or found == NULL:  # Inside MULTI, for example.
+            if client.must_use_gate or found == NULL:  # Inside MULTI, for example.
                 if calls:
                     count_calls(command, started, calls)
                 command, calls = None, 0
@@ -427,7 +427,7 @@ cdef class Loop(Requests):
             add(&self.replies, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
             if client.outbox:
                 self._add_outbox(client)
-        return client.state < DRAINING and (client.wait is None or bool(text))
+        return client.connection_state < DRAINING and (client.current_wait is None or bool(text))
 
     cdef bint _run_in_python(self, SessionBase client, int count) except -1:
         """Let Python check and run a request."""
@@ -444,9 +444,9 @@ cdef class Loop(Requests):
         cdef bint may_continue = self._call(client, command, args)
         cdef int64_t nanoseconds = now_ns() - started
         self._advance_clock(started + nanoseconds)
-        if client.wait is not None:
-            client.wait.waiting_request = command, args
-            client.wait.command_run_time_ns = nanoseconds
+        if client.current_wait is not None:
+            client.current_wait.waiting_request = command, args
+            client.current_wait.command_run_time_ns = nanoseconds
             return may_continue
         command.statistics.count(nanoseconds, 1)
         if nanoseconds >= SLOW_NS:
@@ -483,7 +483,7 @@ cdef class Loop(Requests):
                 self.effects.has_pending_effects or self.effects.dirty != dirty):
             self.has_called_python = True
             self.owner.on_effects(client, args, dirty)
-        if command.is_exec and client.gated:
+        if command.is_exec and client.must_use_gate:
             reply = self.owner.output_after_transaction(client, reply)
         return self._reply(client, reply)
 
@@ -501,8 +501,8 @@ cdef class Loop(Requests):
     def run_transaction(self, SessionBase client, list queue not None):
         """Run the requests of a transaction, and return the array of their replies."""
         cdef size_t start = self.replies.size
-        # Computing `reply_room` costs as much as a small transaction, so skip it if the current
-        # turn has no limit.
+        # Computing `reply_limit_bytes` costs as much as a small transaction, so skip it if the
+        # current turn has no limit.
         cdef bint is_free = self.is_running and not self.replies.bounds.limit
         cdef ReplyLimits outer = self._begin_turn(
             client, 0 if is_free else client.reply_limit_bytes)
@@ -702,7 +702,7 @@ cdef class Loop(Requests):
                     self, client, data, size):
                 self._reply(client, client.non_resp_handler(
                     client, PyBytes_FromStringAndSize(data, size)))
-        if done < size or client.outbox or client.state >= DRAINING:
+        if done < size or client.outbox or client.connection_state >= DRAINING:
             reply = PyBytes_FromStringAndSize(self.replies.at + start, self.replies.size - start)
             self._hand_to_python(client, reply, data + done, size - done)
             self.replies.size = start
@@ -750,12 +750,13 @@ cdef class Loop(Requests):
 
     cdef inline bint _may_serve(self, SessionBase client) except -1:
         """Return whether the core can execute this client's input directly."""
-        return not (not client.is_direct or client.wait is not None or client.backlog
+        return not (not client.core_may_use_socket or client.current_wait is not None
+            or client.request_backlog
                     or client.outbox or client.has_partial_request or client.is_handed_to_python
                     or client.held_reply_bytes > HELD_REPLY_MAX_BYTES)
 
     def start_io_threads(self, int count, int enough):
-        """Start `count` I/O threads, which `serve` uses when `enough` clients are ready."""
+        """Start `count` I/O threads, which the loop uses when `enough` clients are ready."""
         self.threads = None
         if count:
             self.threads = IoThreads(count, enough)
@@ -818,7 +819,7 @@ cdef class Loop(Requests):
         return 0
 
     cdef int _prepare_send(self, DataPlaneBase plane, list clients, list unsent) except -1:
-        """Prepare for sending: call `before_sending`, and add push messages to the replies."""
+        """Call `before_sending_replies`, and add push messages to the replies."""
         if self.held_replies is not None and clients:
             self._send_stream_to_members(plane.clients_with_output, unsent)
         # If only held replies are due, their writes are already in the AOF.
@@ -833,7 +834,7 @@ cdef class Loop(Requests):
         return 0
 
     cdef bint _any_reply_depends_on_data(self, list awake) except -1:
-        """Like `needs_guard`, but also check the clients that a write has unblocked.
+        """Like `needs_durability_guard`, but also check the clients that a write has unblocked.
 
         This is needed because the writer itself may get no reply (CLIENT REPLY OFF).
         """
@@ -858,8 +859,8 @@ cdef class Loop(Requests):
         cdef SessionBase client
         cdef bytes data
         for client in awake:
-            if (client.on_durable_ack is not None and client.outbox and client.is_direct
-                    and client.state != CLOSED
+            if (client.on_durable_ack is not None and client.outbox and client.core_may_use_socket
+                    and client.connection_state != CLOSED
                     and not (client.has_buffered_reply or client.held_reply_bytes)):
                 data, client.outbox = b"".join(client.outbox), []
                 self._send_one(client, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), unsent)
@@ -872,10 +873,10 @@ cdef class Loop(Requests):
         if first + len(awake) > REPLY_BATCH_MAX:
             return 0
         for client in awake:
-            if (not client.is_direct or client.state >= DRAINING
+            if (not client.core_may_use_socket or client.connection_state >= DRAINING
                     or client.non_resp_handler is not None
-                    or client.backlog or client.stream.has_unparsed_input
-                    or client.stream.held_input):
+                    or client.request_backlog or client.request_stream.has_unparsed_input
+                    or client.request_stream.held_input):
                 return 0
         # Send messages before replies, so that their receivers can start working sooner.
         self.first = first
@@ -892,13 +893,13 @@ cdef class Loop(Requests):
             self, SessionBase client, const char *reply, size_t size, list unsent) except -1:
         cdef size_t sent = 0
         # A client with too many held replies is paused, and only Python can resume it.
-        if client.is_direct and client.held_reply_bytes <= HELD_REPLY_MAX_BYTES:
+        if client.core_may_use_socket and client.held_reply_bytes <= HELD_REPLY_MAX_BYTES:
             sent = max(0, socket_send(client.descriptor, reply, size))
             self.write_count += 1
             self.output_bytes += sent
             client.sent_bytes += sent
         if sent < size:
-            client.is_direct = False
+            client.core_may_use_socket = False
             unsent.append((client, PyBytes_FromStringAndSize(reply + sent, size - sent)))
         return 0
 

@@ -74,43 +74,43 @@ class SessionBase:
     """The attributes of a session that the loop reads. See `Session` for details."""
 
     __slots__ = (
+        "all_subscriptions",
+        "always_allowed_commands",
         "asking",
-        "backlog",
-        "channels",
+        "connection_state",
+        "core_may_use_socket",
+        "current_wait",
         "db",
         "descriptor",
         "encoder",
-        "gated",
         "has_partial_request",
         "held_reply_bytes",
-        "is_direct",
         "is_gated_only_by_multi",
         "is_in_script",
+        "is_multi_aborted",
         "is_subscribed",
         "is_watching",
         "last_command",
         "last_held_reply_awaited_pass",
         "last_request_ms",
         "may_block",
+        "multi_queue",
+        "must_use_gate",
         "non_resp_handler",
         "non_resp_read_fast_path",
         "on_durable_ack",
         "outbox",
         "push_encoder",
-        "queue",
-        "queue_broken",
         "received_bytes",
         "reply_bytes_per_turn_max",
         "reply_depends_on_pass",
+        "request_backlog",
         "request_count",
-        "rights",
-        "script_time_us",
+        "request_stream",
+        "script_clock_us",
         "sent_bytes",
-        "state",
-        "stream",
-        "wait",
         "was_asking",
-        "watches_elsewhere",
+        "watches_remote_keys",
     )
 
     #: While replies are held: the pass that the next reply depends on, the pass that the last held
@@ -245,7 +245,7 @@ class Loop:
         self.unconsumed_bytes = 0
         #: I/O statistics for `read_and_run_requests` and `send`.
         self.read_count = self.write_count = self.input_bytes = self.output_bytes = 0
-        #: The passes that `serve` has completed.
+        #: The passes that `serve_until_python_needed` has completed.
         self.pass_count = 0
         #: How many batches of requests have run, and how many requests they contained.
         self.pipeline_count = self.pipelined_requests = 0
@@ -331,7 +331,7 @@ class Loop:
     thread_io_counts: Sequence[tuple[int, int]] = ()
 
     def start_io_threads(self, count: int, enough: int) -> None:
-        """Start `count` I/O threads, which `serve` uses when `enough` clients are ready."""
+        """Start `count` I/O threads, which the loop uses when `enough` clients are ready."""
 
     def reset_thread_io_counts(self) -> None:
         """Reset `thread_io_counts`."""
@@ -339,7 +339,8 @@ class Loop:
     def pause_io_threads(self) -> None:
         """Wait until no I/O thread is using a socket. Call this before closing a socket."""
 
-    #: Whether the last pass of `serve` called into Python, which may have woken other tasks.
+    #: Whether the last pass of `serve_until_python_needed` called into Python, which may have woken
+    #: other tasks.
     has_called_python = False
     has_unsent_replies = needs_durability_guard = False
 

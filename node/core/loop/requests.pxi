@@ -61,8 +61,9 @@ cdef inline bint can_skip_gate(
         Loop loop, SessionBase client, CommandBase command, int count, int omitted) except -1:
     """Return whether `loop.args` may run without the gate. The twin of `Gate.can_bypass`."""
     return (
-        (omitted & CLIENT_CHECK or not client.gated)
-        and (omitted & ACL_CHECK or client.rights is None or command.full_name in client.rights)
+        (omitted & CLIENT_CHECK or not client.must_use_gate)
+        and (omitted & ACL_CHECK or client.always_allowed_commands is None
+        or command.full_name in client.always_allowed_commands)
         and (omitted & ARITY_CHECK or command.min_args <= count <= command.max_args)
         and (omitted & SLOT_CHECK or loop.served is None or not command.first_key
              or loop._serves_all_keys(command, count))

@@ -8,7 +8,7 @@ cdef bint queue_request(Loop loop, SessionBase client, CommandBase command, int 
             and can_skip_gate(loop, client, command, count, CLIENT_CHECK | SNAPSHOT_CHECK)):
         return False
     client.last_command = command
-    client.queue.append((command, loop._arguments(count)))
+    client.multi_queue.append((command, loop._arguments(count)))
     add(&loop.replies, b"+QUEUED\r\n", 9)
     return True
 
@@ -16,7 +16,8 @@ cdef bint queue_request(Loop loop, SessionBase client, CommandBase command, int 
 cdef bint can_run_exec(Loop loop, SessionBase client, CommandBase command, int count) except -1:
     """Return whether the request is an EXEC that needs no further checks."""
     return (command.is_exec and can_skip_gate(loop, client, command, count, CLIENT_CHECK)
-            and not client.queue_broken and not client.watches_elsewhere and loop.slot_usage is None
+            and not client.is_multi_aborted and not client.watches_remote_keys
+            and loop.slot_usage is None
             and may_use_queued_keys(loop, client))
 
 
@@ -82,7 +83,7 @@ cdef bint may_use_queued_keys(Loop loop, SessionBase client) except -1:
     # Restore the current request afterward, in case Python has to run the transaction.
     cdef Slice current = loop.args[0]
     cdef bint may_use = True
-    for command, args in client.queue:
+    for command, args in client.multi_queue:
         if not command.first_key:
             # Any later keys are in another database, which only Python can check.
             may_use = command.full_name != "select"

@@ -163,7 +163,8 @@ cdef class Codec:
     cdef public int64_t compress_above_used_bytes, decompress_below_used_bytes
     cdef public int64_t uncompressed_written_bytes, uncompressed_written_max_bytes
     cdef public bint compresses_everything
-    cdef public int64_t candidate_input_bytes, candidate_output_bytes, compressions, decompressions, hot_decompressions
+    cdef public int64_t candidate_input_bytes, candidate_output_bytes
+    cdef public int64_t compressions, decompressions, hot_decompressions
     cdef public int64_t compressing_ns, decompressing_ns
     cdef int64_t wasted_bytes, skipped_count
 

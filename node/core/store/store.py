@@ -445,7 +445,7 @@ class Store(CompressingStore):
             "_unsaved",
             "access_metric",
             "adaptive_policy",
-            "_candidates",
+            "_eviction_candidates",
             "_keys_left_to_sample",
             "volatile_key_count",
             "used_bytes",

@@ -259,7 +259,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
 def hash_at(call: Call, index: int) -> HashValue:
     """Return the hash at a key without its expired fields, or an empty hash if missing."""
     store, key = call._store, call.arg(index)
-    if store.limits.has_field_ttls:
+    if store.encoding_limits.has_field_ttls:
         value = store.lookup_no_touch(key)
         has_expired_fields = type(value) is HashValue and value.has_expired_fields(call.now_ms)
         if has_expired_fields and not store.expire_fields(key) and not call._is_write:

@@ -163,7 +163,8 @@ cdef int64_t add_elements(Call call, Slice text) except -2:
     """
     cdef bint is_copy = call.is_key_missing or text.at[4], is_open = is_copy
     cdef Buffer *copy = &call.text
-    cdef int64_t changes = call.is_key_missing, limit = call.store.encoding_limits.hll_sparse_max_bytes
+    cdef int64_t changes = call.is_key_missing
+    cdef int64_t limit = call.store.encoding_limits.hll_sparse_max_bytes
     cdef uint64_t hashed
     cdef int arg_index, index, new_value, outcome
     if call.is_key_missing:

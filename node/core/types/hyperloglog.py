@@ -16,7 +16,7 @@ def add_elements(call: Call, text: Slice) -> int:
     """
     old, limit = (
         None if call.is_key_missing else bytes(text),
-        call._store.limits.hll_sparse_max_bytes,
+        call._store.encoding_limits.hll_sparse_max_bytes,
     )
     try:
         new, changes = hyperloglog_format.add_elements(old, call.args[2:], limit) or (b"", 0)

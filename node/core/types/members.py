@@ -19,7 +19,8 @@ def encode_members_as_rdb(
     Return the data and the next position, which is 0 at the end. The pure-Python core encodes
     everything in one call. Strings longer than `longest` bytes are always passed to `encode`.
     """
-    texts = value.flat_fields_and_values() if isinstance(value, dict) else value.unordered_members()
+    is_hash = isinstance(value, dict)
+    texts = value.flat_fields_and_values() if is_hash else value.unordered_members()
     return b"".join(map(encode, texts)), 0
 
 

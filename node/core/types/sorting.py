@@ -71,7 +71,7 @@ def sort_rows_at(call: Call, index: int) -> SortRows:
 
 def new_list(call: Call) -> ListValue:
     """Return an empty list that isn't stored under any key."""
-    return ListValue((), call._store.limits)
+    return ListValue((), call._store.encoding_limits)
 
 
 def truncate_at_nul(text: Slice) -> Slice:

@@ -96,9 +96,11 @@ cdef object missing_group_error(Call call, int64_t key, int64_t group):
 cdef class StreamOptions:
     cdef int64_t id_or_first_key_index, trim_strategy, trim_maxlen, trim_limit
     cdef int64_t pending_reference_policy, idmp_arg_index
-    cdef int64_t key_count, entries_per_key_max, reply_entries_left, reply_bytes_left, group_arg_index, claim_min_idle_ms
+    cdef int64_t key_count, entries_per_key_max, reply_entries_left, reply_bytes_left
+    cdef int64_t group_arg_index, claim_min_idle_ms
     cdef StreamId given_id, trim_minid
-    cdef bint is_approximate, may_create_stream, may_block, needs_no_ack, has_read_entries, is_reply_full
+    cdef bint is_approximate, may_create_stream, may_block, needs_no_ack
+    cdef bint has_read_entries, is_reply_full
 
 
 #: A single instance, reused for every request.

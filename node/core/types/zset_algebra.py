@@ -117,5 +117,5 @@ def operation_on_key_args(call: Call, first: int, count: int) -> ZSetOperation:
     if any(value is not None and not isinstance(value, ZSetValue | SetValue) for value in values):
         raise WRONG_TYPE
     return ZSetOperation(
-        [ZSetValue() if value is None else value for value in values], store.limits
+        [ZSetValue() if value is None else value for value in values], store.encoding_limits
     )

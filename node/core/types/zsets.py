@@ -71,7 +71,7 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
     # --- for commands ----------------------------------------------------------------------------
 
     def find(self, member: Slice) -> bool:
-        """Return whether a member exists, and store its score in `self.score`."""
+        """Return whether a member exists, and store its score in `found_score`."""
         self.found_score = self.get(member, 0.0)
         return member in self
 

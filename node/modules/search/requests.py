@@ -136,7 +136,7 @@ COMMON_QUERY_OPTION_PARSERS: Final[OptionParsers] = {
     b"VERBATIM": _option_setter("uses_stemming", lambda args: False),
     b"SLOP": _option_setter("slop", lambda args: args.take_integer("SLOP")),
     b"INORDER": _option_setter("is_in_order", lambda args: True),
-    b"PARAMS": _option_setter("parameters", _parse_parameters),
+    b"PARAMS": _option_setter("query_params_by_name", _parse_parameters),
     b"DIALECT": _parse_dialect,
     b"SCORER": _option_setter("scorer", lambda args: lookup_scorer(args.take("SCORER"))),
     b"LANGUAGE": _parse_language,

@@ -219,7 +219,7 @@ def _parse_schema_option(schema: Schema, reader: ArgReader) -> Schema:
 
 
 def with_parsed_fields(schema: Schema, reader: ArgReader) -> Schema:
-    """Return a copy of the schema with the fields parsed from `rest` added."""
+    """Return a copy of the schema with the fields parsed from `reader` added."""
     if not reader:
         raise Error("Fields arguments are missing", "")
     fields = [*schema.fields]

@@ -724,7 +724,7 @@ class DataPlane(DataPlaneBase):
     # --- held replies ----------------------------------------------------------------------------
 
     def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
-        """Hold replies until `release` is called, or stop holding them if `guard` is None.
+        """Hold replies until `release_held_replies` is called, or stop if `guard` is None.
 
         Any replies that are currently held are sent immediately. If the writes they depend on may
         not be safe, call `close_clients_with_held_replies` first.

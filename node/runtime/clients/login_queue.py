@@ -133,8 +133,8 @@ class LoginQueue:
 
 
 class _LoginThrottle:
-    """Stands in for a connection's `Service` and `process_input` function until the client logs
-    in.
+    """Stands in for a connection's `ProtocolHandler` and `process_input` function until the client
+    logs in.
     """
 
     def __init__(self, queue: LoginQueue, connection: Connection) -> None:

@@ -64,7 +64,7 @@ ResponseGenerator = Generator[None, bytes, Response]
 
 
 class HttpConnection:
-    """Answers the requests on one connection, in order; a `Service` of the data plane."""
+    """Answers the requests on one connection, in order; a `ProtocolHandler` of the data plane."""
 
     def __init__(
         self,

@@ -107,11 +107,11 @@ def test_backup_retries_if_unpaused_early_and_fails_if_max_pause_too_short(
         first.call("CLIENT", "UNPAUSE")
         first.call("INCR", "b")
 
-    code, saved = back_up_with_interference(change, "begin", first, tmp_path)
+    code, saved = back_up_with_interference(change, "start_snapshot", first, tmp_path)
     assert (code, len(saved["pauses_ms"])) == (0, 2)
     before = {path: path.read_bytes() for path in tmp_path.iterdir()}
     code, failed = back_up_with_interference(
-        list, "begin", first, tmp_path, "--max-pause", "0.00001"
+        list, "start_snapshot", first, tmp_path, "--max-pause", "0.00001"
     )
     assert (code, failed["error"]["next"]) == (1, "raise --max-pause")
     assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before

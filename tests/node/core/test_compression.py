@@ -133,11 +133,11 @@ def test_reads_store_hot_keys_decompressed_but_rarely_cold_keys(core_module: Any
     store.codec.decompress_below_used_bytes = _UNLIMITED_BYTES
     values = fill_with_samples(store, 800)
     assert all(store.get(key) == value for key, value in values.items())
-    assert 20 < store.codec.thaws < 80
-    store.codec.expansions = 0
+    assert 20 < store.codec.hot_decompressions < 80
+    store.codec.decompressions = 0
     for _ in range(300):
         assert [store.get(b"%d" % number) for number in range(10)] == [*values.values()][:10]
-    assert store.codec.expansions < 500
+    assert store.codec.decompressions < 500
     assert not any(store.saved_bytes(b"%d" % number) for number in range(10))
 
 
@@ -201,7 +201,7 @@ def test_compression_dictionary_is_freed_with_its_last_value(core_module: Any) -
     assert store.codec.usage_stats()[:2] == (1, 30)
     assert store.codec.set_dictionary(None)
     assert {key: store.get(key) for key in values} == values
-    removed = store.take_slots()
+    removed = store.remove_keys_of_slots()
     assert store.codec.usage_stats()[:2] == (1, 30)
     assert removed.free(1000) == []
     assert store.codec.usage_stats() == (0, 0, 0)
@@ -224,7 +224,7 @@ def test_moved_compressed_values_outlive_source_store_and_codec(core_module: Any
     target.defrag_some(1 << 40, True)
     assert {key: target.get(key) for key in values} == values
     assert all(target.saved_bytes(key) > 0 for key in values)
-    target.take_slots()
+    target.remove_keys_of_slots()
     assert target.used_bytes == 0
 
 
@@ -247,7 +247,7 @@ def test_compression_dictionary_count_is_limited_and_ids_are_reused() -> None:
     assert all(store.get(b"%d" % number) == sample_text(number) for number in range(count))
     store.remove_even_if_expired(b"0")
     assert store.codec.set_dictionary(sample_dictionary())
-    store.take_slots()
+    store.remove_keys_of_slots()
     assert store.codec.usage_stats() == (1, 0, 0)
 
 
@@ -318,10 +318,10 @@ def test_compress_values_pytest_option_compresses_every_type(
 def test_key_metadata_commands_do_not_decompress_values(kind: str) -> None:
     node, database = compressing_node()
     store_compressed(node, database, kind)
-    database.codec.expansions = 0
+    database.codec.decompressions = 0
     node.send(["STRLEN", "k"], ["TYPE", "k"], ["EXISTS", "k"], ["EXPIRE", "k", 9], ["TTL", "k"])
     node.send(["SCAN", 0, "TYPE", "hash"], ["DEL", "k"])
-    assert database.codec.expansions == 0
+    assert database.codec.decompressions == 0
 
 
 @needs_compiled

@@ -152,7 +152,7 @@ def test_split_slot_can_move_to_another_store_and_be_freed_incrementally(seed: i
     target.adopt_slot(_SLOT, source)
     assert (source.used_bytes, target.used_bytes) == (0, used_bytes)
     _assert_slot_contains(target, set(_same_slot_keys(0, _KEY_COUNT)))
-    removed = target.take_slots([_SLOT])
+    removed = target.remove_keys_of_slots([_SLOT])
     assert target.used_bytes == 0
     for left in range(_KEY_COUNT, 0, -100):
         assert len(removed) == left
@@ -179,7 +179,7 @@ def test_snapshot_is_point_in_time_while_slot_tables_split_and_merge(seed: int) 
     rng, store = Random(seed), _store_with_keys(_same_slot_keys(0, _KEY_COUNT // 2), seed)
     saved: list[tuple[bytes, bytes]] = []
     store.saver = SimpleNamespace(
-        long_string_encoder=None, on_item=lambda item, _: saved.append(item[:2])
+        long_string_encoder=None, on_key_about_to_change=lambda item, _: saved.append(item[:2])
     )
     store.begin_saving()
     position, added = 0, _KEY_COUNT

@@ -21,8 +21,8 @@ _STORE_METHODS = """
     get_even_if_expired lookup_no_touch get_for_write get get_string string_for_write get_typed
     typed_for_write set set set set set_keeping_ttl set_keeping_ttl delete remove_even_if_expired
     record_change expiry set_expiry set_expiry set_expiry persist key_count contains_even_if_expired
-    count_keys_in_slot idle_s frequency set_access_stats take_slots set_collection_accounting
-    update_collection_size set_access_metric
+    count_keys_in_slot idle_s frequency set_access_stats remove_keys_of_slots
+    set_collection_accounting update_collection_size set_access_metric
 """
 _STRING_VALUES = (b"", b"1", b"12345678", b"x" * 40, b"y" * 300, b"z" * 20_000, b"w" * 70_000)
 
@@ -90,7 +90,7 @@ def random_call(rng: random.Random) -> tuple[str, tuple[object, ...]]:
             arguments = (key_slot(key),)
         case "set_access_stats":
             arguments = (key, rng.randrange(50), rng.randrange(300))
-        case "take_slots":
+        case "remove_keys_of_slots":
             arguments = ([key_slot(key)],) if rng.random() < 0.9 else ()
         case "set_collection_accounting":
             arguments = (rng.random() < 0.5,)
@@ -105,7 +105,7 @@ def call_result_or_error(store: Any, name: str, arguments: tuple[object, ...]) -
         result = getattr(store, name)(*arguments)
     except CommandError as failure:
         return repr(failure)
-    return len(result) if name == "take_slots" else result
+    return len(result) if name == "remove_keys_of_slots" else result
 
 
 def sorted_entries(store: Any) -> list[tuple[object, ...]]:

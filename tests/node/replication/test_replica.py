@@ -58,7 +58,7 @@ def test_only_durable_replica_continues_handshake_after_misconf() -> None:
     """Otherwise the primary would have no quorum, and would reject reads as well as writes."""
 
     class Member:
-        def attach_options(self) -> tuple[bytes, ...]:
+        def replconf_attach_options(self) -> tuple[bytes, ...]:
             return (b"attach",)
 
     refusal = b"-MISCONF Redis is configured to save RDB snapshots"

@@ -71,7 +71,7 @@ def test_rdb_skip_refused_keys_skips_keys_rejected_by_their_extension(
     node.send(["CF.ADD", "bad", "a"], ["EXPIRE", "bad", 100], ["CF.ADD", "good", "a"])
     node.send(["SET", "{bad}1", 1], ["RPUSH", "{bad}2", 1])
     cuckoo: Any = node.machine.keyspace.database(0).get_even_if_expired(b"bad")
-    cuckoo.tries = 0
+    cuckoo.max_iterations = 0
     save_snapshot(node.machine, Disk(), str(path))
 
     def load(**settings: str) -> MemoryNode:

@@ -82,7 +82,7 @@ def test_runtime_calls_platform_functions_through_their_modules() -> None:
 @pytest.mark.slow
 def test_unsimulated_platform_function_fails_only_inside_simulation() -> None:
     with pytest.raises(
-        ChildFailedError, match=r"files\.enter_directory isn't simulated: add it to"
+        ChildFailedError, match=r"files\.change_directory isn't simulated: add it to"
     ):
         run_in_simulated_child(lambda: files.change_directory("."))
     assert clocks.monotonic() > 0

@@ -41,7 +41,9 @@ _FILL_BATCH_SIZE: Final = 500
 #: The server's instructions: serve all pending input, or write the counts to a new file.
 _SERVE_CONTROL_BYTE: Final = b"s"
 _DUMP_COUNTS_CONTROL_BYTE: Final = b"d"
-_SERVER_SCRIPT: Final = f"from {__package__}.instructions import serve; serve()"
+_SERVER_SCRIPT: Final = (
+    f"from {__package__}.instructions import serve_on_control_bytes as serve; serve()"
+)
 
 
 def serve_on_control_bytes() -> None:

@@ -42,7 +42,7 @@ class OutcomeReportingClient:
     def __init__(
         self, addresses: Sequence[Address], timeout_s: float, seed: str, *, sticks_to_node: bool
     ) -> None:
-        """A stubborn client keeps using the same node until that node redirects it."""
+        """With `sticks_to_node`, the client uses the same node until that node redirects it."""
         self._addresses = list(addresses)
         self._topology = Topology(addresses)
         self._timeout_s = timeout_s

@@ -28,7 +28,7 @@ QUICK_DURATION_S: Final = 30.0
 #: The time for startup, recovery and checks, on two idle CPUs.
 _RUN_OVERHEAD_S: Final = 5.0
 #: Smaller differences are below the resolution of the measurements.
-_MEASUREMENT_RESOLUTION_S: Final = 0.2
+_PRECISION_S: Final = 0.2
 #: Longer stalls are reported, because they can trigger failovers without any fault.
 STALL_REPORT_THRESHOLD_S: Final = 0.5
 COLUMNS: Final = (
@@ -162,11 +162,11 @@ def describe_worse_metrics(rows: Sequence[ComparisonRow], server: str, other: st
             ("lost writes", row.lost / max(row.acknowledged, 1),
              reference.lost / max(reference.acknowledged, 1), 0.0),
             ("unexplained losses", row.lost_unexplained, reference.lost_unexplained, 0.0),
-            ("unavailable, worst slot", row.unavailable_s, reference.unavailable_s, _MEASUREMENT_RESOLUTION_S),
+            ("unavailable, worst slot", row.unavailable_s, reference.unavailable_s, _PRECISION_S),
             ("unavailable, mean", row.unavailable_mean_s, reference.unavailable_mean_s,
-             _MEASUREMENT_RESOLUTION_S),
-            ("split brain", row.split_brain_s, reference.split_brain_s, _MEASUREMENT_RESOLUTION_S),
-            ("failover", *_median_failover_times(row, reference), _MEASUREMENT_RESOLUTION_S),
+             _PRECISION_S),
+            ("split brain", row.split_brain_s, reference.split_brain_s, _PRECISION_S),
+            ("failover", *_median_failover_times(row, reference), _PRECISION_S),
         )  # fmt: skip
         found += [
             f"{row.plan}: {name} {own:.4g} here, {theirs:.4g} with {other}"

@@ -176,7 +176,7 @@ class LoadGenerator:
             self._node_addresses.addresses_for_clients,
             self._plan.operation_timeout_ms / 1000,
             f"{self._plan.seed} {name}",
-            # Half of the clients are stubborn, because the two kinds find different bugs.
+            # Half of the clients stick to a node, because the two kinds find different bugs.
             sticks_to_node=number % 2 == 1,
         )
         pause_s = 1 / workload.plan.rate

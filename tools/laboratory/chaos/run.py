@@ -8,6 +8,7 @@ import heapq
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -168,7 +169,7 @@ def _inject_faults(
 
     for fault in plan.faults:
         label = f"{fault.kind} {', '.join(fault.targets)}".strip()
-        at(fault.at_s, label, lambda fault=fault: fault_runner.start_fault(fault))  # type: ignore[misc]
+        at(fault.at_s, label, partial(fault_runner.start_fault, fault))
     ends: dict[int, float] = {}
     for number, fault in enumerate(plan.faults):
         last_s = plan.duration_s if fault.for_s is None else fault.at_s + fault.for_s

@@ -82,7 +82,7 @@ class ClusterObserver:
         return (clocks.monotonic() - self._started_s) * 1000
 
     def publish(self, make_events: Callable[[EventLog, float], list[Event]]) -> int:
-        """Publish the events returned by `tell` and return the last sequence number."""
+        """Publish the events returned by `make_events` and return the last sequence number."""
         return self.event_stream.add(make_events(self._event_log, self.now_ms()))
 
     async def run(self, provision_nodes: Callable[[ClusterPlanReply], None]) -> None:

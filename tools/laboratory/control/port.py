@@ -49,7 +49,7 @@ class ControlPort(WebServer):
         host: str = HOST,
         on_nodes: Callable[[], None] = lambda: None,
     ) -> None:
-        """`cluster` must be running with `reports` enabled. `port` defaults to a free port.
+        """`cluster` must be running with `reports_gossip_events`. `port` defaults to a free port.
 
         `on_nodes` is called whenever a node is added or removed.
         """

@@ -3,10 +3,10 @@
 The cores contain no deliberately broken code. Instead, a bug is a function that monkeypatches small
 functions of a core, which pinpoints the decision that it breaks:
 
-    def vote_twice(replace: Replace) -> None:
+    def vote_twice(replace: PatchFunction) -> None:
         replace(voting.has_voted, lambda state: False)
 
-    with planted(vote_twice):
+    with inject_bugs(vote_twice):
         ...  # every node of this process votes twice
 """
 

@@ -14,7 +14,7 @@ class BugSearch:
     """How to detect one bug."""
 
     checker_name: str
-    #: At least one seed in `range(within)` detects the bug.
+    #: At least one seed in `range(seed_count)` detects the bug.
     seed_count: int
     #: Options that override those derived from the seed.
     option_overrides: Mapping[str, object] = Factory(dict)

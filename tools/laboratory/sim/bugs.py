@@ -1,6 +1,6 @@
 """Known bugs from other servers that the simulator must detect (see `bug_searches`).
 
-`planted(BUGS["vote_twice"])` injects one of them into the gossip core; see `bug_injection`.
+`inject_bugs(BUGS["vote_twice"])` injects one of them into the gossip core; see `bug_injection`.
 """
 
 from collections.abc import Mapping

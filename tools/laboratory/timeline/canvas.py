@@ -166,6 +166,7 @@ class Canvas:
         height = round(self.next_row_y + 6)
         return (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {self.width} {height}" '
-            f'role="img" aria-label="{escape(description)}"><style>{SHARED_CSS}</style>{HATCH_PATTERN}'
+            f'role="img" aria-label="{escape(description)}">'
+            f"<style>{SHARED_CSS}</style>{HATCH_PATTERN}"
             f"{''.join(self.svg_elements)}</svg>"
         )

@@ -8,7 +8,7 @@ from .messages import (
     CommandKind,
     ConnectionClosed,
     ConnectionOpened,
-    InstanceErrorReply,
+    InstanceReplyError,
     ReplyReceived,
 )
 from .state import (
@@ -329,6 +329,6 @@ def on_subscribed(turn: SentinelTurn, event: ReplyReceived) -> None:
 
 
 def _reply_text(reply: object) -> str:
-    if isinstance(reply, InstanceErrorReply):
+    if isinstance(reply, InstanceReplyError):
         return str(reply)
     return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else ""

@@ -14,11 +14,11 @@ from attrs import frozen
 from .state import Instance
 
 
-class InstanceErrorReply(Exception):
+class InstanceReplyError(Exception):
     """An error reply from an instance."""
 
 
-Reply: TypeAlias = bytes | int | float | bool | list["Reply"] | InstanceErrorReply | None
+Reply: TypeAlias = bytes | int | float | bool | list["Reply"] | InstanceReplyError | None
 
 
 class CommandKind(enum.Enum):

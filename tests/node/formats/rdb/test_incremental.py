@@ -122,7 +122,7 @@ def test_corrupt_snapshot_with_long_strings_is_rejected(seed: int) -> None:
 def test_string_length_exceeding_snapshot_size_is_rejected_before_reading() -> None:
     data = build_snapshot(b"\x00\x01k\x80\x7f\x00\x00\x00abc")
     with pytest.raises(CorruptSnapshotError, match="exceeds the size of the snapshot"):
-        load_snapshot(data, total_bytes=len(data))
+        load_snapshot(data, snapshot_size_bytes=len(data))
 
 
 def test_interrupted_snapshot_reader_is_freed_without_garbage_collector() -> None:

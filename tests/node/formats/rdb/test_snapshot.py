@@ -189,7 +189,7 @@ def test_unreadable_snapshot_error_has_reason_and_offset(
     data: bytes, offset: int | None, reason: str
 ) -> None:
     with pytest.raises(CorruptSnapshotError, match=reason) as caught:
-        load_snapshot(data, database_count=16, total_bytes=len(data))
+        load_snapshot(data, database_count=16, snapshot_size_bytes=len(data))
     assert offset is None or caught.value.offset == offset
 
 

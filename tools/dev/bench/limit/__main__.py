@@ -172,7 +172,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print_progress("nothing to measure: --list shows the rows")
         return 1
     given = {
-        "limit_bytes": (options.maxmemory or 0) * MB,
+        "maxmemory_bytes": (options.maxmemory or 0) * MB,
         "keys": options.keys,
         "seconds": options.seconds,
     }

@@ -166,7 +166,7 @@ def lease_since_answer(replace: PatchFunction) -> None:
     """Measure the lease from when the promise arrived instead of when it was requested."""
     replace(
         leader.lease_expiry_from_reply,
-        lambda turn, message: turn.now + message.promise_ms * 9 // 10,
+        lambda turn, message: turn.now + message.no_vote_promise_ms * 9 // 10,
     )
 
 

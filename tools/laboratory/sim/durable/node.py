@@ -101,7 +101,7 @@ class World(Protocol):
         """Handle an event that a member emitted."""
 
     def on_log_appended(self, node: "Node", start_offset: int) -> None:
-        """Handle entries that were appended to a node's log, starting at offset `begin`."""
+        """Handle entries that were appended to a node's log, starting at `start_offset`."""
 
     def on_commit(self, node: "Node") -> None:
         """Handle a possible advance of a primary's commit offset."""

@@ -6,10 +6,10 @@ connection is never blocked. At the end of an event loop pass, after the last re
 * `add_reply` each reply with the offset of the last write to its keys. The reply must wait for that
   write, because a client must not see data that a failover could roll back. Nil replies and errors
   reveal data too.
-* `hold_current_pass_replies` the replies. If the member doesn't have a lease (`has_lease`), another
+* `hold_current_pass_replies` holds the replies. If the member has no lease (`has_lease`), another
   node may have been elected. In that case, first write an entry to the stream (GETACK) and hold the
   replies until it's committed, which only happens if there is no new primary.
-* `release` the replies whose offsets are committed, now and on every acknowledgment.
+* `release` returns the replies whose offsets are committed, now and on every acknowledgment.
 
 A reply therefore only ever waits for an offset, and `has_lease` is the only place that depends on
 clocks.

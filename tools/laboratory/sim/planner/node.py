@@ -60,7 +60,7 @@ class Environment(BusEnvironment, Protocol):
 
 
 class Node(BusNode):
-    """The `Host` of a planner."""
+    """The `PlannerHost` of a planner."""
 
     world: Environment
 

@@ -213,7 +213,8 @@ class SlotOwnerChecks:
             rival.rejected_by_majority_at is not None
             and sent_s > rival.rejected_by_majority_at + window_s
         ):
-            text = f"{node} served a {kind} in {tag} {sent_s - rival.rejected_by_majority_at:.2f} s after"
+            delay_s = sent_s - rival.rejected_by_majority_at
+            text = f"{node} served a {kind} in {tag} {delay_s:.2f} s after"
             self._reporter.fail_job("split brain", f"{text} a majority had heard of its successor")
         return rival.loss_cause
 

@@ -21,13 +21,13 @@ from .files import close, read, write
 __all__ = [
     "Socket",
     "accept",
+    # This is always false, so the compiled core never calls the real `recv` or `send`.
+    "allows_direct_descriptor_io",
     "close",
     # This function and `resolve` use trio's sockets, which `patch_trio` replaces.
     "connect",
     "host_name",
     "is_address_unavailable",
-    # This is always false, so the compiled core never calls the real `recv` or `send`.
-    "allows_direct_descriptor_io",
     "is_unix",
     "listen_tcp",
     "notify_systemd",
