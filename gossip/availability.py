@@ -69,7 +69,7 @@ def enter_phase(turn: GossipTurn, phase: Phase) -> None:
         if not state.availability.serves_clients:
             state.fencing.last_contact_at, state.fencing.role_unconfirmed_since = turn.now, None
         turn.emit(events.WritesHeld(phase is Phase.FENCED))
-    turn.request_node_state_change(outputs.PhaseChanged(phase))
+    turn.request_local_action(outputs.PhaseChanged(phase))
 
 
 def update_availability(turn: GossipTurn) -> None:
@@ -82,7 +82,7 @@ def update_availability(turn: GossipTurn) -> None:
         # This comes first, so that any held writes are rejected when they are released.
         is_minority = phase in _PHASES_WITHOUT_MAJORITY
         turn.emit(events.HealthChanged(is_ok, UnhealthyReason.MINORITY if is_minority else reason))
-        turn.request_node_state_change(outputs.ClusterStateChanged(is_ok))
+        turn.request_local_action(outputs.ClusterStateChanged(is_ok))
     enter_phase(turn, phase)
 
 

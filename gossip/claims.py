@@ -85,7 +85,7 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
         turn.must_broadcast_pong = True
     resolve_chained_replication(turn)
     if dirty and myself.is_primary:
-        turn.request_node_state_change(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
+        turn.request_local_action(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
 
 
 def _has_only_released_or_migrating_slots(turn: GossipTurn) -> bool:

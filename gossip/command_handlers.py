@@ -105,7 +105,7 @@ def _stop_following_primary(turn: GossipTurn) -> None:
     end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     if turn.state.myself.is_replica:
         become_primary(turn, reasons.RoleChangeReason.COMMAND)
-        turn.request_node_state_change(outputs.FlushData())
+        turn.request_local_action(outputs.FlushData())
 
 
 def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
@@ -123,7 +123,7 @@ def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
         epochs.reset_epochs(state)
         state.change_node_id(myself, new_node_id(turn.rng))
         myself.shard_id = new_node_id(turn.rng)
-        turn.request_node_state_change(outputs.NodeIdChanged(myself.node_id))
+        turn.request_local_action(outputs.NodeIdChanged(myself.node_id))
     turn.schedule_save_and_health_check(sync=True)
     return OK
 

@@ -111,7 +111,7 @@ class GossipCore:
         """Restore the node's role and slots. Call this once, before any other step."""
         turn = self._start_turn(now)
         for owner in self.state.slot_owners.values():
-            turn.request_node_state_change(outputs.SlotOwnerChanged(owner.slots, owner.node_id))
+            turn.request_local_action(outputs.SlotOwnerChanged(owner.slots, owner.node_id))
         turn.report_open_slots()
         _ensure_replicating_primary(turn)
         turn.schedule_save(sync=True)
@@ -353,7 +353,7 @@ def _on_fail(turn: GossipTurn, link: Link, sender: Node, message: messages.Messa
 
 def _on_publish(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
     publish = cast("messages.Publish", message)
-    turn.request_node_state_change(
+    turn.request_local_action(
         outputs.DeliverPublish(publish.channel, publish.message, publish.sharded)
     )
 

@@ -79,4 +79,4 @@ def on_message(turn: GossipTurn, link: Link, sender: Node, message: ShardMessage
     cause data loss. Messages are therefore only accepted on outbound links.
     """
     if link is sender.outbound_link:
-        turn.request_node_state_change(DeliverShardMessage(sender.node_id, message.payload))
+        turn.request_local_action(DeliverShardMessage(sender.node_id, message.payload))

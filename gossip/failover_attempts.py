@@ -30,5 +30,5 @@ def end_manual_failover(turn: GossipTurn, reason: reasons.ManualFailoverEndReaso
         return
     turn.state.manual_failover = None
     if manual.replica_id is not None:
-        turn.request_node_state_change(outputs.UnpauseWrites())
+        turn.request_local_action(outputs.UnpauseWrites())
     turn.emit(events.ManualFailoverEnded(reason))

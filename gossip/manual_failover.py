@@ -69,7 +69,7 @@ def on_mfstart(turn: GossipTurn, replica: Node) -> None:
     ends_at = turn.now + TIMEOUT_MS + PRIMARY_EXTRA_PAUSE_MS
     state.manual_failover = ManualFailover(ends_at, replica_id=replica.node_id)
     turn.emit(events.ManualFailoverStarted(replica.node_id))
-    turn.request_node_state_change(outputs.PauseWrites(ends_at))
+    turn.request_local_action(outputs.PauseWrites(ends_at))
     _send_paused_offset(turn, replica)
 
 

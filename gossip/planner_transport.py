@@ -69,7 +69,7 @@ def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
         ip, cport, sender = "", 0, node.node_id
     else:
         return
-    turn.request_node_state_change(
+    turn.request_local_action(
         DeliverPlanMessage(sender, link.link_id, link.is_inbound, ip, cport, message.payload)
     )
 

@@ -23,7 +23,7 @@ def become_primary(turn: GossipTurn, reason: reasons.RoleChangeReason) -> None:
     if reason is not reasons.RoleChangeReason.ELECTED:
         end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     turn.state.election = None
-    turn.request_node_state_change(outputs.BecomePrimary())
+    turn.request_local_action(outputs.BecomePrimary())
     turn.emit(events.BecamePrimary(reason, former))
     turn.schedule_save_and_health_check(sync=True)
 

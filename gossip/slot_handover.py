@@ -126,7 +126,7 @@ def give_slots(turn: GossipTurn, request: commands.GiveSlots) -> commands.Comman
         become_replica(turn, node, reasons.RoleChangeReason.LOST_LAST_SLOT)
         return commands.Done()
     if dirty:
-        turn.request_node_state_change(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
+        turn.request_local_action(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
     broadcast_pong(turn)
     return commands.Done()
 

@@ -231,7 +231,7 @@ def data_comparison_phase(turn: GossipTurn) -> Phase | None:
             return Phase.COMPARING_DATA
         report_members_not_waited_for(turn)
     myself.requests_replacement = False
-    turn.request_node_state_change(outputs.StartHistoryBranch())
+    turn.request_local_action(outputs.StartHistoryBranch())
     return None
 
 

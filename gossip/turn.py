@@ -1,7 +1,7 @@
 """The context for one step of the core: its state and the outputs collected so far.
 
 Every handler receives a `GossipTurn`. Handlers modify the state and call `schedule_save`,
-`request_node_state_change`, `send_*` and `emit`, which have no effect until the caller applies the
+`request_local_action`, `send_*` and `emit`, which have no effect until the caller applies the
 outputs. Packets are built from the state at the time of the call, and nodes.conf from the state at
 the end of the step, so the file is never older than a packet.
 """
@@ -72,7 +72,7 @@ class GossipTurn:
             self.emit(AssertionFailed(rule))
         return condition
 
-    def request_node_state_change(self, change: NodeStateChange) -> None:
+    def request_local_action(self, change: NodeStateChange) -> None:
         """Request a change to the local node."""
         self.node_state_changes.append(change)
 
@@ -231,7 +231,7 @@ class GossipTurn:
         """Assign slots to `owner`, or unassign them. Return the mask each former owner lost."""
         had_migrations = bool(self.state.migrating_to)
         lost = self.state.assign_slots(mask, owner)
-        self.request_node_state_change(
+        self.request_local_action(
             SlotOwnerChanged(mask_to_bitmap(mask), None if owner is None else owner.node_id)
         )
         if had_migrations:
@@ -244,7 +244,7 @@ class GossipTurn:
         """Report the migrating and importing slots."""
         state = self.state
         migrating_to = state.migrating_to or state.primary_migrating_to
-        self.request_node_state_change(
+        self.request_local_action(
             OpenSlotsChanged(
                 tuple(sorted(migrating_to.items())),
                 tuple(sorted(state.importing_from.items())),
@@ -256,7 +256,7 @@ class GossipTurn:
         self.state.replicating_from = None
         if primary.has_address:
             self.state.replicating_from = primary.node_id
-            self.request_node_state_change(
+            self.request_local_action(
                 BecomeReplica(primary.node_id, primary.ip, primary.port, primary.pport)
             )
 

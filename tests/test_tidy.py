@@ -115,7 +115,11 @@ VIOLATION_CASES = {
         "from ..errors import SYNTAX\n",
         "a.py:5: imports clustrio.node.errors.SYNTAX: use clustrio.extension",
     ),
-    "check_imports_between_tests": ("tests/a/test_a.py", "from ..b.c import d\n", "to tests/support/"),
+    "check_imports_between_tests": (
+        "tests/a/test_a.py",
+        "from ..b.c import d\n",
+        "to tests/support/",
+    ),
     "check_imports_between_tests, support": (
         "tests/support/a.py",
         "from ..b import c\n",

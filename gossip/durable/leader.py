@@ -91,7 +91,7 @@ def advance_commit(turn: MemberTurn) -> None:
     if (
         config.witness is not None
         and may_commit_alone(state)
-        and not should_wait_for_partner(turn, other_member_progress(turn))
+        and not should_wait_for_partner(turn, partner_progress(turn))
     ):
         offset = state.written_offset
     if offset > primary_state.commit_offset and may_commit_offset(turn, offset):
@@ -147,7 +147,7 @@ def follower_progress(turn: MemberTurn, node_id: NodeId) -> FollowerProgress:
     return followers[node_id]
 
 
-def other_member_progress(turn: MemberTurn) -> FollowerProgress:
+def partner_progress(turn: MemberTurn) -> FollowerProgress:
     """Return the progress of the other member in a two-member shard."""
     (partner,) = (member for member in turn.config.members if member != turn.state.node_id)
     return follower_progress(turn, partner)

@@ -81,7 +81,7 @@ class ShardConfig:
         return len(self.voters) // 2 + 1
 
     @property
-    def slots_with_retained_keys(self) -> int:
+    def owned_and_handover_slots(self) -> int:
         """The slots whose keys must be kept, including a handover that may be declined."""
         return self.slots | (self.handover.slots if self.handover else 0)
 

@@ -33,7 +33,7 @@ from .leader import (
     is_lagging,
     is_stopping,
     may_commit_offset,
-    other_member_progress,
+    partner_progress,
     update_commit_and_lease,
 )
 from .messages import HigherTerm, Message, Vote, VoteRequest, WitnessAck, WitnessUpdate
@@ -121,7 +121,7 @@ def on_tick(turn: MemberTurn) -> None:
     state, primary_state, witness = turn.state, turn.primary_state, turn.config.witness
     if witness is None:
         return
-    partner = other_member_progress(turn)
+    partner = partner_progress(turn)
     must_probe = False
     if is_lagging(turn, partner) or is_stopping(partner):
         must_probe = not is_stopping(partner) and _must_probe_witness(

@@ -81,7 +81,7 @@ def slot_stats(session: Session, args: list[bytes], cluster: Cluster, gate: Gate
     """Returns the key count of this node's slots, and their load if it is tracked."""
     view = cluster.routing_state
     owned = list(view.table.slots_of(view.primary_id or view.my_id))
-    metrics = _slot_metrics(session.context, gate.slot_stats)
+    metrics = _slot_metric_functions(session.context, gate.slot_stats)
     mode = args[2].upper()
     if mode == b"SLOTSRANGE" and len(args) == 5:
         first, last = parse_slot(args[3]), parse_slot(args[4])
@@ -101,7 +101,7 @@ def slot_stats(session: Session, args: list[bytes], cluster: Cluster, gate: Gate
     return b"*%d\r\n" % len(chosen) + b"".join(map(row.__mod__, rows))
 
 
-def _slot_metrics(
+def _slot_metric_functions(
     context: NodeContext, slot_usage: SlotStats | None
 ) -> dict[str, _SlotMetricFunction]:
     """Map the name of each available metric to the function that measures it."""
@@ -242,7 +242,7 @@ def trim_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
             slots.add(slot)
     if not session.context.clock.is_replaying:
         view, record = cluster.routing_state, cluster.durable_shard.latest_shard_record
-        kept = record.slots_with_retained_keys if record else 0
+        kept = record.owned_and_handover_slots if record else 0
         for slot in sorted(slots):
             is_mine = view.table.owner(slot) == (view.primary_id or view.my_id)
             if is_mine or slot in view.table.importing or kept >> slot & 1:

@@ -134,19 +134,20 @@ cdef class DataPlaneBase:
 
 cdef class SessionBase:
     cdef public Store db
-    cdef public object encoder, push_encoder, stream, wait, last_command, non_resp_handler
+    cdef public object encoder, push_encoder, request_stream
+    cdef public object current_wait, last_command, non_resp_handler
     cdef public tuple non_resp_read_fast_path
-    cdef public list backlog, outbox, queue
-    cdef public frozenset rights
-    cdef public bint gated, is_gated_only_by_multi, asking, is_direct
-    cdef public bint may_block, is_in_script, queue_broken, is_watching, has_partial_request
-    cdef public bint is_subscribed, was_asking, watches_elsewhere
+    cdef public list request_backlog, outbox, multi_queue
+    cdef public frozenset always_allowed_commands
+    cdef public bint must_use_gate, is_gated_only_by_multi, asking, core_may_use_socket
+    cdef public bint may_block, is_in_script, is_multi_aborted, is_watching, has_partial_request
+    cdef public bint is_subscribed, was_asking, watches_remote_keys
     # Whether the loop has buffered a reply for this client in the current pass.
     cdef bint has_buffered_reply
     # Whether some of this client's input in the current pass was handed to Python.
     cdef bint is_handed_to_python
-    cdef public int descriptor, state
-    cdef public int64_t last_request_ms, reply_bytes_per_turn_max, script_time_us
+    cdef public int descriptor, connection_state
+    cdef public int64_t last_request_ms, reply_bytes_per_turn_max, script_clock_us
     cdef public int64_t reply_depends_on_pass, last_held_reply_awaited_pass, held_reply_bytes
     cdef public int64_t received_bytes, sent_bytes, request_count
-    cdef public object channels, on_durable_ack
+    cdef public object all_subscriptions, on_durable_ack

@@ -112,7 +112,7 @@ class EffectConsumer(Protocol):
     """A part of the node that acts on the effects of commands."""
 
     @property
-    def interest(self) -> ConsumerInterest:
+    def wanted_effects(self) -> ConsumerInterest:
         """The effects that the consumer currently needs."""
 
     def on_effects(self, batch: EffectBatch) -> None:
@@ -196,7 +196,7 @@ class Effects(EffectsBase):
         events = misses = fields = wants_all = False
         stream_consumers: tuple[Callable[[int, bytes], None], ...] = ()
         for consumer in self.consumers:
-            interest = consumer.interest
+            interest = consumer.wanted_effects
             events |= interest.wants_events
             misses |= interest.wants_opt_in_events
             fields |= interest.wants_hash_fields

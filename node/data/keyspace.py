@@ -158,7 +158,7 @@ class Keyspace:
         for database in self._databases.values():
             _set_role(database, is_replica)
 
-    def set_access_metric(
+    def set_access_tracking(
         self, access_metric: int, lfu_factor: int, lfu_decay_minutes: int, is_adaptive: bool = False
     ) -> None:
         """Set which access statistic is recorded for each key."""
@@ -188,7 +188,7 @@ class Keyspace:
             self._access_metric,
             self.adaptive_policy,
         ):
-            database.set_access_metric(self._access_metric, self.adaptive_policy)
+            database.set_access_tracking(self._access_metric, self.adaptive_policy)
 
     def use_codec(self, codec: Codec) -> None:
         """Let all databases compress their values with `codec`."""

@@ -161,7 +161,7 @@ class ShardMembers:
                 shard.driver.check_for_disputed_slots(owner.node_id)
             self._cluster.run_command(BecomeShardPrimary(served))
             return
-        self._pending_added_slots &= my_slots & ~config.slots_with_retained_keys
+        self._pending_added_slots &= my_slots & ~config.owned_and_handover_slots
         if self._pending_added_slots:
             self._change_membership(
                 AddShardSlots(self._pending_added_slots),
@@ -371,7 +371,7 @@ class ShardMembers:
                 return self._maybe_handle_slot_request(
                     requested, is_added=isinstance(request, AddSlots)
                 )
-            case FlushSlots() if config is not None and config.slots_with_retained_keys:
+            case FlushSlots() if config is not None and config.owned_and_handover_slots:
                 return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
             case Replicate() | Reset() if self._may_have_acknowledged_writes():
                 return Refused(
@@ -404,7 +404,7 @@ class ShardMembers:
             self._shard.latest_shard_record,
             self._cluster.core.state,
         )
-        if not is_added and config is not None and slots & config.slots_with_retained_keys:
+        if not is_added and config is not None and slots & config.owned_and_handover_slots:
             if not shard.is_primary or slots & ~(config.slots & ~shard.served_slots):
                 return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
             rejection_reason = self._change_membership(
@@ -443,7 +443,7 @@ class ShardMembers:
         if config is None or not self._shard.is_member:
             return False
         return (
-            bool(config.slots_with_retained_keys)
+            bool(config.owned_and_handover_slots)
             or self._shard.slots.migrations.is_any_migration_active
         )
 

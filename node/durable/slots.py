@@ -73,7 +73,7 @@ class ShardSlots:
                     old.handover.key_copy_id, is_accepted=not old.handover.slots & new.slots
                 )
             self._drop_keys_of_unowned_slots(
-                [*slots_in(old.slots_with_retained_keys & ~new.slots_with_retained_keys)], new
+                [*slots_in(old.owned_and_handover_slots & ~new.owned_and_handover_slots)], new
             )
             if old.version.term != new.version.term:
                 # The previous primary may have left keys from an unfinished import, or in slots
@@ -81,5 +81,5 @@ class ShardSlots:
                 self._drop_keys_of_unowned_slots(self._keyspace.non_empty_slots(), new)
 
     def _drop_keys_of_unowned_slots(self, slots: Sequence[int], config: ShardConfig) -> None:
-        kept = config.slots_with_retained_keys
+        kept = config.owned_and_handover_slots
         self._drop_keys(slot for slot in slots if not kept >> slot & 1)

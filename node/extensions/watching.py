@@ -134,7 +134,7 @@ def register_watched_prefixes(keyspace: Keyspace) -> None:
 class KeyChangeWatchers:
     """Reports the changes on one node to the `@watches` functions."""
 
-    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
+    wanted_effects: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(self, context: NodeContext, loading: LoadingState) -> None:
         self._context, self._keyspace = context, context.keyspace

@@ -132,7 +132,7 @@ class Waiter:
 class BlockedClients:
     """All waiting sessions of one node, by key."""
 
-    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
+    wanted_effects: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(
         self, context: NodeContext, clients: Clients, gate: Gate, holds: RequestHolds

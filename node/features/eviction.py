@@ -155,7 +155,7 @@ class Eviction:
         )
         if policy.is_adaptive:
             budget.eviction_samples = max(budget.eviction_samples, _ADAPTIVE_POLICY_MIN_SAMPLES)
-        self._context.keyspace.set_access_metric(
+        self._context.keyspace.set_access_tracking(
             policy.access_metric, config.lfu_log_factor, config.lfu_decay_time, policy.is_adaptive
         )
         self._measure_non_data_memory()

@@ -67,7 +67,7 @@ def _ignore_lease_end(db_key: DbKey) -> None:
 class Leases(ClientFeature):
     """All leases of one node. Consumes effects while there are any."""
 
-    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
+    wanted_effects: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(self, context: NodeContext, gate: Gate) -> None:
         self._clock = context.clock

@@ -36,7 +36,7 @@ class KeyspaceNotifications:
         self._pubsub = pubsub
         self._event_classes: frozenset[str] = frozenset()
         self._channel_flags: frozenset[str] = frozenset()
-        self.interest = ConsumerInterest()
+        self.wanted_effects = ConsumerInterest()
         #: Publishes a message on all other nodes; None without a cluster.
         self._publish_to_cluster: Callable[[bytes, bytes], None] | None = None
         context.config.on_change("notify-keyspace-events", self._on_config_change)
@@ -47,7 +47,7 @@ class KeyspaceNotifications:
         flags = self._context.config.notify_keyspace_events
         self._channel_flags = flags & _CHANNEL_FLAGS
         self._event_classes = flags - _CHANNEL_FLAGS
-        self.interest = ConsumerInterest(
+        self.wanted_effects = ConsumerInterest(
             wants_opt_in_events=not self._event_classes.isdisjoint(OPT_IN_EVENT_CLASSES),
             wants_hash_fields="h" in flags and not flags.isdisjoint(_HASH_FIELD_CHANNEL_FLAGS),
         )

@@ -97,7 +97,7 @@ class ClientTracking:
         context.config.on_change("tracking-table-max-keys", self.enforce_table_limit)
 
     @property
-    def interest(self) -> ConsumerInterest:
+    def wanted_effects(self) -> ConsumerInterest:
         """The effects to consume. Without prefixes, only keys that clients have read matter."""
         return ConsumerInterest(wants_only_watched_keys=not self.sessions_by_prefix)
 

@@ -13,7 +13,7 @@ from ..dispatch.transaction import ClientWatchState
 class WatchedKeys:
     """The watched keys of one node. Consumes effects."""
 
-    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
+    wanted_effects: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(self, context: NodeContext) -> None:
         self.keyspace = context.keyspace

@@ -52,5 +52,5 @@ def check_importable(cluster: Cluster, job: SlotMigrationJob) -> None:
     cluster.shard_members.create_shard_if_ready(is_requested=True)
     if not (shard.latest_shard_record and shard.may_serve()):
         raise CommandError(b"ERR The durable shard of the target has no majority")
-    if shard.latest_shard_record.slots_with_retained_keys & slot_ranges_to_bitmask(job.ranges):
+    if shard.latest_shard_record.owned_and_handover_slots & slot_ranges_to_bitmask(job.ranges):
         raise disagreement

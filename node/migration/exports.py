@@ -86,7 +86,7 @@ class MigrationChunk:
 class SlotExport:
     """Reads the slots of one job, and tracks changes to them until `close()` is called."""
 
-    interest: Final = ConsumerInterest(wants_only_watched_keys=True)
+    wanted_effects: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(
         self,

@@ -36,7 +36,7 @@ _BAD_PAYLOAD = b"ERR The payload of a key is corrupt"
 class _FlushListener:
     """Listens for FLUSHALL and FLUSHDB, without subscribing to key changes."""
 
-    interest: Final = ConsumerInterest(wants_events=False, wants_only_watched_keys=True)
+    wanted_effects: Final = ConsumerInterest(wants_events=False, wants_only_watched_keys=True)
 
     def __init__(self, on_flush: Callable[[int], None]) -> None:
         self._on_flush = on_flush
@@ -51,7 +51,7 @@ class SlotImport:
 
     #: Which effects `on_effects` receives from commands on staged keys (see
     #: `bind_session_to_staged_keys()`).
-    interest: Final = ConsumerInterest(wants_events=False)
+    wanted_effects: Final = ConsumerInterest(wants_events=False)
 
     def __init__(self, context: NodeContext, eviction: Eviction, slots: list[int]) -> None:
         self._context = context

@@ -29,7 +29,7 @@ class AofBuffer:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self.interest = ConsumerInterest(
+        self.wanted_effects = ConsumerInterest(
             wants_events=False, on_encoded_commands=self.on_encoded_commands
         )
         self._command_encoder = CommandStream(PropagationTarget.AOF)

@@ -72,7 +72,7 @@ class Replication:
         self._blocked_clients = blocked
         self._leases = leases
         self._effects = context.keyspace.effects
-        self.interest = ConsumerInterest(
+        self.wanted_effects = ConsumerInterest(
             wants_events=False, on_encoded_commands=self.on_encoded_commands
         )
         self.ids = ReplicationIds(self.new_replid())

@@ -115,7 +115,7 @@ class SourceFunction(Generic[P, T]):
             raise ValueError(f"{self.__name__} has no key for {arguments}")
         return key
 
-    def can_map_to_row(self, key: bytes) -> bool:
+    def accepts_key(self, key: bytes) -> bool:
         """Return whether a key can correspond to a database row."""
         try:
             return self.arguments_of(key) is not None

@@ -57,7 +57,7 @@ _VERSION_END_OFFSET, _NODE_TAG_END_OFFSET = 16, 24
 def _accept_every_key(key: bytes) -> bool:
     """Accept every key.
 
-    This default for `WriteBehindTarget.can_map_to_row` leaves the check to the worker.
+    This default for `WriteBehindTarget.accepts_key` leaves the check to the worker.
     """
     return True
 
@@ -68,7 +68,7 @@ class WriteBehindTarget:
 
     pattern: KeyPattern
     #: Returns whether a matching key can correspond to a row. Writes to other keys are rejected.
-    can_map_to_row: Callable[[bytes], bool] = _accept_every_key
+    accepts_key: Callable[[bytes], bool] = _accept_every_key
     #: How long clients wait for their changes to be saved, or 0 if they don't wait.
     save_timeout_ms: int = 0
 
@@ -110,7 +110,7 @@ class WriteBehindQueue:
         self,
         text: str,
         wait_ms: int | None = None,
-        can_map_to_row: Callable[[bytes], bool] = _accept_every_key,
+        accepts_key: Callable[[bytes], bool] = _accept_every_key,
     ) -> WriteBehindTarget:
         """Queue changes to keys that match a pattern. Raise ValueError if it is invalid.
 
@@ -123,7 +123,7 @@ class WriteBehindQueue:
                 _queue_keys_by_slot()
                 self._own_node_tag = b"%08x" % self._context.rng.getrandbits(32)
                 self._source_loads.restore_unsaved_value = self._restore_unsaved_value
-            target = self.targets[text] = WriteBehindTarget(KeyPattern(text), can_map_to_row)
+            target = self.targets[text] = WriteBehindTarget(KeyPattern(text), accepts_key)
             self._combined_pattern = combine_patterns(
                 each.pattern for each in self.targets.values()
             )
@@ -146,7 +146,7 @@ class WriteBehindQueue:
         wait_ms = 0
         for key in [*keys]:
             targets = [each for each in self.targets.values() if each.pattern.match_wildcards(key)]
-            if any(each.can_map_to_row(key) for each in targets):
+            if any(each.accepts_key(key) for each in targets):
                 wait_ms = max(wait_ms, *(each.save_timeout_ms for each in targets))
             elif is_deleting:
                 keys.remove(key)

@@ -55,7 +55,7 @@ def test_read_that_misses_acknowledged_write_is_counted_as_stale(
     assert stale_and_dirty_counts(run_history) == (stale, stale, 0)
 
 
-def test_read_concurrent_with_write_is_not_stale() -> None:
+def test_checker_does_not_flag_read_that_misses_concurrent_write() -> None:
     run_history = make_history(
         [write_op("k", 1, 10, 30), read_op("k", [], 20, 40)], [final_read("k", [1])]
     )

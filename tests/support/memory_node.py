@@ -145,7 +145,7 @@ class MemoryNode(MemoryClient):
     tests advance its clock.
     """
 
-    interest = ConsumerInterest(wants_opt_in_events=True)
+    wanted_effects = ConsumerInterest(wants_opt_in_events=True)
 
     def __init__(self, **settings: str | int) -> None:
         config = Config()

@@ -132,7 +132,7 @@ cdef class AccessStats(Table):
                 entry.access >> 8 & 15 if has_count else 0)
         entry.access = stamp << 8 | (entry.access & 255)
 
-    def set_access_metric(self, int kind, AdaptivePolicy adaptive=None):
+    def set_access_tracking(self, int kind, AdaptivePolicy adaptive=None):
         cdef uint32_t number
         cdef SlotIterator walk
         cdef Entry *entry

@@ -29,7 +29,7 @@ class AccessStats:
     def __init__(self, clock: ClockBase, budget: MemoryBudget, seed: int) -> None:
         self.clock = clock
         self.budget = budget
-        #: The statistic recorded for each key. See `set_access_metric`.
+        #: The statistic recorded for each key. See `set_access_tracking`.
         self.access_metric = TRACK_IDLE_TIME_ONLY
         self.lfu_factor = 10
         self.lfu_decay_minutes = 1
@@ -61,7 +61,7 @@ class AccessStats:
 
     # --- access statistics -----------------------------------------------------------------------
 
-    def set_access_metric(self, kind: int, adaptive: AdaptivePolicy | None = None) -> None:
+    def set_access_tracking(self, kind: int, adaptive: AdaptivePolicy | None = None) -> None:
         """Select the statistic to record. Switching to or from LFU resets it for all keys."""
         self._eviction_candidates.clear()
         keeps_times, had_counts = (

@@ -44,7 +44,7 @@ class SourceWorkerSupervisor:
             machine.parts[SourceLoads].declare_source(source.pattern.text, source.client_timeout_ms)
             if source.writer_function is not None:
                 machine.parts[WriteBehindQueue].declare_target(
-                    source.pattern.text, source.save_timeout_ms, source.can_map_to_row
+                    source.pattern.text, source.save_timeout_ms, source.accepts_key
                 )
         self._connection_count = _CONCURRENT_KEY_LOADS + sum(
             each.writer_function is not None for each in DECLARED_SOURCES

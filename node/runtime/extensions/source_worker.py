@@ -182,7 +182,7 @@ class WriteBehindWorker:
         The node rejects writes to unmapped keys such as user:x, but may still hold some from before
         the source function was changed. They must not block the other changes.
         """
-        unmapped = {key for key, _ in changes if not self._source_function.can_map_to_row(key)}
+        unmapped = {key for key, _ in changes if not self._source_function.accepts_key(key)}
         if not unmapped:
             return changes
         print(

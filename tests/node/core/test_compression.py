@@ -112,7 +112,7 @@ def test_nothing_is_compressed_while_memory_is_plentiful(core_module: Any) -> No
 @pytest.mark.parametrize("tag", [b"", b"{one slot}"])
 def test_compression_round_changes_only_memory_usage(core_module: Any, tag: bytes) -> None:
     store = new_store(core_module)
-    store.set_access_metric(core.TRACK_LAST_ACCESS)
+    store.set_access_tracking(core.TRACK_LAST_ACCESS)
     store.codec.compress_above_used_bytes = _UNLIMITED_BYTES
     values = fill_with_samples(store, 200, tag)
     store.clock.now_ms += 7000

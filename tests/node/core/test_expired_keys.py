@@ -129,11 +129,13 @@ class RecordingPrimary(MemoryNode):
         super().__init__()
         self.set_effect_recording(False)
         self.stream: list[Command] = []
-        self.interest = ConsumerInterest(
+        self.wanted_effects = ConsumerInterest(
             wants_events=consumer == "events", wants_opt_in_events=consumer == "events"
         )
         if consumer == "replica":
-            self.interest = ConsumerInterest(wants_events=False, on_encoded_commands=self._on_run)
+            self.wanted_effects = ConsumerInterest(
+                wants_events=False, on_encoded_commands=self._on_run
+            )
         if consumer != "none":
             self.machine.keyspace.effects.add_consumer(self)
 

@@ -48,7 +48,7 @@ def load_snapshot(
     """Load a snapshot, and return the resulting data or the error message."""
     keyspace = new_keyspace()
     database = keyspace.database(0)
-    database.set_access_metric(access_metric)
+    database.set_access_tracking(access_metric)
     sink = sink_class(keyspace, now_ms=5000, drop_expired=True)
     reader = SnapshotReader(ReadOptions(check_checksum=False), sink)
     try:
@@ -72,7 +72,7 @@ def random_keyspace(random: Random, access_metric: int) -> Keyspace:
     """Return a keyspace with random strings. Some keys share a slot, and some have a TTL."""
     keyspace = new_keyspace()
     database = keyspace.database(0)
-    database.set_access_metric(access_metric)
+    database.set_access_tracking(access_metric)
     for _ in range(random.choice((1, 10, 200))):
         key = random_byte_string(random, 300) + random.choice((b"", b"{same}"))
         database.set_without_event(

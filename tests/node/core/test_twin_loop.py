@@ -160,7 +160,7 @@ class ReplicationRecorder:
 
     def __init__(self) -> None:
         self.received = b""
-        self.interest = ConsumerInterest(wants_events=False, on_encoded_commands=self.on_run)
+        self.wanted_effects = ConsumerInterest(wants_events=False, on_encoded_commands=self.on_run)
 
     def on_run(self, database: int, encoded: bytes) -> None:
         self.received += encoded

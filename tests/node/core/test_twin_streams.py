@@ -121,7 +121,12 @@ def _pending_entries(group: Any, consumer: Any) -> list[Any]:
     while group.next_pending():
         owner = group.current_entry_owner.name
         found.append(
-            (group.current_pending_id, owner, group.current_delivered_at_ms, group.current_delivery_count)
+            (
+                group.current_pending_id,
+                owner,
+                group.current_delivered_at_ms,
+                group.current_delivery_count,
+            )
         )
     return found
 

@@ -27,7 +27,7 @@ class FakeDurableLog:
     """A fake log whose end offset advances by one for each run of commands that is appended."""
 
     def __init__(self) -> None:
-        self.interest = ConsumerInterest(wants_events=False, on_encoded_commands=self.on_run)
+        self.wanted_effects = ConsumerInterest(wants_events=False, on_encoded_commands=self.on_run)
         self.end_offset = 0
         #: The log's end offset after the first write of each marker, which is a number in angle
         #: brackets.

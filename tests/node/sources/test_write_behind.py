@@ -185,7 +185,7 @@ def test_same_value_set_while_promoted_replica_resaves_it_is_saved_again() -> No
 
 def test_write_to_key_that_maps_to_no_row_is_rejected(node: MemoryNode) -> None:
     node.machine.parts[WriteBehindQueue].declare_target(
-        "user:*", can_map_to_row=lambda key: key != b"user:x"
+        "user:*", accepts_key=lambda key: key != b"user:x"
     )
     refusal = "ERR no row can have the key 'user:x': the source of user:* doesn't accept it"
     assert node.call("SET", "user:x", 1) == refusal

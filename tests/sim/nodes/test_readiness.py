@@ -35,7 +35,7 @@ def test_node_with_data_but_no_nodes_conf_is_blocked_and_others_stay_ready(
     assert cluster.run_until_healthy(60)
 
 
-def test_new_node_joins_cluster_instead_of_node_that_lost_its_nodes_conf(
+def test_new_node_joins_real_cluster_and_ignores_stray_node_without_nodes_conf(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000)

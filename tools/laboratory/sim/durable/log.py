@@ -78,7 +78,7 @@ class ShardData:
     def _apply_shard_record(self, config: ShardConfig) -> None:
         for receipt in config.handover_receipts:
             self.values.update(self.pending_imports.pop(receipt.key_copy_id, ()))
-        kept = config.slots_with_retained_keys
+        kept = config.owned_and_handover_slots
         self.values = {key: value for key, value in self.values.items() if kept >> key & 1}
 
 
