@@ -20,6 +20,9 @@ _COPY_IGNORE_PATTERNS: Final = shutil.ignore_patterns(
     ".git", ".venv", "build", "dist", ".*_cache", "*.c"
 )
 _FAILED_TEST_PATTERN: Final = re.compile(r"^(?:FAILED|ERROR) (\S+::.*?)(?: - .*)?$", re.MULTILINE)
+_OUTDATED_NAME_PATTERN: Final = re.compile(
+    r"NameError.*|AttributeError(?!.*'NoneType').*|TypeError.* argument.*"
+)
 _PYTEST_FAILED_EXIT_CODE: Final = 1
 
 
@@ -34,6 +37,12 @@ class MutantResult(NamedTuple):
 
 class BaselineError(Exception):
     """A seed or a test can't judge a bug, for example because it fails without the bug."""
+
+
+def reject_outdated_bug(bug: PlantedBug, failure: str) -> None:
+    """Raise BaselineError if a bug only failed because its code uses a name that has changed."""
+    if error := _OUTDATED_NAME_PATTERN.search(failure):
+        raise BaselineError(f"{bug.name} seems to be outdated: {error[0]}")
 
 
 class Workspace:
@@ -113,13 +122,14 @@ class Workspace:
         if search.returncode:
             raise BaselineError(f"The simulator didn't run with {bug.name}:\n{search.stderr}")
         seed, failure, cpu_s = json.loads(search.stdout)
+        reject_outdated_bug(bug, failure)
         if failure and seconds and cpu_s > seconds:
             return MutantResult(None, f"(only by seed {seed}, after {cpu_s:.0f} s)", cpu_s)
         return MutantResult(BugDetection(seed=seed) if failure else None, failure, cpu_s)
 
     def _run_tests(self, bug: PlantedBug, tests: Sequence[str]) -> BugDetection | None:
         # The check that all bugs still apply would fail with any of them.
-        options = ["-x", "-q", "-rfE", "--tb=no", "--ignore=tests/mutants"]
+        options = ["-x", "-q", "-rfE", "--tb=short", "--ignore=tests/mutants"]
         options += ["--plant", bug.name] if bug.set_name == SIMULATOR_BUG_SET else []
         run = self._run_python_module("pytest", *options, *tests)
         if not run.returncode:
@@ -127,4 +137,5 @@ class Workspace:
         failed = _FAILED_TEST_PATTERN.search(run.stdout)
         if run.returncode != _PYTEST_FAILED_EXIT_CODE or failed is None:
             raise BaselineError(f"pytest didn't run with {bug.name}:\n{run.stdout}{run.stderr}")
+        reject_outdated_bug(bug, run.stdout)
         return BugDetection(test=failed[1])

@@ -10,6 +10,7 @@ from .catalog import (
     read_bug_detections,
     read_bugs,
 )
+from .runner import BaselineError, reject_outdated_bug
 
 pytestmark = pytest.mark.posix
 
@@ -30,6 +31,13 @@ def test_planted_bug_whose_target_text_is_missing_is_reported_as_stale() -> None
     )
     with pytest.raises(StaleBugError, match=r"Update it in tests/mutants/bugs/elections\.toml"):
         bug.mutated_files(ROOT)
+
+
+def test_planted_bug_that_crashes_on_renamed_attribute_does_not_count_as_caught() -> None:
+    bug = PlantedBug("example", "aof", "")
+    reject_outdated_bug(bug, "AttributeError: 'NoneType' object has no attribute 'offset'")
+    with pytest.raises(BaselineError, match="example seems to be outdated"):
+        reject_outdated_bug(bug, "AttributeError: 'AofBuffer' object has no attribute 'position'")
 
 
 def test_every_planted_bug_has_unique_name_and_recorded_detection() -> None:
