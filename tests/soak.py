@@ -17,6 +17,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -84,10 +85,13 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
     deadline_s = started_s + minutes * 60
     done = failed = 0
     seed = first_seed
+    # A short run doesn't finish a round, so the seed also selects the first job.
+    ordered_jobs = deque(jobs.items())
+    ordered_jobs.rotate(-first_seed)
     print(f"{minutes:g} minutes, from seed {first_seed} on; Ctrl-C ends it earlier", flush=True)
     with contextlib.suppress(KeyboardInterrupt):
         while time.monotonic() < deadline_s:
-            for name, job in jobs.items():
+            for name, job in ordered_jobs:
                 print(f"{_format_elapsed(started_s)}  seed {seed}: {name} ... ", end="", flush=True)
                 args = arguments_of(job, seed)
                 job_started_s = time.monotonic()

@@ -12,8 +12,9 @@ def test_soak_reports_failed_job_with_command_to_reproduce_it(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     jobs = {
-        "bad": "-c 'print(\"it broke\"); raise SystemExit({seed})'",
         "endless": "-c 'import time; print({seed}); time.sleep(600)'",
+        # The seed is odd, so this job runs first.
+        "bad": "-c 'print(\"it broke\"); raise SystemExit({seed})'",
     }
     assert soak(0.05, 7, jobs) == 1
     output = capsys.readouterr().out
