@@ -158,7 +158,7 @@ def test_plugin_gives_each_test_empty_and_healthy_cluster(pytester: pytest.Pytes
 
         def test_finds_all_well(redis_cluster, redis_cluster_proc):
             assert redis_cluster.get("key") is None
-            assert redis_cluster_proc.topology_snapshot().is_agreed
+            assert redis_cluster_proc.topology_snapshot().nodes_agree
             assert all(node.is_running for node in redis_cluster_proc.nodes)
 
         def test_breaks_again(redis_cluster_proc):

@@ -120,6 +120,6 @@ class Leaderboard:
         if self.period_ms is None:
             return self._cache_state.options.key(f"board:{self.name}")
         if not self.period_ms:
-            raise CacheError("the period of a leaderboard (`every`) must be greater than 0")
+            raise CacheError("the period of a leaderboard (`reset_every`) must be positive")
         number = (round(time.time() * 1000) - _FIRST_MONDAY_MS) // self.period_ms
         return self._cache_state.options.key(f"board:{self.name}:{number}")

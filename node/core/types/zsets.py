@@ -280,7 +280,7 @@ def reply_members(
 def encode_members_with_scores(
     value: ZSetValue, longest: int, encode: Callable[[bytes], bytes], start: int, max_bytes: int
 ) -> tuple[bytes, int]:
-    """Like `encode_members`, but write each member followed by its score, highest first."""
+    """Like `encode_members_as_rdb`, but write each member followed by its score, highest first."""
     pairs = value.pairs(0, len(value), True)
     return b"".join([encode(text) + pack("<d", score) for text, score in pairs]), 0
 
