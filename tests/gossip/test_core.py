@@ -17,7 +17,7 @@ def test_gossip_output_fields_are_declared_in_execution_order() -> None:
     assert names == [
         "state_to_save",
         "must_fsync",
-        "changes",
+        "node_state_changes",
         "packets_to_send",
         "link_actions",
         "events",
