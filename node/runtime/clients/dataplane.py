@@ -81,6 +81,9 @@ class DataPlane(DataPlaneBase):
         self._buffered_replies: list[tuple[Session, bytes]] = []
         #: Whether a pass is running.
         self._is_pass_running = False
+        #: Whether `_send_replies` is flushing the AOF or consulting the guard. Either can release
+        #: replies, which that call then sends.
+        self._is_preparing_replies = False
         #: Clients that need attention without having sent a request, for example because a push
         #: message is queued for them or they were unblocked.
         self.clients_with_output = machine.clients.sessions_to_process
@@ -575,6 +578,7 @@ class DataPlane(DataPlaneBase):
             replies or loop.has_unsent_replies or (held is not None and held.has_released_replies)
         ):
             return
+        self._is_preparing_replies = True
         if self.before_sending_replies is not None:
             self.before_sending_replies()
         # The writes of this pass are now in the AOF, so the guard can determine the offset that its
@@ -583,6 +587,7 @@ class DataPlane(DataPlaneBase):
             loop.needs_durability_guard or any(each.reply_depends_on_pass for each, _ in replies)
         ):
             held.end_pass()
+        self._is_preparing_replies = False
         self._queue_unsent(loop.send())
         if self._output_limits.must_check_before_sending:
             self._close_clients_over_output_limit()
@@ -746,7 +751,8 @@ class DataPlane(DataPlaneBase):
         held = self._request_loop.held_replies
         if held is not None:
             held.release_up_to(safe_offset)
-            if not self._is_pass_running and held.has_released_replies:
+            will_send = self._is_pass_running or self._is_preparing_replies
+            if not will_send and held.has_released_replies:
                 self._send_replies()
 
     def close_clients_with_held_replies(self) -> None:

@@ -19,7 +19,7 @@ from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
 from ...support.data_plane import SocketPairClient, run_pass
-from ...support.memory_node import decode_replies, node_without_effect_recording
+from ...support.memory_node import MemoryNode, decode_replies, node_without_effect_recording
 from ...support.raw import encode_command
 
 
@@ -61,8 +61,12 @@ def log() -> FakeDurableLog:
 
 
 @pytest.fixture
-def plane(log: FakeDurableLog) -> Iterator[DataPlane]:
-    node = node_without_effect_recording()
+def node() -> MemoryNode:
+    return node_without_effect_recording()
+
+
+@pytest.fixture
+def plane(node: MemoryNode, log: FakeDurableLog) -> Iterator[DataPlane]:
     plane = DataPlane(node.machine)
     plane.machine.keyspace.effects.add_consumer(log)
     plane.set_reply_hold_guard(log)
@@ -284,6 +288,30 @@ def test_releasing_held_replies_in_same_pass_as_quit_loses_none(
     plane.release_held_replies(log.end_offset)
     assert received + client.read_available() == b":1\r\n" + reply + OK
     assert client.session.transport is None
+
+
+def test_guard_may_release_replies_while_woken_clients_are_served_between_passes(
+    node: MemoryNode,
+    plane: DataPlane,
+    clients: list[SocketPairClient],
+    log: FakeDurableLog,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    writer, waiter, _ = clients
+    assert send_and_run_pass(plane, waiter, "BLPOP list 0") == b""
+    assert send_and_run_pass(plane, writer, "INCR n") == b""
+
+    def commit_proof_immediately() -> tuple[int, int]:
+        """Act like a primary without a lease that only needs its own AOF to commit."""
+        log.end_offset += 1
+        plane.release_held_replies(log.end_offset)
+        return log.end_offset, log.end_offset
+
+    monkeypatch.setattr(log, "end_pass", commit_proof_immediately)
+    node.call("RPUSH", "list", "a")
+    plane.flush_woken_clients()
+    assert writer.read_available() == b":1\r\n"
+    assert waiter.read_available() == b"*2\r\n$4\r\nlist\r\n$1\r\na\r\n"
 
 
 def test_discarding_held_replies_closes_their_connections(
