@@ -13,7 +13,7 @@ KEYS_PER_TYPE = 600
 #: Every value contains this text, so the dictionary does too.
 SENSITIVE_TEXT = "the private address of a customer"
 COMPRESSION_COUNTERS = ("trainings", "rounds", "compressions", "decompressions")
-COMPRESSION_TIMERS = ("train_seconds", "compress_seconds", "expand_seconds")
+COMPRESSION_TIMERS = ("train_seconds", "compress_seconds", "decompress_seconds")
 
 
 def sample_json(number: int) -> str:

@@ -402,7 +402,7 @@ def test_script_replies_in_cluster_mode_match_redis() -> None:
         replies = [list(_run_cluster_commands(server)) for server in (ours, theirs)]
     for command, our, their in zip(_CLUSTER_COMMANDS, *replies, strict=True):
         # Redis' errors go into more detail.
-        assert our == their or our.kind == their.kind == b"-", command
+        assert our == their or our.type_byte == their.type_byte == b"-", command
 
 
 # --- shebang parsing ------------------------------------------------------------------------------
