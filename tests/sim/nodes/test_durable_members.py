@@ -136,7 +136,7 @@ def test_takeover_in_dissolved_durable_shard_stops_both_primaries_serving(
 def inject_member_votes_as_witness_bug(replace: PatchFunction) -> None:
     replace(
         voting.witness_appointment_version,
-        lambda config, voter: config.witness and config.witness.since,
+        lambda config, voter: config.witness and config.witness.appointed_in_version,
     )
 
 
