@@ -155,7 +155,7 @@ class DelayedWaitLink:
     """A fake connection on which WAIT doesn't return until `may_answer` is set."""
 
     def __init__(self) -> None:
-        self.wait_lock = anyio.Lock()
+        self.wait_command_lock = anyio.Lock()
         self.may_answer = trio.Event()
 
     async def call(self, command: Command) -> list[Reply]:

@@ -47,7 +47,7 @@ def echo(listener: socket.socket, context: ssl.SSLContext | None, size: int) -> 
     if context is not None:
         client = context.wrap_socket(client, server_side=True)
     with client:
-        data = b""
+        data = bytearray()
         while len(data) < size:
             data += client.recv(1 << 20)
         client.sendall(data)
@@ -71,7 +71,7 @@ def test_cache_transport_round_trips_large_payload(
 
     async def run() -> None:
         wire = await connect_tcp("localhost", listener.getsockname()[1], client)
-        received = b""
+        received = bytearray()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(wire.drain)
             wire.send(LARGE_PAYLOAD)

@@ -92,6 +92,7 @@ def test_docs_animations_play_next_to_text_before_simulator_loads(site: Path) ->
         assert browser.page_errors == []
 
 
+@pytest.mark.nightly
 @requires_browser
 def test_docs_search_ranks_expected_guide_in_top_three(site: Path) -> None:
     guides = {
