@@ -335,7 +335,7 @@ class Call:
             store.set(key, text)
         store.record_change(key, "$", event)
         if expire_at_ms > 0:
-            store.set_expiry(key, expire_at_ms)
+            store.expire_at(key, expire_at_ms)
             store.effects.record_event(store.index, key, "g", b"expire")
 
     def set_string_keep_ttl(self, index: int, text: Slice, event: bytes) -> None:
@@ -410,7 +410,7 @@ class Call:
         if expire_at_ms == NEVER_EXPIRES:
             store.persist(key)
         else:
-            store.set_expiry(key, expire_at_ms)
+            store.expire_at(key, expire_at_ms)
         store.record_change(key, "g", event)
 
     def reply_key_type(self, index: int) -> None:
