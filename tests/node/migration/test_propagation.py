@@ -1,5 +1,7 @@
 """Tests for what an atomic slot migration propagates to the replicas and the AOF of both nodes."""
 
+import pytest
+
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
@@ -106,6 +108,21 @@ def test_migration_source_propagates_unlink_for_migrated_keys() -> None:
     commands = pair.a.take_propagated()
     assert {command[0] for command in commands} == {b"UNLINK"}
     assert {name for command in commands for name in command[1:]} == names
+
+
+@pytest.mark.parametrize("is_propagated", [False, True])
+def test_demoted_primary_keeps_replication_id_only_if_its_deletions_were_propagated(
+    is_propagated: bool,
+) -> None:
+    """With the same ID, it could resume with PSYNC although the stream still has those keys."""
+    pair = pair_with_keys_sent()
+    pair.hand_over()
+    if is_propagated:
+        pair.a.tick()
+    ids = pair.a.machine.replication.ids
+    assert pair.a.call("CLUSTER", "FLUSHSLOTS") == "OK"
+    assert pair.a.call("CLUSTER", "REPLICATE", pair.b.id) == "OK"
+    assert (pair.a.machine.replication.ids == ids) is is_propagated
 
 
 def test_migrated_keys_are_deleted_before_their_slots_are_imported_back() -> None:
