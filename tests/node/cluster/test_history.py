@@ -45,7 +45,7 @@ def restarted_primary(
 ) -> tuple[MemoryNode, Cluster]:
     """Return a primary that has loaded a key.
 
-    A silent peer is its replica, unless `is_lone_empty_primary`.
+    A silent peer is its replica, unless `is_alone`.
     """
     own_slots, flags = mask_to_bitmap(ALL_SLOTS), NodeFlag.MYSELF | NodeFlag.PRIMARY
     role = (NodeFlag.PRIMARY, None) if is_alone else (NodeFlag.REPLICA, OWN_ID)
@@ -329,3 +329,12 @@ def test_a_primary_in_a_minority_deletes_no_key_even_after_a_client_pause(cause:
     assert has_key(node)
     assert node.send(("CLIENT", "PAUSE", 1_000, "WRITE"), ("CLIENT", "UNPAUSE")) == ["OK", "OK"]
     assert has_key(node)
+
+
+def test_primary_without_replicas_reports_an_offset_that_includes_its_writes() -> None:
+    """With offset 0, an empty replica would count as caught up in a manual failover."""
+    node, cluster = restarted_primary(is_alone=True)
+    node.machine.keyspace.database(0).set(b"key", b"new")
+    node.machine.keyspace.database(0).record_change(b"key", "$", b"set")
+    assert node.machine.replication.backlog is None
+    assert cluster.replication_offset() > 0
