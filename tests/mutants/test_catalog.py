@@ -36,6 +36,7 @@ def test_planted_bug_whose_target_text_is_missing_is_reported_as_stale() -> None
 def test_planted_bug_that_crashes_on_renamed_attribute_does_not_count_as_caught() -> None:
     bug = PlantedBug("example", "aof", "")
     reject_outdated_bug(bug, "AttributeError: 'NoneType' object has no attribute 'offset'")
+    reject_outdated_bug(bug, "AttributeError: 'list' object has no attribute 'startswith'")
     with pytest.raises(BaselineError, match="example seems to be outdated"):
         reject_outdated_bug(bug, "AttributeError: 'AofBuffer' object has no attribute 'position'")
 
