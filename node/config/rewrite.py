@@ -74,7 +74,7 @@ class ConfigRewriter:
                 self._append_line(text)
 
     def replace_lines_starting_with(self, first_arg: str, lines: Iterable[str]) -> None:
-        """Replace all lines that start with `selector_first_arg`, grouped by their second word."""
+        """Replace all lines that start with `first_arg`, grouped by their second word."""
         family: dict[str, list[RewriteLine]] = {
             name: [] for name in self._line_numbers_by_directive if name.startswith(f"{first_arg} ")
         }

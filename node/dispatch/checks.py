@@ -139,7 +139,7 @@ class GateHooks:
     def set_client_tracking_listeners(
         self, listener: Check | None, on_touch: Callable[[bytes], None] | None
     ) -> None:
-        """Call `listener` after each command, and `on_key_changed` for each key when it changes."""
+        """Call `listener` after each command, and `on_touch` for each key when it changes."""
         self.after_each_command = listener
         self.effects.on_key_changed = on_touch
 

@@ -142,7 +142,7 @@ def decode_manifest_untrusted(
 ) -> Manifest:
     """Parse a manifest. Raise ManifestError if it is invalid.
 
-    `is_valid_file_name` can reject further names that are dangerous on this operating system.
+    `is_file_name` can reject further names that are dangerous on this operating system.
     """
     manifest = Manifest(stem)
     if not data:

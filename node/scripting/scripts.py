@@ -84,7 +84,7 @@ class ScriptCache:
         return self._by_sha.get(sha) or self._by_sha.get(sha.lower())
 
     def make_eval_handler(self, *, takes_digests: bool) -> EvalCommand:
-        """Return a handler for EVAL or, if `is_evalsha` is true, for EVALSHA."""
+        """Return a handler for EVAL or, if `takes_digests` is true, for EVALSHA."""
         command = EvalCommand()
         command.is_evalsha = takes_digests
         command.cached_scripts = self._by_sha if takes_digests else self._by_source

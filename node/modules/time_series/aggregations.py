@@ -209,7 +209,7 @@ def aggregate_into_buckets(
     """Aggregate the samples from `start` to `end`. `samples` may extend beyond that range.
 
     `shift` is added to each bucket's start time. Empty buckets are omitted unless
-    `includes_empty_buckets` is set, and always before the first sample and after the last.
+    `with_empty` is set, and always before the first sample and after the last.
     """
     times, values = samples
     index, stop = bisect_left(times, start), bisect_right(times, end)
