@@ -172,7 +172,7 @@ def measure(rounds: int, scale: float) -> list[Comparison]:
             compare_with(without, "SET -P 16, mode off", sets(16, 600_000)),
             compare_with(waiting, "SET -c 1, WAIT 1", one),
             compare_with(waiting, "SET -P 16, WAIT 1", many),
-            compare_with(without, "GET beside writers, mode off", reads),
+            compare_with(without, "GET during writes, mode off", reads),
         ]
     times_s, timeout_s = [_measure_failover_s() for _ in range(2 * rounds)], _NODE_TIMEOUT_MS / 1000
     return found + [

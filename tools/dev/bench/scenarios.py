@@ -61,8 +61,8 @@ SCENARIOS: Final = (
     ),
     BenchmarkScenario("SET EX -P 16", command=_SET_WITH_TTL),
     BenchmarkScenario("SET -P 16, replica and log", ("--appendonly", "yes"), has_replica=True),
-    BenchmarkScenario("SET, two threads beside one", _IO_THREADS_OPTIONS, pipeline_depth=1),
-    BenchmarkScenario("SET -P 16, two threads beside one", _IO_THREADS_OPTIONS),
+    BenchmarkScenario("SET, two threads vs. one", _IO_THREADS_OPTIONS, pipeline_depth=1),
+    BenchmarkScenario("SET -P 16, two threads vs. one", _IO_THREADS_OPTIONS),
 )
 
 
