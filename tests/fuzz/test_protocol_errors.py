@@ -40,6 +40,7 @@ CASES = {
     "multibulk count with a space": b"* 1\r\n",
     "multibulk count with a plus": b"*+1\r\n",
     "multibulk count with a zero in front": b"*01\r\n",
+    "multibulk count with a zero in front, and its arguments": b"*01\r\n$4\r\nPING\r\n",
     "multibulk count at 2147483648": b"*2147483648\r\n",
     "multibulk count over 64 bits": b"*99999999999999999999\r\n",
     "bulk length minus one": b"*1\r\n$-1\r\n",

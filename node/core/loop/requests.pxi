@@ -39,6 +39,8 @@ cdef inline int64_t parse_length(const char **at, const char *end) noexcept:
         return -1
     if here == at[0] or here[0] != c"\r" or here[1] != c"\n":
         return -2
+    if at[0][0] == c"0" and here - at[0] > 1:
+        return -2
     at[0] = here + 2
     return number
 
