@@ -6,7 +6,7 @@ in parsed form while `maxmemory` allows. Smaller documents are packed into their
 which can be relocated.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, Self
 from weakref import ref
 
@@ -35,6 +35,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         "_last_serialized_length",
         "_parsed_size_ratio",
         "_parsed_value",
+        "_removed_bytes",
         "_text",
     )
 
@@ -43,6 +44,8 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         self._text: bytes | None = text
         #: The last serialized length, and an estimate that includes later additions.
         self._last_serialized_length = self._estimated_length = len(text)
+        #: The size of the values that were removed or replaced since the last serialization.
+        self._removed_bytes = 0
         #: The cached parsed value, if the document is large and was used recently.
         self._parsed_value: Any = None
         #: The ratio of the parsed size to the serialized size.
@@ -52,10 +55,15 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
     def text(self) -> bytes:
         """The compact serialization of the document."""
         if self._text is None:
-            self._text = serialize(self._parsed_value)
-            self._last_serialized_length = self._estimated_length = len(self._text)
+            self._text = self._serialize_and_measure(self._parsed_value)
             self._parsed_size_ratio = _estimate_parsed_size_ratio(self._text)
         return self._text
+
+    def _serialize_and_measure(self, value: Any) -> bytes:
+        text = serialize(value)
+        self._last_serialized_length = self._estimated_length = len(text)
+        self._removed_bytes = 0
+        return text
 
     @property
     def parsed_memory_bytes(self) -> int:
@@ -79,20 +87,27 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
                 )
         return value
 
-    def store_modified_value(self, value: Any, added_bytes: int = 0) -> None:
+    def store_modified_value(
+        self, value: Any, added_bytes: int = 0, removed: Sequence[Any] = ()
+    ) -> None:
         """Replace the document, or record that the result of `parsed_value` was modified in place.
 
-        `added_bytes` is an estimate of how much the document has grown.
+        `added_bytes` is an estimate of how much was added, and `removed` lists the values that were
+        removed or replaced. A cached document is only measured again after it may have doubled or
+        halved, so that small changes stay cheap.
         """
         if value is self._parsed_value and value is not None:
             self._text = None
             self._estimated_length += added_bytes
-            if self._estimated_length > 2 * self._last_serialized_length:
-                _ = self.text  # Re-measure: the estimate ignores replaced values.
+            self._removed_bytes += len(serialize(removed)) if removed else 0
+            if (
+                self._estimated_length > 2 * self._last_serialized_length
+                or 2 * self._removed_bytes > self._estimated_length
+            ):
+                _ = self.text
         else:
             self._parsed_value = None
-            self._text = serialize(value)
-            self._last_serialized_length = self._estimated_length = len(self._text)
+            self._text = self._serialize_and_measure(value)
 
     def drop_parsed(self) -> None:
         """Drop the parsed value and keep only the serialized form."""

@@ -123,15 +123,21 @@ def _locations_for_new_object_key(path: Path, value: Any) -> list[Location]:
 
 def _store_at_locations(
     root: list[Any], locations: Sequence[Location], copies: Iterator[list[Any]]
-) -> None:
-    """Store a value at each location, skipping any that an earlier change removed."""
+) -> list[Any]:
+    """Store a value at each location, and return the replaced values.
+
+    Locations that an earlier change removed are skipped.
+    """
+    replaced = []
     for location in locations:
         try:
-            container = container_of(location, root)
-            if (type(container) is dict) == (type(location[1]) is str):
-                container[location[1]] = next(copies)[0]
+            container, name = container_of(location, root), location[1]
+            if (type(container) is dict) == (type(name) is str):
+                replaced.append(container.get(name) if type(name) is str else container[name])
+                container[name] = next(copies)[0]
         except (KeyError, IndexError, TypeError):
             continue
+    return replaced
 
 
 @command("JSON.SET key path value [condition:oneof(NX|XX)]", "write denyoom")
@@ -159,8 +165,8 @@ def json_set(key: Key[Document], path: bytes, value: bytes, *options: bytes) -> 
         locations = _locations_for_json_set(parsed, root[0], value, condition)
         if not locations:
             return unchanged(None)
-        _store_at_locations(root, locations, copies)
-        document.store_modified_value(root[0], len(value) * len(locations))
+        replaced = _store_at_locations(root, locations, copies)
+        document.store_modified_value(root[0], len(value) * len(locations), replaced)
     return OK
 
 
@@ -181,11 +187,11 @@ def json_mset(triplets: list[tuple[Key[Document], bytes, bytes]]) -> Status:
     for key, locations, copies, added_bytes in changes:
         document = key.value
         root = [None if document is None else document.parsed_value()]
-        _store_at_locations(root, locations, copies)
+        replaced = _store_at_locations(root, locations, copies)
         if document is None:
             key.value = Document(serialize(root[0]))
         else:
-            document.store_modified_value(root[0], added_bytes)
+            document.store_modified_value(root[0], added_bytes, replaced)
     return OK
 
 
@@ -202,10 +208,11 @@ def json_merge(key: Key[Document], path: bytes, value: bytes) -> Status | None:
     root = [document.parsed_value()]
     locations = [location for _, location in parsed.find(root[0])]
     _check_size_and_depth(locations, value)
+    removed: list[Any] = []
     for location in locations:
         try:
-            container = container_of(location, root)
-            container[location[1]] = _apply_merge_patch(container[location[1]], next(copies)[0])
+            container, name = container_of(location, root), location[1]
+            container[name] = _apply_merge_patch(container[name], next(copies)[0], removed)
         except (KeyError, IndexError, TypeError):
             continue  # Removed by the merge into an enclosing value.
     if not locations:
@@ -213,20 +220,22 @@ def json_merge(key: Key[Document], path: bytes, value: bytes) -> Status | None:
         _store_at_locations(root, locations, copies)
     if not locations:
         return unchanged(None)
-    document.store_modified_value(root[0], len(value) * len(locations))
+    document.store_modified_value(root[0], len(value) * len(locations), removed)
     return OK
 
 
-def _apply_merge_patch(value: Any, patch: Any) -> Any:
-    """Apply a JSON merge patch (RFC 7396)."""
+def _apply_merge_patch(value: Any, patch: Any, removed: list[Any]) -> Any:
+    """Apply a JSON merge patch (RFC 7396), and append the values that it replaces to `removed`."""
+    if type(patch) is not dict or type(value) is not dict:
+        removed.append(value)
     if type(patch) is not dict:
         return patch
     merged = value if type(value) is dict else {}
     for key, part in patch.items():
         if part is None:
-            merged.pop(key, None)
+            removed.append({key: merged.pop(key, None)})
         else:
-            merged[key] = _apply_merge_patch(merged.get(key), part)
+            merged[key] = _apply_merge_patch(merged.get(key), part, removed)
     return merged
 
 
@@ -247,10 +256,9 @@ def json_del(key: Key[Document], path: bytes = b".") -> int:
     # Deleting an array element shifts the later ones, so delete from the end.
     targets = [(container_of(location, root), location[1]) for location in locations]
     targets.sort(key=lambda target: target[1] if type(target[1]) is int else 0, reverse=True)
-    for container, name in targets:
-        del container[name]
+    removed = [[name, container.pop(name)] for container, name in targets]
     if root[0]:
-        document.store_modified_value(root[0])
+        document.store_modified_value(root[0], removed=removed)
     else:
         key.value = None
     return len(locations)
@@ -268,14 +276,16 @@ def json_clear(document: Document | None, path: bytes = b".") -> int:
         for value, location in parsed.find(root[0])
         if value and type(value) in (list, dict, *_NUMBER_TYPES)
     ]
+    removed = []
     for value, location in reversed(matches):
         if type(value) in _NUMBER_TYPES:
             container_of(location, root)[location[1]] = 0
         else:
+            removed.append(value.copy())
             value.clear()
     if not matches:
         return unchanged(0)
-    document.store_modified_value(root[0])
+    document.store_modified_value(root[0], removed=removed)
     return len(matches)
 
 
@@ -426,8 +436,12 @@ def _edit_arrays(
     edit: Callable[[list[Any]], Any],
     added: Sequence[bytes] = (),
     is_allowed: Callable[[list[Any]], bool] = lambda array: True,
+    removed: Sequence[Any] = (),
 ) -> Any:
-    """Call `edit` on each matching array and return the results."""
+    """Call `edit` on each matching array and return the results.
+
+    If `edit` removes elements, it must append them to the list that is passed as `removed`.
+    """
     parsed = parse_path_argument(path)
     document, root, matches = _find_typed_matches(document, parsed, (list,), "an array")
     arrays = [
@@ -446,7 +460,7 @@ def _edit_arrays(
     for match_index, (array, _) in reversed(arrays):
         replies[match_index] = edit(array)
     if arrays:
-        document.store_modified_value(root[0], sum(map(len, added)) * len(arrays))
+        document.store_modified_value(root[0], sum(map(len, added)) * len(arrays), removed)
     return _reply_for_path_matches(parsed, matches, replies)
 
 
@@ -489,32 +503,33 @@ def json_arrpop(document: Document | None, *args: bytes) -> Any:
     index = parse_integer(args[1]) if len(args) > 1 else -1
     if index is None:
         raise Error("value is not an integer or out of range")
-    has_popped = False
+    removed: list[Any] = []
 
     def edit(array: list[Any]) -> Any:
         if not array:
             return None
-        nonlocal has_popped
-        has_popped = True
         element = array.pop(min(max(index + len(array) if index < 0 else index, 0), len(array) - 1))
+        removed.append(element)
         return (
             serialize(element)
             if output_format == b"STRINGS"
             else to_expand_format_reply(element, output_format)
         )
 
-    popped = _edit_arrays(document, path, edit)
-    return popped if has_popped else unchanged(popped)
+    popped = _edit_arrays(document, path, edit, removed=removed)
+    return popped if removed else unchanged(popped)
 
 
 @command("JSON.ARRTRIM key path start stop", "write")
 def json_arrtrim(document: Document | None, path: bytes, start: int, stop: int) -> Any:
     """Remove all elements of arrays that are not in a range; return the lengths."""
+    removed: list[Any] = []
 
     def edit(array: list[Any]) -> int:
         first = max(start + len(array), 0) if start < 0 else start
         last = max(stop + len(array), 0) if stop < 0 else stop
+        removed.extend(array[:first] + array[max(first, last + 1) :])
         array[:] = array[first : last + 1]
         return len(array)
 
-    return _edit_arrays(document, path, edit)
+    return _edit_arrays(document, path, edit, removed=removed)

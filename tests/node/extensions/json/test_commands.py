@@ -182,6 +182,29 @@ def test_memory_usage_of_large_json_stays_stable_across_overwrites(
     assert node.call("MEMORY", "USAGE", "k") < before + 20
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        "JSON.SET k $.a 1",
+        "JSON.MSET k $.a 1",
+        "JSON.MERGE k $.a 1",
+        'JSON.MERGE k $ {"a":null}',
+        'JSON.MERGE k $ {"a":{"b":1}}',
+        "JSON.DEL k $.a",
+        "JSON.CLEAR k $.a",
+        "JSON.ARRPOP k $.a",
+        "JSON.ARRTRIM k $.a 0 0",
+    ],
+)
+def test_memory_usage_of_large_json_drops_when_most_of_it_is_removed(
+    node: MemoryNode, command: str
+) -> None:
+    large_string = "x" * documents.PARSE_CACHE_MIN_DOCUMENT_BYTES
+    node.call("JSON.SET", "k", "$", f'{{"a":[0,"{large_string}"],"b":1}}')
+    node.call(*command.split())
+    assert node.call("MEMORY", "USAGE", "k") < 1000
+
+
 # --- any commands --------------------------------------------------------------------------------
 
 PATHS = (
