@@ -216,13 +216,9 @@ format: $(STAMP) ## format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-bench: install ## benchmark against redis-server (BENCH_ARGUMENTS='--quick')
+bench: install ## measure the published figures again; takes hours (BENCH_ARGUMENTS=--help)
 	$(BIN)/python -m clustrio.tools.dev.bench $(BENCH_ARGUMENTS)
-	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.migration)
-	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.cache)
-	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.durable)
-	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.limit)
-	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.capacity)
+	@$(BIN)/python -m clustrio.tools.dev.gen.figures
 
 instructions: install ## report workloads whose instruction counts have grown; needs Valgrind
 	$(BIN)/python -m clustrio.tools.dev.bench.instructions $(BENCH_ARGUMENTS)

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from clustrio.tools.dev.bench.__main__ import main
+from clustrio.tools.dev.bench.commands import main
 from clustrio.tools.dev.bench.features import FEATURE_BENCHMARKS
 from clustrio.tools.dev.bench.measure import require_program
 from clustrio.tools.dev.bench.report import (

@@ -1,190 +1,112 @@
-"""Compare Clustrio's performance with redis-server and Valkey.
+"""Run the benchmarks, and save the samples in tools/dev/bench/results.json.
 
-All servers stay up for the whole run, configured as caches with a memory limit. Each workload runs
-on the servers in turn, and the last server's medians are compared with the best of the others.
-Missing a goal doesn't affect the exit code.
+After an interruption, run the same command again to continue. A run with --quick, --only or
+--server just prints its results. The exit code is 1 if a guarantee was violated, for example by a
+lost write, or if a measurement failed. Slow results don't affect it.
 """
 
 import argparse
 import os
-import re
-import shlex
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
-from functools import partial
+from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 
 from ...common.wire import CallError
-from ...local.server_process import (
-    CLUSTRIO_SERVER_COMMAND,
-    REDIS_SERVER_COMMAND,
-    ServerProcess,
-    StartError,
-)
-from . import measure
-from .features import FEATURE_BENCHMARKS, FeatureBenchmark
-from .memory import compare_memory_per_element, compare_memory_per_key
-from .report import (
-    Comparison,
-    MetricRow,
-    as_json,
-    compare_with_best_baseline,
-    format_markdown_table,
-    format_text_table,
-    metric_rows,
-    print_progress,
-)
-from .scenarios import SCENARIOS, compare_scenarios
-from .workloads import BUILD_GOALS, STARTUP_GOAL, WORKLOADS, Workload
+from ...local.errors import LocalServerError
+from ...local.server_process import StartError
+from .. import REPOSITORY_ROOT
+from .catalog import SECTIONS
+from .report import print_progress, render_table
+from .results import RESULTS_PATH, SectionResults, read_results, write_results
+from .runner import current_conditions, git_output, measure_section
+from .section import Section, Setup, Table
+from .servers import ALL_SERVERS, find_server
 
-_QUICK_SCALE = 0.15
-#: Set a memory limit, because memory accounting is part of the cost of a write.
-_MAXMEMORY_OPTIONS = ("--maxmemory", "2gb", "--maxmemory-policy", "allkeys-lru")
+_PROGRESS_PATH: Final = REPOSITORY_ROOT / "build" / "bench" / "progress.json"
+#: Changes to these files don't affect a measurement.
+_OUTPUT_PATTERNS: Final = (":!*.md", ":!*.svg", ":!*/results.json")
 
 
-def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m clustrio.tools.dev.bench", description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="use short runs for rough results")
-    parser.add_argument("--rounds", type=int, help="number of rounds per server")
-    parser.add_argument(
-        "--only",
-        default="",
-        metavar="PATTERN",
-        help="only run rows that match, such as 'zadd|geo|memory'",
+def _parser() -> argparse.ArgumentParser:
+    rows = [(f"  {each.name}", f"{each.minutes} min", each.summary) for each in SECTIONS]
+    parser = argparse.ArgumentParser(
+        prog="python -m clustrio.tools.dev.bench",
+        description=__doc__,
+        epilog=render_table([("sections:", "", ""), *rows], is_markdown=False),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument(
-        "--server",
-        action="append",
-        default=[],
-        metavar="COMMAND",
-        help="a server to start; the last one is compared with the best of the others (default: "
-        "redis-server, those that clustrio.tests.support.engines has installed, and Clustrio)",
-    )
-    output_format = parser.add_mutually_exclusive_group()
-    output_format.add_argument("--json", action="store_true", help="print the results as JSON")
-    output_format.add_argument("--markdown", action="store_true", help="print a Markdown table")
-    options = parser.parse_args(arguments)
-    if len(options.server) == 1:
-        parser.error("--server must be given at least twice, or not at all")
-    return options
+    add = parser.add_argument
+    add("sections", nargs="*", metavar="SECTION", help="the sections to measure (default: all)")
+    add("--quick", action="store_true", help="use short runs for rough results")
+    add("--only", default="", metavar="PATTERN", help="only measure cases such as 'zadd|geo'")
+    add("--server", action="append", choices=ALL_SERVERS, help="only measure this server")
+    return parser
 
 
-def _server_name(command: tuple[str, ...]) -> str:
-    return "clustrio-server" if command == CLUSTRIO_SERVER_COMMAND else Path(command[0]).name
+def record_sections(
+    sections: Sequence[Section], setup: Setup, results_path: Path, progress_path: Path
+) -> dict[str, SectionResults]:
+    """Measure the sections, continuing an interrupted run of the same commit, and save them."""
+    progress = read_results(progress_path)
+    for section in sections:
+        conditions = current_conditions(setup)
+        earlier = progress.get(section.name)
+        if earlier is None or earlier.conditions.commit != conditions.commit:
+            earlier = SectionResults(conditions, {})
+
+        def save(results: SectionResults, name: str = section.name) -> None:
+            progress[name] = results
+            write_results(progress_path, progress)
+
+        measured = measure_section(section, setup, earlier, save)
+        write_results(results_path, {**read_results(results_path), section.name: measured})
+    finished = {each.name: progress.pop(each.name) for each in sections}
+    write_results(progress_path, progress)
+    return finished
 
 
-def _run_benchmark_if_supported(
-    feature: FeatureBenchmark, server: ServerProcess, scale: float
-) -> measure.BenchmarkStats:
-    """Run a benchmark, or return no results if the server doesn't support the command."""
-    try:
-        return feature.measure(server, scale)
-    except (StartError, CallError) as failure:
-        print_progress(f"left out: {failure}")
-        return {}
-
-
-def _run_workload(
-    workload: Workload, server: ServerProcess, scale: float
-) -> measure.BenchmarkStats:
-    return measure.run_workload(server, workload, scale)
-
-
-def _compare_workloads(
-    commands: Sequence[tuple[str, ...]], options: argparse.Namespace, processor: int | None
-) -> Iterator[Comparison]:
-    is_brief = options.quick and not options.only
-    simple = [
-        FeatureBenchmark(each.name, each.goals, partial(_run_workload, each))
-        for each in WORKLOADS
-        if each.is_in_quick_run or not is_brief
-    ]
-    known = simple if is_brief else simple + FEATURE_BENCHMARKS
-    chosen = [each for each in known if re.search(options.only, each.name, re.I)]
-    if not chosen:
-        return
-    scale = _QUICK_SCALE if options.quick else 1.0
-    with ExitStack() as stack:
-        servers = [
-            stack.enter_context(ServerProcess(each, _MAXMEMORY_OPTIONS)) for each in commands
-        ]
-        for server in servers:
-            measure.pin_to_cpu(server, processor)
-        for count, feature in enumerate(chosen, 1):
-            print_progress(f"{count}/{len(chosen)} {feature.name}")
-            runs = [partial(_run_benchmark_if_supported, feature, each, scale) for each in servers]
-            stats = measure.measure_alternately(runs, options.rounds)
-            yield compare_with_best_baseline(feature.name, feature.goals, stats)
-
-
-def _compare_memory_and_startup(
-    commands: Sequence[tuple[str, ...]], options: argparse.Namespace
-) -> Iterator[Comparison]:
-    key_count = 100_000 if options.quick else 1_000_000
-    if re.search(options.only, "memory"):
-        print_progress(f"memory of {key_count} keys")
-        yield compare_memory_per_key(commands, key_count)
-    if options.only or not options.quick:
-        yield from compare_memory_per_element(commands, options.only, is_quick=options.quick)
-    if re.search(options.only, "start"):
-        print_progress("start")
-        runs = [partial(measure.measure_startup, command) for command in commands]
-        stats = measure.measure_alternately(runs, rounds=5)
-        yield compare_with_best_baseline("start", (STARTUP_GOAL,), stats)
-    if re.search(options.only, "build"):
-        print_progress("build")
-        yield compare_with_best_baseline("build", BUILD_GOALS, [measure.measure_build()])
-
-
-def _compare_all(
-    commands: Sequence[tuple[str, ...]], options: argparse.Namespace
-) -> Iterator[Comparison]:
-    measure.require_program("redis-benchmark", "redis-tools")
-    processor = measure.reserve_server_cpu()
-    if processor is None:
-        print_progress("only one CPU: the load generator competes with the server")
-    yield from _compare_workloads(commands, options, processor)
-    conditions = [each for each in SCENARIOS if re.search(options.only, each.name, re.I)]
-    if conditions and (options.only or not options.quick):
-        print_progress(f"{len(conditions)} conditions, each on fresh servers")
-        scale = _QUICK_SCALE if options.quick else 1.0
-        yield from compare_scenarios(commands, conditions, processor, options.rounds, scale)
-    yield from _compare_memory_and_startup(commands, options)
+def _report(section: Section, results: SectionResults) -> int:
+    """Print a section's tables, and return the number of violated guarantees."""
+    for table in section.publish(results):
+        if isinstance(table, Table):
+            print(f"\n{render_table(table.rows, is_markdown=False)}")
+    violations = list(section.violations(results))
+    for violation in violations:
+        print_progress(f"{section.name}: {violation}")
+    return len(violations)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    options = _parse_args(sys.argv[1:] if arguments is None else arguments)
-    options.rounds = options.rounds or (3 if options.quick else 5)
-    commands = [tuple(shlex.split(text)) for text in options.server] or [
-        *(REDIS_SERVER_COMMAND, *measure.installed_server_commands(), CLUSTRIO_SERVER_COMMAND)
-    ]
+    """Run the benchmarks, and return the exit code."""
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if unknown := set(options.sections) - {each.name for each in SECTIONS}:
+        parser.error(f"unknown section {min(unknown)!r}; --help lists the sections")
+    sections = [each for each in SECTIONS if each.name in options.sections or not options.sections]
+    servers = {}
+    for name in options.server or ALL_SERVERS:
+        if (command := find_server(name)) is None:
+            parser.error(f"{name} isn't installed; run 'make test-servers', or use --server")
+        servers[name] = command
+    setup, is_complete = Setup(servers, options.quick), not (options.only or options.server)
     # Allow bytecode caching, so that servers start as they would for a user.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    rows: list[MetricRow] = []
-    exit_code = 0
     try:
-        for comparison in _compare_all(commands, options):
-            rows += (new := metric_rows([comparison]))
-            for row in new:
-                if row.goal:
-                    print_progress("    " + "  ".join(row.cells()))
-    except (StartError, CallError, KeyboardInterrupt) as failure:
-        # A full run takes half an hour, so print the partial results.
+        if is_complete and not options.quick:
+            if git_output("status", "--porcelain", "--untracked-files=no", *_OUTPUT_PATTERNS):
+                parser.error("the results name a commit, so commit your changes or use --quick")
+            results = record_sections(sections, setup, RESULTS_PATH, _PROGRESS_PATH)
+        else:
+            empty = SectionResults(current_conditions(setup), {})
+            results = {
+                each.name: measure_section(each, setup, empty, lambda _: None, options.only)
+                for each in sections
+            }
+    except (StartError, CallError, LocalServerError, KeyboardInterrupt) as failure:
         print_progress(str(failure) or "interrupted")
-        exit_code = 1
-        if not rows:
-            return exit_code
-    formatter = (
-        as_json
-        if options.json
-        else format_markdown_table
-        if options.markdown
-        else format_text_table
-    )
-    others = " or ".join(dict.fromkeys(map(_server_name, commands[:-1])))
-    print(formatter([others, _server_name(commands[-1])], rows))
-    return exit_code
+        return 1
+    return int(is_complete and sum(_report(each, results[each.name]) for each in sections) > 0)
 
 
 if __name__ == "__main__":

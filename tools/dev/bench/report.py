@@ -79,11 +79,12 @@ class MetricRow:
         ratio = "-" if self.ratio is None else f"{self.ratio:.2f}"
         verdict = {None: "", True: "met", False: "missed"}[self.is_met]
         goal = str(self.goal) if self.goal else ""
-        stats = (_format_number(self.baseline_value), _format_number(self.candidate_value))
+        stats = (format_number(self.baseline_value), format_number(self.candidate_value))
         return (self.workload, _METRIC_LABELS[self.metric], *stats, ratio, goal, verdict)
 
 
-def _format_number(number: float) -> str:
+def format_number(number: float) -> str:
+    """Format a number with three significant digits, or as an integer if it's larger."""
     return f"{number:,.0f}" if number >= 100 else f"{number:.3g}"
 
 

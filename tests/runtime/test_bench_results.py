@@ -1,0 +1,116 @@
+"""Tests of the benchmarks' results file, and of the figures that are published from it."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+
+from clustrio.tools.dev.bench.__main__ import record_sections
+from clustrio.tools.dev.bench.results import (
+    Conditions,
+    Sample,
+    SectionResults,
+    read_results,
+    write_results,
+)
+from clustrio.tools.dev.bench.section import (
+    BENCHMARK_PAGE,
+    Case,
+    PageError,
+    Publication,
+    Section,
+    Sentence,
+    Setup,
+)
+from clustrio.tools.dev.gen.figures import updated_pages
+
+pytestmark = pytest.mark.posix
+
+CONDITIONS = Conditions("0123abcd", "2026-01-01", "a machine", 0.0, {"clustrio": "Clustrio 0.1.0"})
+SETUP = Setup({}, is_quick=False)
+
+
+def _results(*times_s: float) -> SectionResults:
+    return SectionResults(CONDITIONS, {"crash": [Sample("clustrio", {"s": s}) for s in times_s]})
+
+
+def _publish(results: SectionResults) -> Iterator[Publication]:
+    median = f"{results.median('crash', 'clustrio', 's'):g}"
+    yield Sentence("README.md", "replaced in {median} s.", {"median": median})
+
+
+def _section(name: str, measured: list[str], interrupt_at: str = "") -> Section:
+    """Return a section with two cases, which append their names to `measured`."""
+
+    def cases(setup: Setup) -> Iterator[Case]:
+        for case in (f"{name} 1", f"{name} 2"):
+
+            def measure(case: str = case) -> list[Sample]:
+                if case == interrupt_at:
+                    raise KeyboardInterrupt
+                measured.append(case)
+                return [Sample("clustrio", {"order": len(measured)})]
+
+            yield Case(case, measure)
+
+    return Section(name, "a section", 1, cases, _publish)
+
+
+def test_results_file_round_trips_with_one_line_per_sample(tmp_path: Path) -> None:
+    path, results = tmp_path / "results.json", {"failover": _results(0.25, 3)}
+    write_results(path, results)
+    assert read_results(path) == results
+    assert '{"server": "clustrio", "metrics": {"s": 0.25}},\n' in path.read_text(encoding="utf-8")
+
+
+def test_sentence_replaces_only_its_figures_across_line_breaks() -> None:
+    sentence = Sentence("page", "takes {a} s, or {b} s (median).", {"a": "0.3", "b": "1,200"})
+    page = "In 20 runs, it takes\n0.24 s, or 23.1 s (median). 7 s"
+    assert sentence.apply(page) == "In 20 runs, it takes\n0.3 s, or 1,200 s (median). 7 s"
+
+
+@pytest.mark.parametrize("page", ["It takes some s.", "It takes 1 s. It takes 2 s."])
+def test_sentence_that_is_missing_or_ambiguous_is_an_error(page: str) -> None:
+    with pytest.raises(PageError, match="matches for: takes"):
+        Sentence("page", "takes {a} s.", {"a": "1"}).apply(page)
+
+
+def test_changing_any_sample_changes_the_published_pages(tmp_path: Path) -> None:
+    (tmp_path / BENCHMARK_PAGE).parent.mkdir(parents=True)
+    (tmp_path / BENCHMARK_PAGE).write_text("<!-- table: conditions --><!-- end of table -->")
+    (tmp_path / "README.md").write_text("It is replaced in 9 s.")
+    sections = [_section("failover", [])]
+    pages = updated_pages(tmp_path, sections, {"failover": _results(1, 2, 3)})
+    assert pages[tmp_path / "README.md"] == "It is replaced in 2 s."
+    assert pages != updated_pages(tmp_path, sections, {"failover": _results(1, 2, 4)})
+
+
+@pytest.fixture
+def _fixed_conditions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        "clustrio.tools.dev.bench.__main__.current_conditions", lambda setup: CONDITIONS
+    )
+
+
+@pytest.mark.usefixtures("_fixed_conditions")
+def test_interrupted_run_resumes_and_one_section_can_be_measured_again(tmp_path: Path) -> None:
+    paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
+    first, second = _section("a", measured), _section("b", measured)
+    with pytest.raises(KeyboardInterrupt):
+        record_sections([first, _section("b", measured, interrupt_at="b 2")], SETUP, *paths)
+    assert list(read_results(paths[0])) == ["a"]
+    record_sections([first, second], SETUP, *paths)
+    assert measured == ["a 1", "a 2", "b 1", "b 2"]
+    record_sections([first], SETUP, *paths)
+    results = read_results(paths[0])
+    assert results["a"].values("a 2", "clustrio", "order") == [6]
+    assert results["b"].values("b 2", "clustrio", "order") == [4]
+
+
+@pytest.mark.usefixtures("_fixed_conditions")
+def test_progress_from_another_commit_is_discarded(tmp_path: Path) -> None:
+    paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
+    write_results(paths[1], {"a": SectionResults(evolve(CONDITIONS, commit="old"), {"a 1": []})})
+    record_sections([_section("a", measured)], SETUP, *paths)
+    assert measured == ["a 1", "a 2"]

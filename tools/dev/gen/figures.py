@@ -1,0 +1,55 @@
+"""Updates the published tables, sentences and charts from the benchmarks' results file."""
+
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from hashlib import sha256
+from pathlib import Path
+
+from .. import REPOSITORY_ROOT
+from ..bench.catalog import SECTIONS
+from ..bench.results import RESULTS_PATH, SectionResults, read_results
+from ..bench.section import PageError, Publication, Section, Table
+from . import write_or_check
+
+
+def _conditions_table(results: Mapping[str, SectionResults]) -> Table:
+    """List how each section was measured. The digest makes a change to any sample visible."""
+    rows = [("Section", "Date", "Commit", "Machine", "Load average", "Digest of the results")]
+    for name, section in results.items():
+        found, digest = section.conditions, sha256(repr(section).encode()).hexdigest()[:8]
+        load = f"{found.load_average:.1f}"
+        rows.append((f"`{name}`", found.date, found.commit, found.machine, load, digest))
+    return Table("conditions", rows)
+
+
+def _publications(
+    sections: Sequence[Section], results: Mapping[str, SectionResults]
+) -> Iterator[Publication]:
+    measured = {each.name: results[each.name] for each in sections if each.name in results}
+    yield _conditions_table(measured)
+    for section in sections:
+        if section.name in measured:
+            yield from section.publish(measured[section.name])
+
+
+def updated_pages(
+    root: Path, sections: Sequence[Section], results: Mapping[str, SectionResults]
+) -> dict[Path, str]:
+    """Return the text that each page with published figures should have."""
+    pages: dict[Path, str] = {}
+    for publication in _publications(sections, results):
+        path = root / publication.path
+        if path not in pages:
+            pages[path] = path.read_text(encoding="utf-8") if path.exists() else ""
+        pages[path] = publication.apply(pages[path])
+    return pages
+
+
+if __name__ == "__main__":
+    try:
+        text_by_path = updated_pages(REPOSITORY_ROOT, SECTIONS, read_results(RESULTS_PATH))
+    except PageError as problem:
+        sys.exit(f"{problem}\nRestore the text, or change it in its benchmark section too.")
+    sys.exit(
+        max([write_or_check(*each, sys.argv[1:], __spec__.name) for each in text_by_path.items()])
+    )
