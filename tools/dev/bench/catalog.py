@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from .endurance.section import ENDURANCE
 from .section import Section
 
-SECTIONS: Final[tuple[Section, ...]] = ()
+SECTIONS: Final[tuple[Section, ...]] = (ENDURANCE,)

@@ -1,0 +1,1 @@
+"""The two-hour soak test: checks that no write is lost, and that resource usage levels off."""

@@ -1,0 +1,252 @@
+"""Runs the soak test, judges its results, and publishes them.
+
+In the results, the `server` of a sample is the name of a cluster. Each cluster has one sample of
+its resource usage per round, and one with its totals.
+"""
+
+import shutil
+import statistics
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from itertools import count
+from typing import Final
+
+from attrs import frozen
+
+from ... import REPOSITORY_ROOT
+from ..report import print_progress
+from ..results import Sample, SectionResults
+from ..section import Case, Chart, Publication, Section, Setup, Table
+from ..servers import CLUSTRIO
+from .soaked_cluster import DURABLE, ORDINARY, SoakedCluster
+
+CASE: Final = "soak"
+_CLUSTERS: Final = (ORDINARY, DURABLE)
+_CHART_PATH: Final = "tools/dev/bench/endurance/chart.svg"
+#: Enough for every kind of fault, and for two samples in each quarter of the run.
+_ROUNDS_MIN: Final = 8
+#: In a shorter run, the nodes are still warming up.
+_LEVEL_OFF_MINUTES_MIN: Final = 60
+_GROWTH_FACTOR_MAX: Final = 1.1
+
+_ACTIVITY_LABELS: Final = {
+    "duration_min": "Duration, in minutes",
+    "acknowledged_writes": "Acknowledged writes",
+    "reads": "Reads",
+    "failed_requests": "Requests that were rejected or got no reply",
+    "kills": "Crashes (`kill -9`)",
+    "pauses": "Pauses (SIGSTOP)",
+    "partitions": "Partitions",
+    "manual_failovers": "Manual failovers",
+    "unplanned_failovers": "Failovers between faults",
+    "atomic_migrations": "Atomic slot migrations",
+    "key_by_key_migrations": "Key-by-key slot migrations",
+    "interrupted_migrations": "Slot migrations with a crash or pause",
+    "retried_admin_commands": "Manual failovers and migrations that were retried",
+    "moved_slots": "Slots moved",
+    "aof_rewrites": "AOF rewrites",
+    "compression_compressions": "Compressions of a value",
+    "lost_in_windows": "Writes lost inside a documented window",
+}
+#: These counts must be 0.
+_PROBLEM_LABELS: Final = {
+    "lost_outside_windows": "Writes lost outside the guarantees",
+    "wrong_replies": "Wrong replies",
+    "unread_keys": "Keys that couldn't be read at the end",
+    "failed_assertions": "Failed assertions",
+    "unexpected_exits": "Unexpected process exits",
+    "tracebacks": "Tracebacks in the logs",
+    "failed_steps": "Recoveries and other steps that failed",
+}
+
+
+@frozen
+class _Resource:
+    metric: str
+    label: str
+    #: The growth that is allowed in addition to `_GROWTH_FACTOR_MAX`.
+    allowance: float
+
+
+_RESOURCES: Final = (
+    _Resource("memory_mb", "Resident memory, in MB", 2),
+    _Resource("descriptors", "Open file descriptors", 4),
+    _Resource("disk_mb", "Disk usage, in MB", 1),
+)
+_NODE_GROUPS: Final = {"long_lived_": "Never restarted", "": "All"}
+
+
+def _soak(*, is_quick: bool) -> list[Sample]:
+    duration_s, round_s, node_timeout_ms = (0, 8, 2000) if is_quick else (7200, 60, 5000)
+    directory = REPOSITORY_ROOT / "build" / "bench" / f"endurance{'-quick' if is_quick else ''}"
+    clusters = [SoakedCluster(name, directory / name, node_timeout_ms) for name in _CLUSTERS]
+    samples = []
+    with ExitStack() as stack:
+        for cluster in clusters:
+            stack.enter_context(cluster.running())
+        started_s = time.monotonic()
+        for number in count(1):
+            round_end_s = time.monotonic() + round_s
+            faults = [cluster.inject_next_fault() for cluster in clusters]
+            time.sleep(max(0, round_end_s - time.monotonic()))
+            elapsed_s = time.monotonic() - started_s
+            for cluster, fault in zip(clusters, faults, strict=True):
+                if usage := cluster.measure():
+                    metrics = {"elapsed_min": round(elapsed_s / 60, 2), **usage}
+                    samples.append(Sample(cluster.name, metrics))
+                _print_round(cluster, fault, elapsed_s, usage)
+            if number >= _ROUNDS_MIN and elapsed_s >= duration_s:
+                break
+    for cluster in clusters:
+        counts = cluster.tally.counts
+        counts["duration_min"] = round(elapsed_s / 60)
+        totals = {name: counts[name] for name in _ACTIVITY_LABELS | _PROBLEM_LABELS}
+        samples.append(Sample(cluster.name, totals))
+    if any(find_violations(samples)):
+        print_progress(f"The logs and the data of the nodes are in {directory}.")
+    else:
+        shutil.rmtree(directory, ignore_errors=True)
+    return samples
+
+
+def _print_round(
+    cluster: SoakedCluster, fault: str, elapsed_s: float, usage: dict[str, float]
+) -> None:
+    counts = cluster.tally.counts
+    problems = sum(counts[name] for name in _PROBLEM_LABELS if name != "unread_keys")
+    resources = ", ".join(f"{each.metric} {usage.get(each.metric)}" for each in _RESOURCES)
+    print_progress(
+        f"{elapsed_s / 60:5.1f} min  {cluster.name:8}  {fault:22}  "
+        f"{counts['acknowledged_writes']:,} writes, {counts['lost_in_windows']} lost in windows, "
+        f"{problems} problems, {resources}"
+    )
+
+
+def _cases(setup: Setup) -> Iterator[Case]:
+    if CLUSTRIO in setup.servers:
+        yield Case(CASE, lambda: _soak(is_quick=setup.is_quick))
+
+
+# --- judging --------------------------------------------------------------------------------------
+
+
+def _series(samples: Sequence[Sample], cluster: str, metric: str) -> list[float]:
+    return [s.metrics[metric] for s in samples if s.server == cluster and metric in s.metrics]
+
+
+def _quarter_levels(series: Sequence[float]) -> tuple[float, float]:
+    """Return the 90th percentiles of the second and the last quarter.
+
+    A maximum would depend on whether a sample coincides with an AOF rewrite, and a median on how
+    long a node happens to be a primary.
+    """
+    size = max(1, len(series) // 4)
+    second, last = (sorted(part) or [0] for part in (series[size : 2 * size], series[-size:]))
+    return second[len(second) * 9 // 10], last[len(last) * 9 // 10]
+
+
+def find_violations(samples: Sequence[Sample]) -> Iterator[str]:
+    """Describe each problem that was counted, and each resource that didn't level off."""
+    for cluster in _CLUSTERS:
+        for metric, label in _PROBLEM_LABELS.items():
+            if total := sum(_series(samples, cluster, metric)):
+                yield f"{cluster} cluster: {label}: {total}"
+        if not statistics.median(_series(samples, cluster, "compressed_values") or [0]):
+            yield f"{cluster} cluster: no values were compressed for most of the run"
+        if sum(_series(samples, cluster, "duration_min")) < _LEVEL_OFF_MINUTES_MIN:
+            continue
+        for resource in _RESOURCES:
+            for metric in (prefix + resource.metric for prefix in _NODE_GROUPS):
+                second, last = _quarter_levels(_series(samples, cluster, metric))
+                if last > second * _GROWTH_FACTOR_MAX + resource.allowance:
+                    yield f"{cluster} cluster: {metric} grew from {second:g} to {last:g}"
+
+
+# --- publishing -----------------------------------------------------------------------------------
+
+_CHART_STYLE: Final = """<style>
+svg { --ink: #1b1c20; --quiet: #5f6169; --paper: #fbfaf6 }
+@media (prefers-color-scheme: dark) { svg { --ink: #eeece6; --quiet: #a3a4ab; --paper: #131417 } }
+text { font: 15px Inter, system-ui, sans-serif; fill: var(--ink) }
+.title { font-weight: 700 } .quiet { fill: var(--quiet) } .end { text-anchor: end }
+.middle { text-anchor: middle } .paper { fill: var(--paper) }
+line { stroke: var(--quiet); stroke-opacity: 0.4 } polyline { fill: none; stroke-width: 2 }
+.ordinary { stroke: #297cef } .durable { stroke: #d9730d; stroke-dasharray: 5 2 }
+</style>"""
+_PLOT_LEFT: Final = 56
+_PLOT_WIDTH: Final = 488
+_PLOT_HEIGHT: Final = 72
+_PANEL_HEIGHT: Final = 120
+
+
+def _panel(samples: Sequence[Sample], resource: _Resource, top: int, end_min: float) -> list[str]:
+    series = {name: _series(samples, name, f"long_lived_{resource.metric}") for name in _CLUSTERS}
+    highest = max((value for values in series.values() for value in values), default=0)
+    limit, bottom = (int(highest) // 10 + 1) * 10, top + 18 + _PLOT_HEIGHT
+    parts = [f'<text class="title" x="16" y="{top}">{resource.label}</text>']
+    for value, y in ((0, bottom), (limit, bottom - _PLOT_HEIGHT)):
+        parts += [
+            f'<line x1="{_PLOT_LEFT}" y1="{y}" x2="{_PLOT_LEFT + _PLOT_WIDTH}" y2="{y}"/>',
+            f'<text class="quiet end" x="{_PLOT_LEFT - 8}" y="{y + 5}">{value}</text>',
+        ]
+    for name, values in series.items():
+        points = " ".join(
+            f"{_PLOT_LEFT + _PLOT_WIDTH * minute / end_min:.0f},"
+            f"{bottom - _PLOT_HEIGHT * value / limit:.1f}"
+            for minute, value in zip(_series(samples, name, "elapsed_min"), values, strict=True)
+        )
+        parts.append(f'<polyline class="{name}" points="{points}"/>')
+    return parts
+
+
+def _chart(samples: Sequence[Sample]) -> str:
+    end_min = max(sample.metrics.get("elapsed_min", 1) for sample in samples)
+    axis_y = 24 + _PANEL_HEIGHT * len(_RESOURCES)
+    height = axis_y + 48
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="560" height="{height}" '
+        f'viewBox="0 0 560 {height}" role="img" '
+        'aria-label="Memory, file descriptors and disk usage during the soak test">',
+        _CHART_STYLE,
+        f'<rect class="paper" width="560" height="{height}" rx="12"/>',
+    ]
+    for number, resource in enumerate(_RESOURCES):
+        parts += _panel(samples, resource, 32 + number * _PANEL_HEIGHT, end_min)
+    for share, anchor in ((0, ""), (0.5, " middle"), (1, " end")):
+        x, label = _PLOT_LEFT + _PLOT_WIDTH * share, f"{end_min * share:.0f} min"
+        parts.append(f'<text class="quiet{anchor}" x="{x:.0f}" y="{axis_y}">{label}</text>')
+    for number, name in enumerate(_CLUSTERS):
+        x, y = _PLOT_LEFT + 180 * number, axis_y + 25
+        parts += [
+            f'<polyline class="{name}" points="{x},{y} {x + 26},{y}"/>',
+            f'<text x="{x + 34}" y="{y + 5}">{name.capitalize()} shards</text>',
+        ]
+    return "\n".join([*parts, "</svg>\n"])
+
+
+def _publish(results: SectionResults) -> Iterator[Publication]:
+    samples = results.cases[CASE]
+    totals = [["Measurement", *(f"{name.capitalize()} shards" for name in _CLUSTERS)]]
+    for metric, label in (_ACTIVITY_LABELS | _PROBLEM_LABELS).items():
+        totals.append([label, *(f"{results.median(CASE, n, metric):,.0f}" for n in _CLUSTERS)])
+    yield Table("endurance", totals)
+    quarters = [f"{n.capitalize()}, {q} quarter" for n in _CLUSTERS for q in ("second", "last")]
+    levels = [["Resource", "Nodes", *quarters]]
+    for resource in _RESOURCES:
+        for prefix, nodes in _NODE_GROUPS.items():
+            series = [_series(samples, name, prefix + resource.metric) for name in _CLUSTERS]
+            cells = [f"{level:g}" for each in series for level in _quarter_levels(each)]
+            levels.append([resource.label, nodes, *cells])
+    yield Table("endurance-resources", levels)
+    yield Chart(_CHART_PATH, _chart(samples))
+
+
+ENDURANCE: Final = Section(
+    "endurance",
+    "a soak test with load, faults, resharding and compression",
+    122,
+    _cases,
+    _publish,
+    lambda results: find_violations(results.cases[CASE]),
+)

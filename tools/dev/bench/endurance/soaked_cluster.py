@@ -1,0 +1,330 @@
+"""One cluster of the soak test: injects its faults one at a time, and measures its nodes."""
+
+import os
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from .....node.client.slot_migrations import parse_migration_jobs
+from .....node.platforms import children
+from .....slots.address import Address
+from .....slots.slotset import SlotSet
+from ....common.wire import CallError
+from ....laboratory.chaos.checkers.loss_windows import isolated_write_limit_ms
+from ....local.cluster import LocalCluster
+from ....local.directories import LOG_FILE
+from ....local.errors import LocalServerError
+from ....local.internal_options import InternalOptions
+from ....local.migration import migrate_slots_atomically
+from ....local.node import Node
+from ....local.views import (
+    failover_pending_reason,
+    startup_pending_reason,
+    take_snapshot,
+    wait_until,
+)
+from .load import Load, LossWindow, Tally
+
+DURABLE: Final = "durable"
+ORDINARY: Final = "ordinary"
+_SEED: Final = 1
+#: The values of a shard take about 8 MB. Compression starts at half of `maxmemory`.
+_KEYS_PER_SHARD: Final = 1500
+_OPTIONS: Final = {
+    "maxmemory": "10mb",
+    "maxmemory-policy": "noeviction",
+    "value-compression": "yes",
+    "appendonly": "yes",
+    "auto-aof-rewrite-min-size": "1mb",
+    "auto-aof-rewrite-percentage": "50",
+    "save": "",
+    "repl-diskless-sync-delay": "0",
+    "cluster-allow-replica-migration": "no",
+}
+#: Leaks only show in long-lived processes, so this many of the initial primaries are never killed.
+_LONG_LIVED_NODE_COUNT: Final = 2
+_ATOMIC_MIGRATION_SLOTS: Final = 300
+_KEY_BY_KEY_MIGRATION_SLOTS: Final = 30
+_TIMEOUT_S: Final = 180.0
+_POLL_PAUSE_S: Final = 0.15
+#: A manual failover or a migration may time out on a busy machine.
+_ADMIN_ATTEMPTS: Final = 3
+_FAILOVER_ATTEMPT_TIMEOUT_S: Final = 20.0
+#: The INFO fields that are added up over all processes.
+_INFO_COUNTERS: Final = ("failed_assertions", "aof_rewrites", "compression_compressions")
+_MB: Final = 2**20
+
+
+def _data_bytes(directory: Path) -> int:
+    """Return the size of all files of a node except its log, which grows by design."""
+    total = 0
+    for parent, _, names in os.walk(directory):
+        for name in set(names) - {LOG_FILE}:
+            with suppress(FileNotFoundError):
+                total += Path(parent, name).stat().st_size
+    return total
+
+
+def _resource_usage(node: Node) -> dict[str, float]:
+    return {
+        "memory_mb": round(children.resident_bytes(node.pid) / _MB, 1),
+        "descriptors": len(list(Path(f"/proc/{node.pid}/fd").iterdir())),
+        "disk_mb": round(_data_bytes(node.directory) / _MB, 1),
+    }
+
+
+class SoakedCluster:
+    """A cluster under load. Its problems are counted instead of raised, so that a run goes on."""
+
+    def __init__(self, name: str, directory: Path, node_timeout_ms: int) -> None:
+        self.name, self.tally = name, Tally(name)
+        self._is_durable = name == DURABLE
+        self._rng = Random(f"{_SEED} {name}")
+        self._cluster = LocalCluster(
+            *((2, 2) if self._is_durable else (3, 1)),
+            mode="processes",
+            directory=directory,
+            fresh=True,
+            node_timeout_ms=node_timeout_ms,
+            seed=self._rng.getrandbits(32),
+            options={**_OPTIONS, "cluster-durable": "yes" if self._is_durable else "no"},
+            start_timeout_s=_TIMEOUT_S,
+            _internal=InternalOptions(uses_test_presets=False),
+        )
+        self._faults: dict[str, Callable[[], None]] = {
+            "kills": self._kill_primary,
+            "pauses": lambda: self._pause(self._rng.choice(self._primaries)),
+            "partitions": lambda: self._isolate(self._rng.choice(self._primaries)),
+            "manual_failovers": lambda: self._retry(self._fail_over),
+            "atomic_migrations": lambda: self._retry(self._migrate_atomically),
+        }
+        if self._is_durable:
+            self._faults["interrupted_migrations"] = self._interrupt_migration
+        else:
+            self._faults["key_by_key_migrations"] = self._migrate_key_by_key
+        self._upcoming_faults: list[str] = []
+        #: The primary of each shard after the latest recovery.
+        self._primaries: list[Node] = []
+        self._has_recovered = True
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Run the cluster and its load during the block, and then check the data and the logs."""
+        with self._cluster as cluster:
+            addresses = [Address(node.host, node.port) for node in cluster.nodes]
+            self._load = Load(addresses, _KEYS_PER_SHARD * cluster.primaries, self.tally)
+            self._load.start()
+            self._wait("all keys are written", lambda: not self._load.has_filled)
+            self._recover()
+            yield
+            with self._counting_failure():
+                self._recover()
+            self._load.finish()
+            for node in cluster.nodes:
+                with self._counting_failure():
+                    self._add_info_counters(node)
+                if found := node.log().count("Traceback (most recent call last)"):
+                    self.tally.report("tracebacks", str(node.directory / LOG_FILE), found)
+
+    @contextmanager
+    def _counting_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            self.tally.report("failed_steps", traceback.format_exc())
+
+    def _add_info_counters(self, node: Node) -> None:
+        info = node.info("everything")
+        for name in _INFO_COUNTERS:
+            self.tally.counts[name] += int(info[name])
+
+    def measure(self) -> dict[str, float]:
+        """Return the highest usage of any node, and of any long-lived node. Empty on failure."""
+        with self._counting_failure():
+            self._restart_exited_nodes()
+            nodes = self._cluster.nodes
+            usages = [_resource_usage(node) for node in nodes]
+            infos = [node.info("everything") for node in nodes]
+            metrics: dict[str, float] = {
+                "longest_uptime_s": max(int(info["uptime_in_seconds"]) for info in infos),
+                "compressed_values": sum(int(info["compression_values"]) for info in infos),
+            }
+            for name in usages[0]:
+                values = [usage[name] for usage in usages]
+                metrics[name] = max(values)
+                metrics[f"long_lived_{name}"] = max(values[:_LONG_LIVED_NODE_COUNT])
+            return metrics
+        return {}
+
+    # --- recovery ---------------------------------------------------------------------------------
+
+    def _wait(self, description: str, pending_reason: Callable[[], object]) -> None:
+        def check() -> object:
+            time.sleep(_POLL_PAUSE_S)
+            return pending_reason()
+
+        wait_until(description, check, self._cluster.nodes, _TIMEOUT_S)
+
+    def _restart_exited_nodes(self) -> None:
+        for node in self._cluster.nodes:
+            if not node.is_running:
+                if node.is_started:
+                    self.tally.report("unexpected_exits", f"{node}:\n{node.log()[-3000:]}")
+                self._cluster.restart(node)
+
+    def _recover(self) -> None:
+        """Remove all faults, and wait until the cluster is healthy and acknowledges writes."""
+        self._has_recovered, nodes, counts = False, self._cluster.nodes, self.tally.counts
+        self._cluster.heal()
+        for node in nodes:
+            self._cluster.resume(node)
+        self._restart_exited_nodes()
+        write_count = counts["acknowledged_writes"]
+
+        def pending_reason() -> str:
+            if reason := startup_pending_reason(nodes, take_snapshot(nodes)):
+                return reason
+            primaries = [node for node in nodes if node.role == "primary"]
+            if len(primaries) != self._cluster.primaries:
+                return f"the primaries are {primaries}"
+            self._primaries = sorted(primaries, key=self._shard_of)
+            for node in primaries:
+                jobs = parse_migration_jobs(node.call_list("CLUSTER", "GETSLOTMIGRATIONS"))
+                if any(job.is_active for job in jobs):
+                    return f"{node} is still migrating slots"
+            return "" if counts["acknowledged_writes"] > write_count else "no write succeeds"
+
+        self._wait("the cluster has recovered", pending_reason)
+        self._load.end_window_by(time.time())
+        self._has_recovered = True
+
+    def _shard_of(self, node: Node) -> int:
+        return node.index % self._cluster.primaries
+
+    # --- faults -----------------------------------------------------------------------------------
+
+    def inject_next_fault(self) -> str:
+        """Inject a fault, wait for the recovery, and return the fault's name.
+
+        A cluster that has failed to recover gets no more faults.
+        """
+        if not self._has_recovered:
+            return "none"
+        if not self._upcoming_faults:
+            self._upcoming_faults = self._rng.sample(list(self._faults), len(self._faults))
+        name, expected_primaries = self._upcoming_faults.pop(), self._primaries
+        with self._counting_failure():
+            self._recover()
+            if self._primaries != expected_primaries:
+                self.tally.report("unplanned_failovers", f"the primaries are {self._primaries}")
+            slots_before = [node.myself().slots for node in self._primaries]
+            self._faults[name]()
+            self._recover()
+            self.tally.counts[name] += 1
+            for node, before in zip(self._primaries, slots_before, strict=True):
+                self.tally.counts["moved_slots"] += len(node.myself().slots - before)
+            return name
+        with self._counting_failure():
+            self._recover()
+        return f"{name} (failed)"
+
+    def _open_loss_window(self, node: Node) -> None:
+        """Allow an ordinary primary to lose the writes that it acknowledges from now on.
+
+        Waiting for the replica makes the start of the window independent of the machine's speed.
+        """
+        if self._is_durable or node not in self._primaries:
+            return
+        self._load.window = LossWindow(Address(node.host, node.port))
+        shard = [n for n in self._cluster.nodes if self._shard_of(n) == self._shard_of(node)]
+
+        def offset(member: Node) -> int:
+            return int(member.info("replication")["master_repl_offset"])
+
+        target = offset(node)
+        wait_until("the replica has caught up", lambda: min(map(offset, shard)) < target, shard)
+
+    def _wait_for_replacement(self, node: Node, slots: SlotSet) -> None:
+        nodes = self._cluster.nodes
+        self._wait(f"{node} is replaced", lambda: failover_pending_reason(node, slots, nodes))
+
+    def _kill_primary(self) -> None:
+        """Kill a primary, or a replica if all primaries are long-lived nodes."""
+        nodes = self._cluster.nodes[_LONG_LIVED_NODE_COUNT:]
+        self._kill(self._rng.choice([node for node in nodes if node in self._primaries] or nodes))
+
+    def _kill(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
+        slots = node.myself().slots
+        self._add_info_counters(node)
+        self._open_loss_window(node)
+        on_ready()
+        with self._cluster.kill(node):
+            self._load.end_window_by(time.time())
+            self._wait_for_replacement(node, slots)
+
+    def _pause(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
+        slots, timeout_s = node.myself().slots, self._cluster.node_timeout_ms / 1000
+        self._open_loss_window(node)
+        on_ready()
+        with self._cluster.pause(node):
+            time.sleep(timeout_s)
+            self._wait_for_replacement(node, slots)
+        self._load.end_window_by(time.time() + timeout_s)
+
+    def _isolate(self, node: Node) -> None:
+        slots = node.myself().slots
+        limit_s = isolated_write_limit_ms(self._cluster.node_timeout_ms) / 1000
+        self._open_loss_window(node)
+        with self._cluster.isolate(node):
+            self._load.end_window_by(time.time() + limit_s)
+            time.sleep(limit_s)
+            self._wait_for_replacement(node, slots)
+
+    def _retry(self, action: Callable[[], object]) -> None:
+        for _ in range(_ADMIN_ATTEMPTS - 1):
+            try:
+                action()
+            except (OSError, CallError, LocalServerError) as failure:
+                self.tally.report("retried_admin_commands", str(failure))
+                self._recover()
+            else:
+                return
+        action()
+
+    def _fail_over(self) -> None:
+        """Promote a replica. Long-lived nodes are preferred, so that they often serve clients."""
+        replicas = [node for node in self._cluster.nodes if node not in self._primaries]
+        long_lived = [node for node in replicas if node.index < _LONG_LIVED_NODE_COUNT]
+        replica = self._rng.choice(long_lived or replicas)
+        self._cluster.failover(replica, timeout_s=_FAILOVER_ATTEMPT_TIMEOUT_S)
+
+    def _plan_migration(self, slot_count: int) -> tuple[Node, Node, SlotSet]:
+        """Choose slots to move from the largest shard to the smallest, which keeps them even."""
+        target, *_, source = sorted(self._primaries, key=lambda node: len(node.myself().slots))
+        owned = list(source.myself().slots)
+        start = self._rng.randrange(len(owned) - slot_count)
+        return source, target, SlotSet.of(owned[start : start + slot_count])
+
+    def _migrate_atomically(self) -> None:
+        migrate_slots_atomically(*self._plan_migration(_ATOMIC_MIGRATION_SLOTS))
+
+    def _migrate_key_by_key(self) -> None:
+        _, target, slots = self._plan_migration(_KEY_BY_KEY_MIGRATION_SLOTS)
+        shard = self._shard_of(target)
+        self._retry(lambda: self._cluster.migrate(slots, self._primaries[shard]))
+
+    def _interrupt_migration(self) -> None:
+        """Start a migration, and kill its source or target, or pause it if it is long-lived."""
+        source, target, slots = self._plan_migration(_ATOMIC_MIGRATION_SLOTS)
+
+        def start() -> None:
+            bounds = [end for pair in slots.ranges() for end in pair]
+            source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target.node_id)
+            time.sleep(self._rng.uniform(0, 0.05))
+
+        node = self._rng.choice([source, target])
+        (self._pause if node.index < _LONG_LIVED_NODE_COUNT else self._kill)(node, start)
