@@ -40,7 +40,6 @@ _OPTIONS: Final = {
     "value-compression": "yes",
     "appendonly": "yes",
     "auto-aof-rewrite-min-size": "1mb",
-    "auto-aof-rewrite-percentage": "50",
     "save": "",
     "repl-diskless-sync-delay": "0",
     "cluster-allow-replica-migration": "no",
@@ -144,12 +143,13 @@ class SoakedCluster:
 
     def measure(self) -> dict[str, float]:
         """Return the highest usage of any node, and of any long-lived node. Empty on failure."""
+        metrics: dict[str, float] = {}
         with self._counting_failure():
             self._restart_exited_nodes()
             nodes = self._cluster.nodes
             usages = [_resource_usage(node) for node in nodes]
             infos = [node.info("everything") for node in nodes]
-            metrics: dict[str, float] = {
+            metrics = {
                 "longest_uptime_s": max(int(info["uptime_in_seconds"]) for info in infos),
                 "compressed_values": sum(int(info["compression_values"]) for info in infos),
             }
@@ -157,8 +157,7 @@ class SoakedCluster:
                 values = [usage[name] for usage in usages]
                 metrics[name] = max(values)
                 metrics[f"long_lived_{name}"] = max(values[:_LONG_LIVED_NODE_COUNT])
-            return metrics
-        return {}
+        return metrics
 
     # --- recovery ---------------------------------------------------------------------------------
 
@@ -217,7 +216,7 @@ class SoakedCluster:
         if not self._upcoming_faults:
             self._upcoming_faults = self._rng.sample(list(self._faults), len(self._faults))
         name, expected_primaries = self._upcoming_faults.pop(), self._primaries
-        with self._counting_failure():
+        try:
             self._recover()
             if self._primaries != expected_primaries:
                 self.tally.report("unplanned_failovers", f"the primaries are {self._primaries}")
@@ -227,10 +226,11 @@ class SoakedCluster:
             self.tally.counts[name] += 1
             for node, before in zip(self._primaries, slots_before, strict=True):
                 self.tally.counts["moved_slots"] += len(node.myself().slots - before)
-            return name
-        with self._counting_failure():
-            self._recover()
-        return f"{name} (failed)"
+        except Exception:
+            self.tally.report("failed_steps", f"{name}: {traceback.format_exc()}")
+            with self._counting_failure():
+                self._recover()
+        return name
 
     def _open_loss_window(self, node: Node) -> None:
         """Allow an ordinary primary to lose the writes that it acknowledges from now on.
