@@ -12,7 +12,7 @@
 --
 -- * Python objects are never visible. A script can only catch errors in four places: `pcall`,
 --   `xpcall`, `coroutine.resume` and `coroutine.wrap`. All four filter errors through
---   `sanitize_error`. The metatable that Python objects share is also locked.
+--   `caught_error`. The metatable that Python objects share is also locked.
 -- * A killed script never executes another instruction. These four functions re-raise the error so
 --   that the script can't catch it, and error handlers are skipped.
 -- * Python is only called while scripts use less than `MEMORY_KB`. The memory above this limit is
@@ -152,16 +152,22 @@ local function attribute_to_script(failure)
         level = level + 1
     end
 end
+-- Return an error that a script has caught, without the sandbox's line numbers and variable names.
+-- Like Lua, use '?' for a function whose name in the script is unknown.
+local function caught_error(failure)
+    if type(failure) ~= 'string' then return sanitize_error(failure) end
+    local text, count = gsub(failure, SANDBOX_LOCATION_PATTERN, '')
+    if count == 0 then return failure end
+    return (gsub(text, "^(bad argument #%d+ to )'[^']*'", "%1'?'"))
+end
 -- Command errors propagate as tables, but `pcall` returns them to the script as strings.
 local function finish_pcall(ok, ...)
     check_can_continue()
     if ok then return ok, ... end
-    local failure = sanitize_error((...))
+    local failure = caught_error((...))
     if type(failure) == 'table' then
         local text = rawget(failure, 'err')
         if type(text) == 'string' or type(text) == 'number' then failure = text end
-    elseif type(failure) == 'string' then
-        failure = gsub(failure, SANDBOX_LOCATION_PATTERN, '')
     end
     return false, failure
 end
@@ -179,7 +185,7 @@ function G.xpcall(...)
     return finish_xpcall(xpcall(f, function(failure)
         -- Hooks are disabled while a hook raises an error, so nothing could stop the handler.
         if fatal_error then return failure end
-        return on_error(sanitize_error(failure))
+        return on_error(caught_error(failure))
     end))
 end
 function G.next(t, k) return next(proxy_targets[t] or t, k) end
@@ -362,13 +368,13 @@ end
 local function finish_resume(ok, ...)
     check_can_continue()
     if ok then return ok, ... end
-    return false, sanitize_error((...))
+    return false, caught_error((...))
 end
 local function finish_wrap(ok, ...)
     check_can_continue()
     if ok then return ... end
     -- String errors are also prefixed with the location of the call to the coroutine.
-    local failure = sanitize_error((...))
+    local failure = caught_error((...))
     error(failure, type(failure) == 'string' and 3 or 0)
 end
 -- Resuming grows the stack of a coroutine that isn't running yet, so nothing could catch an

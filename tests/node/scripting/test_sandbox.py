@@ -45,6 +45,29 @@ def test_script_error_includes_sha_and_line_number(script: str) -> None:
 
 
 @pytest.mark.parametrize(
+    "catch",
+    [
+        "pcall({})",
+        "xpcall({}, tostring)",
+        "coroutine.resume(coroutine.create({}))",
+        "pcall(coroutine.wrap({}))",
+    ],
+)
+@pytest.mark.parametrize(
+    ("function", "reason"),
+    [
+        ("string.find", b"string expected, got no value"),
+        ("coroutine.create", b"Lua function expected"),
+    ],
+)
+def test_caught_argument_error_reveals_no_name_or_line_of_sandbox(
+    catch: str, function: str, reason: bytes
+) -> None:
+    script = f"return select(2, {catch.format(function)})"
+    assert MemoryNode().call("EVAL", script, 0) == b"bad argument #1 to '?' (%s)" % reason
+
+
+@pytest.mark.parametrize(
     "name",
     [
         "python",
