@@ -85,7 +85,7 @@ def test_indirect_dependencies_are_locked() -> None:
                 )
 
 
-def test_only_publish_workflow_job_has_write_permission() -> None:
+def test_only_publishing_workflow_jobs_have_write_permissions() -> None:
     exceptions = {}
     for path in ROOT.glob(".github/workflows/*.yml"):
         workflow = yaml.safe_load(path.read_text())
@@ -93,4 +93,4 @@ def test_only_publish_workflow_job_has_write_permission() -> None:
         for name, job in workflow["jobs"].items():
             if "permissions" in job:
                 exceptions[name] = job["permissions"]
-    assert exceptions == {"publish": {"contents": "write"}}
+    assert exceptions == {"publish": {"contents": "write"}, "pypi": {"id-token": "write"}}

@@ -19,7 +19,7 @@ print what the page shows below it. `uv add` is left out, and `uv run` uses our 
 The pages in `GUIDES` are left to `test_guides.py`, which follows each from top to bottom.
 
 If CLUSTRIO_README_PROGRAMS names a directory, only the main README runs, with the `python` and
-`clustrio` in that directory. `make test-windows` puts scripts there that start Wine.
+`clustrio` in that directory. `make release` and `make test-windows` use this to test their wheels.
 """
 
 import doctest

@@ -18,6 +18,8 @@ jobs:
         with:
           python-version: "3.13"
       - run: make release
+        env:
+          SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
       - uses: actions/upload-artifact@v4
         with:
           name: packages
@@ -83,3 +85,18 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           TAG: ${{ github.ref_name }}
+
+  # Needs a trusted publisher on PyPI; see tools/dev/release/README.md.
+  pypi:
+    needs: publish
+    runs-on: ubuntu-latest
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages
+      # PyPI only accepts packages.
+      - run: rm dist/SHA256SUMS
+      - uses: pypa/gh-action-pypi-publish@release/v1

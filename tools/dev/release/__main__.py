@@ -1,11 +1,13 @@
 """`make release` builds the source distribution and a wheel for each platform into dist/.
 
-It then installs the packages that this machine can run into a clean environment for each Python
-version, and starts a cluster in each. The release notes are extracted from the changelog to
-build/release/notes.md, and the checksums of the packages are written to dist/SHA256SUMS.
+It then runs the README's examples on the Linux wheel, installs the packages that this machine can
+run into a clean environment for each Python version, and starts a cluster in each. The release
+notes are extracted from the changelog to build/release/notes.md, and the checksums of the packages
+are written to dist/SHA256SUMS.
 """
 
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -18,6 +20,7 @@ from typing import Final
 from ....node.version import __version__
 from .. import REPOSITORY_ROOT
 from .building import run_command
+from .examples import check_examples_without_compiler
 from .wheels import build_sdist, build_wheels
 
 PYTHON_VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
@@ -72,6 +75,8 @@ def main() -> int:
             f"{path.stat().st_size / 1e6:5.1f} MB  {path.relative_to(REPOSITORY_ROOT)}", flush=True
         )
     write_checksums(_DIST_DIRECTORY)
+    (linux_wheel,) = _DIST_DIRECTORY.glob(f"*-manylinux_*_{platform.machine()}.whl")
+    check_examples_without_compiler(linux_wheel)
     for python in python_interpreters(_WORK_DIRECTORY):
         subprocess.run([python, _SMOKE_TEST_SCRIPT, _DIST_DIRECTORY], check=True)
     (fallback,) = _DIST_DIRECTORY.glob("*-none-any.whl")

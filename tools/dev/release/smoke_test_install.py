@@ -34,30 +34,46 @@ with LocalCluster(mode="processes") as cluster:
 """
 
 
+def expected_core(package: Path) -> str:
+    """Return the core that a package must use, as INFO names it."""
+    return "python" if package.name.endswith("-none-any.whl") else "compiled"
+
+
+def install(package: Path, directory: Path, *, lock: str, has_compiler: bool) -> str:
+    """Install a package and a lock file into a new environment, and return its interpreter."""
+    venv.create(directory, with_pip=True)
+    scripts = sysconfig.get_path("scripts", "venv", {"base": str(directory)})
+    python = str(Path(scripts, "python" + sysconfig.get_config_var("EXE")))
+    pip = [python, "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
+    variables = dict(os.environ)
+    if not has_compiler:
+        # Otherwise, pip could use a wheel that it has compiled and cached earlier.
+        pip.append("--only-binary=:all:")
+        variables["PATH"] = scripts
+    for name in (lock, "build") if package.name.endswith(".tar.gz") else (lock,):
+        requirements = f"--requirement={LOCK_FILE_DIRECTORY / name}.txt"
+        subprocess.run(
+            [*pip, "--require-hashes", "--no-deps", requirements], env=variables, check=True
+        )
+    if package.is_dir():
+        install_args = ["--only-binary=:all:", f"--find-links={package}", "clustrio"]
+    else:
+        install_args = ["--no-build-isolation", str(package)]
+    # Without an index, this fails if the locked packages don't satisfy the requirements.
+    subprocess.run([*pip, "--no-index", *install_args], env=variables, check=True)
+    return python
+
+
 def main(package: Path) -> None:
     """Install and test a package, raising an exception if anything fails."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
-        venv.create(directory, with_pip=True)
-        scripts = sysconfig.get_path("scripts", "venv", {"base": directory})
-        python = str(Path(scripts, "python" + sysconfig.get_config_var("EXE")))
-        pip = [python, "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
-        is_source = package.name.endswith(".tar.gz")
-        for name in ("base", "build") if is_source else ("base",):
-            lock = f"--requirement={LOCK_FILE_DIRECTORY / name}.txt"
-            subprocess.run([*pip, "--require-hashes", "--no-deps", lock], check=True)
-        if package.is_dir():
-            install_args = ["--only-binary=:all:", f"--find-links={package}", "clustrio"]
-        else:
-            install_args = ["--no-build-isolation", str(package)]
-        # Without an index, this fails if the locked packages don't satisfy the requirements.
-        subprocess.run([*pip, "--no-index", *install_args], check=True)
+        python = install(package, Path(directory), lock="base", has_compiler=True)
         minimal_environment = {
             name: os.environ[name] for name in INHERITED_ENVIRONMENT_VARIABLES if name in os.environ
         }
         minimal_environment |= {"HOME": directory, "USERPROFILE": directory, "PATH": os.defpath}
-        core = "python" if package.name.endswith("-none-any.whl") else "compiled"
         subprocess.run(
-            [python, "-I", "-c", SMOKE_TEST_SCRIPT, core],
+            [python, "-I", "-c", SMOKE_TEST_SCRIPT, expected_core(package)],
             cwd=directory,
             env=minimal_environment,
             check=True,

@@ -5,6 +5,7 @@ library and Python's stable ABI, so one wheel per platform supports all Python v
 """
 
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -32,6 +33,17 @@ PLATFORMS: Final[Mapping[str, str]] = {
 }
 #: The tag of the wheel without a compiled core, which pip selects on all other platforms.
 _PURE_PYTHON_PLATFORM: Final = "any"
+_RELATIVE_LINK_PATTERN: Final = re.compile(r"(!?)\[([^]]*)\]\((?!https?:|#)([^)\s]+)\)")
+
+
+def make_links_absolute(readme: str, source_url: str) -> str:
+    """Point the README's links and images at GitHub, because PyPI can't resolve relative paths."""
+
+    def absolute(found: re.Match[str]) -> str:
+        image_mark, text, path = found.groups()
+        return f"{image_mark}[{text}]({source_url}/{path}{'?raw=true' if image_mark else ''})"
+
+    return _RELATIVE_LINK_PATTERN.sub(absolute, readme)
 
 
 def build_sdist(directory: Path, work: Path) -> Path:
@@ -40,6 +52,9 @@ def build_sdist(directory: Path, work: Path) -> Path:
     run_command(["git", "archive", "--output", packed, "HEAD"], REPOSITORY_ROOT)
     extract_tar(packed, tree)
     write_man_page(tree)
+    if source_url := os.environ.get("SOURCE_URL"):
+        readme = (tree / "README.md").read_text(encoding="utf-8")
+        (tree / "README.md").write_text(make_links_absolute(readme, source_url), encoding="utf-8")
     build = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
     run_command([sys.executable, "-c", build, directory], tree)
     (path,) = directory.glob("*.tar.gz")

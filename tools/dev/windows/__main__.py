@@ -15,6 +15,7 @@ from typing import Final
 
 from .. import REPOSITORY_ROOT
 from ..release.building import run_command
+from ..release.examples import PROGRAMS, run_readme_examples, write_wrapper_script
 from ..release.windows import build_wheel_from_checkout
 from .interpreter import install_python
 from .results import Results, known_wine_failures
@@ -40,14 +41,10 @@ def _install_wheel(wine: Wine, home: Path, wheel: Path, environment: Path) -> No
 
 def _run_examples(wine: Wine, environment: Path) -> bool:
     """Run the README's examples. They need a POSIX shell, which calls the Windows programs."""
-    for name in ("python", "clustrio"):
-        wine.write_wrapper_script(environment / "bin" / name, environment / f"Scripts/{name}.exe")
-    tests = ["tests/test_readmes.py", "-k", "code_block_runs or pytest_examples"]
-    variables = os.environ | {"CLUSTRIO_README_PROGRAMS": str(environment / "bin")}
-    return (
-        subprocess.call([sys.executable, *_PYTEST_ARGS, *tests], cwd=REPOSITORY_ROOT, env=variables)
-        == 0
-    )
+    for name in PROGRAMS:
+        command = wine.command(environment / f"Scripts/{name}.exe")
+        write_wrapper_script(environment / "bin" / name, command)
+    return run_readme_examples(environment / "bin")
 
 
 def _copy_tests_into_package(package: Path) -> None:

@@ -1,7 +1,6 @@
 """A private Wine installation, which is discarded with all its processes after use."""
 
 import os
-import shlex
 import shutil
 import subprocess
 import sys
@@ -68,12 +67,6 @@ class Wine:
         """Return the Linux command that runs a Windows command."""
         launch = [sys.executable, "-I", str(_LAUNCHER_PATH), self.loader_path]
         return ["env", "-i", *self.env_args, *launch, *map(str, args)]
-
-    def write_wrapper_script(self, path: Path, program: Path) -> None:
-        """Write a shell script that runs a Windows program with the script's arguments."""
-        path.parent.mkdir(exist_ok=True)
-        path.write_text(f'#!/bin/sh\nexec {shlex.join(self.command(program))} "$@"\n')
-        path.chmod(0o755)
 
 
 @contextmanager
