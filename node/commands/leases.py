@@ -70,7 +70,7 @@ def lease_get(
 
 
 @command(
-    "LEASE TAKE key token milliseconds [beginning]",
+    "LEASE TAKE key token milliseconds [prefix]",
     "write denyoom fast",
     (single_key_spec(2, "RO", "ACCESS"),),
 )

@@ -226,7 +226,7 @@ class ShardLinks:
             return fields
         return [
             *fields,
-            ("durable_copies", member.count_in_sync_members(now)),
+            ("durable_in_sync_members", member.count_in_sync_members(now)),
             ("durable_committed_offset", primary_state.commit_offset),
             ("durable_held_replies", shard.held_reply_count),
             (

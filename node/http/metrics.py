@@ -64,7 +64,10 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "master_repl_offset": ("master_repl_offset", "Position in the replication stream"),
     "durable_members": ("durable_members", "Members of the durable shard"),
     "durable_witness": ("durable_witness", "Whether the durable shard has a witness"),
-    "durable_copies": ("durable_copies", "Members that keep up with committed writes"),
+    "durable_in_sync_members": (
+        "durable_in_sync_members",
+        "Members that keep up with committed writes",
+    ),
     "durable_held_replies": ("durable_held_replies", "Replies waiting for a majority"),
     "durable_lease_ms": ("durable_lease_milliseconds", "Time left on the read lease"),
     "durable_incomplete": (

@@ -32,7 +32,7 @@ def make_member(number: int, *, members: int = 3, witness: int = 0, **more: int)
 
 def make_primary(copies: int, **more: int) -> ObservedNode:
     lease = {"durable_lease_ms": 800, "durable_committed_offset": 1500}
-    return make_member(1, **{"durable_copies": copies, **lease, **more})
+    return make_member(1, **{"durable_in_sync_members": copies, **lease, **more})
 
 
 def make_shard(*nodes: ObservedNode) -> DurableShard:

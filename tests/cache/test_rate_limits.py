@@ -33,8 +33,8 @@ class VirtualTimeLimit:
         self._limit = RateLimit(CacheState(StoreOptions({}, 1.0)), "test", rate, kind, burst)
 
     def request(self, cost: int = 1) -> RateLimitResult:
-        script = self.node.call(*self._limit.script_command(b"script", cost))
-        native = self.node.call(*self._limit.throttle_command(b"native", cost))
+        script = self.node.call(*self._limit._script_command(b"script", cost))
+        native = self.node.call(*self._limit._throttle_command(b"native", cost))
         assert native[0] == script[0]
         # Time passes between the two.
         assert all(abs(ours - theirs) <= 1_000 for ours, theirs in zip(native, script, strict=True))

@@ -58,8 +58,8 @@ class UncheckedLeases(ScriptLeaseCommands):
 
 async def old_values(url: str, name: str, leases: ScriptLeaseCommands, reads: int) -> int:
     async with (
-        Cache(url, timeout="1m", leases=leases) as first,
-        Cache(url, timeout="1m", leases=leases) as second,
+        Cache(url, timeout="1m", _leases=leases) as first,
+        Cache(url, timeout="1m", _leases=leases) as second,
     ):
         return await count_stale_reads([first, second], name, reads)
 

@@ -35,7 +35,8 @@ def wait_for_members_in_sync(
     def is_complete() -> bool:
         shards = [durable_info(node) for node in cluster.nodes if node.role == "primary"]
         return all(
-            (shard.get("durable_members"), shard.get("durable_copies")) == (str(members),) * 2
+            (shard.get("durable_members"), shard.get("durable_in_sync_members"))
+            == (str(members),) * 2
             and shard["durable_witness"] == str(int(has_witness))
             for shard in shards
         )
@@ -112,7 +113,7 @@ def test_durable_shard_fails_over_in_mixed_cluster_and_rejects_redis_replica() -
         primaries=3, replicas=1, mode="processes", options=DURABLE_OPTIONS, server=redis
     ) as cluster:
         primary, replica = cluster.nodes[0], cluster.nodes[3]
-        wait_for(lambda: durable_info(primary).get("durable_copies") == "2")
+        wait_for(lambda: durable_info(primary).get("durable_in_sync_members") == "2")
         replica.call("CLUSTER", "FAILOVER")
         # All nodes accept the winner of an election in which they had no vote.
         wait_for(

@@ -50,7 +50,11 @@ def restart_all(cluster: LocalCluster) -> Node:
         node.kill()
     for node in cluster.nodes:
         node.restart()
-    wait_for(lambda: any(durable_info(node).get("durable_copies") == "3" for node in cluster.nodes))
+    wait_for(
+        lambda: any(
+            durable_info(node).get("durable_in_sync_members") == "3" for node in cluster.nodes
+        )
+    )
     return primary_of(cluster)
 
 

@@ -33,10 +33,10 @@ def test_new_node_forms_durable_shard_when_it_receives_slots(cluster: LocalClust
     cluster.client().set("{06S}", "value")
     new = cluster.add_node()
     wait_for(new.is_ok)
-    assert not durable_info(new).get("durable_copies")
+    assert not durable_info(new).get("durable_in_sync_members")
     assert cluster.migrate(0, to=new) == 1
     assert new.call("GET", "{06S}") == b"value"
-    assert durable_info(new)["durable_copies"] == "1"
+    assert durable_info(new)["durable_in_sync_members"] == "1"
     wait_for(lambda: cluster.nodes[1].cluster_nodes()[new.node_id].slots)
     import_like_redis_cli(new, cluster.nodes[1], 0, 0)
     wait_for(lambda: cluster.nodes[1].serves(0))
@@ -63,7 +63,9 @@ def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) 
             run_admin("add-node", third.address, second.address, *args).assert_exit_code()
 
             def copies() -> int:
-                return sum(int(durable_info(node)["durable_copies"]) for node in (first, second))
+                return sum(
+                    int(durable_info(node)["durable_in_sync_members"]) for node in (first, second)
+                )
 
             wait_for(lambda: copies() == len(cluster.nodes) - 1)
             # Nodes that moved to another shard must have persisted the change.

@@ -128,13 +128,13 @@ def test_local_cluster_reset_undoes_failover_that_happens_during_reset(
 ) -> None:
     def start_badly(*, is_fresh: bool) -> None:
         monkeypatch.undo()
-        cluster.wait_for_start(is_fresh=is_fresh)
+        cluster._wait_for_start(is_fresh=is_fresh)
         cluster.failover(2, "TAKEOVER")
         cluster.wait_for_ok()
 
     with new_cluster(primaries=1) as cluster:
         cluster.kill(2)
-        monkeypatch.setattr(cluster, "wait_for_start", start_badly)
+        monkeypatch.setattr(cluster, "_wait_for_start", start_badly)
         cluster.reset()
         assert [node.role for node in cluster] == ["primary", "replica"]
 

@@ -106,7 +106,7 @@ def _in_sync_members_cell(row: Row) -> str:
     return (
         _NO_LEASE_LABEL
         if shard["lease_holder"] is None
-        else f"{shard['copies']}/{shard['members']}"
+        else f"{shard['in_sync_members']}/{shard['members']}"
     )
 
 

@@ -261,7 +261,7 @@ def _no_majority_problem(cluster: Cluster, shard: DurableShard) -> Problem:
         candidate = cluster.connection(parse_address(shard.takeover_candidate))
         takeover = candidate.hint_cli_command_line("CLUSTER", "FAILOVER", "TAKEOVER")
         hint = f"accept that the last writes may be lost, and run: {takeover}"
-    elif shard.copies == shard.members:
+    elif shard.in_sync_members == shard.members:
         hint = "wait a few seconds, then check again"
     return Problem("no-majority", shard.text, tuple(shard.nodes), hint=hint)
 

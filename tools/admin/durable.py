@@ -42,7 +42,7 @@ class DurableShard:
     members: int
     #: The number of members that have all committed writes or lag only briefly. Without a lease,
     #: the number of reachable members.
-    copies: int
+    in_sync_members: int
     has_witness: bool
     #: Members that are reachable but are missing data.
     lagging_members: Sequence[str]
@@ -57,12 +57,14 @@ class DurableShard:
     def is_at_risk(self) -> bool:
         """Whether the shard is unavailable, or one more failure would make it so."""
         voters = self.members + self.has_witness
-        return self.lease_holder is None or 2 * (self.copies + self.has_witness - 1) <= voters
+        return (
+            self.lease_holder is None or 2 * (self.in_sync_members + self.has_witness - 1) <= voters
+        )
 
     @property
     def text(self) -> str:
         """A description of the state in one or two sentences."""
-        missing = self.members - self.copies
+        missing = self.members - self.in_sync_members
         if self.lease_holder is None:
             if self.takeover_candidate is not None:
                 return (
@@ -88,8 +90,8 @@ class DurableShard:
             )
         else:
             text += (
-                f"{self.copies} of {format_count(self.members, 'copy')} "
-                f"{_is_or_are(self.copies)} in sync"
+                f"{self.in_sync_members} of {format_count(self.members, 'copy')} "
+                f"{_is_or_are(self.in_sync_members)} in sync"
             )
             unavailable = missing - len(self.lagging_members)
             reasons = (
@@ -162,7 +164,11 @@ def _summarize_shard(group: Sequence[ObservedNode]) -> DurableShard:
         term=newest.info_int("durable_term"),
         committed_offset=committed,
         members=members,
-        copies=min(members, len(voters)) if holder is None else holder.info_int("durable_copies"),
+        in_sync_members=(
+            min(members, len(voters))
+            if holder is None
+            else holder.info_int("durable_in_sync_members")
+        ),
         has_witness=has_witness,
         lagging_members=[
             node.name for node in voters if node is not holder and _is_behind(node, committed)

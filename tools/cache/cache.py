@@ -78,8 +78,8 @@ class Cache:
         read_quorum: int = 1,
         write_quorum: int = 1,
         timeout: Duration = "2s",
-        leases: LeaseCommandBuilder | None = None,
         enabled: bool = True,
+        _leases: LeaseCommandBuilder | None = None,
     ) -> None:
         """Configure the cache. Connections are opened when they are first needed.
 
@@ -94,9 +94,6 @@ class Cache:
             only the primary.
         read_quorum: the number of nodes to read each value from. The most up-to-date reply is
             used.
-        leases: the lease implementation that ensures only one process loads a value at a time. By
-            default, Clustrio's native leases are used, with a fallback to Lua scripts on other
-            servers.
         """
         if bool(urls) == bool(servers):
             raise ValueError(
@@ -121,7 +118,7 @@ class Cache:
                 duration_to_ms(timeout) / 1000,
                 read_quorum,
                 write_quorum,
-                leases,
+                _leases,
                 prefix,
             )
         )

@@ -58,7 +58,7 @@ class Leaderboard:
 
     _cache_state: CacheState
     name: str
-    period_ms: int | None
+    _period_ms: int | None
 
     async def set(self, member: object, score: float) -> None:
         """Set a member's score."""
@@ -109,17 +109,17 @@ class Leaderboard:
 
     async def _write_and_set_expiry(self, command: Command) -> None:
         await self._call(command)
-        if self.period_ms is not None:
+        if self._period_ms is not None:
             # Keep the leaderboard for a while after its period ends, to allow announcing winners.
-            await self._call(["PEXPIRE", command[1], 2 * self.period_ms])
+            await self._call(["PEXPIRE", command[1], 2 * self._period_ms])
 
     async def _call(self, command: Command) -> Reply:
         return await self._cache_state.store.call(self._key(), command)
 
     def _key(self) -> bytes:
-        if self.period_ms is None:
+        if self._period_ms is None:
             return self._cache_state.options.key(f"board:{self.name}")
-        if not self.period_ms:
+        if not self._period_ms:
             raise CacheError("the period of a leaderboard (`reset_every`) must be positive")
-        number = (round(time.time() * 1000) - _FIRST_MONDAY_MS) // self.period_ms
+        number = (round(time.time() * 1000) - _FIRST_MONDAY_MS) // self._period_ms
         return self._cache_state.options.key(f"board:{self.name}:{number}")

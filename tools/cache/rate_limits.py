@@ -139,22 +139,22 @@ class RateLimit:
         if self._use_throttle_command:
             try:
                 return parse_rate_limit_reply(
-                    await self._cache_state.store.call(key, self.throttle_command(key, cost))
+                    await self._cache_state.store.call(key, self._throttle_command(key, cost))
                 )
             except UnsupportedError:
                 self._use_throttle_command = False
         return parse_rate_limit_reply(
-            await self._cache_state.store.call(key, self.script_command(key, cost))
+            await self._cache_state.store.call(key, self._script_command(key, cost))
         )
 
-    def throttle_command(self, key: bytes, cost: int) -> Command:
+    def _throttle_command(self, key: bytes, cost: int) -> Command:
         """Return the THROTTLE command, for Clustrio."""
         args: list[str | int] = ["BURST", self._burst, "COST", cost, self._algorithm]
         return NonIdempotentCommand(
             ["THROTTLE", key, self._requests_per_period, self._period_ms, *args]
         )
 
-    def script_command(self, key: bytes, cost: int) -> Command:
+    def _script_command(self, key: bytes, cost: int) -> Command:
         """Return the equivalent EVAL command, for other servers."""
         arguments = self._requests_per_period, self._period_ms * 1000, cost, self._burst
         return NonIdempotentCommand(

@@ -295,7 +295,7 @@ class LocalCluster:
         scaled_timeout_ms = round(self._requested_node_timeout_ms * timeout_scale_factor())
         self.node_timeout_ms = max(self.node_timeout_ms, scaled_timeout_ms)
         self._launch_nodes(self.nodes, is_fresh=is_fresh)
-        self.wait_for_start(is_fresh=is_fresh)
+        self._wait_for_start(is_fresh=is_fresh)
         if self.is_self_managed and is_fresh:
             if self._starts_formed:
                 # A node rejects this command until its planner has run once.
@@ -340,7 +340,7 @@ class LocalCluster:
             if self._relay is not None:
                 self._relay.open_listeners(node.index)
 
-    def wait_for_start(self, *, is_fresh: bool = True) -> float:
+    def _wait_for_start(self, *, is_fresh: bool = True) -> float:
         """Wait until all nodes serve requests and have discovered each other."""
         ends_at_s = monotonic() + self._startup_stall_timeout_s()
 

@@ -475,17 +475,17 @@ class Server:
 
     # --- test helpers -----------------------------------------------------------------------------
 
-    def advance_clock(self, time: float | str | timedelta) -> None:
+    def advance_clock(self, duration: float | str | timedelta) -> None:
         """Move the server's clock forward by seconds, a timedelta or a duration such as "1h30m".
 
         The effect is immediate, as if that much time had passed: keys, hash fields and
         `clustrio.Cache` values expire, blocked clients time out, and idle times and TIME increase.
         The clock then keeps running from the new time. Your program's own clock is not affected.
         """
-        seconds = _parse_duration_seconds(time)
+        seconds = _parse_duration_seconds(duration)
         if not 0 <= seconds <= _MAX_CLOCK_ADVANCE_S:
             raise LocalServerError(
-                f"the clock can only move forward, by at most 1000 years; got {time!r}"
+                f"the clock can only move forward, by at most 1000 years; got {duration!r}"
             )
         # Add 1 ms, because a key still exists during the last millisecond of its TTL.
         milliseconds = round(seconds * 1000) + 1

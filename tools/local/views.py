@@ -213,7 +213,8 @@ def startup_pending_reason(nodes: Sequence[Node], snapshot: NodeViewsSnapshot) -
             if not line.is_connected:
                 return f"{node} has no link to {line.address}"
     for node, view in zip(nodes, snapshot.views, strict=True):
-        copies, replicas = map(view.replication_info.get, ("durable_copies", "connected_slaves"))
+        copies = view.replication_info.get("durable_in_sync_members")
+        replicas = view.replication_info.get("connected_slaves")
         if copies is not None and int(copies) <= int(replicas or 0):
             return f"{node} reports only {copies} copies of its durable data"
     return ""

@@ -30,7 +30,7 @@ tests:
         values: 1x80
       - series: redis_durable_members{job="c", instance="a"}
         values: 2x80
-      - series: redis_durable_copies{job="c", instance="a"}
+      - series: redis_durable_in_sync_members{job="c", instance="a"}
         values: 2x80
       - series: redis_durable_witness{job="c", instance="a"}
         values: 1x80
@@ -120,7 +120,7 @@ tests:
         values: 2x80
       - series: redis_durable_members{job="c", instance="a"}
         values: 3x80
-      - series: redis_durable_copies{job="c", instance="a"}
+      - series: redis_durable_in_sync_members{job="c", instance="a"}
         values: 2x80
       - series: redis_durable_witness{job="c", instance="a"}
         values: 0x80

@@ -18,7 +18,7 @@ _ALERT_TESTS_PATH = Path(__file__).with_name("alerts.test.yml")
 #: INFO fields that are only reported by a replica, a primary with replicas, or a node of a durable
 #: shard.
 _REPLICA_INFO = (
-    "durable_members:3\r\ndurable_witness:0\r\ndurable_copies:3\r\n"
+    "durable_members:3\r\ndurable_witness:0\r\ndurable_in_sync_members:3\r\n"
     "role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:7001\r\nmaster_link_status:down\r\n"
     "slave0:ip=10.0.0.2,port=7002,state=online,offset=10,lag=2\r\n"
 )

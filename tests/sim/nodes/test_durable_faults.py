@@ -61,7 +61,7 @@ def test_two_node_durable_shard_with_witness_survives_node_loss(
     successor = wait_for_new_owner(cluster, lost)
     traffic.wait_for_more_writes()
     lost.start()
-    assert cluster.run_until(lambda: durable_info_field(successor, "copies") == 2)
+    assert cluster.run_until(lambda: durable_info_field(successor, "in_sync_members") == 2)
     lost.kill()
     assert cluster.call("SET", "{log:0}alone", 1) == b"OK"
     traffic.wait_for_more_writes()
@@ -156,7 +156,7 @@ def test_durable_mode_can_be_enabled_and_disabled_at_runtime(
     replicas = primary.replicas
     for node in (*replicas, primary):
         assert node.call("CONFIG", "SET", "cluster-durable", "yes") == b"OK"
-    assert cluster.run_until(lambda: durable_info_field(primary, "copies") == 3, 10)
+    assert cluster.run_until(lambda: durable_info_field(primary, "in_sync_members") == 3, 10)
     assert cluster.run_until(lambda: durable_info_field(replicas[0], "members") == 3, 10)
     assert cluster.missing_keys(keys) == []
     assert "on the primary" in str(replicas[0].call("CONFIG", "SET", "cluster-durable", "no"))
@@ -176,7 +176,7 @@ def test_durable_replica_rejoins_after_primary_toggles_durable_mode(
     primary.call("CONFIG", "SET", "cluster-durable", "no")
     assert cluster.run_until(lambda: durable_info_field(primary, "members") is None, 10)
     primary.call("CONFIG", "SET", "cluster-durable", "yes")
-    assert cluster.run_until(lambda: durable_info_field(primary, "copies") == 2, 10)
+    assert cluster.run_until(lambda: durable_info_field(primary, "in_sync_members") == 2, 10)
 
 
 def test_durable_member_restarts_empty_after_hard_reset(simulate: SimulatedClusterFactory) -> None:

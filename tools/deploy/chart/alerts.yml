@@ -74,9 +74,9 @@ groups:
           summary: "Replica {{ $labels.slave_ip }}:{{ $labels.slave_port }} lags {{ $value }} s behind"
           description: A failover to this replica would lose the writes it has not received.
       - alert: ClustrioDurableShardAtRisk
-        # Fires if losing one more voter would leave no majority. Only primaries report copies.
+        # Fires if losing one more voter would leave no majority. Only primaries report this.
         expr: >-
-          redis_durable_copies + redis_durable_witness - 1
+          redis_durable_in_sync_members + redis_durable_witness - 1
           <= (redis_durable_members + redis_durable_witness) / 2
         for: 30s
         labels:
