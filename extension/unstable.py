@@ -1,4 +1,4 @@
-"""Unstable API for the built-in modules. Any release may change or remove these names."""
+"""Experimental API for the built-in modules. Any release may change or remove these names."""
 
 from ..node.core import (
     HashValue,

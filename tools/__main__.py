@@ -69,7 +69,7 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
             ("inject-error",),
         ),
         "events": Subcommand(
-            ".laboratory.control.cli", "stream cluster events as JSON", ("events",)
+            ".laboratory.control.cli", "stream cluster events as JSON (experimental)", ("events",)
         ),
     },
     "Work with any cluster": {
@@ -78,7 +78,9 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "cluster": Subcommand(
             ".admin.cli", "manage a cluster: create, check, reshard, fix and more"
         ),
-        "cache": Subcommand(".admin.cache_cli", "compare cached keys with the source database"),
+        "cache": Subcommand(
+            ".admin.cache_cli", "compare cached keys with the source database (experimental)"
+        ),
         "sentinel": Subcommand(".sentinel.cli", "monitor a primary and fail over automatically"),
         "proxy": Subcommand(".proxy.cli", "run a proxy for clients without cluster support"),
         "dump": Subcommand(".dump.cli", "inspect or verify RDB and AOF files"),

@@ -19,9 +19,9 @@ def _require_planner(cluster: Cluster) -> Planning:
 
 
 @command("CLUSTER SHAPE [shape:(shards:integer replicas:integer)|OFF]", "admin noscript stale")
-@since("8.8.0", tips="nondeterministic_output")
+@since("0.1.0", tips="nondeterministic_output")
 def cluster_shape(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
-    """Returns or sets the number of shards and replicas per shard. (Not available in Redis.)"""
+    """Returns or sets the number of shards and replicas per shard. (Experimental.)"""
     planning = _require_planner(cluster)
     if len(args) == 2:
         return session.encoder.encode(planning.shape_fields())
@@ -35,16 +35,16 @@ def cluster_shape(session: Session, args: list[bytes], cluster: Cluster) -> byte
 
 
 @command("CLUSTER PLAN", CLUSTER_TOPOLOGY_FLAGS)
-@since("8.8.0", tips="nondeterministic_output")
+@since("0.1.0", tips="nondeterministic_output")
 def cluster_plan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
-    """Returns the cluster's next step, or what it waits for. (Not available in Redis.)"""
+    """Returns the cluster's next step, or what it waits for. (Experimental.)"""
     return session.encoder.encode(_require_planner(cluster).plan_fields())
 
 
 @command("CLUSTER RETIRE name:string [UNDO]", "admin noscript stale")
-@since("8.8.0")
+@since("0.1.0")
 def cluster_retire(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
-    """Moves a node's data to other nodes, so that it can be removed. (Not available in Redis.)"""
+    """Moves a node's data to other nodes, so that it can be removed. (Experimental.)"""
     options = [arg.upper() for arg in args[3:]]
     if options not in ([], [b"UNDO"]):
         raise SYNTAX_ERROR
@@ -55,9 +55,9 @@ def cluster_retire(session: Session, args: list[bytes], cluster: Cluster) -> byt
 
 
 @command("CLUSTER RESTORE phase:(BEGIN|END)", "admin noscript stale")
-@since("8.8.0")
+@since("0.1.0")
 def cluster_restore(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
-    """Begins or ends the restore that a new cluster is waiting for. (Not available in Redis.)"""
+    """Begins or ends the restore that a new cluster is waiting for. (Experimental.)"""
     planning, phase = _require_planner(cluster), args[2].upper()
     if phase == b"BEGIN":
         planning.begin_restore(session)

@@ -24,7 +24,11 @@ _VALUE_TTL_OVER_MAXMEMORY_MS: Final = 1_000
 _SOURCE_STUCK_COUNT_DEFAULT: Final = 100
 
 declare_container_command(
-    "SOURCE", "Loads missing keys from a database", _SINCE_VERSION, _SINCE_VERSION, group="string"
+    "SOURCE",
+    "Loads missing keys from a database. (Experimental.)",
+    _SINCE_VERSION,
+    _SINCE_VERSION,
+    group="string",
 )
 
 

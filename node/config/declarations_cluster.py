@@ -300,19 +300,19 @@ class ClusterDirectives(DirectiveSection):
         False,
         "Never lose an acknowledged write: a shard with three nodes, or with two nodes and a "
         "witness, replies only after a majority has the write. Set it on all nodes of the shard. "
-        "Requires `appendonly yes`. (Not available in Redis.)",
+        "Requires `appendonly yes`. (Experimental. Not available in Redis.)",
         Trait.NOT_IN_REDIS,
     )
     cluster_durable_witness = boolean(
         True,
         "Let this node act as a witness for durable shards with two nodes: it votes in their "
-        "elections, but doesn't store their data. (Not available in Redis.)",
+        "elections, but doesn't store their data. (Experimental. Not available in Redis.)",
     )
     cluster_read_leases = boolean(
         True,
         "With cluster-durable, let the primary serve reads locally while it holds a lease, during "
         "which no other node can be elected. With `no`, each read is confirmed by a majority; use "
-        "this if clocks may run 10% too slow. (Not available in Redis.)",
+        "this if clocks may run 10% too slow. (Experimental. Not available in Redis.)",
     )
     cluster_join = Directive(
         SeedsKind(),
@@ -321,32 +321,33 @@ class ClusterDirectives(DirectiveSection):
         "cluster, repair it, and maintain the number of shards and replicas. This changes the "
         "defaults of cluster-enabled, maxmemory, maxmemory-clients, shutdown-on-sigterm, "
         "repl-diskless-sync-delay, cluster-replicas-vote and cluster-allow-replica-migration. "
-        "(Not available in Redis.)",
+        "(Experimental. Not available in Redis.)",
         _IMMUTABLE | Trait.NOT_IN_REDIS,
     )
     cluster_shards = integer(
         3,
         "With cluster-join, the number of shards of a new cluster. Use CLUSTER SHAPE to change it "
-        "later. (Not available in Redis.)",
+        "later. (Experimental. Not available in Redis.)",
         minimum=1,
         maximum=SHARDS_MAX,
     )
     cluster_replicas = integer(
         1,
-        "With cluster-join, the number of replicas in each shard of a new cluster. (Not available "
-        "in Redis.)",
+        "With cluster-join, the number of replicas in each shard of a new cluster. (Experimental. "
+        "Not available in Redis.)",
         maximum=REPLICAS_MAX,
     )
     cluster_machine = string(
         "",
-        "With cluster-join, the machine on which this node runs; the default is the host name. "
-        "The nodes of a shard are spread across zones if possible, otherwise across machines. "
-        "(Not available in Redis.)",
+        "With cluster-join, the machine on which this node runs; the default is the host name. The "
+        "nodes of a shard are spread across zones if possible, otherwise across machines. "
+        "(Experimental. Not available in Redis.)",
     )
     cluster_replace_after = integer(
         300,
         "With cluster-join, the number of seconds to wait before replacing an unreachable node. "
-        "The wait is skipped if a new node has the same name. (Not available in Redis.)",
+        "The wait is skipped if a new node has the same name. (Experimental. Not available in "
+        "Redis.)",
         minimum=1,
     )
     cluster_give_up = enum(
@@ -355,20 +356,21 @@ class ClusterDirectives(DirectiveSection):
         "With cluster-join, whether a shard resumes while a missing node may have newer data. With "
         "`auto`, it resumes after a short wait with the newest data that is available, or empty if "
         "all of its nodes have lost their data. With `never`, it stays down until the missing "
-        "nodes return, unless a connected replica can take over, and a slot migration fails if "
-        "a replica of its target is too slow. Set it on all nodes. (Not available in Redis.)",
+        "nodes return, unless a connected replica can take over, and a slot migration fails if a "
+        "replica of its target is too slow. Set it on all nodes. (Experimental. Not available in "
+        "Redis.)",
     )
     cluster_set_aside = boolean(
         True,
         "With cluster-join, save the keys that may exist nowhere else to a file in the set-aside "
         "directory before discarding them, for example after a failover. With `no`, which suits "
-        "caches, the node only logs a warning. (Not available in Redis.)",
+        "caches, the node only logs a warning. (Experimental. Not available in Redis.)",
     )
     cluster_await_restore = boolean(
         False,
         "With cluster-join, make a new cluster reject data commands and fail its readiness check "
         "until `clustrio cluster restore` has finished. It has no effect on an existing cluster. "
-        "Set it on all nodes. (Not available in Redis.)",
+        "Set it on all nodes. (Experimental. Not available in Redis.)",
     )
     cluster_secret = Directive(
         SecretsKind(),

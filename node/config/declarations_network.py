@@ -60,7 +60,8 @@ class NetworkDirectives(DirectiveSection):
     port = integer(6379, "TCP port for clients; 0 disables it.", maximum=PORT_MAX)
     http_port = integer(
         0,
-        "TCP port for metrics, health checks and the cache API over HTTP; 0 disables it.",
+        "TCP port for metrics, health checks and the cache API over HTTP; 0 disables it. (Not "
+        "available in Redis.)",
         _IMMUTABLE | Trait.NOT_IN_REDIS,
         maximum=PORT_MAX,
     )
@@ -115,7 +116,7 @@ class TlsDirectives(DirectiveSection):
     )
     tls_replication = boolean(False, "Use TLS between replicas and primaries.")
     tls_cluster = boolean(False, "Use TLS on the cluster bus.")
-    tls_http = boolean(False, "Use TLS on the HTTP port.")
+    tls_http = boolean(False, "Use TLS on the HTTP port. (Not available in Redis.)")
     tls_protocols = optional_string("TLS versions to accept.")
     tls_ciphers = optional_string("Ciphers for TLS 1.2 and earlier.")
     tls_prefer_server_ciphers = boolean(

@@ -113,6 +113,7 @@ class Value:
 
     __slots__ = ()
     #: The name and version packed into one number, which precedes each value in a snapshot.
+    #: Internal to this package.
     module_id: ClassVar[int] = 0
 
     def __init_subclass__(

@@ -76,7 +76,7 @@ class Budget:
         self.renew()
 
     def for_update(self) -> "Budget":
-        """Return a fresh budget for an index update.
+        """Return a fresh budget for an index update. Internal to this package.
 
         The same limits apply on replicas and while loading.
         """
@@ -84,7 +84,10 @@ class Budget:
 
     @property
     def allowance(self) -> tuple[float, float]:
-        """The steps and bytes that a new budget gets with the current configuration."""
+        """The steps and bytes that a new budget gets with the current configuration.
+
+        Internal to this package.
+        """
         if self._config is None:
             return inf, inf
         return self._config.extension_time_limit * BUDGET_STEPS_PER_MS or inf, command_memory_limit(
@@ -92,7 +95,10 @@ class Budget:
         )
 
     def warn(self, text: str) -> None:
-        """Log a failure that no client is told about, such as a skipped index update."""
+        """Log a failure that no client is told about, such as a skipped index update.
+
+        Internal to this package.
+        """
         if self._log is not None:
             self._log.warning(text)
 
@@ -106,7 +112,7 @@ class Budget:
             )
 
     def renew(self, held_bytes: int = 0) -> None:
-        """Reset the step allowance after other clients have been served.
+        """Reset the step allowance after other clients have been served. Internal to this package.
 
         `held_bytes` is the memory held by other suspended commands, which reduces the limit.
         """
@@ -129,7 +135,10 @@ class Budget:
             raise memory_limit_error(self._memory_limit_bytes, self._memory_limit_directive)
 
     def spend_on_pattern(self, text_length: int, program_size: int) -> None:
-        """Charge for the worst case of a regular expression match, which is uninterruptible."""
+        """Charge for the worst case of a regular expression match, which is uninterruptible.
+
+        Internal to this package.
+        """
         self.spend(
             (text_length + _REGEX_SETUP_COST_BYTES) * program_size / _REGEX_INSTRUCTIONS_PER_STEP
         )
@@ -144,6 +153,9 @@ class Budget:
             self._deadline_ns = self.timer() + min(timeout_ms or inf, longest_ms) * 1_000_000
 
     def timeout_error(self) -> OverBudgetError | None:
-        """Return the error to raise at a `yield`, or None if the deadline hasn't passed."""
+        """Return the error to raise at a `yield`, or None if the deadline hasn't passed.
+
+        Internal to this package.
+        """
         is_over = self._deadline_ns < inf and self.timer() > self._deadline_ns
         return OverBudgetError(b"ERR Timeout limit was reached") if is_over else None

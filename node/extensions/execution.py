@@ -112,6 +112,7 @@ class Key(Generic[V]):
     )
 
     def __init__(self, name: bytes, kind: type[V], database: Database, is_write: bool) -> None:
+        #: The name of the key.
         self.name = name
         self._value_type, self._database, self._is_write = kind, database, is_write
         self._value: V | None = None

@@ -36,6 +36,7 @@ class Change(NamedTuple):
     #: The key, or None if all keys in the database may have been removed.
     key: bytes | None
     #: The value in its internal representation, or None if the key was removed.
+    #: Internal to this package.
     stored: Any
     #: The metadata of the database; see `set_metadata`.
     metadata: Mapping[bytes, ExtensionMetadata]

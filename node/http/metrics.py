@@ -62,20 +62,35 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "pubsub_patterns": ("pubsub_patterns", "Patterns with subscribers"),
     "connected_slaves": ("connected_slaves", "Connected replicas"),
     "master_repl_offset": ("master_repl_offset", "Position in the replication stream"),
-    "durable_members": ("durable_members", "Members of the durable shard"),
-    "durable_witness": ("durable_witness", "Whether the durable shard has a witness"),
+    "durable_members": ("durable_members", "Members of the durable shard (experimental)"),
+    "durable_witness": (
+        "durable_witness",
+        "Whether the durable shard has a witness (experimental)",
+    ),
     "durable_in_sync_members": (
         "durable_in_sync_members",
-        "Members that keep up with committed writes",
+        "Members that keep up with committed writes (experimental)",
     ),
-    "durable_held_replies": ("durable_held_replies", "Replies waiting for a majority"),
-    "durable_lease_ms": ("durable_lease_milliseconds", "Time left on the read lease"),
+    "durable_held_replies": (
+        "durable_held_replies",
+        "Replies waiting for a majority (experimental)",
+    ),
+    "durable_lease_ms": (
+        "durable_lease_milliseconds",
+        "Time left on the read lease (experimental)",
+    ),
     "durable_incomplete": (
         "durable_incomplete",
-        "Whether this member is missing data and cannot vote",
+        "Whether this member is missing data and cannot vote (experimental)",
     ),
-    "source_unsaved_changes": ("source_unsaved_changes", "Changes not yet saved to the database"),
-    "source_refused_changes": ("source_refused_changes", "Changes rejected by the database"),
+    "source_unsaved_changes": (
+        "source_unsaved_changes",
+        "Changes not yet saved to the database (experimental)",
+    ),
+    "source_refused_changes": (
+        "source_refused_changes",
+        "Changes rejected by the database (experimental)",
+    ),
     "repl_backlog_size": ("replication_backlog_bytes", "Size of the replication backlog"),
     "cluster_state": ("cluster_state", "Whether the cluster serves requests"),
     "cluster_slots_assigned": ("cluster_slots_assigned", "Hash slots that have an owner"),
@@ -84,14 +99,26 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "cluster_slots_fail": ("cluster_slots_fail", "Hash slots whose primary has failed"),
     "cluster_known_nodes": ("cluster_known_nodes", "Nodes known to this node"),
     "cluster_size": ("cluster_size", "Primaries that own hash slots"),
-    "cluster_plan_pending": ("cluster_plan_pending", "Whether the planner has pending work"),
-    "cluster_plan_blocked": ("cluster_plan_blocked", "Whether the planner needs an operator"),
+    "cluster_plan_pending": (
+        "cluster_plan_pending",
+        "Whether the planner has pending work (experimental)",
+    ),
+    "cluster_plan_blocked": (
+        "cluster_plan_blocked",
+        "Whether the planner needs an operator (experimental)",
+    ),
     "cluster_last_backup_time": (
         "cluster_last_backup_timestamp_seconds",
         "Unix time of the last backup of the cluster",
     ),
-    "cluster_set_aside_files": ("cluster_set_aside_files", "Files with keys that were set aside"),
-    "cluster_set_aside_bytes": ("cluster_set_aside_bytes", "Total size of the set-aside files"),
+    "cluster_set_aside_files": (
+        "cluster_set_aside_files",
+        "Files with keys that were set aside (experimental)",
+    ),
+    "cluster_set_aside_bytes": (
+        "cluster_set_aside_bytes",
+        "Total size of the set-aside files (experimental)",
+    ),
     "cluster_current_epoch": ("cluster_current_epoch", "Current epoch of the cluster"),
 }
 _COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
@@ -138,10 +165,13 @@ _COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
         "unverified_promotions_total",
         "Promotions and restarts while a missing node may have had newer data",
     ),
-    "cluster_plan_steps": ("cluster_plan_steps_total", "Planner steps taken by this node"),
+    "cluster_plan_steps": (
+        "cluster_plan_steps_total",
+        "Planner steps taken by this node (experimental)",
+    ),
     "cluster_plan_reassigned_slots": (
         "cluster_plan_reassigned_slots_total",
-        "Hash slots reassigned to this node without their keys",
+        "Hash slots reassigned to this node without their keys (experimental)",
     ),
     "cluster_stats_messages_sent": ("cluster_messages_sent_total", "Messages sent on the bus"),
     "cluster_stats_messages_received": (
@@ -157,9 +187,17 @@ _COMMAND_METRICS: Final[Mapping[str, tuple[str, str, int]]] = {
     "rejected_calls": ("commands_rejected_calls_total", "Calls rejected before execution", 1),
 }
 _CHORE_METRICS: Final[Mapping[str, tuple[str, str, int]]] = {
-    "steps": ("chore_steps_total", "Steps of each background task", 1),
-    "usec": ("chore_duration_seconds_total", "Time spent in each background task", 1_000_000),
-    "backlog": ("chore_backlog", "Backlog of each background task, in its own unit", 1),
+    "steps": ("chore_steps_total", "Steps of each background task (experimental)", 1),
+    "usec": (
+        "chore_duration_seconds_total",
+        "Time spent in each background task (experimental)",
+        1_000_000,
+    ),
+    "backlog": (
+        "chore_backlog",
+        "Backlog of each background task, in its own unit (experimental)",
+        1,
+    ),
 }
 _CREDENTIAL_RELOAD_METRICS: Final[Mapping[str, tuple[str, str, int]]] = {
     "failing": ("credentials_reload_failing", "Whether the credential files are rejected", 1),

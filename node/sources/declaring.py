@@ -175,6 +175,8 @@ def source(
 ) -> Callable[[Callable[P, T]], SourceFunction[P, T]]:
     """Declare a function that loads missing keys for GET and other commands that read them.
 
+    (Experimental.)
+
     `key` is a template that names each of the function's arguments, such as "user:{id}". Arguments
     are converted according to their type annotations. Values expire after `ttl`, which can be a
     function of the value. If the function returns None, the miss is cached for `absent_ttl`.

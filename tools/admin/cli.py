@@ -48,10 +48,10 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
     "watch": Subcommand("watch", "report failures, promotions and slot migrations as they happen"),
     "bigkeys": Subcommand("bigkeys", "find the biggest keys in the cluster"),
     "hotkeys": Subcommand("hotkeys", "find the most requested keys in the cluster"),
-    "shape": Subcommand(
-        "shape", "show or set the shard and replica counts of a self-managing cluster"
+    "shape": Subcommand("shape", "show or set the size of a self-managing cluster (experimental)"),
+    "retire": Subcommand(
+        "retire", "move all data off a node of a self-managing cluster (experimental)"
     ),
-    "retire": Subcommand("retire", "move all data off a node of a self-managing cluster"),
     "fix": Subcommand("fix", "repair open, uncovered and disputed slots"),
     "reshard": Subcommand("reshard", "move slots to a primary"),
     "rebalance": Subcommand("rebalance", "balance the primaries by slots, keys, memory or load"),

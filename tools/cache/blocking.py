@@ -508,7 +508,10 @@ class BlockingCache:
         self._loop.call(self._cache.clear)
 
     def reader(self, source: SourceFunction[P, R]) -> Callable[P, R]:
-        """Return a function that reads the values of a `@source`; see `Cache.reader`."""
+        """Return a function that reads the values of a `@source`; see `Cache.reader`.
+
+        (Experimental.)
+        """
         read = self._cache.reader(source)
 
         def call(*args: P.args, **kwargs: P.kwargs) -> R:

@@ -304,7 +304,7 @@ class Cache:
     def reader(
         self, source: SourceFunction[P, Awaitable[R]] | SourceFunction[P, R]
     ) -> Callable[P, Awaitable[R]]:
-        """Return an async function that reads the values of a `@source`.
+        """Return an async function that reads the values of a `@source`. (Experimental.)
 
         The extension that defines the source must be installed on the nodes. Each call reads one of
         the source's keys, so the value is loaded on the server side, for all clients. If the nodes

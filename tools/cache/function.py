@@ -94,6 +94,7 @@ class Cached(Generic[P, R]):
     ) -> None:
         self.__wrapped__ = function
         self.__name__ = template or ""
+        #: The function's hit and load statistics in this process.
         self.stats = Stats()
         self._cache_state = open_cache
         self._argument_binder = ArgumentBinder(function)
@@ -360,7 +361,10 @@ class Cached(Generic[P, R]):
     def local_copy(
         self, args: tuple[object, ...], kwargs: Mapping[str, object]
     ) -> LocalCopy | None:
-        """Return the local copy if there is a valid one. Safe to call from any thread."""
+        """Return the local copy if there is a valid one. Safe to call from any thread.
+
+        Internal to this package.
+        """
         if self._local_copies is None or kwargs or not self._cross_loop_state.is_cache_enabled:
             return None
         try:

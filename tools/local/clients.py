@@ -46,14 +46,17 @@ class TrioClient:
         await self.aclose()
 
     async def aclose(self) -> None:
+        """Close all connections."""
         for link in self._links.values():
             await link.aclose()
         self._links.clear()
 
     async def get(self, key: Argument) -> Reply:
+        """Return the value of a key, or None."""
         return await self.call("GET", key)
 
     async def set(self, key: Argument, value: Argument) -> Reply:
+        """Set the value of a key."""
         return await self.call("SET", key, value)
 
     async def call(self, *arguments: Argument) -> Reply:

@@ -118,8 +118,10 @@ class LocalCluster:
     """
 
     #: The `time.monotonic()` value at which the cluster was last started or reset.
+    #: Internal to this package.
     reset_at_s = 0.0
     #: The changes made to the cluster, as (`time.monotonic()` value, description) pairs.
+    #: Internal to this package.
     history: list[tuple[float, str]]
     _has_scripted_replies = _has_shrunk = False
 
@@ -155,7 +157,7 @@ class LocalCluster:
         formed: if false, the nodes start unconfigured, without peers or slots. With `join`, they
             then form the cluster automatically.
         join: let the nodes manage the cluster themselves (`cluster-join`), spread across three
-            zones.
+            zones. (Experimental.)
         port: the port of the first node. By default, free ports are chosen.
         directory: where to keep the nodes' data. If it already contains a cluster, that cluster is
             resumed. By default, a temporary directory is used.
@@ -172,13 +174,18 @@ class LocalCluster:
         self._shape = requested_shape(primaries, replicas)
         self._server_commands, self._mixes_servers = server, mix
         server_commands_per_node(server, self._shape.node_count, self.primaries, mix=mix)
+        #: "threads" or "processes".
         self.mode = _resolve_mode(mode, server)
         if join and server is not None:
             raise LocalServerError(
                 "join cannot be combined with server: only Clustrio supports cluster-join"
             )
+        #: The seed that reproduces this cluster's random choices.
         self.seed = random.SystemRandom().getrandbits(32) if seed is None else seed
-        self._requested_node_timeout_ms = self.node_timeout_ms = node_timeout_ms
+        self._requested_node_timeout_ms = node_timeout_ms
+        #: The `cluster-node-timeout` in effect, which is higher on a heavily loaded machine.
+        self.node_timeout_ms = node_timeout_ms
+        #: All nodes, in the order of their numbers.
         self.nodes: list[Node] = []
         self._starts_formed, self._first_port = formed, port
         self.is_self_managed = join
@@ -186,6 +193,7 @@ class LocalCluster:
         self._discards_saved_data = fresh
         self._internal_options = _internal
         #: Receives the events that the nodes report, or None if reporting is disabled.
+        #: Internal to this package.
         self.reports: ReportSocket | None = None
         self._options = _validate_options(options or {})
         self._extra_options_for_node = extra_options
@@ -406,7 +414,10 @@ class LocalCluster:
 
     @property
     def engine(self) -> NodeEngine:
-        """The engine that runs the nodes. Raises LocalServerError if the cluster is stopped."""
+        """The engine that runs the nodes. Raises LocalServerError if the cluster is stopped.
+
+        Internal to this package.
+        """
         if self._engine is None:
             raise LocalServerError(_NOT_RUNNING_MESSAGE)
         return self._engine
@@ -433,7 +444,10 @@ class LocalCluster:
         return self.nodes[node - 1]
 
     def zone_of(self, node: NodeLike) -> str:
-        """Return the `availability-zone` that a node is started with, or an empty string."""
+        """Return the `availability-zone` that a node is started with, or an empty string.
+
+        Internal to this package.
+        """
         return dict(self._directives_for_node(self.node(node))).get("availability-zone", "")
 
     @property
@@ -484,7 +498,10 @@ class LocalCluster:
 
     @staticmethod
     def attach(name: str | None = None) -> "RemoteCluster":
-        """Connect to a cluster started by `clustrio up`, to observe it and inject faults."""
+        """Connect to a cluster started by `clustrio up`, to observe it and inject faults.
+
+        (Experimental.)
+        """
         # Imported lazily, because `http.client` is slow to load.
         from .remote import RemoteCluster
 
@@ -556,7 +573,10 @@ class LocalCluster:
         )
 
     def wait_for_shape(self, timeout_s: float = 30.0) -> float:
-        """Wait until all nodes have joined and no repairs are pending. Requires `join=True`."""
+        """Wait until all nodes have joined and no repairs are pending. Requires `join=True`.
+
+        (Experimental.)
+        """
         return wait_until(
             "the planner has finished",
             lambda: planner_pending_reason(self.nodes),
@@ -602,7 +622,7 @@ class LocalCluster:
         return node
 
     def remove_node(self) -> None:
-        """Stop the last node and delete its files. Requires `join=True`.
+        """Stop the last node and delete its files. Requires `join=True`. (Experimental.)
 
         The remaining nodes remove it from the cluster automatically.
         """
@@ -763,7 +783,10 @@ class LocalCluster:
 
     @property
     def relay(self) -> Relay:
-        """The proxy between the nodes, which injects partitions and latency."""
+        """The proxy between the nodes, which injects partitions and latency.
+
+        Internal to this package.
+        """
         if self._relay is None:
             raise LocalServerError(
                 "network faults require a running cluster with its relay enabled"
@@ -789,6 +812,8 @@ class LocalCluster:
         self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
     ) -> set[EndpointPair]:
         """Return the links between two sides, as (sender, receiver) pairs of node indexes.
+
+        Internal to this package.
 
         With `one_way`, only include the links from `a` to `b`.
         """

@@ -10,6 +10,7 @@ class PortInUseError(LocalServerError):
 
     def __init__(self, port: int, text: str) -> None:
         super().__init__(text)
+        #: The port that is in use.
         self.port = port
 
 

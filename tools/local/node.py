@@ -56,7 +56,9 @@ class Node:
         self._connection: LocalConnection | None = None
         self._lock = threading.Lock()
         #: Whether the node was started, and hasn't been killed or stopped through this API since.
+        #: Internal to this package.
         self.is_started = False
+        #: Whether the node is frozen by `pause()`.
         self.is_paused = False
 
     def __repr__(self) -> str:
@@ -174,7 +176,10 @@ class Node:
                 raise
 
     def connect(self, database: int = 0) -> LocalConnection:
-        """Open a new connection to the node. The caller is responsible for closing it."""
+        """Open a new connection to the node. The caller is responsible for closing it.
+
+        Internal to this package.
+        """
         caller = LocalConnection(self.launch_plan.ports.port, _COMMAND_TIMEOUT_S)
         if database:
             caller.call("SELECT", database)
@@ -199,11 +204,11 @@ class Node:
         return reply
 
     def cluster_nodes(self) -> dict[str, ClusterNodesLine]:
-        """Return the parsed output of CLUSTER NODES, keyed by node ID."""
+        """Return the parsed output of CLUSTER NODES, keyed by node ID. Internal to this package."""
         return parse_nodes(self.call_str("CLUSTER", "NODES"))
 
     def myself(self) -> ClusterNodesLine:
-        """Return the node's own entry in CLUSTER NODES."""
+        """Return the node's own entry in CLUSTER NODES. Internal to this package."""
         return myself_line(self.cluster_nodes())
 
     @property
@@ -216,7 +221,7 @@ class Node:
         return slot in self.myself().slots
 
     def is_ok(self) -> bool:
-        """Return whether the node reports `cluster_state:ok`."""
+        """Return whether the node reports `cluster_state:ok`. Internal to this package."""
         return self.cluster_info()["cluster_state"] == "ok"
 
     def cluster_info(self) -> Mapping[str, str]:
@@ -233,7 +238,10 @@ class Node:
         return path.read_text("utf-8", errors="replace") if path.exists() else ""
 
     def disconnect(self) -> None:
-        """Close the connection used by `call()`, before the node is stopped or paused."""
+        """Close the connection used by `call()`, before the node is stopped or paused.
+
+        Internal to this package.
+        """
         with self._lock:
             self._disconnect()
 

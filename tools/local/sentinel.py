@@ -36,7 +36,9 @@ class SentinelNode:
 
     def __init__(self, name: str, port: int, directory: Path, args: Sequence[str]) -> None:
         self.name = name
+        #: The port that clients connect to.
         self.port = port
+        #: The directory that contains the server's files.
         self.directory = directory
         self.is_paused = False
         self._args = list(args)
@@ -47,17 +49,18 @@ class SentinelNode:
 
     @property
     def is_running(self) -> bool:
+        """Whether the process is alive. This is also true while it is paused."""
         return self._process is not None and self._process.poll() is None
 
     def start(self) -> None:
-        """Start the server with its existing files."""
+        """Start the server with its existing files. Internal to this package."""
         with (self.directory / "log").open("ab") as log:
             self._process = children.start(
                 self._args, directory=self.directory, stdout=log, stderr=log
             )
 
     def set_paused(self, is_paused: bool) -> None:
-        """Freeze or resume the server."""
+        """Freeze or resume the server. Internal to this package."""
         if self._process is None or not self.is_running:
             raise NodeDownError(f"{self.name} is not running")
         if is_paused != self.is_paused:
@@ -65,7 +68,7 @@ class SentinelNode:
             self.is_paused = is_paused
 
     def kill(self) -> None:
-        """Kill the server and wait for it to exit."""
+        """Kill the server and wait for it to exit. Internal to this package."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -115,9 +118,11 @@ class LocalSentinel:
     ) -> None:
         if replicas < 1 or sentinels < 1:
             raise LocalServerError("a failover needs at least one replica and one sentinel")
+        #: The name under which the sentinels monitor the primary.
         self.name = name
         #: The original primary, followed by its replicas.
         self.nodes: list[SentinelNode] = []
+        #: The sentinel processes.
         self.sentinels: list[SentinelNode] = []
         self._node_and_sentinel_counts = replicas + 1, sentinels
         self._quorum = quorum or sentinels // 2 + 1

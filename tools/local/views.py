@@ -63,6 +63,7 @@ class NodeView:
 class NodeViewsSnapshot:
     """The views of all nodes at about the same time."""
 
+    #: Internal to this package.
     views: tuple[NodeView, ...]
 
     @property
@@ -77,7 +78,7 @@ class NodeViewsSnapshot:
 
     @property
     def unresponsive_summary(self) -> str:
-        """A description of the nodes that don't respond."""
+        """A description of the nodes that don't respond. Internal to this package."""
         return ", ".join(str(view) for view in self.views if not view.cluster_info)
 
     def __str__(self) -> str:

@@ -66,12 +66,13 @@ def make_parser() -> argparse.ArgumentParser:
     add(
         "--durable",
         action="store_true",
-        help="preserve acknowledged writes across failovers (enables cluster-durable and the AOF)",
+        help="preserve acknowledged writes across failovers, with cluster-durable and the AOF "
+        "(experimental)",
     )
     add(
         "--join",
         action="store_true",
-        help="run a self-managing cluster (cluster-join) across three zones",
+        help="run a self-managing cluster (cluster-join) across three zones (experimental)",
     )
     add(
         "--port",

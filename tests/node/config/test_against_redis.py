@@ -13,6 +13,7 @@ import hiredis
 import pytest
 
 from clustrio.node.config import Config, ConfigFileError, join_config_sources, parse_command_line
+from clustrio.node.config.declarations import DIRECTIVES
 from clustrio.node.config.syntax import decode_lossless, encode_lossless, split_args
 from clustrio.node.errors import CommandError
 
@@ -110,6 +111,9 @@ def test_directive_names_and_defaults_match_real_redis() -> None:
     ours = dict(config.get(["*"]))
     assert theirs.keys() <= ours.keys()
     assert ours.keys() - theirs.keys() == DIRECTIVES_FROM_OTHER_SERVERS | CLUSTRIO_ONLY_DIRECTIVES
+    # The stable interface relies on this remark. CONFIG GET * omits cluster-secret.
+    marked = {name for name, each in DIRECTIVES.items() if "Not available in Redis" in each.doc}
+    assert marked == CLUSTRIO_ONLY_DIRECTIVES | {"cluster-secret"}
     common = theirs.keys() & ours.keys()
     assert {name: ours[name] for name in common} == {name: theirs[name] for name in common}
 

@@ -76,7 +76,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--if-waiting",
         action="store_true",
-        help="do nothing unless the cluster is waiting for a restore (cluster-await-restore)",
+        help="do nothing unless cluster-await-restore makes the cluster wait (experimental)",
     )
     add_confirmation_options(parser)
 

@@ -120,7 +120,9 @@ def make_parser() -> argparse.ArgumentParser:
     check.set_defaults(run=_check_history)
     _add_compare_arguments(commands.add_parser("compare", help="compare data loss between servers"))
     _add_promise_command_arguments(
-        commands.add_parser("durability", help="check that durable shards lose nothing")
+        commands.add_parser(
+            "durability", help="check that durable shards lose nothing (experimental)"
+        )
     )
     return parser
 

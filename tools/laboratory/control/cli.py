@@ -20,7 +20,7 @@ CLUSTER_ACTION_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "move": "move slots from one node to another",
     "add": "add a node and move a share of the slots to it",
     "inject-error": "make a node answer the next requests for a key with a redirect or an error",
-    "events": "print cluster events as JSON lines",
+    "events": "print cluster events as JSON lines (experimental)",
 }
 
 
