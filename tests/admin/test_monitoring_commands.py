@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from clustrio.tools.dev.interface.shell import documented_admin_schemas
 from clustrio.tools.local.cluster import LocalCluster
 
 from ..support.admin_commands import (
@@ -84,7 +85,9 @@ def test_cluster_watch_streams_failover_events(cluster: LocalCluster) -> None:
     kinds: list[str] = []
     assert process.stdout is not None
     for line in process.stdout:
-        kinds.append(json.loads(line).get("event", ""))
+        event = json.loads(line)
+        assert event.keys() == documented_admin_schemas()["watch"].keys()
+        kinds.append(event["event"])
         if expected <= set(kinds):
             break
     process.kill()

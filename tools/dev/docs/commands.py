@@ -7,6 +7,7 @@ from typing import Final
 from ....node.commands import load_families
 from ....node.dispatch.registry import CommandSpec, declared_commands
 from ...cli.command_syntax import full_command_name, usage_line
+from ..interface import Status, status_of
 from .markdown import escape
 
 #: Maps the group names in COMMAND DOCS to page titles.
@@ -61,6 +62,7 @@ def _format_command_entry(spec: CommandSpec, example: str) -> str:
         f"`{usage_line(spec)}`{{.syntax}}",
         f"{escape(spec.summary)}.",
         escape(details.strip()),
+        "(Experimental.)" if _has_experimental_container(spec) else "",
     ]
     if spec.deprecation_info:
         version, successor = spec.deprecation_info
@@ -71,6 +73,11 @@ def _format_command_entry(spec: CommandSpec, example: str) -> str:
         f"{escape(spec.complexity)} · {_available_since_text(spec)} · {categories}\n{{.facts}}"
     )
     return "\n\n".join(filter(None, parts)) + "\n"
+
+
+def _has_experimental_container(spec: CommandSpec) -> bool:
+    container = declared_commands().get(spec.parent or "")
+    return container is not None and status_of(container.summary) is Status.EXPERIMENTAL
 
 
 def _available_since_text(spec: CommandSpec) -> str:

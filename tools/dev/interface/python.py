@@ -1,0 +1,146 @@
+"""The Python names, and the fixtures and options of the pytest plugin."""
+
+import ast
+import inspect
+import re
+from collections.abc import Iterator
+from functools import cached_property
+from pkgutil import resolve_name
+from typing import Any, Final
+from unittest.mock import Mock
+
+from .... import _MODULE_BY_EXPORT, extension
+from . import Entry, Status, status_of
+
+#: The classes of the objects that exported names return. Users don't import or instantiate them.
+RETURNED_CLASSES: Final = (
+    "clustrio.tools.local.node.Node",
+    "clustrio.tools.local.views.NodeViewsSnapshot",
+    "clustrio.tools.local.clients.TrioClient",
+    "clustrio.tools.local.sentinel.SentinelNode",
+    "clustrio.tools.cache.function.Cached",
+    "clustrio.tools.cache.blocking.BlockingCached",
+    "clustrio.tools.cache.blocking.BlockingCache",
+    "clustrio.tools.cache.policy.AdvancedCacheOptions",
+    "clustrio.tools.cache.policy.Stats",
+    "clustrio.tools.cache.leaderboards.Counter",
+    "clustrio.tools.cache.leaderboards.Leaderboard",
+    "clustrio.tools.cache.leaderboards.LeaderboardEntry",
+    "clustrio.tools.cache.rate_limits.RateLimit",
+    "clustrio.tools.cache.rate_limits.RateLimitResult",
+    "clustrio.tools.cache.django_lock.DjangoLock",
+)
+#: Exported classes that only Clustrio instantiates, so their constructors are private.
+CLASSES_WITH_PRIVATE_INIT: Final = frozenset(
+    {"Budget", "Call", "Fault", "FlaskCache", "Key", "PortInUseError"}
+)
+_FACTORIES_MODULE: Final = "clustrio.tools.pytest_cluster.factories"
+_PUBLIC_SPECIAL_METHODS: Final = frozenset(
+    {"__aenter__", "__bool__", "__call__", "__enter__", "__init_subclass__", "__iter__"}
+)
+#: Matches a `#:` comment, and the name of the attribute below it.
+_COMMENTED_ATTRIBUTE_PATTERN: Final = re.compile(r"((?:^ +#:.*\n)+) +(?:self\.)?(\w+)", re.M)
+#: Matches a parameter's paragraph in a docstring.
+_PARAMETER_DOC_PATTERN: Final = re.compile(r"^(\w+): (.*(?:\n +.*)*)", re.M)
+
+
+def python_entries() -> Iterator[Entry]:
+    """Yield every exported name and returned class, along with their members."""
+    names = [f"clustrio.{name}" for name in _MODULE_BY_EXPORT]
+    names += [f"clustrio.extension.{name}" for name in extension.__all__]
+    names += [
+        f"{_FACTORIES_MODULE}.{name}"
+        for name, value in inspect.getmembers(resolve_name(_FACTORIES_MODULE), inspect.isfunction)
+        if value.__module__ == _FACTORIES_MODULE and not name.startswith("_")
+    ]
+    for name in names:
+        value = resolve_name(":".join(name.rsplit(".", 1)))
+        if inspect.isclass(value):
+            has_public_init = value.__name__ not in CLASSES_WITH_PRIVATE_INIT
+            yield from _class_entries("python", name, value, has_public_init=has_public_init)
+        # The two cores give different names to the only parameter of `parse_float`.
+        elif inspect.isfunction(value) and value is not extension.parse_float:
+            yield Entry("python", name, "", _signature(value), status_of(value.__doc__))
+        else:
+            yield Entry("python", name)
+    for path in RETURNED_CLASSES:
+        cls = resolve_name(path)
+        yield from _class_entries("object", cls.__name__, cls, has_public_init=False)
+
+
+def _class_entries(kind: str, name: str, cls: type, *, has_public_init: bool) -> Iterator[Entry]:
+    """Yield a class, its fields, and the methods and attributes that are documented."""
+    bases = [
+        base.__name__
+        for base in cls.__mro__[1:]
+        if issubclass(base, Exception)
+        and (base.__module__ == "builtins" or base.__name__ in _MODULE_BY_EXPORT)
+    ]
+    status = status_of(cls.__doc__)
+    yield Entry(kind, name, "", f"extends {', '.join(bases)}" if bases else "", status)
+    if status is not Status.STABLE:
+        return
+    if has_public_init and inspect.isfunction(init := vars(cls).get("__init__")):
+        docs = dict(_PARAMETER_DOC_PATTERN.findall(inspect.cleandoc(init.__doc__ or "")))
+        experimental = {each for each in docs if status_of(docs[each]) is Status.EXPERIMENTAL}
+        yield Entry(kind, name, "__init__", _signature(init, without=frozenset(experimental)))
+        for parameter in experimental:
+            yield Entry(kind, f"{name}({parameter}=...)", status=Status.EXPERIMENTAL)
+    for member, value in vars(cls).items():
+        value = getattr(value, "__func__", value)
+        is_property = isinstance(value, property | cached_property)
+        if (is_property or inspect.isfunction(value)) and (
+            member in _PUBLIC_SPECIAL_METHODS or (value.__doc__ and not member.startswith("_"))
+        ):
+            detail = "" if is_property else _signature(value)
+            yield Entry(kind, name, member, detail, status_of(value.__doc__))
+    if issubclass(cls, Exception) and "__init__" not in vars(cls):
+        return  # It has no attributes, and reading the source is slow.
+    source = inspect.getsource(cls)
+    comments = {member: text for text, member in _COMMENTED_ATTRIBUTE_PATTERN.findall(source)}
+    (definition,) = ast.parse(source).body
+    fields = [
+        ast.unparse(statement.target)
+        for statement in ast.iter_child_nodes(definition)
+        if isinstance(statement, ast.AnnAssign)
+    ]
+    for member in {*fields, *comments}:
+        if not member.startswith("_"):
+            yield Entry(kind, name, member, status=status_of(comments.get(member)))
+
+
+def _signature(function: Any, without: frozenset[str] = frozenset()) -> str:
+    """Format a function's public parameters, without their annotations."""
+    parameters = [
+        each.replace(annotation=each.empty, default=_comparable_default(each.default))
+        for name, each in inspect.signature(function).parameters.items()
+        if name not in {"self", "cls", *without} and not name.startswith("_")
+    ]
+    text = str(inspect.Signature(parameters)).replace("=Ellipsis", "=...")
+    return f"{text} async" if inspect.iscoroutinefunction(function) else text
+
+
+def _comparable_default(value: object) -> object:
+    """Replace a default value whose repr may depend on the machine with an ellipsis."""
+    is_literal = value is None or value == () or isinstance(value, str | int | float)
+    return value if is_literal or value is inspect.Parameter.empty else ...
+
+
+def pytest_entries() -> Iterator[Entry]:
+    """Yield the fixtures, options and ini keys that the plugin registers."""
+    from _pytest.fixtures import getfixturemarker
+
+    from ...pytest_cluster import plugin
+
+    parser, config = Mock(), Mock()
+    config.pluginmanager.hasplugin.return_value = False
+    plugin.pytest_addoption(parser)
+    plugin.pytest_configure(config)
+    async_fixtures = config.pluginmanager.register.call_args.args[0]
+    for name, value in (vars(plugin) | vars(async_fixtures)).items():
+        if not name.startswith("_") and (marker := getfixturemarker(value)):
+            yield Entry("pytest-fixture", name, "", f"scope={marker.scope}")
+    for call in parser.getgroup.return_value.addoption.call_args_list:
+        yield Entry("pytest-option", call.args[0])
+    for call in parser.addini.call_args_list:
+        yield Entry("pytest-ini", call.args[0], "", f"default={call.kwargs['default']!r}")

@@ -1,0 +1,121 @@
+"""Clustrio's own directives and commands, its metrics, and its file formats."""
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Final, get_args
+
+import attrs
+
+from ....gossip import limits, signing
+from ....node.commands import load_families
+from ....node.config.declarations import AllDirectives
+from ....node.dispatch.registry import declared_commands
+from ....node.formats.rdb import metadata, opcodes, writer
+from ....node.http import metrics
+from ....node.persistence import aof_positions, stored_history
+from ...admin.backup_storage import MANIFEST_FILE_NAME
+from ...cache import entries as cached_values
+from ...cache.policy import Stats, metrics_text
+from ...cli.command_syntax import full_command_name, usage_line
+from ...laboratory.chaos import history, plan
+from . import Entry, status_of
+
+#: Maps a sample of each INFO field that has parts to the metrics for those parts.
+_METRICS_BY_COMPOUND_FIELD: Final = {
+    "cmdstat_get": metrics._COMMAND_METRICS,
+    "chore_expiry": metrics._CHORE_METRICS,
+    "credentials_tls": metrics._CREDENTIAL_RELOAD_METRICS,
+    "db0": metrics._DATABASE_METRICS,
+    "index0": metrics._INDEX_METRICS,
+    "slave0": metrics._REPLICA_METRICS,
+}
+#: The INFO fields whose metrics aren't in any of the tables.
+_OTHER_INFO_LINES: Final = (
+    *("miss_ratio_curve:1=1", "errorstat_ERR:count=1"),
+    *("master_link_status:up", "master_host:", "master_port:"),
+    *("tls_server_cert_serial:1", "tls_server_cert_expires_in_seconds:1"),
+)
+_METRIC_PATTERN: Final = re.compile(r"# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n(.*)")
+
+
+def directive_entries() -> Iterator[Entry]:
+    """Yield the directives that Redis and Valkey don't have."""
+    for each in AllDirectives.directives():
+        if "Not available in Redis" in each.doc:
+            kind = each.value_kind
+            detail = f"default={kind.format_for_config_get(each.default)!r}"
+            detail += f" ({kind.allowed_values_hint})" if kind.allowed_values_hint else ""
+            yield Entry("directive", each.name, "", detail, status_of(each.doc))
+
+
+def command_entries() -> Iterator[Entry]:
+    """Yield the commands that were introduced by a version of Clustrio."""
+    load_families()
+    for parent in declared_commands().values():
+        for spec in parent.subcommands.values() or [parent]:
+            if spec.since.startswith("0.") and spec.group != "module" and spec.name != "HELP":
+                name, status = full_command_name(spec), status_of(parent.summary, spec.summary)
+                yield Entry("command", name, "", usage_line(spec)[len(name) + 1 :], status)
+
+
+def metric_entries() -> Iterator[Entry]:
+    """Yield the metrics of a node that reports every INFO field, and those of a cache."""
+    lines = [f"{field}:1" for field in (*metrics._GAUGES, *metrics._COUNTERS)]
+    for field, table in _METRICS_BY_COMPOUND_FIELD.items():
+        parts = (*table, "name", "db", "ip", "port", "state")
+        lines.append(f"{field}:" + ",".join(f"{part}=1" for part in parts))
+    page = metrics.render_metrics("\r\n".join([*lines, *_OTHER_INFO_LINES]))
+    for name, doc, kind, sample in _METRIC_PATTERN.findall(page + metrics_text([("", Stats())])):
+        labels = re.findall(r'(\w+)="', sample)
+        yield Entry("metric", name, "", " ".join([kind, *sorted(labels)]), status_of(doc))
+
+
+def format_entries() -> Iterator[Entry]:
+    """Yield the versions, markers and field names that identify each format."""
+    markers = {
+        "RDB": [
+            f"version {opcodes.DEFAULT_RDB_VERSION}",
+            writer.NODE_ID_AUX_FIELD,
+            writer.HISTORY_AUX_FIELD,
+            metadata.METADATA_AUX_FIELD,
+        ],
+        "AOF": [
+            aof_positions._OFFSET_LINE_PREFIX,
+            stored_history._HISTORY_LINE_PREFIX,
+            stored_history._WRITTEN_OFFSET_LINE_PREFIX,
+        ],
+        "cluster bus": [f"version {limits.PROTOCOL_VERSION}", signing.MAGIC],
+        "backup": [MANIFEST_FILE_NAME],
+        "cached value": [cached_values.MAGIC],
+        "chaos plan": [*_plan_settings()],
+        "chaos history": [*_history_fields()],
+    }
+    for name, members in markers.items():
+        for each in members:
+            yield Entry("format", name, repr(each)[2:-1] if isinstance(each, bytes) else str(each))
+
+
+def _plan_settings() -> Iterator[str]:
+    for field in attrs.fields(plan.Plan):
+        tables = [each for each in (field.type, *get_args(field.type)) if attrs.has(each)]
+        if not tables:
+            yield field.name
+            continue
+        # A file has one `[[workload]]` or `[[fault]]` for each item of a tuple.
+        table = field.name.removesuffix("s") if field.default == () else field.name
+        names = attrs.fields_dict(tables[0]).keys() - {"settings"}
+        yield from (f"{table}.{name}" for name in names)
+    for kind, settings in plan.FAULT_DEFAULTS.items():
+        yield from (f"fault.{name} of {kind}" for name in settings)
+    yield from (f"fault.kind={kind}" for kind in plan.FAULT_DESCRIPTIONS)
+    yield from (f"workload.kind={kind}" for kind in plan.WORKLOAD_DESCRIPTIONS)
+    targets = (*plan.TARGET_KINDS_WITH_NUMBER, *plan.TARGET_KINDS_WITHOUT_NUMBER)
+    yield from (f"fault.targets={kind}" for kind in targets)
+
+
+def _history_fields() -> Iterator[str]:
+    (header,) = history.history_to_json_lines(history.History(plan.Plan("sample")))
+    yield from (f"run.{name}" for name in json.loads(header))
+    for record, (cls, _) in history._CLASS_AND_FIELD_BY_RECORD_KIND.items():
+        yield from (f"{record}.{field.name}" for field in attrs.fields(cls))
