@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterator
 from functools import cached_property
 from pkgutil import resolve_name
+from types import SimpleNamespace
 from typing import Any, Final
-from unittest.mock import Mock
 
 from .... import _MODULE_BY_EXPORT, extension
 from . import Entry, Status, status_of
@@ -128,19 +128,20 @@ def _comparable_default(value: object) -> object:
 
 def pytest_entries() -> Iterator[Entry]:
     """Yield the fixtures, options and ini keys that the plugin registers."""
+    import pytest
     from _pytest.fixtures import getfixturemarker
 
     from ...pytest_cluster import plugin
 
-    parser, config = Mock(), Mock()
-    config.pluginmanager.hasplugin.return_value = False
+    parser = pytest.Parser(_ispytest=True)
+    config: Any = SimpleNamespace(pluginmanager=pytest.PytestPluginManager())
     plugin.pytest_addoption(parser)
     plugin.pytest_configure(config)
-    async_fixtures = config.pluginmanager.register.call_args.args[0]
-    for name, value in (vars(plugin) | vars(async_fixtures)).items():
-        if not name.startswith("_") and (marker := getfixturemarker(value)):
-            yield Entry("pytest-fixture", name, "", f"scope={marker.scope}")
-    for call in parser.getgroup.return_value.addoption.call_args_list:
-        yield Entry("pytest-option", call.args[0])
-    for call in parser.addini.call_args_list:
-        yield Entry("pytest-ini", call.args[0], "", f"default={call.kwargs['default']!r}")
+    for module in (plugin, *config.pluginmanager.get_plugins()):
+        for name, value in vars(module).items():
+            if not name.startswith("_") and (marker := getfixturemarker(value)):
+                yield Entry("pytest-fixture", name, "", f"scope={marker.scope}")
+    for option in parser.getgroup("clustrio").options:
+        yield from (Entry("pytest-option", name) for name in option.names())
+    for name, (_, _, default) in parser._inidict.items():
+        yield Entry("pytest-ini", name, "", f"default={default!r}")

@@ -3,7 +3,7 @@
 import json
 import re
 from collections.abc import Iterator
-from typing import Final, get_args
+from typing import Any, Final, get_args
 
 import attrs
 
@@ -73,7 +73,7 @@ def metric_entries() -> Iterator[Entry]:
 
 def format_entries() -> Iterator[Entry]:
     """Yield the versions, markers and field names that identify each format."""
-    markers = {
+    markers: dict[str, list[str | bytes]] = {
         "RDB": [
             f"version {opcodes.DEFAULT_RDB_VERSION}",
             writer.NODE_ID_AUX_FIELD,
@@ -93,12 +93,13 @@ def format_entries() -> Iterator[Entry]:
     }
     for name, members in markers.items():
         for each in members:
-            yield Entry("format", name, repr(each)[2:-1] if isinstance(each, bytes) else str(each))
+            yield Entry("format", name, repr(each)[2:-1] if isinstance(each, bytes) else each)
 
 
 def _plan_settings() -> Iterator[str]:
     for field in attrs.fields(plan.Plan):
-        tables = [each for each in (field.type, *get_args(field.type)) if attrs.has(each)]
+        types: list[Any] = [field.type, *get_args(field.type)]
+        tables = [each for each in types if attrs.has(each)]
         if not tables:
             yield field.name
             continue

@@ -8,8 +8,8 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import redirect_stdout
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
-from unittest.mock import Mock
 
 from ...completion import all_parsers
 from ...dump import cli as dump
@@ -104,11 +104,11 @@ def schema_of(document: Mapping[str, Any]) -> JsonSchema:
 
 def _printed_schemas() -> dict[str, JsonSchema]:
     """Run the code that prints the other subcommands' JSON on sample data."""
-    cluster = Mock(url="", nodes=[Mock(host="", port=0, role="")])
+    cluster = SimpleNamespace(url="", nodes=[SimpleNamespace(host="", port=0, role="")])
     status = ClusterStatus(RunningCluster("", 0, "", [], 0), [NodeStatus(0, "", "", "")], [])
     history = chaos.History(chaos.Plan("sample"))
     documents = {
-        "up": _printed_json(up._print_ready_message, cluster, "", Mock(json=True), 0),
+        "up": _printed_json(up._print_ready_message, cluster, "", argparse.Namespace(json=True), 0),
         "status": status.as_json(),
         "chaos run": json.loads(chaos.json_report(history, chaos.judge(history))),
     }
