@@ -27,7 +27,9 @@ def _parse_version(text: str) -> tuple[int, ...]:
 
 
 def _is_newer_than_reference_redis(command: Command) -> bool:
-    return _parse_version(command.spec.since)[:2] > _REFERENCE_REDIS_VERSION
+    version = _parse_version(command.spec.since)
+    # Clustrio's own commands have Clustrio's version, which starts with 0.
+    return version[0] == 0 or version[:2] > _REFERENCE_REDIS_VERSION
 
 
 def _command_names_with_is_newer(command: Command) -> Iterator[tuple[str, bool]]:
