@@ -14,7 +14,7 @@ from clustrio.tools.laboratory.chaos.history import (
     Operation,
     OperationValue,
 )
-from clustrio.tools.laboratory.chaos.plan import DEFAULT_WORKLOADS, Plan, Promises
+from clustrio.tools.laboratory.chaos.plan import DEFAULT_WORKLOADS, Guarantees, Plan
 
 
 def write_op(
@@ -91,11 +91,11 @@ def make_history(
     final_reads: Sequence[FinalRead] = (),
     faults: Sequence[FaultSpan] = (),
     views: Sequence[NodeViewSpan] = (),
-    promises: Promises | None = None,
+    guarantees: Guarantees | None = None,
 ) -> History:
     """Return the history of a run in which the cluster converged."""
     return History(
-        Plan("by-hand", workloads=DEFAULT_WORKLOADS, promises=promises or Promises()),
+        Plan("by-hand", workloads=DEFAULT_WORKLOADS, guarantees=guarantees or Guarantees()),
         "clustrio",
         6,
         [f"127.0.0.1:{7000 + index}" for index in range(6)],

@@ -17,9 +17,9 @@ from clustrio.tools.laboratory.chaos.checkers.availability import (
 from clustrio.tools.laboratory.chaos.checkers.convergence import check_convergence
 from clustrio.tools.laboratory.chaos.history import OUTCOME_FAIL, FaultSpan, NodeViewSpan, Operation
 from clustrio.tools.laboratory.chaos.observer import NodeObserver
-from clustrio.tools.laboratory.chaos.plan import Promises
+from clustrio.tools.laboratory.chaos.plan import Guarantees
 from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import check_history
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 
@@ -62,7 +62,7 @@ def test_failover_is_timed_only_for_faults_that_cut_off_old_primary(
     kind: str, nodes: tuple[int, ...], others: tuple[int, ...], found: list[float]
 ) -> None:
     run_history = make_history(
-        FAILOVER_PROBES, faults=[fault_span(kind, 1100, 3000, nodes, others=others)]
+        FAILOVER_PROBES, faults=[fault_span(kind, 1100, 3000, nodes, peers=others)]
     )
     assert [round(failover.duration_s, 2) for failover in find_failovers(run_history)] == found
 
@@ -80,7 +80,7 @@ def test_overlapping_faults_on_primary_count_as_one_failover() -> None:
         # The primary was already down when the partition started.
         (
             fault_span("kill", 950, 3000),
-            fault_span("partition", 2300, 4000, (0,), others=(3,)),
+            fault_span("partition", 2300, 4000, (0,), peers=(3,)),
             950,
         ),
     ],
@@ -139,7 +139,7 @@ def test_late_write_acknowledged_by_isolated_primary_is_violation() -> None:
 
 def test_isolated_writes_limit_applies_only_if_primary_was_replaced() -> None:
     run_history = make_history([write_op("k", 1, 2000)], faults=[fault_span("isolate", 1000, 9000)])
-    run_history.plan = evolve(run_history.plan, promises=Promises(isolated_writes_s=0.5))
+    run_history.plan = evolve(run_history.plan, guarantees=Guarantees(isolated_writes_s=0.5))
     assert find_late_isolated_writes(run_history) == []
     run_history.operations.append(evolve(write_op("k", 2, 3000), node=3))
     (finding,) = find_late_isolated_writes(run_history)
@@ -147,14 +147,16 @@ def test_isolated_writes_limit_applies_only_if_primary_was_replaced() -> None:
 
 
 def test_convergence_checker_flags_diverged_replicas_and_unconverged_cluster() -> None:
-    run_history = make_history(final_reads=[final_read("k", [1], copies={"3": [1]})])
+    run_history = make_history(final_reads=[final_read("k", [1], replica_values={"3": [1]})])
     assert check_convergence(run_history) == []
-    run_history.final_reads.append(final_read("l", [1, 2], copies={"3": [1]}))
-    assert [finding.checker for finding in check_convergence(run_history)] == ["copies"]
+    run_history.final_reads.append(final_read("l", [1, 2], replica_values={"3": [1]}))
+    assert [finding.checker for finding in check_convergence(run_history)] == [
+        "replica-consistency"
+    ]
     run_history.converged_ms, run_history.convergence_error = None, "n1 sees nobody"
     assert [finding.checker for finding in check_convergence(run_history)] == [
         "convergence",
-        "copies",
+        "replica-consistency",
     ]
 
 
@@ -164,7 +166,7 @@ PASSING_OPERATIONS: list[Operation] = [write_op("k", 1, 10), *FAILOVER_PROBES]
 
 
 def test_chaos_verdict_passes_clean_failover_and_reports_timings() -> None:
-    verdict = judge(
+    verdict = check_history(
         make_history(PASSING_OPERATIONS, [final_read("k", [1])], [fault_span("kill", 1100, 3000)])
     )
     assert verdict.has_passed, verdict.violations
@@ -174,16 +176,16 @@ def test_chaos_verdict_passes_clean_failover_and_reports_timings() -> None:
 
 
 @pytest.mark.parametrize(
-    ("promises", "words"),
+    ("guarantees", "words"),
     [
-        (Promises(unavailable_s=1), "longest gap of 1.50 s, 1 s at most"),
-        (Promises(failover_s=1), "failover of 1.40 s, 1 s at most"),
-        (Promises(failovers_max=0), "1 failovers, 0 at most"),
-        (Promises(split_brain_s=0.1), "split brain of 0.40 s, 0.1 s at most"),
+        (Guarantees(unavailable_s=1), "longest gap of 1.50 s, 1 s at most"),
+        (Guarantees(failover_s=1), "failover of 1.40 s, 1 s at most"),
+        (Guarantees(failovers_max=0), "1 failovers, 0 at most"),
+        (Guarantees(split_brain_s=0.1), "split brain of 0.40 s, 0.1 s at most"),
     ],
 )
 def test_chaos_verdict_fails_when_availability_limit_is_exceeded(
-    promises: Promises, words: str
+    guarantees: Guarantees, words: str
 ) -> None:
     views = [view_span(0, 0, 500), view_span(3, 100, 4000)]
     run_history = make_history(
@@ -191,16 +193,18 @@ def test_chaos_verdict_fails_when_availability_limit_is_exceeded(
         [final_read("k", [1])],
         [fault_span("kill", 1100, 3000)],
         views,
-        promises,
+        guarantees,
     )
-    verdict = judge(run_history)
+    verdict = check_history(run_history)
     assert [finding.text for finding in verdict.violations] == [words]
     assert verdict.exit_code == 1
 
 
 def test_chaos_verdict_fails_run_without_any_acknowledged_write() -> None:
-    assert [finding.checker for finding in judge(make_history(STEADY_PROBES)).violations] == []
-    assert [finding.checker for finding in judge(make_history()).violations] == ["load"]
+    assert [
+        finding.checker for finding in check_history(make_history(STEADY_PROBES)).violations
+    ] == []
+    assert [finding.checker for finding in check_history(make_history()).violations] == ["load"]
 
 
 def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
@@ -208,13 +212,13 @@ def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
         write_op("r", 1, 0, workload="register"),
         write_op("r", 2, 5, workload="register"),
     ]
-    for promised in (True, False):
-        promises = Promises(linearizable=promised, lost_writes="any", stale_reads="any")
-        verdict = judge(
-            make_history(operations, [final_read("r", 1, "register")], promises=promises)
+    for is_guaranteed in (True, False):
+        guarantees = Guarantees(linearizable=is_guaranteed, lost_writes="any", stale_reads="any")
+        verdict = check_history(
+            make_history(operations, [final_read("r", 1, "register")], guarantees=guarantees)
         )
         assert verdict.stats.not_linearizable_keys == 1
-        assert verdict.has_passed is not promised
+        assert verdict.has_passed is not is_guaranteed
 
 
 def test_node_observer_span_lasts_from_first_reply_to_last_request() -> None:

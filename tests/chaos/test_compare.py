@@ -26,13 +26,13 @@ from clustrio.tools.laboratory.chaos.compare import (
 )
 from clustrio.tools.laboratory.chaos.history import History
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import check_history
 from clustrio.tools.local.errors import WaitTimeoutError
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 
 PLAN = Plan("story", duration_s=4)
-ROW = ComparisonRow("story", CLUSTRIO_SERVER_NAME, 100, 5, 0, 0, 2.0, 1.0, 0.1, (1.5,), "kept")
+ROW = ComparisonRow("story", CLUSTRIO_SERVER_NAME, 100, 5, 0, 0, 2.0, 1.0, 0.1, (1.5,), "held")
 
 
 def failover_history(final_values: list[int], taken_over_ms: float = 2500) -> History:
@@ -60,7 +60,7 @@ def make_outcome(
         "story",
         CLUSTRIO_SERVER_NAME,
         number,
-        judge(failover_history(final_values, taken_over_ms)),
+        check_history(failover_history(final_values, taken_over_ms)),
     )
 
 
@@ -91,8 +91,8 @@ def test_chaos_compare_groups_rows_by_server_and_renders_markdown_and_json() -> 
 
 
 def test_chaos_compare_row_mentions_long_machine_stall() -> None:
-    assert evolve(ROW, stalled_s=0.3).cells()[-1] == "kept"
-    assert evolve(ROW, stalled_s=2.0).cells()[-1] == "kept (the machine stalled 2.0 s)"
+    assert evolve(ROW, stalled_s=0.3).cells()[-1] == "held"
+    assert evolve(ROW, stalled_s=2.0).cells()[-1] == "held (the machine stalled 2.0 s)"
 
 
 @pytest.mark.parametrize(
@@ -133,10 +133,10 @@ def test_chaos_compare_records_failed_run_and_continues() -> None:
         "redis-server",
         CLUSTRIO_SERVER_NAME,
     ]
-    rows = {row.server: row.promises for row in comparison_rows(outcomes)}
+    rows = {row.server: row.guarantees for row in comparison_rows(outcomes)}
     assert rows == {
         CLUSTRIO_SERVER_NAME: "did not run: WaitTimeoutError: the nodes sleep",
-        "redis-server": "kept",
+        "redis-server": "held",
     }
 
 
@@ -171,14 +171,14 @@ def test_chaos_compare_writes_markdown_and_json_tables(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     table, directory = tmp_path / "table.json", tmp_path / "runs"
-    arguments = ["calm", "--duration", "1", "--rounds", "1", "--server", CLUSTRIO_SERVER_NAME]
+    arguments = ["baseline", "--duration", "1", "--rounds", "1", "--server", CLUSTRIO_SERVER_NAME]
     # On a busy machine, even a run without faults may violate a guarantee. The table is written in
     # either case.
     assert main(["compare", *arguments, "--json", str(table), "--directory", str(directory)]) in (
         0,
         1,
     )
-    assert f"| calm | {CLUSTRIO_SERVER_NAME} |" in capsys.readouterr().out
+    assert f"| baseline | {CLUSTRIO_SERVER_NAME} |" in capsys.readouterr().out
     (row,) = json.loads(table.read_text())["rows"]
     assert row["acknowledged"] > 0
-    assert (directory / "calm-clustrio-1.html").is_file()
+    assert (directory / "baseline-clustrio-1.html").is_file()

@@ -97,8 +97,8 @@ def start_fault(cluster: FakeCluster) -> Callable[..., Undo]:
     recorder = HistoryRecorder(History(plan), [])
     runner = FaultRunner(plan, cluster, recorder, list)
 
-    def begin(kind: str, *targets: str, towards: tuple[str, ...] = (), **settings: float) -> Undo:
-        undo = runner.start_fault(FaultPlan(kind, 0.0, 1.0, targets, towards, settings))
+    def begin(kind: str, *targets: str, peers: tuple[str, ...] = (), **settings: float) -> Undo:
+        undo = runner.start_fault(FaultPlan(kind, 0.0, 1.0, targets, peers, settings))
         assert undo is not None
         return undo
 
@@ -108,12 +108,12 @@ def start_fault(cluster: FakeCluster) -> Callable[..., Undo]:
 def test_healing_one_partition_keeps_cuts_of_overlapping_partition(
     cluster: FakeCluster, start_fault: Callable[..., Undo]
 ) -> None:
-    end_split = start_fault("partition", "node:1", "node:2", towards=("others",))
+    end_split = start_fault("partition", "node:1", "node:2", peers=("others",))
     end_alone = start_fault("isolate", "node:2")
     end_split()
     assert cluster.disconnected_peers(0) == {1}
     assert cluster.disconnected_peers(1) == {0, 2, 3, 4, 5}
-    end_one_way = start_fault("partition", "node:3", towards=("node:2",), one_way=True)
+    end_one_way = start_fault("partition", "node:3", peers=("node:2",), one_way=True)
     end_alone()
     assert cluster.rules.cut_links == {(2, 1)}
     end_one_way()

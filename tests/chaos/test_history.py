@@ -14,8 +14,8 @@ from .histories import fault_span, final_read, make_history, probe_op, read_op, 
 def test_chaos_history_round_trips_through_json_lines() -> None:
     original = make_history(
         [write_op("k", 1, 1, replicas=1), read_op("k", [1, [2, 3]], 3), probe_op(5)],
-        [final_read("k", [1], copies={"3": [1]})],
-        [fault_span("migrate", 1, 2, (0,), others=(1,), slots=(5, 6), note="2 keys")],
+        [final_read("k", [1], replica_values={"3": [1]})],
+        [fault_span("migrate", 1, 2, (0,), peers=(1,), slots=(5, 6), note="2 keys")],
         [view_span(0, 1, 2)],
     )
     original.notes.append("something")

@@ -13,9 +13,9 @@ from clustrio.tools.laboratory.chaos.history import (
     Operation,
     OperationValue,
 )
-from clustrio.tools.laboratory.chaos.plan import Promises
+from clustrio.tools.laboratory.chaos.plan import Guarantees
 from clustrio.tools.laboratory.chaos.report import headline
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import check_history
 
 from .histories import fault_span, final_read, make_history, view_span, write_op
 
@@ -63,13 +63,13 @@ def test_unacknowledged_write_is_not_counted_as_lost(outcome: str) -> None:
 
 
 def test_write_still_on_replica_is_not_counted_as_lost_before_convergence() -> None:
-    copied = final_read("k", None, "register", copies={"3": 1})
+    copied = final_read("k", None, "register", replica_values={"3": 1})
     run_history = make_history([write_op("k", 1, 10, workload="register")], [copied])
     assert lost_values_and_reasons(run_history) == [(1, "")]
     run_history.converged_ms = None
     assert lost_values_and_reasons(run_history) == []
     assert failed_checkers(run_history) == ["lost-writes"]
-    assert headline(judge(run_history)).endswith(
+    assert headline(check_history(run_history)).endswith(
         "1 key could not be read at the end, so writes may have been lost unnoticed."
     )
 
@@ -130,7 +130,7 @@ def test_lost_write_checker_finds_missing_counter_increments(
         (fault_span("pause", 2000, 6000), 7300, ""),
         (fault_span("isolate", 2000, 8000), 3500, "deposed"),
         (fault_span("isolate", 2000, 8000), 5500, ""),
-        (fault_span("partition", 2000, 8000, (1,), others=(0, 4)), 3500, "deposed"),
+        (fault_span("partition", 2000, 8000, (1,), peers=(0, 4)), 3500, "deposed"),
         (fault_span("slow", 2000, 6000), 3000, "deposed"),
         (fault_span("fill_disk", 2000, 6000), 3000, ""),
         (fault_span("failover", 2000, 2100, (3,)), 2050, ""),
@@ -151,7 +151,7 @@ def test_lost_write_is_excused_only_within_window_of_relevant_fault(
     [
         (fault_span("isolate", 1000, 4000, (3,)), "crash"),
         (fault_span("kill", 1000, 4000, (3,)), "crash"),
-        (fault_span("partition", 1000, 4000, (1,), others=(2, 3)), "crash"),
+        (fault_span("partition", 1000, 4000, (1,), peers=(2, 3)), "crash"),
         # These faults ended long before the crash, hit a node that wasn't promoted, or don't
         # interrupt replication.
         (fault_span("isolate", 100, 1000, (3,)), ""),
@@ -173,11 +173,11 @@ def test_lost_write_is_excused_if_promoted_replica_had_not_caught_up(
     ("apart", "reason"),
     [
         (fault_span("ring", 1000, 5500, (0, 1, 2, 3, 4, 5)), "deposed"),
-        (fault_span("partition", 1000, 5500, (0,), others=(3,)), "deposed"),
+        (fault_span("partition", 1000, 5500, (0,), peers=(3,)), "deposed"),
         # The replica had been reconnected for a long time.
-        (fault_span("partition", 500, 1000, (0,), others=(3,)), ""),
+        (fault_span("partition", 500, 1000, (0,), peers=(3,)), ""),
         # These faults hit a node other than the promoted replica.
-        (fault_span("partition", 1000, 5500, (0,), others=(4,)), ""),
+        (fault_span("partition", 1000, 5500, (0,), peers=(4,)), ""),
         (fault_span("kill", 1000, 5500, (5,)), ""),
     ],
 )
@@ -200,7 +200,7 @@ def test_lost_write_is_not_excused_by_crash_without_failover() -> None:
 
 def test_write_lost_in_slot_migration_is_excused_only_if_participant_crashed() -> None:
     operation = write_op("k", 1, 100)
-    move = fault_span("migrate", 2000, 3000, (0,), others=(1,), slots=(operation.slot,))
+    move = fault_span("migrate", 2000, 3000, (0,), peers=(1,), slots=(operation.slot,))
     crash = fault_span("kill", 2500, 5000, (1,))
     assert lost_values_and_reasons(
         make_history([operation], [final_read("k", [])], [move, crash])
@@ -219,8 +219,8 @@ def test_write_lost_in_slot_migration_is_excused_only_if_participant_crashed() -
     [
         ("none", True, True),
         ("none", False, True),
-        ("windows", True, False),
-        ("windows", False, True),
+        ("expected", True, False),
+        ("expected", False, True),
         ("any", True, False),
         ("any", False, False),
     ],
@@ -234,7 +234,7 @@ def test_lost_writes_setting_of_chaos_plan_decides_whether_loss_fails_run(
         [final_read("k", [])],
         faults,
         [PROMOTED_REPLICA_VIEW],
-        Promises(lost_writes=tolerance),
+        Guarantees(lost_writes=tolerance),
     )
     assert ("lost-writes" in failed_checkers(run_history)) == is_violation
 
@@ -244,7 +244,7 @@ def test_crash_excuses_losing_latest_writes_but_not_gap_in_middle() -> None:
     crash, views = [fault_span("kill", 2000, 8000)], [PROMOTED_REPLICA_VIEW]
     assert failed_checkers(make_history(operations, [final_read("k", [1])], crash, views)) == []
     assert failed_checkers(make_history(operations, [final_read("k", [1, 3])], crash, views)) == [
-        "holes"
+        "out-of-order-losses"
     ]
 
 
@@ -254,12 +254,12 @@ REJECTED_WRITE = write_op("k", 2, 20, outcome=OUTCOME_FAIL)
 @pytest.mark.parametrize(
     ("operations", "final_reads", "checker"),
     [
-        ([write_op("k", 1, 10), REJECTED_WRITE], [final_read("k", [1, 2])], "ghosts"),
-        ([write_op("k", 1, 10)], [final_read("k", [1, 1])], "doubles"),
+        ([write_op("k", 1, 10), REJECTED_WRITE], [final_read("k", [1, 2])], "rejected-writes"),
+        ([write_op("k", 1, 10)], [final_read("k", [1, 1])], "duplicates"),
         (
             [write_op("k", 1, 10, workload="transaction")],
             [final_read("k", [[1], [1, 2]], "transaction")],
-            "torn",
+            "partial-transactions",
         ),
         ([write_op("k", 1, 10)], [final_read("k", None, is_known=False)], "lost-writes"),
     ],

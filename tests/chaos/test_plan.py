@@ -39,14 +39,14 @@ kind = "partition"
 at_s = 5
 for_s = 2.5
 targets = ["primary:1", "node:5"]
-towards = "others"
+peers = "others"
 one_way = true
 [[fault]]
 kind = "slow"
 at_s = 10
 targets = "replicas"
 latency_ms = 5
-[promises]
+[guarantees]
 lost_writes = "none"
 split_brain_s = 0.5
 """
@@ -59,11 +59,11 @@ def test_chaos_plan_with_all_sections_is_parsed() -> None:
     assert [(w.kind, w.clients, w.wait_replicas) for w in plan.workloads] == [("append", 2, 1)]
     cut, slow = plan.faults
     assert cut.targets == ("primary:1", "node:5")
-    assert cut.towards == ("others",)
+    assert cut.peers == ("others",)
     assert cut.settings == {"one_way": True}
     assert slow.for_s is None
     assert slow.settings == {"latency_ms": 5.0, "jitter_ms": 0.0, "loss": 0.0}
-    assert (plan.promises.lost_writes, plan.promises.split_brain_s) == ("none", 0.5)
+    assert (plan.guarantees.lost_writes, plan.guarantees.split_brain_s) == ("none", 0.5)
 
 
 def test_chaos_plan_round_trips_through_json() -> None:
@@ -88,7 +88,7 @@ def test_chaos_plan_without_workload_uses_default_workloads() -> None:
         ("name = 'x'\nseed = true", "expected a number"),
         ("name = 'x'\nworkload = 3", "expected a list of tables"),
         ("name = 'x'\n[[workload]]\nkind = 'queue'", "'queue' is not one of register"),
-        ("name = 'x'\n[[workload]]\nkind = 'set'\nread_share = 2", "not in 0..1"),
+        ("name = 'x'\n[[workload]]\nkind = 'set'\nread_fraction = 2", "not in 0..1"),
         ("name = 'x'\n[[fault]]\nkind = 'kill'", "at_s is missing"),
         ("name = 'x'\n[[fault]]\nkind = 'kill'\nat_s = 1", "targets is missing"),
         ("name = 'x'\n[[fault]]\nkind = 'kill'\nat_s = 99\ntargets = 'all'", "not in 0..10"),
@@ -108,7 +108,7 @@ def test_chaos_plan_without_workload_uses_default_workloads() -> None:
         ),
         (
             "name = 'x'\n[[fault]]\nkind = 'partition'\nat_s = 1\ntargets = 'all'",
-            'towards is missing; name the other side, as in towards = "others"',
+            'peers is missing; name the other side, as in peers = "others"',
         ),
         (
             "name = 'x'\n[[fault]]\nkind = 'slow'\nat_s = 1\ntargets = 'all'\nloss = 2",
@@ -118,9 +118,12 @@ def test_chaos_plan_without_workload_uses_default_workloads() -> None:
             "name = 'x'\n[[fault]]\nkind = 'isolate'\nat_s = 1\ntargets = 'all'\none_way = true",
             "needs rejects = true",
         ),
-        ("name = 'x'\n[promises]\nlost_writes = 'some'", "'some' is not one of none, windows, any"),
-        ("name = 'x'\n[draw]\nkinds = ['rain']", "'rain' is not one of kill"),
-        ("name = 'x'\n[draw]\nkinds = []", "expected a list of fault kinds"),
+        (
+            "name = 'x'\n[guarantees]\nlost_writes = 'some'",
+            "'some' is not one of none, expected, any",
+        ),
+        ("name = 'x'\n[random_faults]\nkinds = ['rain']", "'rain' is not one of kill"),
+        ("name = 'x'\n[random_faults]\nkinds = []", "expected a list of fault kinds"),
         ("name = 'x'\n[options]\nhz = 1.5", "expected a string or a number"),
     ],
 )
@@ -143,14 +146,14 @@ def test_bundled_chaos_plans_load_and_have_descriptions() -> None:
         "reshard", "reshard-kills", "full-restart", "disk-full", "jepsen", "smoke", "firewall",
     }  # fmt: skip
     assert expected <= plans.keys()
-    assert all(plan.about for plan in plans.values())
+    assert all(plan.description for plan in plans.values())
     recipe = plans["jepsen"]
     assert recipe.node_timeout_ms == 2000
     assert recipe.options["cluster-replica-validity-factor"] == "0"
 
 
 def test_unknown_chaos_plan_name_error_lists_available_plans() -> None:
-    with pytest.raises(BadPlanError, match=r"neither a file nor a plan.* calm, "):
+    with pytest.raises(BadPlanError, match=r"neither a file nor a plan.* baseline, "):
         load_plan("no-such-plan")
 
 
@@ -159,31 +162,31 @@ def test_stretching_chaos_plan_scales_fault_start_times_but_not_durations() -> N
     assert [(fault.at_s, fault.for_s) for fault in plan.faults] == [(10, 2.5), (20, None)]
 
 
-# ---- drawing -------------------------------------------------------------------------------------
+# ---- random faults -------------------------------------------------------------------------------
 
 
 def test_same_seed_generates_same_random_faults() -> None:
-    draw = RandomFaultPlan(RANDOM_FAULT_KINDS, interval_s=2)
-    faults = generate_random_faults(draw, 7, 60, 3)
-    assert faults == generate_random_faults(draw, 7, 60, 3)
-    assert faults != generate_random_faults(draw, 8, 60, 3)
+    random_plan = RandomFaultPlan(RANDOM_FAULT_KINDS, interval_s=2)
+    faults = generate_random_faults(random_plan, 7, 60, 3)
+    assert faults == generate_random_faults(random_plan, 7, 60, 3)
+    assert faults != generate_random_faults(random_plan, 8, 60, 3)
     assert len(faults) == 27
     assert {"kill", "pause", "migrate"} <= {fault.kind for fault in faults}
     for fault in faults:
         assert fault.for_s is not None
-        assert draw.calm_s <= fault.at_s < 60 - draw.calm_s
+        assert random_plan.quiet_period_s <= fault.at_s < 60 - random_plan.quiet_period_s
         assert fault.at_s + fault.for_s <= 60
 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_randomly_generated_chaos_plan_round_trips_through_serialization(seed: int) -> None:
     plan = expand_random_faults(plan_from_seed(seed))
-    assert plan.draw is None
+    assert plan.random_faults is None
     assert plan.faults
     assert plan_from_dict(plan_to_dict(plan)) == plan
 
 
-def test_chaos_plan_without_draw_section_gets_no_random_faults() -> None:
+def test_chaos_plan_without_random_faults_table_gets_no_random_faults() -> None:
     plan = Plan("plain")
     assert expand_random_faults(plan) is plan
 
@@ -192,5 +195,5 @@ def test_longer_node_timeout_scales_downtime_limits_of_chaos_plan() -> None:
     plan = load_plan("kill")
     slower = with_node_timeout(plan, 4 * plan.node_timeout_ms)
     assert slower.node_timeout_ms == 4000
-    assert (slower.promises.unavailable_s, slower.promises.failover_s) == (20, 20)
-    assert slower.promises.split_brain_s == plan.promises.split_brain_s
+    assert (slower.guarantees.unavailable_s, slower.guarantees.failover_s) == (20, 20)
+    assert slower.guarantees.split_brain_s == plan.guarantees.split_brain_s

@@ -98,7 +98,7 @@ def test_stale_read_from_isolated_former_primary_is_excused() -> None:
             [read_op("k", [[1], []], 30, workload="transaction")],
             [final_read("k", [[1], [1]], "transaction")],
             0,
-            ["torn"],
+            ["partial-transactions"],
         ),
     ],
 )

@@ -23,7 +23,7 @@ from clustrio.tools.laboratory.chaos.timeline_svg import (
     node_state_bars,
     shard_owner_bars,
 )
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import check_history
 from clustrio.tools.laboratory.timeline.canvas import CHAR_WIDTH
 from clustrio.tools.laboratory.timeline.faults import Fault, pack_into_rows
 
@@ -48,7 +48,7 @@ def failover_history() -> History:
 
 def test_chaos_text_report_shows_plan_faults_lost_writes_and_verdict() -> None:
     run_history = failover_history()
-    text = text_report(run_history, judge(run_history))
+    text = text_report(run_history, check_history(run_history))
     assert "by-hand on clustrio" in text
     assert "kill n1" in text
     assert re.search(r"lost writes +1 of 26 +acknowledged", text)
@@ -57,7 +57,7 @@ def test_chaos_text_report_shows_plan_faults_lost_writes_and_verdict() -> None:
 
 def test_chaos_json_report_contains_verdict_stats_faults_and_plan() -> None:
     run_history = failover_history()
-    report = json.loads(json_report(run_history, judge(run_history)))
+    report = json.loads(json_report(run_history, check_history(run_history)))
     assert report["has_passed"] is True
     assert report["stats"]["lost_writes"] == 1
     assert report["faults"][0]["nodes"] == [0]
@@ -69,11 +69,11 @@ def test_chaos_json_report_contains_verdict_stats_faults_and_plan() -> None:
     [
         (fault_span("kill", 1, 2, (0, 4)), "kill n1, n5"),
         (
-            fault_span("partition", 1, 2, (0,), others=(1, CLIENTS_PSEUDO_NODE_INDEX)),
+            fault_span("partition", 1, 2, (0,), peers=(1, CLIENTS_PSEUDO_NODE_INDEX)),
             "partition n1 | n2, clients",
         ),
-        (fault_span("partition", 1, 2, (0,), others=(1,), is_one_way=True), "partition n1 → n2"),
-        (fault_span("migrate", 1, 2, (0,), others=(1,), note="3 keys"), "migrate n1 → n2 (3 keys)"),
+        (fault_span("partition", 1, 2, (0,), peers=(1,), is_one_way=True), "partition n1 → n2"),
+        (fault_span("migrate", 1, 2, (0,), peers=(1,), note="3 keys"), "migrate n1 → n2 (3 keys)"),
         (fault_span("ring", 1, 2, ()), "ring"),
     ],
 )
@@ -151,7 +151,7 @@ class TagBalanceChecker(HTMLParser):
 
 def test_chaos_html_report_is_self_contained_and_escapes_text() -> None:
     run_history = failover_history()
-    page = html_report(run_history, judge(run_history))
+    page = html_report(run_history, check_history(run_history))
     tags = TagBalanceChecker()
     tags.feed(page)
     assert tags.open == []
@@ -164,7 +164,7 @@ def test_chaos_html_report_is_self_contained_and_escapes_text() -> None:
 @pytest.mark.parametrize("width", [PHONE_WIDTH, DESKTOP_WIDTH])
 @pytest.mark.parametrize("end_ms", [1001, 1200, 2000, 2500, 4000, 9000])
 def test_timeline_label_never_crosses_edge_of_bar(end_ms: float, width: int) -> None:
-    move = fault_span("migrate", 1000, end_ms, (0,), others=(1,), note="3 keys")
+    move = fault_span("migrate", 1000, end_ms, (0,), peers=(1,), note="3 keys")
     crash = fault_span("kill", end_ms + 300, 10_000, (2,))
     run_history = make_history([probe_op(100), probe_op(9_990)], [], [move, crash])
     elements = list(ElementTree.fromstring(draw_timeline(run_history, width)).iter())
@@ -184,17 +184,22 @@ def test_timeline_label_never_crosses_edge_of_bar(end_ms: float, width: int) -> 
 
 
 def test_chaos_report_headline_summarizes_downtime_and_lost_writes() -> None:
-    assert headline(judge(failover_history())) == (
+    assert headline(check_history(failover_history())) == (
         "Some keys were unavailable once, for 1.6 s. 1 of 26 acknowledged writes were lost, as "
         "asynchronous replication allows."
     )
-    calm = make_history([probe_op(moment) for moment in range(100, 1000, 100)])
-    assert headline(judge(calm)) == "Your users noticed nothing. No acknowledged write was lost."
+    baseline = make_history([probe_op(moment) for moment in range(100, 1000, 100)])
+    assert (
+        headline(check_history(baseline))
+        == "Your users noticed nothing. No acknowledged write was lost."
+    )
 
 
-@pytest.mark.parametrize(("about", "ending"), [("", ""), ("a crash", ": a crash")])
-def test_chaos_report_title_has_colon_only_if_plan_has_description(about: str, ending: str) -> None:
+@pytest.mark.parametrize(("description", "ending"), [("", ""), ("a crash", ": a crash")])
+def test_chaos_report_title_has_colon_only_if_plan_has_description(
+    description: str, ending: str
+) -> None:
     run_history = failover_history()
-    run_history.plan = evolve(run_history.plan, about=about)
+    run_history.plan = evolve(run_history.plan, description=description)
     title = f"{run_history.plan.name} on {run_history.server}{ending}"
-    assert title in text_report(run_history, judge(run_history)).splitlines()
+    assert title in text_report(run_history, check_history(run_history)).splitlines()

@@ -15,9 +15,9 @@ from clustrio.tools.laboratory.chaos.history import (
     history_to_json_lines,
     parse_history_untrusted,
 )
-from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan, Promises, WorkloadPlan
+from clustrio.tools.laboratory.chaos.plan import FaultPlan, Guarantees, Plan, WorkloadPlan
 from clustrio.tools.laboratory.chaos.run import run_load_on_existing_cluster, run_plan
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import check_history
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
@@ -43,7 +43,7 @@ def make_short_plan(plan: Plan, duration_s: float, *faults: FaultPlan) -> Plan:
         faults=faults,
         node_timeout_ms=800,
         operation_timeout_ms=400,
-        promises=Promises(converge_s=30),
+        guarantees=Guarantees(converge_s=30),
     )
 
 
@@ -57,11 +57,13 @@ def make_short_plan(plan: Plan, duration_s: float, *faults: FaultPlan) -> Plan:
 )
 def test_chaos_run_without_faults_finds_no_violations(server: str | None, mix: bool) -> None:
     # A busy machine can delay any request, so this test doesn't limit unavailability.
-    calm = with_light_load(load_plan("calm"))
-    plan = evolve(calm, duration_s=1.5, promises=evolve(calm.promises, unavailable_s=None))
+    baseline = with_light_load(load_plan("baseline"))
+    plan = evolve(
+        baseline, duration_s=1.5, guarantees=evolve(baseline.guarantees, unavailable_s=None)
+    )
     history = run_plan(plan, server=server, mix=mix)
     assert history.server == ("redis-server + clustrio" if mix else server or "clustrio")
-    verdict = judge(history)
+    verdict = check_history(history)
     assert verdict.has_passed, verdict.violations
     assert verdict.stats.lost_writes == 0
     assert {each.workload for each in history.operations} >= {"register", "set", "transaction"}
@@ -75,7 +77,7 @@ def test_chaos_run_records_failover_and_downtime_after_primary_is_killed(
     # The node stays down long enough for an election, even on a busy machine.
     plan = make_short_plan(load_plan("smoke"), 16.0, FaultPlan("kill", 2.0, 13.5, ("primary:1",)))
     history = run_plan(plan, server=server)
-    verdict = judge(history)
+    verdict = check_history(history)
     assert verdict.has_passed, verdict.violations
     failover = verdict.failovers[0]
     assert (failover.fault, failover.node, failover.successor) == ("kill", 0, 3)
@@ -97,13 +99,13 @@ def test_chaos_run_detects_lost_writes_when_all_nodes_crash() -> None:
     """All nodes crash at the same time, without persistence."""
     plan = make_short_plan(load_plan("smoke"), 4, FaultPlan("kill", 2.0, 0.2, ("all",)))
     plan = evolve(plan, workloads=(WorkloadPlan("append"), WorkloadPlan("register")))
-    verdict = judge(run_plan(plan, server="redis-server"))
+    verdict = check_history(run_plan(plan, server="redis-server"))
     assert verdict.stats.lost_unexplained > 0
     assert verdict.exit_code == 1
 
 
 def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> None:
-    plan = evolve(load_plan("calm"), duration_s=1.0, workloads=(WorkloadPlan("append"),))
+    plan = evolve(load_plan("baseline"), duration_s=1.0, workloads=(WorkloadPlan("append"),))
     with LocalCluster(3, 0, node_timeout_ms=2000, seed=1, _internal=NO_RELAY_OPTIONS) as cluster:
         history = run_load_on_existing_cluster(
             plan, Address(cluster.nodes[1].host, cluster.nodes[1].port)
@@ -111,7 +113,7 @@ def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> Non
     assert history.node_count == 3
     assert sorted(history.addresses) == sorted(cluster.addresses)
     assert sum(each.action == ACTION_WRITE for each in history.operations) > 10
-    assert judge(history).stats.lost_writes == 0
+    assert check_history(history).stats.lost_writes == 0
 
 
 def test_chaos_run_executes_plan_file_and_saves_history(
@@ -137,4 +139,4 @@ def test_fill_disk_fault_causes_misconf_errors_but_no_lost_writes(server: str | 
     history = run_plan(plan, server=server)
     errors = {each.error[:7] for each in history.operations if each.node in (0, -1)}
     assert "MISCONF" in errors
-    assert judge(history).stats.lost_writes == 0
+    assert check_history(history).stats.lost_writes == 0

@@ -52,10 +52,10 @@ def test_fault_target_others_selects_all_nodes_not_already_named() -> None:
 
 @pytest.mark.parametrize(
     ("word", "count"),
-    [("some-primary", 1), ("some-replica", 1), ("majority", 2), ("minority", 1)],
+    [("random-primary", 1), ("random-replica", 1), ("majority", 2), ("minority", 1)],
 )
 def test_random_fault_targets_pick_right_count_from_eligible_nodes(word: str, count: int) -> None:
-    pool = {0, 4, 5} if word == "some-replica" else {1, 2, 3}
+    pool = {0, 4, 5} if word == "random-replica" else {1, 2, 3}
     seen = set()
     for seed in range(30):
         found = resolve_targets([word], Plan("x"), FakeRoles(), random.Random(seed))

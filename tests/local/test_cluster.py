@@ -208,7 +208,7 @@ def test_client_connections_can_be_slowed_and_partitioned(cluster: LocalCluster)
     with socket.create_connection(("127.0.0.1", node.port), 10) as connection:
         connection.sendall(b"PING\r\n")
         assert connection.recv(100).startswith(b"+PONG")
-        cluster.slow(node, latency_ms=60, towards="clients")
+        cluster.slow(node, latency_ms=60, peers="clients")
         started_s = time.monotonic()
         connection.sendall(b"PING\r\n")
         assert connection.recv(100).startswith(b"+PONG")

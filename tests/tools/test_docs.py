@@ -64,7 +64,7 @@ def test_docs_list_conformance_exclusions_as_differences_unless_internal() -> No
 
 def test_chaos_reference_mentions_every_setting_of_a_plan() -> None:
     text = (REPOSITORY_ROOT / "docs/pages/reference/chaos.md").read_text(encoding="utf-8")
-    tables = (plan.Plan, plan.WorkloadPlan, plan.FaultPlan, plan.RandomFaultPlan, plan.Promises)
+    tables = (plan.Plan, plan.WorkloadPlan, plan.FaultPlan, plan.RandomFaultPlan, plan.Guarantees)
     names = {field.name for table in tables for field in attrs.fields(table)}
     # In a file, these are `[[workload]]`, `[[fault]]` and the settings of each kind of fault.
     names -= {"workloads", "faults", "settings"}

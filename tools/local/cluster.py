@@ -938,19 +938,17 @@ class LocalCluster:
         jitter_ms: float = 0.0,
         loss: float = 0.0,
         *,
-        towards: PartitionSide | None = None,
+        peers: PartitionSide | None = None,
     ) -> Fault[Node]:
         """Add latency in both directions, until the end of the `with` block or `heal()`.
 
         latency_ms: the fixed delay.
         jitter_ms: the upper bound of an additional random delay.
         loss: the probability of packet loss, from 0 to 1, simulated as a retransmission delay.
-        towards: only affect the links between the node and this side.
+        peers: only affect the links between the node and these nodes, or "clients".
         """
         slowness = LinkDelay(latency_ms, jitter_ms, loss)
-        pairs = self.links_between(
-            node, self._all_nodes_and_clients if towards is None else towards
-        )
+        pairs = self.links_between(node, self._all_nodes_and_clients if peers is None else peers)
         return self._make_undoable_fault(
             self._prepare_fault_target(node), self._add_link_fault(pairs, slowness)
         )

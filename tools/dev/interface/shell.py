@@ -110,7 +110,7 @@ def _printed_schemas() -> dict[str, JsonSchema]:
     documents = {
         "up": _printed_json(up._print_ready_message, cluster, "", argparse.Namespace(json=True), 0),
         "status": status.as_json(),
-        "chaos run": json.loads(chaos.json_report(history, chaos.judge(history))),
+        "chaos run": json.loads(chaos.json_report(history, chaos.check_history(history))),
     }
     with tempfile.TemporaryDirectory() as directory:
         rdb, aof = Path(directory, "sample.rdb"), Path(directory, "sample.aof")

@@ -51,7 +51,7 @@ from .random_faults import plan_from_seed
 from .report import json_report, text_report
 from .run import run_load_on_existing_cluster, run_plan
 from .user_program import DONE_FILE_ENV_VARIABLE, NeverConnectedError, UserProgram
-from .verdict import judge
+from .verdict import check_history
 
 EXIT_USAGE: Final = 2
 DEFAULT_ROUNDS: Final = 3
@@ -117,9 +117,9 @@ def make_parser() -> argparse.ArgumentParser:
     check = commands.add_parser("check", help="check a recorded history again")
     check.add_argument("history", type=Path)
     _add_report_options(check)
-    check.set_defaults(run=_check_history)
+    check.set_defaults(run=_check_history_command)
     _add_compare_arguments(commands.add_parser("compare", help="compare data loss between servers"))
-    _add_promise_command_arguments(
+    _add_durability_arguments(
         commands.add_parser(
             "durability", help="check that durable shards lose nothing (experimental)"
         )
@@ -156,7 +156,7 @@ def _add_compare_arguments(comparison: argparse.ArgumentParser) -> None:
     comparison.set_defaults(run=_compare_servers)
 
 
-def _add_promise_command_arguments(parser: argparse.ArgumentParser) -> None:
+def _add_durability_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = durable_guarantee.__doc__
     known = [*durable_guarantee.FAULT_SCENARIOS, durable_guarantee.RANDOM_SCENARIO_NAME]
     parser.add_argument(
@@ -201,11 +201,11 @@ def main(arguments: Sequence[str]) -> int:
     separator_index = args.index("--") if "--" in args else len(args)
     try:
         options = make_parser().parse_args(args[:separator_index])
-        options.companion = (
+        options.program = (
             UserProgram(args[separator_index + 1 :]) if args[separator_index + 1 :] else None
         )
         run: Callable[[argparse.Namespace], int] = options.run
-        if options.companion is not None and (
+        if options.program is not None and (
             run is not _run_plan_command or options.address is not None
         ):
             raise BadPlanError("a command after -- requires 'chaos run' without --address")
@@ -219,7 +219,7 @@ def main(arguments: Sequence[str]) -> int:
 
 def _list_plans_and_faults(options: argparse.Namespace) -> int:
     groups = (
-        ("plans", {plan.name: f"{plan.about} ({plan.duration_s:g} s)" for plan in
+        ("plans", {plan.name: f"{plan.description} ({plan.duration_s:g} s)" for plan in
                    builtin_plans().values()}),
         ("faults", FAULT_DESCRIPTIONS),
         ("workloads", WORKLOAD_DESCRIPTIONS),
@@ -275,7 +275,7 @@ def _run_plan_command(options: argparse.Namespace) -> int:
             raise BadPlanError(f"--address must be HOST:PORT, not {options.address!r}")
         address = Address(host or "127.0.0.1", int(port))
         history = run_load_on_existing_cluster(
-            evolve(plan, faults=(), draw=None), address, progress=progress
+            evolve(plan, faults=(), random_faults=None), address, progress=progress
         )
     else:
         history = run_plan(
@@ -285,23 +285,23 @@ def _run_plan_command(options: argparse.Namespace) -> int:
             mode=options.mode,
             progress=progress,
             logs=options.logs,
-            companion=options.companion,
+            program=options.program,
         )
     code = _report_results(history, options)
-    if options.companion is None:
+    if options.program is None:
         return code
-    result = options.companion.exit_description
-    if not options.companion.has_passed:
+    result = options.program.exit_description
+    if not options.program.has_passed:
         result = f"the run failed: {result}"
     elif code:
         result = f"the run failed: the cluster violated its guarantees, although {result}"
     # If both streams go to one log, the buffered report would otherwise follow this line.
     sys.stdout.flush()
     _print_progress(result)
-    return max(code, int(not options.companion.has_passed))
+    return max(code, int(not options.program.has_passed))
 
 
-def _check_history(options: argparse.Namespace) -> int:
+def _check_history_command(options: argparse.Namespace) -> int:
     with options.history.open(encoding="utf-8") as lines:
         return _report_results(parse_history_untrusted(lines), options)
 
@@ -312,7 +312,7 @@ def _report_results(history: History, options: argparse.Namespace) -> int:
         options.record.write_text(
             "\n".join(history_to_json_lines(history)) + "\n", encoding="utf-8"
         )
-    verdict = judge(history)
+    verdict = check_history(history)
     if options.html is not None:
         options.html.write_text(html_report(history, verdict), encoding="utf-8")
     if options.json:
@@ -391,15 +391,15 @@ def _check_durable_guarantee(options: argparse.Namespace) -> int:
             names, options.rounds, options.random_plans, options.seed, options.directory
         )
     )
-    tallies = durable_guarantee.totals_by_scenario(outcomes)
+    totals = durable_guarantee.totals_by_scenario(outcomes)
     if options.json is not None:
-        options.json.write_text(durable_guarantee.as_json(tallies), encoding="utf-8")
+        options.json.write_text(durable_guarantee.as_json(totals), encoding="utf-8")
     print(
-        format_aligned_table([durable_guarantee.TABLE_HEADER, *(each.cells() for each in tallies)])
+        format_aligned_table([durable_guarantee.TABLE_HEADER, *(each.cells() for each in totals)])
     )
-    for complaint in (complaint for each in tallies for complaint in each.violations):
-        print(complaint)
-    has_passed = all(each.has_passed for each in tallies)
+    for violation in (text for each in totals for text in each.violations):
+        print(violation)
+    has_passed = all(each.has_passed for each in totals)
     runs_text = format_count(len(outcomes), "run")
     result = f"the guarantee {'held' if has_passed else 'was violated'} in {runs_text}"
     print(colorize(result, "green" if has_passed else "red", sys.stdout))
@@ -418,7 +418,7 @@ def _collect_outcomes(runs: Iterable[RunOutcome]) -> list[RunOutcome]:
         row = summarize_runs([outcome])
         _print_progress(
             f"{row.plan} on {row.server}: {row.lost} of {row.acknowledged} writes lost, worst slot "
-            f"unavailable for {row.unavailable_s:.2f} s, promises {row.promises}"
+            f"unavailable for {row.unavailable_s:.2f} s, guarantees {row.guarantees}"
         )
     return outcomes
 

@@ -20,7 +20,7 @@ from .page import comparison_page, html_report
 from .plan import Plan, with_duration
 from .report import format_seconds_list
 from .run import LOAD_AFTER_RECOVERY_S, run_plan
-from .verdict import RunStats, Verdict, judge
+from .verdict import RunStats, Verdict, check_history
 
 CLUSTRIO_SERVER_NAME: Final = "clustrio"
 #: The maximum duration of a plan with --quick.
@@ -42,7 +42,7 @@ COLUMNS: Final = (
     "unavailable, mean (s)",
     "split brain (s)",
     "failovers (s)",
-    "promises",
+    "guarantees",
 )
 
 #: Runs a plan on a server; the logs go to a directory, if there is one.
@@ -74,7 +74,7 @@ class ComparisonRow:
     unavailable_mean_s: float
     split_brain_s: float
     failovers_s: tuple[float, ...]
-    promises: str
+    guarantees: str
     #: The longest stall of the test clients. A long stall makes the results unreliable.
     stalled_s: float = 0.0
 
@@ -94,7 +94,7 @@ class ComparisonRow:
             *map(str, counts),
             *(f"{value:.2f}" for value in times),
             shown,
-            self.promises + self._stall_warning(),
+            self.guarantees + self._stall_warning(),
         ]
 
     def _stall_warning(self) -> str:
@@ -124,12 +124,12 @@ def summarize_runs(outcomes: Sequence[RunOutcome]) -> ComparisonRow:
         unavailable_mean_s=middle(lambda each: each.unavailable_mean_s),
         split_brain_s=middle(lambda each: each.split_brain_s),
         failovers_s=tuple(sorted(value for each in stats for value in each.failover_s)),
-        promises=_format_promise_status(outcomes),
+        guarantees=_format_guarantee_status(outcomes),
         stalled_s=max((each.stalled_s for each in stats), default=0.0),
     )
 
 
-def _format_promise_status(outcomes: Sequence[RunOutcome]) -> str:
+def _format_guarantee_status(outcomes: Sequence[RunOutcome]) -> str:
     failed = [each for each in outcomes if each.verdict is None]
     if failed:
         return f"did not run: {failed[0].error}"
@@ -137,9 +137,9 @@ def _format_promise_status(outcomes: Sequence[RunOutcome]) -> str:
         each.verdict.violations for each in outcomes if each.verdict and each.verdict.violations
     ]
     if not broken:
-        return "kept"
+        return "held"
     names = ", ".join(sorted({finding.checker for findings in broken for finding in findings}))
-    return f"broken: {names}" + (f" ({len(broken)} of {len(outcomes)})" if outcomes[1:] else "")
+    return f"violated: {names}" + (f" ({len(broken)} of {len(outcomes)})" if outcomes[1:] else "")
 
 
 def comparison_rows(outcomes: Sequence[RunOutcome]) -> list[ComparisonRow]:
@@ -276,7 +276,7 @@ def _run_once(
     except (LocalServerError, OSError) as failure:
         message = f"{type(failure).__name__}: {failure}".splitlines()[0]
         return RunOutcome(plan.name, server, number, None, message), None
-    verdict = judge(history)
+    verdict = check_history(history)
     if directory is not None:
         _save_run(directory, stem, history, verdict)
     return RunOutcome(plan.name, server, number, verdict), history

@@ -1,6 +1,6 @@
 """Compares the durability of acknowledged writes under the same faults.
 
-The contenders are another server, that server with WAIT, and Clustrio with `cluster-durable yes`.
+It compares another server, that server with WAIT, and Clustrio with `cluster-durable yes`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,7 +15,7 @@ from .history import ACTION_WRITE, OUTCOME_OK, OUTCOME_UNKNOWN, History
 from .plan import Plan
 from .run import run_plan
 
-#: The name of the built-in plan that every contender runs.
+#: The name of the built-in plan that every compared server runs.
 PLAN_NAME: Final = "durable"
 TABLE_HEADER: Final = ("", "acknowledged writes lost", "stale reads", "not linearizable")
 
@@ -49,7 +49,7 @@ def scale_plan_times(plan: Plan, factor: float) -> Plan:
 
 
 def compared_servers(server: str) -> dict[str, ComparedServer]:
-    """Return the three contenders by name."""
+    """Return the three compared servers by name."""
     found = (
         ComparedServer(server, server),
         ComparedServer(f"{server} with WAIT 1", server, uses_wait=True),

@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 
 from .compare import CLUSTRIO_SERVER_NAME, RunOutcome, compare, estimate_comparison_s
 from .history import History
-from .plan import FaultPlan, Plan, Promises, WorkloadPlan
+from .plan import FaultPlan, Guarantees, Plan, WorkloadPlan
 from .random_faults import plan_from_seed
 from .run import run_plan
 
@@ -29,9 +29,9 @@ TABLE_HEADER: Final = (
     "lost",
     "stale reads",
     "not linearizable",
-    "undecided",
+    "inconclusive",
 )
-_PROMISES: Final = Promises(
+_PROMISES: Final = Guarantees(
     lost_writes="none",
     stale_reads="none",
     dirty_reads="none",
@@ -48,16 +48,19 @@ _WORKLOADS: Final = (
 )
 
 
-def _fault_on_primary(kind: str, *towards: str, one_way: bool = False) -> tuple[FaultPlan, ...]:
+def _fault_on_primary(kind: str, *peers: str, one_way: bool = False) -> tuple[FaultPlan, ...]:
     settings = {"one_way": True} if one_way else {}
-    return (FaultPlan(kind, _FAULT_START_S, _FAULT_DURATION_S, ("primary:1",), towards, settings),)
+    return (FaultPlan(kind, _FAULT_START_S, _FAULT_DURATION_S, ("primary:1",), peers, settings),)
 
 
 #: The fault scenarios for a shard whose initial primary is node 1.
 FAULT_SCENARIOS: Final[Mapping[str, tuple[str, tuple[FaultPlan, ...]]]] = {
     "killed": ("the primary dies", _fault_on_primary("kill")),
     "frozen": ("the primary freezes", _fault_on_primary("pause")),
-    "cut-off": ("the primary reaches its clients, but no other node", _fault_on_primary("isolate")),
+    "isolated": (
+        "the primary reaches its clients, but no other node",
+        _fault_on_primary("isolate"),
+    ),
     "rejected": (
         "a firewall isolates the primary by refusing connections, as if it had died",
         (FaultPlan("isolate", _FAULT_START_S, _FAULT_DURATION_S, ("primary:1",), (),
@@ -68,16 +71,16 @@ FAULT_SCENARIOS: Final[Mapping[str, tuple[str, tuple[FaultPlan, ...]]]] = {
         (FaultPlan("isolate", _FAULT_START_S, _FAULT_DURATION_S, ("primary:1",), (),
                    {"rejects": True, "one_way": True}),),
     ),
-    "unheard": (
+    "outbound-dropped": (
         "the primary's messages to other nodes are dropped",
         _fault_on_primary("partition", "others", one_way=True),
     ),
-    "deaf": (
+    "inbound-dropped": (
         "messages from other nodes to the primary are dropped",
         (FaultPlan("partition", _FAULT_START_S, _FAULT_DURATION_S, ("node:2", "node:3"),
                    ("node:1",), {"one_way": True}),),
     ),
-    "behind": (
+    "lagging-replica": (
         "one replica is missing some writes, and the primary dies while the other one is cut off",
         (
             # Keep this link cut, because healing it would deliver buffered data even from a dead
@@ -96,14 +99,14 @@ def plan_for_scenario(fault: str) -> Plan:
     description, faults = FAULT_SCENARIOS[fault]
     return Plan(
         name=fault,
-        about=description,
+        description=description,
         duration_s=_DURATION_S,
         primaries=1,
         replicas=2,
         options=DURABLE_SERVER_CONFIG,
         workloads=_WORKLOADS,
         faults=faults,
-        promises=_PROMISES,
+        guarantees=_PROMISES,
     )
 
 
@@ -113,7 +116,7 @@ def random_plan(seed: int) -> Plan:
         plan_from_seed(seed),
         replicas=1 + seed % 2,
         options=DURABLE_SERVER_CONFIG,
-        promises=_PROMISES,
+        guarantees=_PROMISES,
     )
 
 
@@ -159,7 +162,7 @@ class ScenarioTotals:
     """The combined results of all runs of one fault."""
 
     name: str
-    about: str
+    description: str
     runs: int
     acknowledged: int
     lost: int
@@ -172,7 +175,7 @@ class ScenarioTotals:
 
     @property
     def has_passed(self) -> bool:
-        """Whether the promise was kept."""
+        """Whether the guarantee held."""
         return (
             not self.violations
             and self.inconclusive_keys <= INCONCLUSIVE_SHARE_MAX * self.checked_keys
@@ -200,7 +203,9 @@ def _total_scenario_runs(name: str, runs: Sequence[RunOutcome]) -> ScenarioTotal
     stats = [run.verdict.stats for run in runs if run.verdict is not None]
     return ScenarioTotals(
         name=name,
-        about=FAULT_SCENARIOS[name][0] if name in FAULT_SCENARIOS else "randomly generated faults",
+        description=FAULT_SCENARIOS[name][0]
+        if name in FAULT_SCENARIOS
+        else "randomly generated faults",
         runs=len(runs),
         acknowledged=sum(each.acknowledged_writes for each in stats),
         lost=sum(each.lost_writes for each in stats),
@@ -221,9 +226,9 @@ def _describe_violation(run: RunOutcome) -> str:
     return f"{where}: {run.verdict.violations[0].text}" if run.verdict.violations else ""
 
 
-def as_json(tallies: Sequence[ScenarioTotals]) -> str:
-    """Format the tallies as JSON."""
-    rows = [{**attrs.asdict(each), "has_passed": each.has_passed} for each in tallies]
+def as_json(totals: Sequence[ScenarioTotals]) -> str:
+    """Format the totals as JSON."""
+    rows = [{**attrs.asdict(each), "has_passed": each.has_passed} for each in totals]
     return json.dumps(
-        {"has_passed": all(each.has_passed for each in tallies), "faults": rows}, indent=1
+        {"has_passed": all(each.has_passed for each in totals), "faults": rows}, indent=1
     )

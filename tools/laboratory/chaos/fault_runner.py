@@ -104,7 +104,7 @@ class FaultRunner:
     def start_fault(self, fault: FaultPlan) -> Undo:
         """Start a fault, and return a function that ends it."""
         nodes = self._resolve_targets(fault.targets, ())
-        others = self._resolve_targets(fault.towards, nodes)
+        peers = self._resolve_targets(fault.peers, nodes)
         settings = {**FAULT_DEFAULTS[fault.kind], **fault.settings}
         starts: dict[str, Callable[[], Undo]] = {
             "kill": partial(self._stop_nodes, nodes, self._cluster.kill),
@@ -112,12 +112,12 @@ class FaultRunner:
             "pause": partial(self._pause, nodes),
             "isolate": partial(self._isolate, nodes, settings),
             "partition": partial(
-                self._partition, nodes, others, one_way=bool(settings.get("one_way"))
+                self._partition, nodes, peers, one_way=bool(settings.get("one_way"))
             ),
             "ring": self._partition_into_ring,
             "slow": partial(self._slow_down_links, nodes, settings),
             "fill_disk": partial(self._fill_disks, nodes),
-            "migrate": partial(self._migrate, nodes, others, settings),
+            "migrate": partial(self._migrate, nodes, peers, settings),
             "failover": partial(self._failover, nodes, str(settings.get("option", ""))),
         }
         if fault.kind == "ring":
@@ -128,7 +128,7 @@ class FaultRunner:
         if fault.kind in ("migrate", "failover"):
             # The fault records its duration itself.
             return undo
-        return partial(self._end_fault, fault, start_ms, tuple(nodes), tuple(others), undo)
+        return partial(self._end_fault, fault, start_ms, tuple(nodes), tuple(peers), undo)
 
     def _resolve_targets(self, selectors: Iterable[str], without: Sequence[int]) -> list[int]:
         return resolve_targets(list(selectors), self._plan, self._roles, self._rng, without)
@@ -138,10 +138,10 @@ class FaultRunner:
         fault: FaultPlan,
         start_ms: float,
         nodes: tuple[int, ...],
-        others: tuple[int, ...],
+        peers: tuple[int, ...],
         undo: Undo,
     ) -> None:
-        cuts_clients = bool(fault.settings.get("clients")) or CLIENTS_PSEUDO_NODE_INDEX in others
+        cuts_clients = bool(fault.settings.get("clients")) or CLIENTS_PSEUDO_NODE_INDEX in peers
         end_ms = self._recorder.now_ms()
         undo()
         self._recorder.history.faults.append(
@@ -150,7 +150,7 @@ class FaultRunner:
                 start_ms=start_ms,
                 end_ms=end_ms,
                 nodes=nodes,
-                others=others,
+                peers=peers,
                 is_one_way=bool(fault.settings.get("one_way")),
                 reaches_clients=not cuts_clients,
             )
@@ -220,15 +220,15 @@ class FaultRunner:
 
         return admit
 
-    def _partition(self, nodes: list[int], others: list[int], *, one_way: bool) -> Undo:
-        return self._cut_links([(nodes, others)], one_way=one_way)
+    def _partition(self, nodes: list[int], peers: list[int], *, one_way: bool) -> Undo:
+        return self._cut_links([(nodes, peers)], one_way=one_way)
 
     def _cut_links(
         self, cuts: Iterable[tuple[list[int], list[int]]], *, one_way: bool = False
     ) -> Undo:
         pairs: set[EndpointPair] = set()
-        for nodes, others in cuts:
-            a, b = self._indexes_to_partition_side(nodes), self._indexes_to_partition_side(others)
+        for nodes, peers in cuts:
+            a, b = self._indexes_to_partition_side(nodes), self._indexes_to_partition_side(peers)
             pairs |= self._cluster.links_between(a, b, one_way=one_way)
             self._cluster.partition(a, b, one_way=one_way)
         release = self._active_faults.register_fault("cut", pairs)
@@ -276,7 +276,7 @@ class FaultRunner:
         fault: str,
         nodes: list[int],
         action: Callable[[], str],
-        others: Sequence[int] = (),
+        peers: Sequence[int] = (),
         slots: Sequence[int] = (),
     ) -> Undo:
         start_ms = self._recorder.now_ms()
@@ -292,7 +292,7 @@ class FaultRunner:
                 start_ms,
                 self._recorder.now_ms(),
                 tuple(nodes),
-                tuple(others),
+                tuple(peers),
                 slots=tuple(slots),
                 note=note,
             )
@@ -304,9 +304,9 @@ class FaultRunner:
         return lambda: None
 
     def _migrate(
-        self, nodes: list[int], others: list[int], settings: dict[str, float | str | bool]
+        self, nodes: list[int], peers: list[int], settings: dict[str, float | str | bool]
     ) -> Undo:
-        source, target = self._node(nodes[0]), self._node(others[0])
+        source, target = self._node(nodes[0]), self._node(peers[0])
         used = dict.fromkeys(reversed(self._get_workload_slots()))
         chosen: list[int] = []
 
@@ -323,7 +323,7 @@ class FaultRunner:
                 keys += self._cluster.migrate(slot, target)
             return f"{len(chosen)} slots, {keys} keys"
 
-        return self._run_in_background("migrate", nodes, move, others, chosen)
+        return self._run_in_background("migrate", nodes, move, peers, chosen)
 
     def _failover(self, nodes: list[int], option: str) -> Undo:
         replica = self._node(nodes[0])

@@ -72,7 +72,7 @@ class FaultSpan:
     #: The nodes that are affected.
     nodes: tuple[int, ...]
     #: The nodes that they were separated from, or that received slots.
-    others: tuple[int, ...] = ()
+    peers: tuple[int, ...] = ()
     is_one_way: bool = False
     #: Whether clients could still reach the nodes.
     reaches_clients: bool = True
@@ -94,7 +94,7 @@ class NodeViewSpan:
     #: The slot ranges that it claims.
     slots: tuple[tuple[int, int], ...] = ()
     #: A hash of the slot owners as it sees them.
-    owners: str = ""
+    slot_map_hash: str = ""
     #: The nodes that it considers failed.
     failed: tuple[int, ...] = ()
 
@@ -109,7 +109,7 @@ class FinalRead:
     #: Whether the key could be read.
     is_known: bool = True
     #: The values on the replicas, by node.
-    copies: Mapping[str, OperationValue] = Factory(dict)
+    replica_values: Mapping[str, OperationValue] = Factory(dict)
 
 
 @define
@@ -151,7 +151,7 @@ class History:
             and (
                 self.converged_ms is not None
                 or not self.plan.replicas
-                or {str(copy) for copy in final.copies.values()} == {str(final.value)}
+                or {str(copy) for copy in final.replica_values.values()} == {str(final.value)}
             )
         }
 
@@ -169,6 +169,7 @@ _HEADER_FIELDS: Final = (
     "addresses",
     "load_end_ms",
     "converged_ms",
+    "convergence_error",
     "stalled_ms",
 )
 
@@ -180,7 +181,7 @@ def plan_to_dict(plan: Plan) -> dict[str, object]:
     faults = tables.pop("faults")
     for fault in faults:
         fault.update(fault.pop("settings"))
-        for side in ("targets", "towards"):
+        for side in ("targets", "peers"):
             selectors = list(fault.pop(side))
             if selectors:
                 fault[side] = selectors
@@ -192,7 +193,6 @@ def plan_to_dict(plan: Plan) -> dict[str, object]:
 def history_to_json_lines(history: History) -> Iterator[str]:
     """Serialize a history as JSON lines."""
     head = {name: getattr(history, name) for name in _HEADER_FIELDS}
-    head["complaint"] = history.convergence_error
     yield json.dumps(
         {"record": "run", "plan": plan_to_dict(history.plan), "notes": history.notes, **head}
     )
@@ -203,7 +203,7 @@ def history_to_json_lines(history: History) -> Iterator[str]:
 
 def _lists_to_tuples(fields: dict[str, object]) -> dict[str, object]:
     """Convert JSON lists back to tuples."""
-    for name in ("nodes", "others", "failed"):
+    for name in ("nodes", "peers", "failed"):
         if isinstance(fields.get(name), list):
             fields[name] = tuple(fields[name])  # type: ignore[arg-type]
     slots = fields.get("slots")
@@ -224,7 +224,6 @@ def parse_history_untrusted(lines: Iterable[str]) -> History:
             fields = json.loads(line)
             name = fields.pop("record")
             if name == "run":
-                fields["convergence_error"] = fields.pop("complaint", "")
                 history = History(plan_from_dict(fields.pop("plan")), **fields)
                 continue
             if history is None:

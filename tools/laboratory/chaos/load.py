@@ -269,7 +269,7 @@ async def read_final_values(
     ]
     keys_to_read += [(PROBE_WORKLOAD, key) for key in probe_keys(plan.primaries)]
     values: dict[str, OperationValue] = {}
-    copies: dict[str, dict[str, OperationValue]] = {}
+    replica_values: dict[str, dict[str, OperationValue]] = {}
     queue = list(keys_to_read)
 
     async def read_some(number: int) -> None:
@@ -288,9 +288,9 @@ async def read_final_values(
             nursery.start_soon(read_some, number)
     async with trio.open_nursery() as nursery:
         for index, address in enumerate(cluster.unproxied_addresses):
-            nursery.start_soon(_read_replica_values, index, address, keys_to_read, copies)
+            nursery.start_soon(_read_replica_values, index, address, keys_to_read, replica_values)
     return [
-        FinalRead(kind, key, values.get(key), key in values, copies.get(key, {}))
+        FinalRead(kind, key, values.get(key), key in values, replica_values.get(key, {}))
         for kind, key in keys_to_read
     ]
 
@@ -317,7 +317,7 @@ async def _read_replica_values(
     index: int,
     address: Address,
     keys_to_read: Sequence[tuple[str, str]],
-    copies: dict[str, dict[str, OperationValue]],
+    replica_values: dict[str, dict[str, OperationValue]],
 ) -> None:
     """Read keys from a node if it is a replica, skipping keys of other shards."""
     for first in range(0, len(keys_to_read), _REPLICA_READ_BATCH_SIZE):
@@ -334,4 +334,4 @@ async def _read_replica_values(
             return
         for (kind, key), reply in zip(simple, replies[2:], strict=True):
             if not isinstance(reply, Exception):
-                copies.setdefault(key, {})[str(index)] = value_from_replies(kind, [reply])
+                replica_values.setdefault(key, {})[str(index)] = value_from_replies(kind, [reply])

@@ -49,7 +49,7 @@ def build_view(
         is_ok=parse_info_fields(info).get("cluster_state") == "ok",
         epoch=own.config_epoch,
         slots=tuple(own.slots.ranges()),
-        owners=hashlib.blake2b(repr(owners).encode(), digest_size=6).hexdigest(),
+        slot_map_hash=hashlib.blake2b(repr(owners).encode(), digest_size=6).hexdigest(),
         failed=tuple(sorted(failed)),
     )
 

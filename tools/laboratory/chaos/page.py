@@ -22,7 +22,11 @@ def _findings_section(verdict: Verdict) -> str:
     if not ordered:
         return ""
     rows = [
-        (each.checker, "promise broken" if each.is_violation else "allowed by the plan", each.text)
+        (
+            each.checker,
+            "guarantee violated" if each.is_violation else "allowed by the plan",
+            each.text,
+        )
         for each in ordered[:SHOWN_FINDINGS_MAX]
     ]
     rest = len(ordered) - SHOWN_FINDINGS_MAX
@@ -43,12 +47,12 @@ def html_report(history: History, verdict: Verdict) -> str:
         for fault in sorted(history.faults, key=lambda each: each.start_ms)
     ]
     notes = "".join(f"<p>{escape(note)}</p>" for note in history.notes)
-    promises = (
+    guarantees = (
         '<p class="quiet">All guarantees of the plan held.</p>'
         if verdict.has_passed
         else f'<p class="wrong">A guarantee was violated: {escape(verdict.violations[0].text)}</p>'
     )
-    body = f"""<p>{escape(plan.about)}</p>{promises}
+    body = f"""<p>{escape(plan.description)}</p>{guarantees}
 <p class="quiet">Plan {escape(plan.name)} on {escape(history.server)}: {describe_shape(plan)}, node
 timeout {plan.node_timeout_ms} ms, seed {plan.seed}</p>
 {_timeline_figure(history)}
@@ -73,5 +77,5 @@ def comparison_page(runs: Sequence[tuple[str, History, Verdict]]) -> str:
     times = [f"{verdict.stats.unavailable_s:.1f} s with {server}" for server, _, verdict in runs]
     longest = f"Keys were unavailable for up to {' and '.join(times)}."
     return render_page(
-        f"{plan.name}, compared", longest, f"<p>{escape(plan.about)}</p>{''.join(parts)}"
+        f"{plan.name}, compared", longest, f"<p>{escape(plan.description)}</p>{''.join(parts)}"
     )

@@ -43,7 +43,7 @@ FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
         "partition the targets from all other nodes (clients: also from clients; rejects: refuse "
         "connections like a firewall; one_way: only reject incoming packets)"
     ),
-    "partition": "cut the links between 'targets' and 'towards' (one_way: only outgoing traffic)",
+    "partition": "cut the links between 'targets' and 'peers' (one_way: only outgoing traffic)",
     "ring": "each primary can reach a different majority",
     "slow": "add latency_ms, jitter_ms and loss to the targets' links",
     "fill_disk": "fill the targets' disks",
@@ -52,8 +52,8 @@ FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
 }
 #: Faults that need a second side, and the hint for a plan that omits it.
 MISSING_OTHER_SIDE_HINTS: Final[Mapping[str, str]] = {
-    "partition": 'name the other side, as in towards = "others"',
-    "migrate": 'name the receiving primary, as in towards = "primary:2"',
+    "partition": 'name the other side, as in peers = "others"',
+    "migrate": 'name the receiving primary, as in peers = "primary:2"',
 }
 UNTARGETED_FAULTS: Final = ("ring",)
 #: The possible targets; `:N` is the number of a node or shard.
@@ -62,8 +62,8 @@ TARGET_KINDS_WITHOUT_NUMBER: Final = (
     "all",
     "primaries",
     "replicas",
-    "some-primary",
-    "some-replica",
+    "random-primary",
+    "random-replica",
     "majority",
     "minority",
     "others",
@@ -71,7 +71,7 @@ TARGET_KINDS_WITHOUT_NUMBER: Final = (
 )
 #: The kinds that can be chosen at random.
 RANDOM_FAULT_KINDS: Final = ("kill", "pause", "partition", "slow", "migrate", "failover")
-ANOMALY_TOLERANCE_LEVELS: Final = ("none", "windows", "any")
+ANOMALY_TOLERANCE_LEVELS: Final = ("none", "expected", "any")
 
 
 class BadPlanError(Exception):
@@ -88,7 +88,7 @@ class WorkloadPlan:
     keys: int = 4
     #: After this many writes, a key is replaced by another one.
     writes_per_key: int = 60
-    read_share: float = 0.4
+    read_fraction: float = 0.4
     #: Each write is followed by WAIT for this number of replicas.
     wait_replicas: int = 0
     wait_ms: int = 200
@@ -103,7 +103,7 @@ class FaultPlan:
     #: None means until the workload ends. Ignored by faults without a duration.
     for_s: float | None = None
     targets: tuple[str, ...] = ()
-    towards: tuple[str, ...] = ()
+    peers: tuple[str, ...] = ()
     settings: Mapping[str, FaultSetting] = Factory(dict)
 
 
@@ -115,16 +115,16 @@ class RandomFaultPlan:
     #: The time between two starts; each fault lasts about as long.
     interval_s: float = 5.0
     #: The time without faults at the start and end.
-    calm_s: float = 3.0
+    quiet_period_s: float = 3.0
 
 
 @frozen
-class Promises:
-    """The guarantees to check. "windows" tolerates what asynchronous replication allows."""
+class Guarantees:
+    """The guarantees to check. "expected" tolerates what asynchronous replication allows."""
 
-    lost_writes: str = "windows"
-    stale_reads: str = "windows"
-    dirty_reads: str = "windows"
+    lost_writes: str = "expected"
+    stale_reads: str = "expected"
+    dirty_reads: str = "expected"
     linearizable: bool = False
     split_brain_s: float | None = None
     #: How long an isolated primary may go on acknowledging writes if it is replaced.
@@ -139,7 +139,7 @@ class Promises:
 @frozen
 class Plan:
     name: str
-    about: str = ""
+    description: str = ""
     duration_s: float = 10.0
     primaries: int = 3
     replicas: int = 1
@@ -148,8 +148,8 @@ class Plan:
     options: Mapping[str, str] = Factory(dict)
     workloads: tuple[WorkloadPlan, ...] = ()
     faults: tuple[FaultPlan, ...] = ()
-    draw: RandomFaultPlan | None = None
-    promises: Promises = Promises()
+    random_faults: RandomFaultPlan | None = None
+    guarantees: Guarantees = Guarantees()
     operation_timeout_ms: int = 1000
 
 
@@ -295,7 +295,9 @@ def _parse_workload(table: _PlanTable) -> WorkloadPlan:
         writes_per_key=table.pop_optional(
             "writes_per_key", _integer_parser(1, 1_000_000), defaults.writes_per_key
         ),
-        read_share=table.pop_optional("read_share", _number_parser(0, 1), defaults.read_share),
+        read_fraction=table.pop_optional(
+            "read_fraction", _number_parser(0, 1), defaults.read_fraction
+        ),
         wait_replicas=table.pop_optional(
             "wait_replicas", _integer_parser(0, 100), defaults.wait_replicas
         ),
@@ -325,7 +327,7 @@ def _parse_fault(table: _PlanTable, duration_s: float) -> FaultPlan:
         at_s=table.pop_required("at_s", _number_parser(0, duration_s)),
         for_s=table.pop_optional("for_s", _as_optional_parser(_number_parser(0, duration_s)), None),
         targets=table.pop_required("targets", _parse_targets) if is_targeted else (),
-        towards=table.pop_required("towards", _parse_targets, MISSING_OTHER_SIDE_HINTS[kind])
+        peers=table.pop_required("peers", _parse_targets, MISSING_OTHER_SIDE_HINTS[kind])
         if kind in MISSING_OTHER_SIDE_HINTS
         else (),
         settings=settings,
@@ -343,15 +345,17 @@ def _parse_fault(table: _PlanTable, duration_s: float) -> FaultPlan:
 
 def _parse_random_faults(value: object, where: str) -> RandomFaultPlan:
     table = _PlanTable(value, where)
-    draw = RandomFaultPlan(
+    random_plan = RandomFaultPlan(
         kinds=table.pop_required("kinds", _parse_fault_kinds),
         interval_s=table.pop_optional(
             "interval_s", _number_parser(0.5, 3600), RandomFaultPlan(()).interval_s
         ),
-        calm_s=table.pop_optional("calm_s", _number_parser(0, 3600), RandomFaultPlan(()).calm_s),
+        quiet_period_s=table.pop_optional(
+            "quiet_period_s", _number_parser(0, 3600), RandomFaultPlan(()).quiet_period_s
+        ),
     )
     table.reject_unknown_entries()
-    return draw
+    return random_plan
 
 
 def _parse_fault_kinds(value: object, where: str) -> tuple[str, ...]:
@@ -360,11 +364,11 @@ def _parse_fault_kinds(value: object, where: str) -> tuple[str, ...]:
     return tuple(_choice_parser(RANDOM_FAULT_KINDS)(each, where) for each in value)
 
 
-def _parse_promises(value: object, where: str) -> Promises:
-    table, defaults = _PlanTable(value, where), Promises()
+def _parse_guarantees(value: object, where: str) -> Guarantees:
+    table, defaults = _PlanTable(value, where), Guarantees()
     tolerance = _choice_parser(ANOMALY_TOLERANCE_LEVELS)
     seconds = _number_parser(0, 3600)
-    promises = Promises(
+    guarantees = Guarantees(
         lost_writes=table.pop_optional("lost_writes", tolerance, defaults.lost_writes),
         stale_reads=table.pop_optional("stale_reads", tolerance, defaults.stale_reads),
         dirty_reads=table.pop_optional("dirty_reads", tolerance, defaults.dirty_reads),
@@ -381,7 +385,7 @@ def _parse_promises(value: object, where: str) -> Promises:
         converge_s=table.pop_optional("converge_s", seconds, defaults.converge_s),
     )
     table.reject_unknown_entries()
-    return promises
+    return guarantees
 
 
 def plan_from_dict(value: object) -> Plan:
@@ -391,7 +395,7 @@ def plan_from_dict(value: object) -> Plan:
     duration_s = table.pop_optional("duration_s", _number_parser(0.5, 86_400), defaults.duration_s)
     plan = Plan(
         name=table.pop_required("name", _parse_string),
-        about=table.pop_optional("about", _parse_string, defaults.about),
+        description=table.pop_optional("description", _parse_string, defaults.description),
         duration_s=duration_s,
         primaries=table.pop_optional("primaries", _integer_parser(1, 1000), defaults.primaries),
         replicas=table.pop_optional("replicas", _integer_parser(0, 10), defaults.replicas),
@@ -408,8 +412,10 @@ def plan_from_dict(value: object) -> Plan:
             _parse_fault(each, duration_s)
             for each in table.pop_optional("fault", _parse_tables, no_tables)
         ),
-        draw=table.pop_optional("draw", _as_optional_parser(_parse_random_faults), None),
-        promises=table.pop_optional("promises", _parse_promises, defaults.promises),
+        random_faults=table.pop_optional(
+            "random_faults", _as_optional_parser(_parse_random_faults), None
+        ),
+        guarantees=table.pop_optional("guarantees", _parse_guarantees, defaults.guarantees),
         operation_timeout_ms=table.pop_optional(
             "operation_timeout_ms", _integer_parser(10, 60_000), defaults.operation_timeout_ms
         ),
@@ -422,7 +428,7 @@ def plan_from_dict(value: object) -> Plan:
 def _check_targets(plan: Plan) -> None:
     count = plan.primaries * (1 + plan.replicas)
     for number, fault in enumerate(plan.faults):
-        for selector in (*fault.targets, *fault.towards):
+        for selector in (*fault.targets, *fault.peers):
             kind, _, index = selector.partition(":")
             limit = count if kind == "node" else plan.primaries
             if index and not 1 <= int(index) <= limit:
@@ -448,12 +454,14 @@ def with_duration(plan: Plan, duration_s: float) -> Plan:
 
 def with_node_timeout(plan: Plan, node_timeout_ms: int) -> Plan:
     """Change a plan's node timeout, and scale its outage limits proportionally."""
-    share, promises = node_timeout_ms / plan.node_timeout_ms, plan.promises
+    share, guarantees = node_timeout_ms / plan.node_timeout_ms, plan.guarantees
 
     def more(limit_s: float | None) -> float | None:
         return None if limit_s is None else limit_s * share
 
-    promises = evolve(
-        promises, unavailable_s=more(promises.unavailable_s), failover_s=more(promises.failover_s)
+    guarantees = evolve(
+        guarantees,
+        unavailable_s=more(guarantees.unavailable_s),
+        failover_s=more(guarantees.failover_s),
     )
-    return evolve(plan, node_timeout_ms=node_timeout_ms, promises=promises)
+    return evolve(plan, node_timeout_ms=node_timeout_ms, guarantees=guarantees)

@@ -1,7 +1,7 @@
 """Generates random faults. The same seed and plan always produce the same faults.
 
-No fault starts during the calm periods at the start and end of a run. Targets are symbolic, such as
-`some-primary`, and are resolved when the fault starts.
+No fault starts during the quiet periods at the start and end of a run. Targets are symbolic, such
+as `random-primary`, and are resolved when the fault starts.
 """
 
 import random
@@ -15,15 +15,15 @@ from .plan import (
     FAULT_DEFAULTS,
     RANDOM_FAULT_KINDS,
     FaultPlan,
+    Guarantees,
     Plan,
-    Promises,
     RandomFaultPlan,
 )
 
 _PROCESS_FAULT_TARGETS: Final = (
-    "some-primary",
-    "some-primary",
-    "some-replica",
+    "random-primary",
+    "random-primary",
+    "random-replica",
     "minority",
     "majority",
     "all",
@@ -39,10 +39,10 @@ def _random_partition(rng: random.Random) -> FaultPlan:
     if form == "ring":
         return FaultPlan("ring", 0.0)
     if form == "one":
-        return FaultPlan("isolate", 0.0, targets=("some-primary",))
-    targets = ("majority",) if form == "majority" else ("some-primary",)
+        return FaultPlan("isolate", 0.0, targets=("random-primary",))
+    targets = ("majority",) if form == "majority" else ("random-primary",)
     settings = {"one_way": form == "one-way"}
-    return FaultPlan("partition", 0.0, targets=targets, towards=("others",), settings=settings)
+    return FaultPlan("partition", 0.0, targets=targets, peers=("others",), settings=settings)
 
 
 def _random_slow_network(rng: random.Random) -> FaultPlan:
@@ -51,7 +51,7 @@ def _random_slow_network(rng: random.Random) -> FaultPlan:
         "jitter_ms": float(rng.randrange(0, 200)),
         "loss": round(rng.random() * 0.2, 2),
     }
-    return FaultPlan("slow", 0.0, targets=("some-primary",), settings=settings)
+    return FaultPlan("slow", 0.0, targets=("random-primary",), settings=settings)
 
 
 def _random_migration(rng: random.Random, primaries: int) -> FaultPlan:
@@ -60,18 +60,18 @@ def _random_migration(rng: random.Random, primaries: int) -> FaultPlan:
         "migrate",
         0.0,
         targets=(f"primary:{source + 1}",),
-        towards=(f"primary:{target + 1}",),
+        peers=(f"primary:{target + 1}",),
         settings={"slots": float(rng.randrange(1, 30))},
     )
 
 
 def _random_failover(rng: random.Random) -> FaultPlan:
     option = rng.choice(("", "", "FORCE"))
-    return FaultPlan("failover", 0.0, targets=("some-replica",), settings={"option": option})
+    return FaultPlan("failover", 0.0, targets=("random-replica",), settings={"option": option})
 
 
 def generate_random_faults(
-    draw: RandomFaultPlan, seed: int, duration_s: float, primaries: int
+    random_plan: RandomFaultPlan, seed: int, duration_s: float, primaries: int
 ) -> list[FaultPlan]:
     """Choose faults at random."""
     rng = random.Random(f"faults {seed}")
@@ -84,24 +84,26 @@ def generate_random_faults(
         "failover": _random_failover,
     }
     faults = []
-    at_s = draw.calm_s
-    while at_s < duration_s - draw.calm_s:
-        fault = generators[rng.choice(draw.kinds)](rng)
-        for_s = round(draw.interval_s * (0.5 + rng.random()), 2)
+    at_s = random_plan.quiet_period_s
+    while at_s < duration_s - random_plan.quiet_period_s:
+        fault = generators[rng.choice(random_plan.kinds)](rng)
+        for_s = round(random_plan.interval_s * (0.5 + rng.random()), 2)
         for_s = min(for_s, duration_s - at_s)
         settings = {**FAULT_DEFAULTS[fault.kind], **fault.settings}
         faults.append(evolve(fault, at_s=round(at_s, 2), for_s=for_s, settings=settings))
-        at_s += draw.interval_s
+        at_s += random_plan.interval_s
     return faults
 
 
 def expand_random_faults(plan: Plan) -> Plan:
-    """Return the plan with its `draw` section expanded into concrete faults."""
-    if plan.draw is None:
+    """Return the plan with its `random_faults` section expanded into concrete faults."""
+    if plan.random_faults is None:
         return plan
-    drawn = generate_random_faults(plan.draw, plan.seed, plan.duration_s, plan.primaries)
-    faults = tuple(sorted((*plan.faults, *drawn), key=lambda fault: fault.at_s))
-    return evolve(plan, faults=faults, draw=None)
+    generated = generate_random_faults(
+        plan.random_faults, plan.seed, plan.duration_s, plan.primaries
+    )
+    faults = tuple(sorted((*plan.faults, *generated), key=lambda fault: fault.at_s))
+    return evolve(plan, faults=faults, random_faults=None)
 
 
 def plan_from_seed(seed: int, duration_s: float = 30.0) -> Plan:
@@ -110,7 +112,7 @@ def plan_from_seed(seed: int, duration_s: float = 30.0) -> Plan:
     kinds = tuple(kind for kind in RANDOM_FAULT_KINDS if rng.random() < 0.6) or ("kill",)
     return Plan(
         name=f"seed-{seed}",
-        about=f"generated from seed {seed}: {', '.join(kinds)}",
+        description=f"generated from seed {seed}: {', '.join(kinds)}",
         duration_s=duration_s,
         primaries=rng.choice((3, 3, 3, 4)),
         node_timeout_ms=rng.choice((800, 1000, 2000)),
@@ -118,6 +120,6 @@ def plan_from_seed(seed: int, duration_s: float = 30.0) -> Plan:
         # Enable the AOF, so that data survives when all nodes are killed at the same time.
         options={"appendonly": "yes"},
         workloads=DEFAULT_WORKLOADS,
-        draw=RandomFaultPlan(kinds, interval_s=round(rng.uniform(2.0, 6.0), 1)),
-        promises=Promises(converge_s=30.0),
+        random_faults=RandomFaultPlan(kinds, interval_s=round(rng.uniform(2.0, 6.0), 1)),
+        guarantees=Guarantees(converge_s=30.0),
     )

@@ -38,9 +38,9 @@ def describe_shape(plan: Plan) -> str:
 
 def describe_fault(fault: FaultSpan) -> str:
     description = f"{fault.kind} {format_node_names(fault.nodes)}".strip()
-    if fault.others:
+    if fault.peers:
         description += f" {'→' if fault.is_one_way or fault.kind == 'migrate' else '|'} "
-        description += format_node_names(fault.others)
+        description += format_node_names(fault.peers)
     return f"{description} ({fault.note})" if fault.note else description
 
 
@@ -125,14 +125,14 @@ def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
 
 
 def finding_lines(verdict: Verdict, limit: int = LISTED_FINDINGS_MAX) -> list[str]:
-    """Format up to `limit` findings, with broken promises first."""
+    """Format up to `limit` findings, with violations first."""
     ordered = sorted(verdict.findings, key=lambda finding: not finding.is_violation)
     lines = [
-        f"{'BROKEN ' if each.is_violation else 'allowed'} {each.checker}: {each.text}"
+        f"{'VIOLATED' if each.is_violation else 'allowed '} {each.checker}: {each.text}"
         for each in ordered[:limit]
     ]
     if len(ordered) > limit:
-        lines.append(f"        and {len(ordered) - limit} more")
+        lines.append(f"         and {len(ordered) - limit} more")
     return lines
 
 
@@ -144,7 +144,7 @@ def text_report(history: History, verdict: Verdict) -> str:
     lines = [
         headline(verdict),
         "",
-        f"{plan.name} on {history.server}" + (f": {plan.about}" if plan.about else ""),
+        f"{plan.name} on {history.server}" + (f": {plan.description}" if plan.description else ""),
         f"{describe_shape(plan)}, node timeout {plan.node_timeout_ms} ms, seed {plan.seed}",
         "",
         *(

@@ -49,12 +49,12 @@ def run_plan(
     mode: str = "processes",
     progress: ProgressCallback = _ignore_progress,
     logs: Path | None = None,
-    companion: UserProgram | None = None,
+    program: UserProgram | None = None,
     presets: bool = True,
 ) -> History:
     """Run a plan on a local cluster of Clustrio, of `server`, or of both.
 
-    `logs` is a directory for the node logs. `companion` is a program to run during the test.
+    `logs` is a directory for the node logs. `program` is a program to run during the test.
     Without `presets`, directives that the plan does not name have their defaults.
     """
     plan = expand_random_faults(plan)
@@ -79,12 +79,12 @@ def run_plan(
         name = server if isinstance(server, str) else " ".join(server or ())
         label = f"{name} + clustrio" if mix else name or "clustrio"
         try:
-            if companion is None:
+            if program is None:
                 return _run_on_cluster(plan, cluster, label, progress, lambda: None)
-            progress(f"waiting for {companion.command[0]} to connect")
-            with companion.running(cluster):
-                history = _run_on_cluster(plan, cluster, label, progress, companion.on_fault_ended)
-                progress(f"waiting for {companion.command[0]} to exit")
+            progress(f"waiting for {program.command[0]} to connect")
+            with program.running(cluster):
+                history = _run_on_cluster(plan, cluster, label, progress, program.on_fault_ended)
+                progress(f"waiting for {program.command[0]} to exit")
             return history
         finally:
             if logs is not None:
@@ -202,10 +202,10 @@ def _wait_for_convergence(
     plan: Plan, cluster: LocalCluster, fault_runner: FaultRunner, history: History
 ) -> None:
     """Wait for the nodes to converge, and finish interrupted slot migrations."""
-    deadline_s = time.monotonic() + plan.promises.converge_s
+    deadline_s = time.monotonic() + plan.guarantees.converge_s
     moves_slots = any(fault.kind == "migrate" for fault in plan.faults)
     try:
-        cluster.wait_for_ok(plan.promises.converge_s)
+        cluster.wait_for_ok(plan.guarantees.converge_s)
         while (
             moves_slots and fault_runner.finish_slot_migrations() and time.monotonic() < deadline_s
         ):

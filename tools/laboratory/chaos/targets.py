@@ -61,9 +61,9 @@ def _resolve_target(
             return [roles.primary_of_shard(shard) for shard in shards]
         case "replicas":
             return [node for shard in shards for node in roles.replicas_of_shard(shard)]
-        case "some-primary":
+        case "random-primary":
             return [roles.primary_of_shard(rng.choice(shards))]
-        case "some-replica":
+        case "random-replica":
             return roles.replicas_of_shard(rng.choice(shards))[:1]
         case "majority" | "minority":
             half = plan.primaries // 2

@@ -169,7 +169,7 @@ def _draw_request_rates(canvas: Canvas, operations: Sequence[Operation]) -> None
     styles = (
         (OUTCOME_OK, "soft", "answered"),
         (OUTCOME_FAIL, "hatched", "refused"),
-        (None, "signal", "unclear"),
+        (None, "signal", "unknown"),
     )
     for index, bucket in enumerate(buckets):
         y = base

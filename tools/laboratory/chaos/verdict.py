@@ -1,4 +1,4 @@
-"""Evaluates a run: computes its metrics and findings, and checks the plan's promises."""
+"""Evaluates a run: computes its metrics and findings, and checks the plan's guarantees."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -23,7 +23,7 @@ from .checkers.loss_windows import LossWindows
 from .checkers.lost_writes import LostWritesResult, check_lost_writes, count_outcomes
 from .checkers.reads import check_reads
 from .history import OUTCOME_FAIL, OUTCOME_OK, OUTCOME_UNKNOWN, History
-from .plan import Promises
+from .plan import Guarantees
 
 EXIT_OK: Final = 0
 EXIT_GUARANTEE_VIOLATED: Final = 1
@@ -71,7 +71,7 @@ class Verdict:
 
     @property
     def violations(self) -> list[Finding]:
-        """The findings that break a promise."""
+        """The findings that violate a guarantee."""
         return [finding for finding in self.findings if finding.is_violation]
 
     @property
@@ -86,7 +86,7 @@ class Verdict:
         return {"has_passed": self.has_passed, **attrs.asdict(self)}
 
 
-def judge(history: History) -> Verdict:
+def check_history(history: History) -> Verdict:
     """Run all checkers."""
     windows = LossWindows(history)
     losses = check_lost_writes(history, windows)
@@ -132,7 +132,7 @@ def judge(history: History) -> Verdict:
         *_linearizability_findings(history, search_results),
         *find_late_isolated_writes(history),
         *check_convergence(history),
-        *_exceeded_limit_findings(history.plan.promises, stats),
+        *_exceeded_limit_findings(history.plan.guarantees, stats),
         *_no_acknowledged_writes_findings(history, losses),
     ]
     return Verdict(
@@ -151,21 +151,21 @@ def _linearizability_findings(
     if not bad:
         return []
     message = f"{len(bad)} of {len(search_results)} keys are not linearizable: {', '.join(bad[:5])}"
-    return [Finding("linearizable", history.plan.promises.linearizable, message)]
+    return [Finding("linearizable", history.plan.guarantees.linearizable, message)]
 
 
-def _exceeded_limit_findings(promises: Promises, stats: RunStats) -> list[Finding]:
+def _exceeded_limit_findings(guarantees: Guarantees, stats: RunStats) -> list[Finding]:
     rows = (
-        ("split brain", stats.split_brain_s, promises.split_brain_s),
-        ("longest gap", stats.longest_gap_s, promises.unavailable_s),
-        ("failover", max(stats.failover_s, default=0.0), promises.failover_s),
+        ("split brain", stats.split_brain_s, guarantees.split_brain_s),
+        ("longest gap", stats.longest_gap_s, guarantees.unavailable_s),
+        ("failover", max(stats.failover_s, default=0.0), guarantees.failover_s),
     )
     findings = [
         Finding("limits", True, f"{name} of {value:.2f} s, {limit:g} s at most")
         for name, value, limit in rows
         if limit is not None and value > limit
     ]
-    limit = promises.failovers_max
+    limit = guarantees.failovers_max
     if limit is not None and len(stats.failover_s) > limit:
         message = f"{len(stats.failover_s)} failovers, {limit} at most"
         findings.append(Finding("limits", True, message))

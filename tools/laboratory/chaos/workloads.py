@@ -117,7 +117,7 @@ class Workload:
     def next_request(self) -> WorkloadRequest:
         kind, index = self.plan.kind, self._rng.randrange(len(self._active_keys))
         key = self._active_keys[index]
-        if self._rng.random() < self.plan.read_share:
+        if self._rng.random() < self.plan.read_fraction:
             return WorkloadRequest(ACTION_READ, key.name, None, read_commands(kind, key.name))
         if key.write_count >= self.plan.writes_per_key:
             key = self._active_keys[index] = self._new_key()

@@ -1,5 +1,5 @@
-"""Checks a recorded history, with one file per group of promises.
+"""Checks a recorded history, with one file per group of guarantees.
 
 A checker is a function of the history and returns figures and findings. Findings that break no
-promise are reported, too: they show what asynchronous replication costs.
+guarantee are reported, too: they show what asynchronous replication costs.
 """

@@ -108,7 +108,7 @@ def _find_failover_after_fault(
     fault: FaultSpan, answered: Sequence[Operation]
 ) -> ObservedFailover | None:
     before = [probe for probe in answered if probe.end_ms <= fault.start_ms]
-    hit = {*fault.nodes, *fault.others} if fault.kind in PARTITION_FAULTS else set(fault.nodes)
+    hit = {*fault.nodes, *fault.peers} if fault.kind in PARTITION_FAULTS else set(fault.nodes)
     if not before or before[-1].node not in hit:
         return None
     node = before[-1].node
@@ -168,13 +168,13 @@ def find_late_isolated_writes(history: History) -> list[Finding]:
     """Find writes accepted by an isolated node after it should have noticed."""
     findings = []
     writes = [o for o in history.operations if o.outcome == OUTCOME_OK and o.action == ACTION_WRITE]
-    promised_s = history.plan.promises.isolated_writes_s
+    guaranteed_s = history.plan.guarantees.isolated_writes_s
     for fault in history.faults:
         if fault.kind != "isolate" or history.plan.primaries < 3:
             continue
         limit_ms = fault.start_ms + isolated_write_limit_ms(history.node_timeout_ms)
-        if promised_s is not None and _was_failed_over_during_fault(fault, writes):
-            limit_ms = fault.start_ms + promised_s * 1000
+        if guaranteed_s is not None and _was_failed_over_during_fault(fault, writes):
+            limit_ms = fault.start_ms + guaranteed_s * 1000
         late = [
             write
             for write in writes
@@ -188,5 +188,5 @@ def find_late_isolated_writes(history: History) -> list[Finding]:
                 f"took {len(late)} writes after {limit_ms / 1000:.2f} s, "
                 f"the last at {late[-1].end_ms / 1000:.2f} s"
             )
-            findings.append(Finding("minority", True, message, late[0].end_ms))
+            findings.append(Finding("isolated-writes", True, message, late[0].end_ms))
     return findings

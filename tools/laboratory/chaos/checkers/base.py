@@ -13,7 +13,7 @@ class Finding:
     """A result of a checker."""
 
     checker: str
-    #: Whether it breaks a promise of the plan.
+    #: Whether it violates a guarantee of the plan.
     is_violation: bool
     text: str
     at_ms: float | None = None
@@ -70,6 +70,6 @@ def acknowledged_writes(history: History, *workloads: str) -> list[Operation]:
     ]
 
 
-def is_promise_broken(tolerance: str, *, is_excused: bool) -> bool:
-    """Return whether an anomaly breaks a promise, given the plan's tolerance."""
-    return tolerance == "none" or (tolerance == "windows" and not is_excused)
+def is_guarantee_violated(tolerance: str, *, is_excused: bool) -> bool:
+    """Return whether an anomaly violates a guarantee, given the plan's tolerance."""
+    return tolerance == "none" or (tolerance == "expected" and not is_excused)

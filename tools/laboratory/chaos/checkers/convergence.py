@@ -20,7 +20,7 @@ def check_convergence(history: History) -> list[Finding]:
     different = [
         (final.key, number, copy, final.value)
         for final in history.final_reads
-        for number, copy in final.copies.items()
+        for number, copy in final.replica_values.items()
         if final.is_known and copy != final.value
     ]
     if different:
@@ -29,5 +29,5 @@ def check_convergence(history: History) -> list[Finding]:
             for key, number, copy, value in different[:_LISTED_KEYS_MAX]
         )
         message = f"{len(different)} keys differ between replicas and primaries: {named}"
-        findings.append(Finding("copies", True, message))
+        findings.append(Finding("replica-consistency", True, message))
     return findings

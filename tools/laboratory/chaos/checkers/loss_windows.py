@@ -9,7 +9,7 @@ There are three kinds of window, and each requires a fault on the node that repl
 * reshard: the slot was being migrated when the source or the target died.
 
 The first two only apply if another node actually took over the slot. Any anomaly outside these
-windows breaks a promise.
+windows violates a guarantee.
 """
 
 from collections.abc import Sequence
@@ -81,7 +81,7 @@ def _windows_for_fault(fault: FaultSpan, history: History) -> list[LossWindow]:
             # A node detects that it receives nothing. If only its outgoing messages are lost, it
             # depends on other nodes to notify it.
             last = min(start + isolated_write_limit_ms(history.node_timeout_ms), last)
-        cut = {*nodes, *fault.others}
+        cut = {*nodes, *fault.peers}
         return [
             LossWindow("deposed", start - MAX_REPLICATION_LAG_MS, last, node)
             for node in sorted(cut)
@@ -111,9 +111,9 @@ def _interrupted_replication_windows(history: History) -> list[LossWindow]:
         last_ms = end.start_ms + (
             SCHEDULING_SLACK_MS if is_crash else isolated_write_limit_ms(history.node_timeout_ms)
         )
-        for node in end.nodes if is_crash else sorted({*end.nodes, *end.others}):
+        for node in end.nodes if is_crash else sorted({*end.nodes, *end.peers}):
             for fault in history.faults:
-                behind = frozenset({*fault.nodes, *fault.others} - {node})
+                behind = frozenset({*fault.nodes, *fault.peers} - {node})
                 keeps_apart = fault.kind in PROCESS_FAULTS + PARTITION_FAULTS and fault is not end
                 is_near = fault.start_ms < end.start_ms < fault.end_ms + RESYNC_ALLOWANCE_MS
                 if behind and keeps_apart and is_near:
@@ -131,7 +131,7 @@ def _reshard_windows(history: History) -> list[LossWindow]:
         if move.kind != "migrate" or not move.slots:
             continue
         for fault in history.faults:
-            hits = set(fault.nodes) & {*move.nodes, *move.others}
+            hits = set(fault.nodes) & {*move.nodes, *move.peers}
             overlaps = (
                 fault.start_ms < move.end_ms + MAX_REPLICATION_LAG_MS
                 and fault.end_ms > move.start_ms

@@ -26,7 +26,7 @@ from .base import (
     Finding,
     acknowledged_writes,
     group_by_key,
-    is_promise_broken,
+    is_guarantee_violated,
     summarize_anomalies,
 )
 from .loss_windows import LossWindow, LossWindows
@@ -56,7 +56,7 @@ class LostWritesResult:
     losses: list[LostWrite] = Factory(list)
     findings: list[Finding] = Factory(list)
     acknowledged_count: int = 0
-    #: Keys whose writes cannot be judged.
+    #: Keys whose writes cannot be checked.
     unreadable_keys: int = 0
 
     @property
@@ -106,7 +106,7 @@ def check_lost_writes(history: History, windows: LossWindows) -> LostWritesResul
                 result.losses += found[:lost_count]
     result.findings += summarize_anomalies(
         CHECKER_NAME,
-        [_loss_as_anomaly(loss, history.plan.promises.lost_writes) for loss in result.losses],
+        [_loss_as_anomaly(loss, history.plan.guarantees.lost_writes) for loss in result.losses],
     )
     result.findings += _find_out_of_order_losses(history, result.losses, final_reads)
     result.findings += _find_applied_rejected_writes(history, final_reads)
@@ -118,7 +118,7 @@ def _loss_as_anomaly(loss: LostWrite, tolerance: str) -> Anomaly:
     write = loss.operation
     reason = loss.excusing_window.reason if loss.excusing_window is not None else "unexplained"
     return Anomaly(
-        is_promise_broken(tolerance, is_excused=loss.excusing_window is not None),
+        is_guarantee_violated(tolerance, is_excused=loss.excusing_window is not None),
         f"lost ({reason}), acknowledged by {node_name(write.node)}",
         f"{write.value} of {write.key}",
         write.end_ms,
@@ -191,7 +191,7 @@ def _find_out_of_order_losses(
             is_same = later.node == lost.node and later.end_ms <= window.end_ms
             if is_same and later.start_ms > lost.end_ms and later.value in surviving:
                 message = f"{loss}, but {later.value}, which was accepted later, survived"
-                findings.append(Finding("holes", True, message, lost.end_ms))
+                findings.append(Finding("out-of-order-losses", True, message, lost.end_ms))
                 break
     return findings
 
@@ -211,7 +211,7 @@ def _find_applied_rejected_writes(
         final = final_reads.get(write.key)
         if final is not None and write.value in elements_of(final.value, write.workload):
             message = f"{write.key}: {write.value} was refused ({write.error}), but was applied"
-            findings.append(Finding("ghosts", True, message, write.start_ms))
+            findings.append(Finding("rejected-writes", True, message, write.start_ms))
     return findings
 
 
@@ -224,12 +224,12 @@ def _find_duplicates_and_torn_transactions(final_reads: Iterable[FinalRead]) -> 
         for each in lists:
             if isinstance(each, list) and len(each) != len({str(element) for element in each}):
                 message = f"{final.key} contains duplicate elements, although each was written once"
-                findings.append(Finding("doubles", True, message))
+                findings.append(Finding("duplicates", True, message))
                 break
         if final.workload == "transaction" and len(lists) == 2 and lists[0] != lists[1]:
             one, other = (elements_of(side, "append") for side in lists)
             message = f"{final.key}: {len(one ^ other)} elements are in only one of the two lists"
-            findings.append(Finding("torn", True, message))
+            findings.append(Finding("partial-transactions", True, message))
     return findings
 
 

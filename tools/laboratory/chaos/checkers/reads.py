@@ -20,7 +20,7 @@ from ..history import (
     OperationValue,
     node_name,
 )
-from .base import Anomaly, Finding, group_by_key, is_promise_broken, summarize_anomalies
+from .base import Anomaly, Finding, group_by_key, is_guarantee_violated, summarize_anomalies
 from .loss_windows import LossWindows
 from .lost_writes import COLLECTION_WORKLOADS, LostWritesResult, elements_of
 
@@ -102,7 +102,9 @@ def _record_stale_read(
         window = windows.window_for_write(missed)
     result.stale_count += 1
     result.unexplained_stale_count += window is None
-    broken = is_promise_broken(history.plan.promises.stale_reads, is_excused=window is not None)
+    broken = is_guarantee_violated(
+        history.plan.guarantees.stale_reads, is_excused=window is not None
+    )
     reason = window.reason if window is not None else "unexplained"
     group = f"stale reads ({reason}), answered by {node_name(read.node)}"
     example = (
@@ -133,10 +135,10 @@ def _check_dirty_read(
     if not gone:
         return
     result.dirty_count += 1
-    # Reads of lost writes follow from the losses, and are judged with them.
+    # Reads of lost writes follow from the losses, and are evaluated with them.
     excuses = [lost.get((read.key, value)) for value in gone]
     has_excuse = all(getattr(loss, "excusing_window", True) is not None for loss in excuses)
-    broken = is_promise_broken(history.plan.promises.dirty_reads, is_excused=has_excuse)
+    broken = is_guarantee_violated(history.plan.guarantees.dirty_reads, is_excused=has_excuse)
     group = f"reads of writes that were later lost, answered by {node_name(read.node)}"
     example = f"{read.key} with {', '.join(map(str, sorted(gone)[:3]))}"
     result.dirty_cases.append(Anomaly(broken, group, example, read.start_ms))
@@ -148,4 +150,4 @@ def _check_torn_read(result: ReadCheckResult, read: Operation) -> None:
     one, other = read.value
     if one != other:
         message = f"{read.key}: {node_name(read.node)} returned a partially applied transaction"
-        result.findings.append(Finding("torn", True, message, read.start_ms))
+        result.findings.append(Finding("partial-transactions", True, message, read.start_ms))

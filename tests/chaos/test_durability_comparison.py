@@ -19,7 +19,7 @@ from clustrio.tools.laboratory.chaos.durability_comparison import (
     format_aligned_table,
     mark_unreplicated_writes_unknown,
 )
-from clustrio.tools.laboratory.chaos.verdict import judge
+from clustrio.tools.laboratory.chaos.verdict import check_history
 
 from .histories import final_read, make_history, write_op
 
@@ -33,24 +33,24 @@ def test_chaos_wait_mode_counts_only_writes_confirmed_by_replica() -> None:
         write_op("k", 3, 30),
     ]
     lost = make_history(writes, [final_read("k", [])])
-    assert judge(lost).stats.lost_writes == 3
-    stats = judge(mark_unreplicated_writes_unknown(lost)).stats
+    assert check_history(lost).stats.lost_writes == 3
+    stats = check_history(mark_unreplicated_writes_unknown(lost)).stats
     assert (stats.acknowledged_writes, stats.lost_writes, stats.unknown_outcomes) == (1, 1, 2)
 
 
 def test_data_loss_table_sums_rounds_and_lists_servers_that_did_not_run() -> None:
-    verdict = judge(
+    verdict = check_history(
         make_history([write_op("k", 1, 10), write_op("k", 2, 20)], [final_read("k", [1])])
     )
     stats = evolve(verdict.stats, stale_reads=3, not_linearizable_keys=1, checked_keys=5)
     outcomes = [RunOutcome(PLAN_NAME, "one", each, evolve(verdict, stats=stats)) for each in (0, 1)]
     failed = RunOutcome(PLAN_NAME, "other", 0, None, "it is not installed")
     rows = comparison_rows([*outcomes, failed])
-    complaint = "did not run: it is not installed"
-    assert rows == [TABLE_HEADER, ("one", "2 of 4", "6", "2 of 10 keys"), ("other", complaint)]
+    error = "did not run: it is not installed"
+    assert rows == [TABLE_HEADER, ("one", "2 of 4", "6", "2 of 10 keys"), ("other", error)]
     lines = format_aligned_table(rows).splitlines()
     assert lines[1] == f"one    {'2 of 4':>24}  {'6':>11}  {'2 of 10 keys':>16}"
-    assert lines[2] == f"other  {complaint}"
+    assert lines[2] == f"other  {error}"
 
 
 def test_data_loss_plan_keeps_replica_partitioned_while_primary_is_killed() -> None:
@@ -58,7 +58,7 @@ def test_data_loss_plan_keeps_replica_partitioned_while_primary_is_killed() -> N
     loss.
     """
     lags, _, kill, *_ = load_plan(PLAN_NAME).faults
-    assert (lags.kind, kill.kind, lags.towards) == ("partition", "kill", kill.targets)
+    assert (lags.kind, kill.kind, lags.peers) == ("partition", "kill", kill.targets)
     assert lags.at_s + (lags.for_s or 0) >= kill.at_s + (kill.for_s or 0)
 
 
@@ -79,7 +79,7 @@ name = "short"
 duration_s = 1
 options = { appendonly = true, cluster-durable = true }
 workload = [{ kind = "append" }]
-promises = { converge_s = 60 }
+guarantees = { converge_s = 60 }
 """
 
 

@@ -23,7 +23,7 @@ at_s = {at_s}
 for_s = 0.3
 targets = "primary:1"
 
-[promises]
+[guarantees]
 unavailable_s = 600
 """
 CONNECT_SCRIPT = """
