@@ -50,7 +50,9 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "isolate": Subcommand(
             ".laboratory.control.cli", "partition a node from the other nodes", ("isolate",)
         ),
-        "slow": Subcommand(".laboratory.control.cli", "add network latency to a node", ("slow",)),
+        "slow": Subcommand(
+            ".laboratory.control.cli", "slow down a node by freezing it repeatedly", ("slow",)
+        ),
         "heal": Subcommand(
             ".laboratory.control.cli", "remove all injected faults from a node", ("heal",)
         ),

@@ -10,6 +10,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from clustrio.tests.support.waiting import wait_for
+from clustrio.tools.__main__ import main as clustrio
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.laboratory.control import cli
 from clustrio.tools.laboratory.control.port import open_control_port
@@ -119,6 +121,36 @@ def test_control_cli_slows_and_heals_node_and_reports_errors(
     assert "there is no node 99" in capsys.readouterr().err
     assert cli.main(["kill", "1", "--name", "nobody"]) == 1
     assert "clustrio up" in capsys.readouterr().err
+
+
+def test_slow_command_freezes_node_repeatedly_as_its_help_states(
+    cluster: RemoteCluster,
+    local: LocalCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    frozen_indexes: list[int] = []
+    pause = local.engine.pause
+
+    def record_pause(index: int) -> None:
+        pause(index)
+        frozen_indexes.append(index)
+
+    monkeypatch.setattr(local.engine, "pause", record_pause)
+    assert cli.main(["slow", "5", "--ms", "1", "--name", "tested"]) == 0
+    try:
+        wait_for(lambda: len(frozen_indexes) >= 3)
+        assert not local.relay.rules.delay_by_link
+    finally:
+        cluster.heal(5)
+    assert set(frozen_indexes) == {4}
+    assert local.nodes[4].call("PING") == b"PONG"
+
+    assert clustrio(["--help"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    (summary,) = (line for line in lines if line.split()[:1] == ["slow"])
+    assert "freezing it repeatedly" in summary
+    assert "freezing it repeatedly" in cli.make_parser("slow").format_help()
 
 
 def test_scripted_error_reply_is_returned_once(cluster: RemoteCluster, local: LocalCluster) -> None:

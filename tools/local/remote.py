@@ -69,7 +69,10 @@ class RemoteCluster:
         return self.send_action(f"/nodes/{node}/isolate")
 
     def slow(self, node: int, ms: int = 200) -> int:
-        """Delay each reply from a node by up to `ms` milliseconds."""
+        """Slow down a node by freezing it repeatedly, for `ms` milliseconds at a time.
+
+        Unlike `LocalCluster.slow()`, this doesn't add network latency.
+        """
         return self.send_action(f"/nodes/{node}/slow", ms=ms)
 
     def heal(self, node: int) -> int:

@@ -33,7 +33,13 @@ def make_parser(subcommand: str) -> argparse.ArgumentParser:
     if subcommand in NODE_ACTIONS:
         add("node", type=int, help="node number, starting at 1")
     if subcommand == "slow":
-        add("--ms", type=int, default=DEFAULT_SLOW_MS, help="default: %(default)s")
+        add(
+            "--ms",
+            type=int,
+            default=DEFAULT_SLOW_MS,
+            help="length of each freeze, which delays replies by up to this time; a freeze longer "
+            "than the node timeout counts as a failure (default: %(default)s)",
+        )
     if subcommand == "move":
         add("source", type=int, help="node number of the source primary")
         add("target", type=int, help="node number of the target primary")

@@ -49,7 +49,11 @@ EventPublisher = Callable[[Callable[[EventLog, float], list[Event]]], int]
 
 
 class NodeThrottle:
-    """Slows down a node by repeatedly pausing it."""
+    """Slows down a node by repeatedly pausing it.
+
+    `LocalCluster.slow()` would delay neither replies nor replication, because the client ports of
+    `clustrio up` bypass the relay.
+    """
 
     def __init__(self, cluster: LocalCluster, node: Node, ms: int) -> None:
         self._should_stop = threading.Event()

@@ -20,7 +20,7 @@ NODE_ACTIONS: Final[Mapping[str, str]] = {
     "kill": "kill a node to simulate a crash",
     "pause": "freeze a node so that it stops responding",
     "isolate": "partition a node from the other nodes; clients can still reach it",
-    "slow": "add latency to a node's replies",
+    "slow": "slow down a node by freezing it repeatedly",
     "heal": "remove all injected faults from a node",
     "restart": "kill a node and start it again",
     "wipe": "delete a node's data and restart it empty (requires 'clustrio up --join')",
