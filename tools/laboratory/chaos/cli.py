@@ -37,6 +37,7 @@ from .compare import (
     summarize_runs,
 )
 from .durability_comparison import format_aligned_table
+from .export import history_to_edn_lines
 from .history import History, HistoryError, history_to_json_lines, parse_history_untrusted
 from .page import html_report
 from .plan import (
@@ -118,6 +119,14 @@ def make_parser() -> argparse.ArgumentParser:
     check.add_argument("history", type=Path)
     _add_report_options(check)
     check.set_defaults(run=_check_history_command)
+    export = commands.add_parser(
+        "export",
+        help="convert a recorded history for the Porcupine linearizability checker",
+        description="Print the operations of the 'register' and 'append' workloads in the EDN "
+        "format of Porcupine's key-value tests.",
+    )
+    export.add_argument("history", type=Path, help="a file from 'clustrio chaos run --history'")
+    export.set_defaults(run=_export_history_command)
     _add_compare_arguments(commands.add_parser("compare", help="compare data loss between servers"))
     _add_durability_arguments(
         commands.add_parser(
@@ -304,6 +313,12 @@ def _run_plan_command(options: argparse.Namespace) -> int:
 def _check_history_command(options: argparse.Namespace) -> int:
     with options.history.open(encoding="utf-8") as lines:
         return _report_results(parse_history_untrusted(lines), options)
+
+
+def _export_history_command(options: argparse.Namespace) -> int:
+    with options.history.open(encoding="utf-8") as lines:
+        print("\n".join(history_to_edn_lines(parse_history_untrusted(lines))))
+    return 0
 
 
 def _report_results(history: History, options: argparse.Namespace) -> int:

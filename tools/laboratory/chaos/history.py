@@ -155,6 +155,23 @@ class History:
             )
         }
 
+    def final_read_operations(self) -> list[Operation]:
+        """Return the reliable final reads as operations that start after all others have ended."""
+        start_ms = max((each.end_ms for each in self.operations), default=0.0) + 1
+        return [
+            Operation(
+                "final",
+                read.workload,
+                ACTION_READ,
+                key,
+                read.value,
+                start_ms,
+                start_ms + 1,
+                OUTCOME_OK,
+            )
+            for key, read in self.reliable_final_reads().items()
+        ]
+
 
 #: The kinds of records in a file, and the lists of a history that hold them.
 _CLASS_AND_FIELD_BY_RECORD_KIND: Final[Mapping[str, tuple[type, str]]] = {

@@ -17,7 +17,6 @@ from ..history import (
     ACTION_READ,
     ACTION_WRITE,
     OUTCOME_FAIL,
-    OUTCOME_OK,
     OUTCOME_UNKNOWN,
     History,
     Operation,
@@ -146,20 +145,12 @@ def _successor_states(
 def check_linearizability(history: History) -> dict[str, SearchResult]:
     """Check each register and counter key, treating the final state as a read."""
     answers = {}
-    final_reads = history.reliable_final_reads()
+    final_reads = group_by_key(history.final_read_operations())
     for key, group in group_by_key(
         o for o in history.operations if o.workload in MODEL_STEP_BY_WORKLOAD
     ).items():
         workload = group[0].workload
-        operations = list(group)
-        if key in final_reads:
-            late_ms = max(o.end_ms for o in operations) + 1
-            value = final_reads[key].value
-            operations.append(
-                Operation(
-                    "final", workload, ACTION_READ, key, value, late_ms, late_ms + 1, OUTCOME_OK
-                )
-            )
+        operations = [*group, *final_reads.get(key, ())]
         answers[key] = search_linearization(
             to_timed_calls(operations, workload), MODEL_STEP_BY_WORKLOAD[workload]
         )
