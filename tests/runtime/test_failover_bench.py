@@ -1,77 +1,64 @@
-"""Tests that the failover benchmark measures each event, and prints a row for each cluster."""
-
-import json
+"""Tests of the benchmarks that measure failovers and their effect on clients."""
 
 import pytest
 
-from clustrio.tools.dev.bench.failover import (
-    DETECTION_EVENTS,
-    EVENT_FAIL_AT_ALL_NODES,
-    EVENT_PFAIL,
-    FAILOVER_EVENTS,
-    FAULT_KILL,
-    FAULT_SIGSTOP,
-    TrialConfig,
-    as_json,
-    result_rows,
-    run_trials,
-    trial_configs,
+from clustrio.tools.dev.bench.availability import (
+    AVAILABILITY,
+    EVENTS,
+    RESHARD,
+    ROLLING_UPGRADE,
+    downtime_s,
 )
-from clustrio.tools.dev.bench.report import render_table
+from clustrio.tools.dev.bench.failover import measure_outages
+from clustrio.tools.dev.bench.gossip_scale import simulate
+from clustrio.tools.dev.bench.harness import DEAD_MACHINE
+from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
+from clustrio.tools.dev.bench.section import Table
+from clustrio.tools.dev.bench.servers import CLUSTRIO
 
-SERVERS = ("redis-server", "clustrio-server")
+pytestmark = pytest.mark.posix
 
 
-def test_failover_benchmark_row_shows_median_and_worst_time() -> None:
-    seen = {EVENT_PFAIL: [1.0, 1.2, 3.0], EVENT_FAIL_AT_ALL_NODES: [1.5]}
-    rows = result_rows([TrialConfig("clustrio-server", False, 1000, False, event_times_s=seen)])
-    assert rows[0] == ("timeout", "nodes", "fault", "server", *DETECTION_EVENTS, *FAILOVER_EVENTS)
-    assert rows[1][:4] == ("1000 ms", "3+0", "kill -9", "clustrio-server")
-    assert rows[1][4:] == ("1.20 (3.00)", "1.50 (1.50)", *"----")
-    assert render_table(rows, is_markdown=True).count("\n") == 2
-    assert render_table(rows, is_markdown=False).splitlines()[1].split()[:3] == [
-        "1000",
-        "ms",
-        "3+0",
+def _availability_results(**values: float) -> SectionResults:
+    """Return results in which both clients have these values for every event."""
+    metrics = {
+        f"{client}_{name}": values.get(name, 0)
+        for client in ("default", "recommended")
+        for name in ("longest_wait_s", "downtime_s", "errors", "wrong_replies", "lost_writes")
+    }
+    cases = {event: [Sample(CLUSTRIO, metrics)] for event in EVENTS}
+    return SectionResults(Conditions("0123abcd", "2026-01-01", "a machine", 0.0, {}), cases)
+
+
+def test_downtime_is_sum_of_stalls_or_else_longest_wait() -> None:
+    assert downtime_s([0.001, 0.5, 0.002, 0.25]) == 0.75
+    assert downtime_s([0.001, 0.004, 0.002]) == 0.004
+
+
+def test_yearly_budget_fits_52_events_with_a_minute_of_downtime() -> None:
+    table, *_ = AVAILABILITY.publish(_availability_results(downtime_s=60))
+    assert isinstance(table, Table)
+    assert table.rows[1][-2:] == ["60.0 s", "52"]
+
+
+def test_lost_writes_are_violations_only_in_planned_events() -> None:
+    assert not list(AVAILABILITY.violations(_availability_results(errors=1)))
+    assert list(AVAILABILITY.violations(_availability_results(lost_writes=1))) == [
+        f"{event}: 2 lost writes" for event in (ROLLING_UPGRADE, RESHARD)
     ]
 
 
-def test_failover_benchmark_covers_redis_and_clustrio_with_each_fault() -> None:
-    found = trial_configs([500], stop_timeout_ms=700)
-    assert [(one.name, one.shape, one.fault, one.node_timeout_ms) for one in found] == [
-        *((name, "3+0", FAULT_KILL, 500) for name in SERVERS),
-        *((name, "3+3", FAULT_KILL, 500) for name in SERVERS),
-        *((name, "3+3", FAULT_SIGSTOP, 700) for name in SERVERS),
-    ]
-    assert {one.fault for one in trial_configs([500], stop_timeout_ms=0)} == {FAULT_KILL}
+@pytest.mark.slow
+def test_simulated_dead_machine_takes_node_timeout_but_crash_does_not() -> None:
+    steps = simulate(8, 1, is_cold_start=False)
+    metrics = {name: value for step in steps for name, value in step.items()}
+    assert metrics["crash_outage_s"] < 1 < 14 < metrics["dead_machine_outage_s"] < 20
+    assert 2 < metrics["sent_kb_per_s"] / metrics["sent_messages_per_s"] < 3
 
 
 @pytest.mark.slow
 @pytest.mark.nightly
 @pytest.mark.redis_server
-@pytest.mark.parametrize(
-    "setting",
-    [
-        TrialConfig("redis-server", True, 500, True),
-        TrialConfig("clustrio-server", False, 500, False),
-        TrialConfig("clustrio-server", False, 500, True, FAULT_SIGSTOP),
-    ],
-    ids=lambda setting: f"{setting.name} {setting.shape} {setting.fault}",
-)
-def test_failover_benchmark_trial_measures_every_event(setting: TrialConfig) -> None:
-    run_trials([setting], repeats=1, deadline_s=float("inf"))
-    (row,) = json.loads(as_json([setting]))
-    medians = {name: stats["median"] for name, stats in row["seconds"].items()}
-    assert set(medians) == set(setting.expected_events)
-    assert all(0.25 < median < 60 for median in medians.values())
-    # A node is always suspected before it is marked as failed.
-    assert medians[EVENT_PFAIL] <= min(medians.values())
-
-
-def test_failover_benchmark_runs_no_trial_after_deadline(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    setting = TrialConfig("clustrio-server", False, 1000, False)
-    run_trials([setting], repeats=3, deadline_s=0.0)
-    assert not setting.event_times_s
-    assert "no time left" in capsys.readouterr().err
+def test_failover_trial_with_dead_machine_measures_node_timeout() -> None:
+    (sample,) = measure_outages({CLUSTRIO: None}, DEAD_MACHINE, 15_000, trials=1)
+    assert sample.metrics["outage_s"] > 14

@@ -4,7 +4,6 @@ It updates `measured.toml`. Run it on an idle machine after changing the data st
 request path.
 """
 
-import argparse
 import platform
 import sys
 import time
@@ -19,8 +18,8 @@ from ..capacity.model import Costs
 from ..local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from . import REPOSITORY_ROOT
 from .bench.measure import pin_to_cpu, reserve_server_cpu, run_workload_without_setup
-from .bench.migration import METHOD_ATOMIC, move_atomically
-from .bench.migration import measure as move_slots
+from .bench.migration import MigrationSize, measure_moves, move_atomically
+from .bench.servers import CLUSTRIO
 from .bench.workloads import Workload
 
 MEASURED_COSTS_PATH: Final = REPOSITORY_ROOT / "tools" / "capacity" / "measured.toml"
@@ -105,9 +104,10 @@ def measure_costs() -> Costs:
 
 def _migration_bytes_per_s(bytes_per_key: float) -> float:
     """Return the migration speed in bytes of memory per second, with an active client."""
-    options = argparse.Namespace(slots=2000, keys=50, value_bytes=_VALUE_BYTES, moves=4)
-    result, _ = move_slots(METHOD_ATOMIC, options, move_atomically)
-    return float(options.slots * options.keys * bytes_per_key / median(result.move_durations_s))
+    size = MigrationSize(keys_per_slot=50, value_bytes=_VALUE_BYTES)
+    moves = measure_moves({CLUSTRIO: None}, move_atomically, size)
+    seconds = median(move.metrics["move_s"] for move in moves)
+    return size.slot_count * size.keys_per_slot * bytes_per_key / seconds
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -2,7 +2,21 @@
 
 from typing import Final
 
+from .availability import AVAILABILITY
+from .durable import DURABLE_SHARDS
 from .endurance.section import ENDURANCE
+from .failover import FAILOVER
+from .gossip_scale import GOSSIP_SCALE
+from .migration import MIGRATION
+from .scale import SCALE
 from .section import Section
 
-SECTIONS: Final[tuple[Section, ...]] = (ENDURANCE,)
+SECTIONS: Final[tuple[Section, ...]] = (
+    FAILOVER,
+    AVAILABILITY,
+    DURABLE_SHARDS,
+    MIGRATION,
+    SCALE,
+    GOSSIP_SCALE,
+    ENDURANCE,
+)

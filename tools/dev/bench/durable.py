@@ -1,19 +1,17 @@
-"""Measure the cost of `cluster-durable`.
+"""Measures the cost of `cluster-durable`.
 
-A durable shard of three nodes is compared with a non-durable one, and with a redis-server shard
-whose clients send `WAIT 1` after each SET. All nodes write an AOF and share the CPUs with each
-other and with the clients.
+A durable shard of three nodes is compared with a non-durable one, and with a Redis shard whose
+clients send `WAIT 1` after each SET. All nodes write an AOF and share the CPUs with each other and
+with the clients.
 """
 
-import argparse
 import selectors
 import subprocess
-import sys
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack
 from functools import partial
 from statistics import median
-from time import perf_counter, sleep
+from time import perf_counter
 from typing import Final
 
 from attrs import frozen
@@ -24,18 +22,24 @@ from ...local.cluster import LocalCluster
 from ...local.internal_options import NO_RELAY_OPTIONS
 from ...local.node import Node
 from ...local.shape import HOST
-from .measure import (
-    BenchmarkStats,
-    measure_alternately,
-    require_program,
-    run_workload_without_setup,
-)
-from .report import Comparison, as_json, compare_with_best_baseline, format_text_table, metric_rows
-from .workloads import VALUE_BYTES, Goal, Workload
+from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
+from .harness import DURABLE, DURABLE_OPTIONS, ClusterServer, cluster_servers
+from .measure import require_program, run_workload_without_setup
+from .report import format_number
+from .results import Sample, SectionResults
+from .section import Case, Publication, Section, Setup, Table
+from .servers import CLUSTRIO, REDIS
+from .workloads import VALUE_BYTES, Workload
 
 _VALUE: Final = "v" * VALUE_BYTES
 _SET_COMMAND: Final = ("SET", "key:__rand_int__", _VALUE)
-_NODE_TIMEOUT_MS: Final = 1000
+_ROUNDS: Final = 5
+_METRIC_LABELS: Final = {
+    "requests_per_s": "requests per second",
+    "cpu_us": "CPU time of the primary in µs",
+    "p50_ms": "median latency in ms",
+    "p99_ms": "99th percentile latency in ms",
+}
 
 
 @frozen
@@ -53,31 +57,32 @@ class PrimaryUnderLoad:
         return children.cpu_seconds(self.node.pid)
 
 
-@contextmanager
-def _running_shard(
-    *, is_durable: bool = False, server: str | None = None
-) -> Iterator[LocalCluster]:
-    options = {"appendonly": "yes", **({"cluster-durable": "yes"} if is_durable else {})}
-    with LocalCluster(
+def _new_shard(name: str, command: ClusterServer) -> LocalCluster:
+    return LocalCluster(
         primaries=1,
         replicas=2,
         mode="processes",
-        server=server,
-        node_timeout_ms=_NODE_TIMEOUT_MS,
-        options=options,
+        server=command,
+        node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
+        options=DURABLE_OPTIONS if name == DURABLE else {"appendonly": "yes"},
         _internal=NO_RELAY_OPTIONS,
-    ) as cluster:
-        yield cluster
+    )
+
+
+def _run(workload: Workload, primary: PrimaryUnderLoad, scale: float) -> dict[str, float]:
+    stats = run_workload_without_setup(primary, workload, scale)
+    return {"requests_per_s" if name == "throughput" else name: stats[name] for name in stats}
 
 
 def _measure_replicated_writes(
-    primary: PrimaryUnderLoad, clients: int, pipeline: int, seconds: float
-) -> BenchmarkStats:
+    clients: int, pipeline: int, primary: PrimaryUnderLoad, scale: float
+) -> dict[str, float]:
     """Send SETs that are replicated before the reply. redis-benchmark can't add WAIT."""
     wait = () if primary.node.is_clustrio else (("WAIT", 1, 0),)
     # Both replies have one line.
     lines = pipeline * (1 + len(wait))
     times_ms: list[float] = []
+    seconds = 2 * scale
     with ExitStack() as stack:
         selector = stack.enter_context(selectors.DefaultSelector())
         batches, pending_replies, sent_s = {}, {}, {}
@@ -102,101 +107,100 @@ def _measure_replicated_writes(
                     client.sendall(batches[client])
     count = len(times_ms) * pipeline
     return {
-        "throughput": count / seconds,
+        "requests_per_s": count / seconds,
         "cpu_us": (primary.cpu_seconds() - before_s) / count * 1e6,
         "p50_ms": median(times_ms),
     }
 
 
-def _measure_reads_during_writes(primary: PrimaryUnderLoad, scale: float) -> BenchmarkStats:
+def _measure_reads_during_writes(primary: PrimaryUnderLoad, scale: float) -> dict[str, float]:
     options = ["-p", str(primary.port), "-c", "20", "-r", "100000", "-n", "100000000"]
     with subprocess.Popen(
         ["redis-benchmark", *options, *_SET_COMMAND], stdout=subprocess.DEVNULL
     ) as load:
         try:
             reads = Workload("GET", ("GET", "other:__rand_int__"), 1, 1, 5000, ())
-            return run_workload_without_setup(primary, reads, scale)
+            return _run(reads, primary, scale)
         finally:
             load.kill()
 
 
-def _measure_failover_s() -> float:
-    """Return the time from `kill -9` of a primary to the first acknowledged write."""
-    with _running_shard(is_durable=True) as cluster, ExitStack() as stack:
-        first, *others = cluster.nodes
-        first.call("SET", "key", "value")
-        callers = [stack.enter_context(closing(node.connect())) for node in others]
-        killed_s = perf_counter()
-        first.kill()
-        while perf_counter() < killed_s + 30:
-            for caller in callers:
-                with suppress(CallError):  # MOVED or CLUSTERDOWN
-                    caller.call("SET", "key", "value")
-                    return perf_counter() - killed_s
-            sleep(0.005)
-    raise CallError("no replica was promoted")
+@frozen
+class _Comparison:
+    """A workload that runs on a durable shard and on a baseline, and the metrics to publish."""
+
+    workload: str
+    baseline: str
+    run: Callable[[PrimaryUnderLoad, float], Mapping[str, float]]
+    metrics: tuple[str, ...]
+
+    @property
+    def name(self) -> str:
+        return f"{self.workload}, compared with {self.baseline}"
 
 
-def measure(rounds: int, scale: float) -> list[Comparison]:
-    """Measure the overhead of durable mode and the duration of a failover."""
-    with (
-        _running_shard() as plain,
-        _running_shard(server="redis-server") as real,
-        _running_shard(is_durable=True) as own,
-    ):
-        without, waiting, durable = (
-            PrimaryUnderLoad(cluster.nodes[0], name)
-            for cluster, name in ((plain, "Clustrio"), (real, "redis-server"), (own, "durable"))
-        )
+_COMPARISONS: Final = (
+    _Comparison(
+        "SET, 50 clients",
+        CLUSTRIO,
+        partial(_run, Workload("SET", _SET_COMMAND, 50, 1, 100_000, ())),
+        ("requests_per_s", "cpu_us"),
+    ),
+    _Comparison(
+        "SET, 50 clients, pipelines of 16",
+        CLUSTRIO,
+        partial(_run, Workload("SET", _SET_COMMAND, 50, 16, 600_000, ())),
+        ("requests_per_s",),
+    ),
+    _Comparison(
+        "GET with 20 concurrent writers",
+        CLUSTRIO,
+        _measure_reads_during_writes,
+        ("p50_ms", "p99_ms"),
+    ),
+    _Comparison("SET, one client", REDIS, partial(_measure_replicated_writes, 1, 1), ("p50_ms",)),
+    _Comparison(
+        "SET, 50 clients, pipelines of 16",
+        REDIS,
+        partial(_measure_replicated_writes, 50, 16),
+        ("requests_per_s",),
+    ),
+)
 
-        def compare_with(
-            other: PrimaryUnderLoad, name: str, run: Callable[[PrimaryUnderLoad], BenchmarkStats]
-        ) -> Comparison:
-            print(name, file=sys.stderr, flush=True)
-            runs = [partial(run, other), partial(run, durable)]
-            return compare_with_best_baseline(name, (), measure_alternately(runs, rounds))
 
-        def sets(pipeline: int, requests: int) -> Callable[[PrimaryUnderLoad], BenchmarkStats]:
-            workload = Workload("SET", _SET_COMMAND, 50, pipeline, requests, ())
-            return partial(run_workload_without_setup, workload=workload, scale=scale)
-
-        one, many = (
-            partial(
-                _measure_replicated_writes, clients=clients, pipeline=pipeline, seconds=2 * scale
-            )
-            for clients, pipeline in ((1, 1), (50, 16))
-        )
-        reads = partial(_measure_reads_during_writes, scale=scale)
-        found = [
-            compare_with(without, "SET, mode off", sets(1, 100_000)),
-            compare_with(without, "SET -P 16, mode off", sets(16, 600_000)),
-            compare_with(waiting, "SET -c 1, WAIT 1", one),
-            compare_with(waiting, "SET -P 16, WAIT 1", many),
-            compare_with(without, "GET during writes, mode off", reads),
+def _measure(setup: Setup, comparison: _Comparison) -> Iterator[Sample]:
+    available = cluster_servers(setup)
+    servers = {name: available[name] for name in available if name == comparison.baseline}
+    if CLUSTRIO in available:
+        servers[DURABLE] = None
+    rounds, scale = (1, 0.15) if setup.is_quick else (_ROUNDS, 1.0)
+    with ExitStack() as stack:
+        primaries = [
+            PrimaryUnderLoad(stack.enter_context(_new_shard(name, command)).nodes[0], name)
+            for name, command in servers.items()
         ]
-    times_s, timeout_s = [_measure_failover_s() for _ in range(2 * rounds)], _NODE_TIMEOUT_MS / 1000
-    return found + [
-        Comparison(
-            f"failover, {name}; node timeout",
-            [Goal("seconds", 1 + more_s / timeout_s)],
-            {"seconds": timeout_s},
-            {"seconds": time_s},
-        )
-        for name, time_s, more_s in (("median", median(times_s), 0.3), ("worst", max(times_s), 0.6))
-    ]
+        for primary in primaries * rounds:
+            yield Sample(primary.name, comparison.run(primary, scale))
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog=f"python -m {__spec__.name}", description=__doc__)
-    parser.add_argument("--rounds", type=int, default=5, help="number of rounds per shard")
-    parser.add_argument("--quick", action="store_true", help="use short runs for rough results")
-    parser.add_argument("--json", action="store_true", help="print the results as JSON")
-    options = parser.parse_args(arguments)
+def _cases(setup: Setup) -> Iterator[Case]:
     require_program("redis-benchmark", "redis-tools")
-    lines = metric_rows(measure(options.rounds, 0.15 if options.quick else 1.0))
-    print((as_json if options.json else format_text_table)(["the other", "durable"], lines))
-    return 0
+    for comparison in _COMPARISONS:
+        yield Case(comparison.name, partial(_measure, setup, comparison))
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def _publish(results: SectionResults) -> Iterator[Publication]:
+    labels = {CLUSTRIO: "Non-durable", REDIS: f"{results.label(REDIS)} with `WAIT 1`"}
+    rows = [["Measurement", "Baseline", "Baseline result", "Durable result", "Ratio"]]
+    for each in _COMPARISONS:
+        for metric in each.metrics:
+            baseline, durable = (
+                results.median(each.name, server, metric) for server in (each.baseline, DURABLE)
+            )
+            cells = (format_number(baseline), format_number(durable), f"{durable / baseline:.2f}")
+            name = f"{each.workload}: {_METRIC_LABELS[metric]}"
+            rows.append([name, labels[each.baseline], *cells])
+    yield Table("durable", rows)
+
+
+DURABLE_SHARDS: Final = Section("durable", "the cost of cluster-durable", 3, _cases, _publish)

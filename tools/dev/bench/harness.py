@@ -1,14 +1,46 @@
-"""The shared harness of the benchmarks that stop nodes: `crash`, `failover` and `restarts`."""
+"""What the benchmarks of clusters share: faults, the timing of outages, and the admin CLI."""
 
-import argparse
+import subprocess
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Final
 
 from ....slots.hashing import hash_tag_for_slot
 from ...common.wire import CallError
 from ...local.errors import LocalServerError
 from ...local.node import Node
-from .report import print_progress
+from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
+from .section import Setup
+from .servers import CLUSTRIO, REDIS, VALKEY
+
+CRASH: Final = "Crashed process"
+DEAD_MACHINE: Final = "Dead machine"
+#: Like a dead machine, a stopped process neither answers nor refuses connections.
+FAULTS: Final[Mapping[str, Callable[[Node], object]]] = {CRASH: Node.kill, DEAD_MACHINE: Node.pause}
+#: Takes the place of a server's name in the samples of Clustrio with `cluster-durable`.
+DURABLE: Final = "clustrio-durable"
+DURABLE_OPTIONS: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}
+#: A failover may be delayed until this long after the primary has started or was elected.
+SETTLE_S: Final = 5.0
+_OUTAGE_TIMEOUT_S: Final = 150.0
+
+#: The `server` argument of `LocalCluster`, which is None for Clustrio.
+ClusterServer = tuple[str, ...] | None
+
+
+def cluster_servers(setup: Setup) -> dict[str, ClusterServer]:
+    """Return the servers whose clusters are compared."""
+    return {
+        name: None if name == CLUSTRIO else setup.servers[name]
+        for name in (REDIS, VALKEY, CLUSTRIO)
+        if name in setup.servers
+    }
+
+
+def fixed_node_timeout(timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS) -> dict[str, str]:
+    """Return options that keep `LocalCluster` from raising the timeout when the load is high."""
+    return {"cluster-node-timeout": str(timeout_ms)}
 
 
 def key_served_by(node: Node) -> str:
@@ -16,55 +48,28 @@ def key_served_by(node: Node) -> str:
     return hash_tag_for_slot(next(iter(node.myself().slots))).decode()
 
 
-def accepts_writes(node: Node, key: str) -> bool:
-    """Return whether a SET of the key succeeds on the node."""
-    try:
-        return node.call("SET", key, "value") == b"OK"
-    except CallError:
-        return False
+def wait_for_write(node: Node, key: str, fault_at_s: float) -> float:
+    """Repeat a SET until it succeeds, and return the seconds since the `perf_counter` value."""
+    while True:
+        try:
+            node.call("SET", key, "value")
+        except CallError as failure:
+            if (elapsed_s := time.perf_counter() - fault_at_s) > _OUTAGE_TIMEOUT_S:
+                raise LocalServerError(f"{node} wasn't promoted: {failure}") from None
+            # This limits both the error of the result and the load from long outages.
+            time.sleep(max(0.002, min(0.02, elapsed_s / 200)))
+        else:
+            return time.perf_counter() - fault_at_s
 
 
-class OutageTimer:
-    """A stopwatch that starts when it is created, at the moment of a fault."""
-
-    def __init__(self, timeout_s: float) -> None:
-        self._timeout_s = timeout_s
-        self._started_s = time.perf_counter()
-
-    @property
-    def elapsed_s(self) -> float:
-        """The seconds since the fault."""
-        return time.perf_counter() - self._started_s
-
-    def wait_until_recovered(self, pending: Callable[[], str], *, fast_s: float) -> float:
-        """Poll until nothing is pending, and return the seconds since the fault.
-
-        `pending` describes what hasn't happened yet, or returns an empty string. It is called every
-        2 ms for the first `fast_s` seconds of the outage, and every 20 ms after that.
-        """
-        while what := pending():
-            if self.elapsed_s > self._timeout_s:
-                raise LocalServerError(f"timed out after {self._timeout_s:g} s waiting for {what}")
-            time.sleep(0.002 if self.elapsed_s < fast_s else 0.02)
-        return self.elapsed_s
+def run_cluster_command(*args: str) -> None:
+    """Run `clustrio cluster` with these arguments, and raise an error if it fails."""
+    command = [sys.executable, "-m", "clustrio", "cluster", *args, "--yes", "--quiet"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise LocalServerError(f"cluster {args[0]} failed: {done.stdout[-1000:]}{done.stderr}")
 
 
-def new_parser(name: str, description: str | None) -> argparse.ArgumentParser:
-    """Return a parser with the output options that these benchmarks share."""
-    parser = argparse.ArgumentParser(
-        prog=f"python -m clustrio.tools.dev.bench.{name}", description=description
-    )
-    parser.add_argument("--markdown", action="store_true", help="print a Markdown table")
-    parser.add_argument("--json", action="store_true", help="print the results as JSON")
-    return parser
-
-
-def run_benchmark(
-    benchmark: Callable[[argparse.Namespace], int], options: argparse.Namespace
-) -> int:
-    """Run a benchmark and return its exit code, or report a cluster error and return 1."""
-    try:
-        return benchmark(options)
-    except (LocalServerError, CallError) as failure:
-        print_progress(str(failure))
-        return 1
+def format_seconds(seconds: float) -> str:
+    """Format a duration with two decimals if it's below a second, and otherwise with one."""
+    return f"{seconds:.2f}" if seconds < 1 else f"{seconds:.1f}"

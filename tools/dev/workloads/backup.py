@@ -28,9 +28,6 @@ class BackupResult:
     missing_keys: int
     first_counter_value: int
     second_counter_value: int
-    pauses_ms: list[int]
-    #: The client's longest wait for a reply during the backup.
-    longest_write_ms: int
 
 
 def fill_cluster(cluster: LocalCluster, keys: int) -> None:
@@ -77,16 +74,12 @@ def backup_and_restore(
             )
             admin("reshard", first.address, *args)
 
-    def count() -> float:
-        longest_s = 0.0
+    def count() -> None:
         with closing(first.connect()) as one, closing(second.connect()) as two:
             while not should_stop.is_set():
                 for caller, key in ((one, FIRST_SHARD_COUNTER_KEY), (two, LAST_SHARD_COUNTER_KEY)):
-                    started_s = time.monotonic()
                     caller.call("INCR", key)
-                    longest_s = max(longest_s, time.monotonic() - started_s)
                 has_started.set()
-        return longest_s
 
     with ThreadPoolExecutor(2) as pool:
         counting, moving = pool.submit(count), pool.submit(move)
@@ -95,9 +88,10 @@ def backup_and_restore(
                 first.serves(0) and not moving.done()
             ):
                 time.sleep(0.01)
-            saved = admin("backup", first.address, location)
+            admin("backup", first.address, location)
         finally:
             should_stop.set()
+        counting.result()
         moving.result()
     for node in other.nodes:
         node.call("FLUSHALL")
@@ -107,6 +101,4 @@ def backup_and_restore(
         for key in (FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY)
     )
     found = sum(node.call_int("DBSIZE") for node in other.nodes)
-    return BackupResult(
-        keys + 2 - found, one, two, saved["pauses_ms"], round(counting.result() * 1000)
-    )
+    return BackupResult(keys + 2 - found, one, two)

@@ -14,12 +14,16 @@ DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
 def production_cluster(
     options: Mapping[str, str],
     *,
+    shard_count: int = 3,
+    is_formed: bool = True,
     server: Sequence[str] | None = None,
     timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS,
     extra_options: Callable[[Node], Mapping[str, str]] = lambda _: {},
 ) -> LocalCluster:
-    """Return an unstarted cluster of six processes, without relays or settings for tests."""
+    """Return an unstarted cluster with two processes per shard, and no relays or test settings."""
     return LocalCluster(
+        shard_count,
+        formed=is_formed,
         mode="processes",
         server=server,
         node_timeout_ms=timeout_ms,

@@ -52,8 +52,10 @@ def not_ready_reason(http_port: int, host: str = HOST) -> str:
 
 
 @contextmanager
-def _running_cluster(
-    options: Mapping[str, str], timeout_ms: int, server: Sequence[str] | None
+def probed_cluster(
+    options: Mapping[str, str],
+    timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS,
+    server: Sequence[str] | None = None,
 ) -> Iterator[tuple[LocalCluster, Callable[[Node], None]]]:
     """Yield a cluster with default settings, and a function that waits for a node's readiness."""
     with ExitStack() as stack:
@@ -77,13 +79,25 @@ def _running_cluster(
         yield stack.enter_context(cluster), wait
 
 
+def restart_in_turn(
+    cluster: LocalCluster,
+    wait_for_ready: Callable[[Node], None],
+    downtime_s: float,
+    server: Sequence[str] | None = None,
+) -> None:
+    """Stop each node with SIGTERM, start it after `downtime_s`, and wait until it is ready."""
+    for node in cluster.nodes:
+        node.stop()
+        time.sleep(downtime_s)
+        wait_for_ready(cluster.restart(node, server=server))
+
+
 def rolling_restart(
     options: Mapping[str, str],
     *,
     timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS,
     downtime_s: float = 1.0,
     pause_s: float = 0.0,
-    report: Callable[[str], object] = len,
     servers: Sequence[Sequence[str] | None] = (None, None),
     inspect: Callable[[LocalCluster, int], object] = lambda *_: None,
 ) -> RollingRestartResult:
@@ -92,7 +106,7 @@ def rolling_restart(
     The nodes start with the first command in `servers`, and are restarted with each of the others
     in turn. `inspect` is called with a command's index whenever all nodes are running that command.
     """
-    with _running_cluster(options, timeout_ms, servers[0]) as (cluster, wait):
+    with probed_cluster(options, timeout_ms, servers[0]) as (cluster, wait):
         for node in cluster.nodes:
             wait(node)
         seeds = [Address(HOST, node.port) for node in cluster.nodes]
@@ -109,13 +123,7 @@ def rolling_restart(
         ) as workload:
             inspect(cluster, 0)
             for index, server in enumerate(servers[1:], 1):
-                for node in cluster.nodes:
-                    role = node.role
-                    node.stop()
-                    time.sleep(downtime_s)
-                    wait(cluster.restart(node, server=server))
-                    longest_s = keys.longest_write_s
-                    report(f"node {node.number} ({role}): longest write so far {longest_s:.3f} s")
+                restart_in_turn(cluster, wait, downtime_s, server)
                 inspect(cluster, index)
         lost = len(workload.find_differences())
         errors = sum((client.errors for client in clients), Counter(workload.failures))
