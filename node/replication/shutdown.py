@@ -178,6 +178,8 @@ class Shutdown:
             return bool(self._lagging_replicas())
         if self._are_writes_paused and self._replication.is_replica:
             self._resume_writes()
+            # Without this, the paused clients would wait until the final save has ended.
+            self._redirect_grace_deadline_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
         if self._options.with_failover and cluster.owns_slots():
             if not self._are_writes_paused and not self._replication.is_replica:
                 # This node was promoted after the shutdown started.

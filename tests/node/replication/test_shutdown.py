@@ -4,6 +4,8 @@ all.
 
 from collections.abc import Sequence
 
+import pytest
+
 from clustrio.node.replication.primary import ConnectedReplica
 from clustrio.node.replication.shutdown import Shutdown
 
@@ -128,7 +130,8 @@ class _FakeShard:
         return self.has_replica and bool(current)
 
 
-def test_shutdown_failover_hands_over_to_replica_before_exit() -> None:
+@pytest.mark.parametrize("next_tick_ms", [10, 100, 500])
+def test_shutdown_failover_hands_over_to_replica_before_exit(next_tick_ms: int) -> None:
     node, replica, exit_codes = primary_with_lagging_replica()
     shard = _FakeShard()
     node.machine.parts[Shutdown].set_cluster_hooks(shard)
@@ -147,8 +150,8 @@ def test_shutdown_failover_hands_over_to_replica_before_exit() -> None:
     assert (shard.candidate_count, exit_codes) == (1, [])
     shard.is_serving = False
     node.machine.replication.replicate_from("127.0.0.1", 1)
-    advance_and_tick(node, 10)
-    # The paused client gets its reply before the node exits.
+    advance_and_tick(node, next_tick_ms)
+    # The paused client gets its reply before the final save, which may take a long time.
     assert exit_codes == []
     assert writer.machine.run_backlog(writer.session).startswith(b"-READONLY")
     advance_and_tick(node, 100)
