@@ -76,8 +76,8 @@ _PORT_MAX: Final = 65_535
 _SHUTDOWN_TICK_S: Final = 0.01
 
 _PURE_PYTHON_WARNING: Final = (
-    "This server is using the pure-Python core, which needs 3 to 6 times as much CPU as the "
-    "compiled core (8 to 28 times with pipelining). To use the compiled core, install a C "
+    "This server is using the pure-Python core, which needs several times as much CPU as the "
+    "compiled core, especially with pipelining. To use the compiled core, install a C "
     "compiler, reinstall Clustrio (in a clone: `make install`), and restart the server."
 )
 _PROTECTED_MODE_ERROR: Final = (

@@ -16,11 +16,16 @@ def test_stampede_benchmark_counts_one_load_for_all_clients() -> None:
 
 
 def test_cache_benchmark_measures_takeover_time_after_loader_process_dies() -> None:
-    assert measure_loader_crash_recovery(LIBRARIES[0])["takeover, ms"] > 0
+    assert measure_loader_crash_recovery(LIBRARIES[0], 60)["takeover_ms"] > 0
+
+
+def test_cache_benchmark_reports_timeout_if_no_client_takes_over_in_time() -> None:
+    # Loading alone takes longer than this.
+    assert measure_loader_crash_recovery(LIBRARIES[0], 0.01) == {"timeout_s": 0.01}
 
 
 def test_cache_benchmark_loses_no_confirmed_writes_when_primary_is_killed() -> None:
-    assert anyio.run(measure_lost_writes, 1_000)["confirmed writes lost with a primary"] == 0
+    assert anyio.run(measure_lost_writes, 1_000)["lost_writes"] == 0
 
 
 def test_lock_benchmark_shows_fencing_tokens_distinguish_two_holders() -> None:
@@ -29,5 +34,5 @@ def test_lock_benchmark_shows_fencing_tokens_distinguish_two_holders() -> None:
 
 def test_lock_benchmark_measures_handover_between_two_processes() -> None:
     stats = measure_lock_handover(LIBRARIES[0], 2)
-    assert stats["lock handed over, ms"] > 0
-    assert stats["requests for each holder"] > 2
+    assert stats["handover_ms"] > 0
+    assert stats["requests_per_handover"] > 2

@@ -1,99 +1,100 @@
-"""Tests that the benchmark runs, evaluates its goals correctly, and prints complete reports."""
+"""Tests of the benchmarks of commands: their measurements, and the tables that they publish."""
 
-import json
+from collections.abc import Mapping
 
 import pytest
 
-from clustrio.tools.dev.bench.commands import main
+from clustrio.node.platforms import children
+from clustrio.tools.dev import REPOSITORY_ROOT
+from clustrio.tools.dev.bench.commands import COMMANDS, COMPARED_CASES
 from clustrio.tools.dev.bench.features import FEATURE_BENCHMARKS
-from clustrio.tools.dev.bench.measure import require_program
-from clustrio.tools.dev.bench.report import (
-    Comparison,
-    as_json,
-    compare_with_best_baseline,
-    format_markdown_table,
-    format_text_table,
-    metric_rows,
-)
-from clustrio.tools.dev.bench.workloads import LATENCY_GOALS, STARTUP_GOAL, WORKLOADS, Goal
+from clustrio.tools.dev.bench.measure import pinned_servers, require_program, sample_workload
+from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
+from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, Table
+from clustrio.tools.dev.bench.workloads import FillCommand, Workload
+from clustrio.tools.dev.gen.figures import updated_pages
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 
-GOALS = (Goal("throughput", 0.9, is_lower_bound=True), Goal("cpu_us", 1.4))
-COMPARISONS = [
-    compare_with_best_baseline(
-        "SET",
-        GOALS,
-        [
-            {"throughput": 100, "cpu_us": 20},
-            {"throughput": 50, "cpu_us": 10},
-            {},  # It doesn't know the command.
-            {"throughput": 89, "cpu_us": 14},
-        ],
+VERSIONS = {
+    "system-redis": "Redis 7.0.15",
+    "redis": "Redis 8.8.0",
+    "valkey": "Valkey 9.1.0",
+    "clustrio": "Clustrio 0.1.0",
+}
+
+
+def _samples(cost_by_server: Mapping[str, float]) -> list[Sample]:
+    metrics = ("cpu_us", "main_thread_us", "bytes_per_element")
+    return [Sample(name, dict.fromkeys(metrics, cost)) for name, cost in cost_by_server.items()]
+
+
+class _CasesWithDefault(dict[str, list[Sample]]):
+    """Cases in which all servers are equal, unless they are listed."""
+
+    def __missing__(self, case: str) -> list[Sample]:
+        return _samples(dict.fromkeys([*VERSIONS, "clustrio-pure", "clustrio-io-threads"], 1.0))
+
+
+RESULTS = SectionResults(
+    Conditions("0123abcd", "2026-01-01", "a machine", 0.0, VERSIONS),
+    _CasesWithDefault(
+        {
+            "TIME -P 16": _samples({"redis": 4.0, "valkey": 2.0, "clustrio": 3.0}),
+            "XACK -P 16": _samples({"redis": 1.0, "valkey": 2.0, "clustrio": 1.1}),
+        }
     ),
-    Comparison("SET -c 1", LATENCY_GOALS, {"p50_ms": 0.1}, {"p50_ms": 0.16}),
-    Comparison("start", (STARTUP_GOAL,), {"start_ms": 10}, {"start_ms": 300}),
-    Comparison("free", (), {"throughput": 0}, {"throughput": 5}),
-]
-SERVER_NAMES = ["redis-server", "clustrio-server"]
+)
 
 
-def test_benchmark_report_marks_goals_as_met_or_missed() -> None:
-    lines = metric_rows(COMPARISONS)
-    assert [line.is_met for line in lines] == [False, True, False, True, None]
-    assert lines[0].ratio == 0.89
-    assert lines[-1].ratio is None
+def test_command_table_adds_every_workload_that_is_slower_than_best_server() -> None:
+    tables = {each.name: each for each in COMMANDS.publish(RESULTS) if isinstance(each, Table)}
+    rows = {label: cells for label, *cells in tables["commands"].rows}
+    assert rows["TIME -P 16"] == ["-", "4.00", "2.00", "3.00", "1.50"]
+    assert rows["GET"] == ["1.00"] * 5
+    assert "XACK -P 16" not in rows
+    assert tables["commands-summary"].rows[1][2:] == ["2", "1", "1.00"]
 
 
-def test_benchmark_text_markdown_and_json_include_every_measurement() -> None:
-    lines = metric_rows(COMPARISONS)
-    text = format_text_table(SERVER_NAMES, lines).splitlines()
-    assert len(text) == 2 + len(lines)
-    assert text[2].split() == ["SET", "requests/s", "100", "89", "0.89", "≥", "0.9", "missed"]
-    assert format_markdown_table(SERVER_NAMES, lines).count("\n") == 1 + len(lines)
-    stats = json.loads(as_json(SERVER_NAMES, lines))["figures"]
-    assert [stat["met"] for stat in stats] == [False, True, False, True, None]
+def test_pages_contain_every_table_and_sentence_of_command_benchmark() -> None:
+    pages = updated_pages(REPOSITORY_ROOT, [COMMANDS], {"commands": RESULTS})
+    total = sum(name.endswith("-P 16") for name in COMPARED_CASES)
+    assert f"In {total - 1} of the {total} pipelined" in pages[REPOSITORY_ROOT / BENCHMARK_PAGE]
 
 
 def test_benchmark_workload_names_are_unique() -> None:
-    names = [each.name for each in WORKLOADS] + [each.name for each in FEATURE_BENCHMARKS]
-    assert len(set(names)) == len(names)
+    assert len(set(COMPARED_CASES)) == len(COMPARED_CASES)
 
 
 @pytest.mark.redis_server
 @pytest.mark.slow
-def test_quick_benchmark_run_measures_both_servers(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # The run must not move the tests to another processor.
-    monkeypatch.setattr("clustrio.tools.dev.bench.measure.reserve_server_cpu", lambda: None)
-    arguments = ["--quick", "--rounds", "1", "--json", "--only", "INCR -P 16"]
-    assert main([*arguments, "--server", "redis-server", "--server", "redis-server"]) == 0
-    stats = json.loads(capsys.readouterr().out)["figures"]
-    assert {stat["metric"] for stat in stats} == {"throughput", "cpu_us", "p50_ms", "p99_ms"}
-    assert all(stat["first"] >= 0 and stat["second"] >= 0 for stat in stats)
-    assert stats[0]["first"] > 100
+def test_workload_alternates_between_servers_that_have_its_command() -> None:
+    processors = children.pinnable_processors()
+    commands = {
+        "first": ("redis-server",),
+        "without": ("redis-server", "--rename-command", "INCR", ""),
+        "last": ("redis-server",),
+    }
+    # Unless the value is restored for each round, the second round overflows it.
+    fill = FillCommand(("SET", "n", str(2**63 - 1500)), (), 1)
+    workload = Workload("INCR", ("INCR", "n"), 1, 10, 1000, (), (fill,))
+    with pinned_servers(commands, ()) as servers:
+        samples = list(sample_workload(servers, workload, 1.0, rounds=2))
+    assert [each.server for each in samples] == ["first", "last"] * 2
+    assert all(
+        each.metrics["cpu_us"] > 0 and each.metrics["requests_per_s"] > 0 for each in samples
+    )
+    assert children.pinnable_processors() == processors
 
 
 @pytest.mark.nightly
 @pytest.mark.redis_server
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["EVALSHA of the token bucket", "MULTI of 10", "PUBLISH to 50"])
-def test_script_transaction_and_pubsub_benchmarks_report_all_metrics(name: str) -> None:
-    feature = next(each for each in FEATURE_BENCHMARKS if each.name.startswith(name))
+@pytest.mark.parametrize("name", FEATURE_BENCHMARKS)
+def test_script_transaction_and_pubsub_benchmarks_report_cpu_time(name: str) -> None:
     with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
-        stats = feature.measure(server, 0.002)
-    assert stats.keys() == {"throughput", "cpu_us", "p50_ms", "p99_ms"}
-    assert stats["throughput"] > 0
+        assert FEATURE_BENCHMARKS[name](server, 0.002)["cpu_us"] > 0
 
 
 def test_missing_benchmark_program_error_names_package_to_install() -> None:
     with pytest.raises(StartError, match=r"no missing on PATH .*apt-get install tools"):
         require_program("missing", "tools")
-
-
-def test_benchmark_percentage_metric_shows_percent_goal_and_no_ratio() -> None:
-    goals = next(
-        each for each in FEATURE_BENCHMARKS if each.name == "GET while a client tracks"
-    ).goals
-    lines = metric_rows([Comparison("GET", goals, {"cost_percent": 1}, {"cost_percent": 2.5})])
-    assert lines[0].cells()[-3:] == ("-", "≤ 3 %", "met")

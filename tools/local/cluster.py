@@ -1,4 +1,4 @@
-"""`LocalCluster`: a complete local cluster with fault injection, started in a second.
+"""`LocalCluster`: a complete local cluster with fault injection.
 
     with LocalCluster() as cluster:
         client = cluster.client()

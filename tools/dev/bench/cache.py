@@ -1,28 +1,20 @@
-"""Compare the database load of `clustrio.Cache` with that of other caching libraries.
+"""The `cache` section: `clustrio.Cache` compared with other caching libraries."""
 
-Libraries that aren't installed are skipped (`pip install cashews dogpile.cache`). The timings
-depend on the machine, but the counts don't. `--quick` reports the counts within seconds.
-"""
-
-import argparse
 import contextlib
-import json
-import sys
+import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
-from importlib.util import find_spec
-from typing import Any, Final
+from importlib.metadata import version
+from typing import Final
 
 import anyio
-import anyio.lowlevel
 import anyio.to_thread
 from attrs import frozen
 
 from ...cache.cache import Cache
-from ...cache.entries import ABSENT, Absent
 from ...common.wire import LocalConnection
-from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 from ..workloads.cache_clients import LOADER_DURATION_S, ClientProcess, running_client_processes
 from ..workloads.cache_libraries import LIBRARIES, AsyncGetter, Library
 from ..workloads.cache_races import count_stale_reads
@@ -31,31 +23,36 @@ from .cache_faults import (
     local_copy_staleness_ms,
     measure_fencing,
     measure_lost_writes,
-    staleness_after_hang_s,
 )
 from .cache_locks import measure_lock_handover
+from .measure import sample_alternately
+from .report import format_number
+from .results import Sample, SectionResults
+from .section import Case, Publication, Section, Setup, Table
+from .servers import CLUSTRIO
 
-_CLUSTRIO_ONLY_LABEL: Final = "Clustrio alone"
+_OWN_LIBRARY: Final = LIBRARIES[0].name
 
 
 @frozen
-class BenchmarkSize:
+class _Size:
     """The size of each measurement."""
 
-    stampede_client_count: int
+    stampede_clients: int
     processes: int
-    #: How long the database is down.
+    #: How long to wait for another client to replace a loading process that was killed.
+    takeover_timeout_s: float
     database_outage_s: float
-    stale_check_read_count: int
-    value_change_count: int
-    write_behind_write_count: int
-    failovers: int
     #: The number of times that each process acquires the lock.
     lock_acquisitions: int
+    value_changes: int
+    racing_reads: int
+    write_behind_writes: int
+    failovers: int
 
 
-FULL_SIZE: Final = BenchmarkSize(10_000, 4, 60.0, 1_000_000, 1_000, 100_000, 1_000, 50)
-QUICK_SIZE: Final = BenchmarkSize(400, 2, 2.0, 2_000, 50, 2_000, 3, 5)
+_FULL_SIZE: Final = _Size(10_000, 4, 15.0, 5.0, 20, 1_000, 200_000, 20_000, 20)
+_QUICK_SIZE: Final = _Size(400, 2, 3.0, 2.0, 3, 50, 6_000, 2_000, 3)
 
 
 # --- measurements ---------------------------------------------------------------------------------
@@ -72,11 +69,18 @@ def measure_stampede(library: Library, clients: int, processes: int) -> Mapping[
                 process.start_requests()
             answers = [process.read_result() for process in own]
     waits = sorted(wait for waits, _ in answers for wait in waits)
-    return {"loads": sum(loads for _, loads in answers), "p99 ms": waits[len(waits) * 99 // 100]}
+    return {
+        "clients": len(waits),
+        "loads": sum(loads for _, loads in answers),
+        "p99_ms": waits[len(waits) * 99 // 100],
+    }
 
 
-def measure_loader_crash_recovery(library: Library) -> Mapping[str, float]:
-    """Measure the wait after `kill -9` of the loading process, excluding the load time."""
+def measure_loader_crash_recovery(library: Library, timeout_s: float) -> Mapping[str, float]:
+    """Measure the wait after `kill -9` of the loading process, excluding the load time.
+
+    If the clients are still waiting after the timeout, the result only contains `timeout_s`.
+    """
     with ServerProcess(library.server_command) as server:
         url = f"redis://127.0.0.1:{server.port}"
         loader, others = (
@@ -91,8 +95,17 @@ def measure_loader_crash_recovery(library: Library) -> Mapping[str, float]:
             # Read the clock first: the takeover may be over before this process runs again.
             killed_at = time.perf_counter()
             loader.process.kill()
-            others.read_output_line()
-            return {"takeover, ms": 1000 * (time.perf_counter() - killed_at - LOADER_DURATION_S)}
+            timer = threading.Timer(timeout_s, others.process.kill)
+            timer.start()
+            has_finished = bool(others.read_output_line())
+            waited_s = time.perf_counter() - killed_at
+            timer.cancel()
+    if has_finished:
+        # Without a lock, the clients load the value themselves, and finish before the kill.
+        return {"takeover_ms": 1000 * max(0.0, waited_s - LOADER_DURATION_S)}
+    if waited_s < timeout_s:
+        raise StartError(f"a client process of {library.name} failed; see the output above")
+    return {"timeout_s": timeout_s}
 
 
 def measure_invalidation_race(library: Library) -> Mapping[str, float]:
@@ -129,7 +142,7 @@ def measure_invalidation_race(library: Library) -> Mapping[str, float]:
             partial(library.run_with_cached_function, url, load, 3600, run),
             backend=library.anyio_backend,
         )
-    return {"old value stays": answers.count("old")}
+    return {"stale_values": answers.count("old")}
 
 
 def measure_database_outage(library: Library, duration_s: float) -> Mapping[str, float]:
@@ -164,73 +177,35 @@ def measure_database_outage(library: Library, duration_s: float) -> Mapping[str,
             partial(library.run_with_cached_function, url, load, 1, run),
             backend=library.anyio_backend,
         )
-    return {"failed reads in an outage, %": 100 * failures / reads}
+    return {"outage_s": duration_s, "failed_percent": 100 * failures / reads}
 
 
-async def _measure_clustrio_only_features(url: str, size: BenchmarkSize) -> Mapping[str, float]:
-    """Run the measurements that only apply to Clustrio's library, on a dedicated server."""
-    async with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
-        stats = {**await _measure_reads(cache, size), **await _measure_write_behind(cache, size)}
-        started_at = time.perf_counter()
-        old = await count_stale_reads(
-            [cache, other], "bench", size.stale_check_read_count, readers=3_000
-        )
-        stats[f"old values in {size.stale_check_read_count:,} reads during deletes"] = old
-        stats["s for these reads"] = time.perf_counter() - started_at
-    stats["local copy used after a change, p99, ms"] = await local_copy_staleness_ms(
-        url, size.value_change_count
-    )
-    stats["owner of a hot key busy for, ms"] = await hot_key_overload_duration_ms(url)
+async def _measure_reads(size: _Size, url: str) -> Mapping[str, float]:
+    async with Cache(url, timeout="1m") as cache:
+
+        @cache.of("local:{key}", ttl="1h", local_ttl="1h")
+        async def near(key: int) -> int:
+            return key
+
+        while (await near.explain(1))[1] != "local copy":
+            pass
+        started_at, count = time.process_time(), 200 * size.value_changes
+        for _ in range(count):
+            await near(1)
+        local_us = 1e6 * (time.process_time() - started_at) / count
+        stale_ms = await _stale_read_p99_ms(cache, 10 * size.value_changes)
     return {
-        **stats,
-        **await measure_lost_writes(size.write_behind_write_count),
-        **await measure_fencing(size.failovers),
+        "local_read_cpu_us": local_us,
+        "stale_read_p99_ms": stale_ms,
+        "invalidation_p99_ms": await local_copy_staleness_ms(url, size.value_changes),
+        "hot_key_ms": await hot_key_overload_duration_ms(url),
     }
 
 
-async def _measure_reads(cache: Cache, size: BenchmarkSize) -> Mapping[str, float]:
-    @cache.of("local:{key}", ttl="1h", local_ttl="1h")
-    async def near(key: int) -> int:
-        return key
-
-    while (await near.explain(1))[1] != "local copy":
-        pass
-    started_at, count = time.process_time(), 200 * size.value_change_count
-    for _ in range(count):
-        await near(1)
-    local_us = 1e6 * (time.process_time() - started_at) / count
-
-    stale_ms = [
-        await _stale_read_p99_ms(cache, 10 * size.value_change_count, local)
-        for local in (None, "1h")
-    ]
-
-    @cache.of("real:{key}", ttl="1h")
-    async def real(key: int) -> int | Absent:
-        return ABSENT
-
-    @real.valid_ids()
-    async def ids() -> range:
-        return range(100_000)
-
-    # The list of ids is read in the background.
-    while (await real.explain(-1))[1] != "no such id":  # noqa: ASYNC110
-        await anyio.sleep(0.01)
-    before, nonexistent_count = real.stats.loads, 10 * size.value_change_count
-    for key in range(1_000_000, 1_000_000 + nonexistent_count):
-        await real(key)
-    return {
-        "CPU of a local hit, us": local_us,
-        "p99 with a stale value, load of 1 s, ms": stale_ms[0],
-        "the same with local copies, ms": stale_ms[1],
-        f"database queries for {nonexistent_count:,} nonexistent IDs": real.stats.loads - before,
-    }
-
-
-async def _stale_read_p99_ms(cache: Cache, reads: int, local: str | None) -> float:
+async def _stale_read_p99_ms(cache: Cache, reads: int) -> float:
     """Return the p99 read latency while the database takes a second to respond."""
 
-    @cache.of(f"slow:{local}:{{key}}", ttl=0, stale="1h", soft_timeout=0, local_ttl=local)
+    @cache.of("slow:{key}", ttl=0, stale="1h", soft_timeout=0)
     async def slow(key: int) -> int:
         await anyio.sleep(0 if slow.stats.loads == 1 else 1)
         return key
@@ -244,83 +219,131 @@ async def _stale_read_p99_ms(cache: Cache, reads: int, local: str | None) -> flo
     return sorted(waits)[len(waits) * 99 // 100]
 
 
-async def _measure_write_behind(cache: Cache, size: BenchmarkSize) -> Mapping[str, float]:
-    batches = 0
+async def _measure_races(size: _Size, url: str) -> Mapping[str, float]:
+    async with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
+        stale = await count_stale_reads([cache, other], "bench", size.racing_reads, readers=3_000)
+    return {"reads": size.racing_reads, "stale_reads": stale}
 
-    @cache.of("written:{key}", ttl="1h")
-    async def written(key: int) -> int:
-        return key
 
-    @written.writer(behind="1s", batch_size=500)
-    async def save(changes: Mapping[int, int]) -> None:
-        nonlocal batches
-        batches += 1
+# --- the section ----------------------------------------------------------------------------------
 
-    async def write(first: int) -> None:
-        for number in range(first, size.write_behind_write_count, 100):
-            await written.set(number % 1_000, number)
 
-    started_at = time.perf_counter()
-    async with anyio.create_task_group() as tasks:
-        for first in range(100):
-            tasks.start_soon(write, first)
-    seconds = time.perf_counter() - started_at
-    await written.flush()
-    return {
-        "statements a second for writes to 1,000 keys": batches / seconds,
-        "writes a second": size.write_behind_write_count / seconds,
+def _sample_own_library(measure: Callable[[], Awaitable[Mapping[str, float]]]) -> list[Sample]:
+    return [Sample(_OWN_LIBRARY, anyio.run(measure, backend="trio"))]
+
+
+def _sample_on_new_server(measure: Callable[[str], Awaitable[Mapping[str, float]]]) -> list[Sample]:
+    with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
+        return _sample_own_library(partial(measure, f"redis://127.0.0.1:{server.port}"))
+
+
+def _cases(setup: Setup) -> Iterator[Case]:
+    size = _QUICK_SIZE if setup.is_quick else _FULL_SIZE
+    libraries = {
+        f"{each.name} {version(each.package)}" if each.package else each.name: each
+        for each in LIBRARIES
+        if each.server_command in setup.servers.values()
     }
+    comparisons: dict[str, Callable[[Library], Mapping[str, float]]] = {
+        "stampede": partial(
+            measure_stampede, clients=size.stampede_clients, processes=size.processes
+        ),
+        "loader crash": partial(measure_loader_crash_recovery, timeout_s=size.takeover_timeout_s),
+        "invalidation": measure_invalidation_race,
+        "outage": partial(measure_database_outage, duration_s=size.database_outage_s),
+        "lock": partial(measure_lock_handover, acquisitions=size.lock_acquisitions),
+    }
+    for name, measure in comparisons.items():
+        yield Case(name, partial(sample_alternately, libraries, measure, rounds=1))
+    if CLUSTRIO in setup.servers:
+        lost_writes = partial(measure_lost_writes, size.write_behind_writes)
+        yield Case("reads", partial(_sample_on_new_server, partial(_measure_reads, size)))
+        yield Case("races", partial(_sample_on_new_server, partial(_measure_races, size)))
+        yield Case("write-behind", partial(_sample_own_library, lost_writes))
+        yield Case(
+            "fencing", partial(_sample_own_library, partial(measure_fencing, size.failovers))
+        )
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument(
-        "--quick", action="store_true", help="use short runs that finish in seconds"
-    )
-    parser.add_argument(
-        "--only", metavar="TEXT", default="", help="only run libraries whose name contains this"
-    )
-    parser.add_argument("--json", action="store_true", help="print the results as JSON")
-    options = parser.parse_args(arguments)
-    size = QUICK_SIZE if options.quick else FULL_SIZE
-    results: dict[str, Any] = {}
-    for library in LIBRARIES:
-        if options.only not in library.name:
-            continue
-        if find_spec(library.package) is None:
-            print(f"skipped: {library.package} is not installed", file=sys.stderr)
-            continue
-        found = {
-            **measure_stampede(library, size.stampede_client_count, size.processes),
-            **(
-                measure_loader_crash_recovery(library)
-                if library.anyio_backend == "trio" or not options.quick
-                else {}
-            ),
-            **measure_invalidation_race(library),
-            **measure_database_outage(library, size.database_outage_s),
-            **measure_lock_handover(library, size.lock_acquisitions),
-        }
-        results[library.name] = found
-        if not options.json:
-            print(f"{library.name}: {_format_stats(found)}", flush=True)
-    if options.only in _CLUSTRIO_ONLY_LABEL:
-        with ServerProcess(CLUSTRIO_SERVER_COMMAND) as server:
-            url = f"redis://127.0.0.1:{server.port}"
-            own = dict(anyio.run(_measure_clustrio_only_features, url, size, backend="trio"))
-            silence = anyio.run(staleness_after_hang_s, url, server.pid, backend="trio")
-        own["local copy used after its server went silent, s"] = silence
-        results[_CLUSTRIO_ONLY_LABEL] = own
-        if not options.json:
-            print(_format_stats(own, "\n"))
-    if options.json:
-        print(json.dumps(results))
-    return 0
+#: The rows of the two tables: a case, its metric, and a label that may refer to its other metrics.
+_COMPARISON_ROWS: Final = (
+    ("stampede", "loads", "Database queries when {clients:,.0f} clients request one missing value"),
+    ("stampede", "p99_ms", "99th percentile latency of those clients, in ms"),
+    ("loader crash", "takeover_ms", "Wait after `kill -9` of the loading process, in ms"),
+    ("invalidation", "stale_values", "Values that stay cached if one is deleted while it loads"),
+    (
+        "outage",
+        "failed_percent",
+        "Failed reads while the database is down for {outage_s:g} s, in %",
+    ),
+    ("lock", "handover_ms", "Time to hand a released lock to the next process, in ms"),
+    ("lock", "ping_ms", "Time for a `PING` in the same processes, in ms"),
+    ("lock", "requests_per_handover", "Requests per lock handover, including that `PING`"),
+)
+_FEATURE_ROWS: Final = (
+    ("reads", "local_read_cpu_us", "CPU time to read a local copy, in µs"),
+    ("reads", "invalidation_p99_ms", "Time to invalidate a local copy, 99th percentile in ms"),
+    ("reads", "stale_read_p99_ms", "Stale read during a 1 s query, 99th percentile in ms"),
+    ("reads", "hot_key_ms", "Time until local copies take over the reads of a new hot key, in ms"),
+    (
+        "races",
+        "stale_reads",
+        "Deleted values returned by {reads:,.0f} reads that race with deletes",
+    ),
+    (
+        "write-behind",
+        "lost_writes",
+        "Acknowledged changes lost if a primary is killed during {writes:,.0f} write-behind writes",
+    ),
+    (
+        "fencing",
+        "wrong_writes",
+        "Writes that fencing tokens misjudge in {failovers:,.0f} failovers with two lock holders",
+    ),
+)
+#: The value that `clustrio.Cache` guarantees for each of these metrics.
+_GUARANTEES: Final = {
+    "loads": 1,
+    "stale_values": 0,
+    "failed_percent": 0,
+    "stale_reads": 0,
+    "lost_writes": 0,
+    "wrong_writes": 0,
+}
 
 
-def _format_stats(stats: Mapping[str, float], separator: str = ", ") -> str:
-    return separator.join(f"{name}: {value:,.4g}" for name, value in stats.items())
+def _row(results: SectionResults, case: str, metric: str, label: str) -> list[str]:
+    """Format a row with a cell for each library, starting with Clustrio's."""
+    samples = results.cases[case]
+    return [label.format_map(samples[0].metrics), *(_cell(each, metric) for each in samples)]
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def _cell(sample: Sample, metric: str) -> str:
+    if "timeout_s" in sample.metrics:
+        return f"over {format_number(1000 * sample.metrics['timeout_s'])}"
+    return format_number(sample.metrics[metric]) if metric in sample.metrics else "-"
+
+
+def _publish(results: SectionResults) -> Iterator[Publication]:
+    header = ["Measurement", *(each.server for each in results.cases["stampede"])]
+    yield Table("cache", [header, *(_row(results, *each) for each in _COMPARISON_ROWS)])
+    rows = [_row(results, *each) for each in _FEATURE_ROWS]
+    yield Table("cache-features", [header[:2], *rows])
+
+
+def _violations(results: SectionResults) -> Iterator[str]:
+    for case in results.cases:
+        for metric, expected in _GUARANTEES.items():
+            for value in results.values(case, _OWN_LIBRARY, metric):
+                if value != expected:
+                    yield f"{case}: {metric} is {value:g} instead of {expected}"
+
+
+CACHE: Final = Section(
+    "cache",
+    "clustrio.Cache compared with other caching libraries",
+    5,
+    _cases,
+    _publish,
+    _violations,
+)

@@ -4,9 +4,7 @@ Each function performs one measurement. The first argument identifies the cache,
 sets the size of the measurement.
 """
 
-import os
 import re
-import signal
 import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
@@ -51,25 +49,6 @@ async def local_copy_staleness_ms(url: str, changes: int) -> float:
                 await anyio.lowlevel.checkpoint()
             times.append(1000 * (time.perf_counter() - started_at))
     return sorted(times)[len(times) * 99 // 100]
-
-
-async def staleness_after_hang_s(url: str, process_id: int) -> float:
-    """Return how long a local copy is used after the server hangs without disconnecting."""
-    async with Cache(url) as cache:
-
-        @cache.of("silent:{key}", ttl="1h", local_ttl="1h")
-        async def value(key: int) -> int:
-            return key
-
-        await _wait_for_local_copy(value)
-        os.kill(process_id, signal.SIGSTOP)
-        try:
-            started_at = time.perf_counter()
-            while value.local_copy((1,), {}) is not None:  # noqa: ASYNC110 - there is no event
-                await anyio.sleep(0.01)
-            return time.perf_counter() - started_at
-        finally:
-            os.kill(process_id, signal.SIGCONT)
 
 
 async def hot_key_overload_duration_ms(url: str) -> float:
@@ -149,10 +128,7 @@ async def measure_fencing(failovers: int) -> Mapping[str, float]:
             while primary.info("replication")["role"] != "slave":  # noqa: ASYNC110
                 await anyio.sleep(0.05)
             primary, replica = replica, primary
-    return {
-        "failovers with two holders of a lock": pairs,
-        "wrong writes among theirs": wrong_writes,
-    }
+    return {"failovers": pairs, "wrong_writes": wrong_writes}
 
 
 def _replica_count(primary: Node) -> int:
@@ -194,14 +170,9 @@ async def measure_lost_writes(writes: int) -> Mapping[str, float]:
                         continue
                     confirmed[number % 1_000] = number
 
-            started_at = time.perf_counter()
             async with anyio.create_task_group() as tasks:
                 for first in range(100):
                     tasks.start_soon(write, first)
-            seconds = time.perf_counter() - started_at
             await value.flush()
     lost = sum(database.get(key, -1) < number for key, number in confirmed.items())
-    return {
-        "confirmed writes lost with a primary": lost,
-        "s for these writes, failover included": seconds,
-    }
+    return {"writes": writes, "lost_writes": lost}

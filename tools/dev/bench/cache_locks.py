@@ -73,9 +73,9 @@ def measure_lock_handover(library: Library, acquisitions: int) -> Mapping[str, f
     waits = [later[0] - earlier[1] for earlier, later in pairwise(found) if later[2] != earlier[2]]
     requests = int(stats.partition(b"total_reads_processed:")[2].split()[0])
     return {
-        "lock handed over, ms": 1000 * statistics.median(waits),
-        "PING, ms": 1000 * statistics.median(pings),
-        "requests for each holder": requests / len(found),
+        "handover_ms": 1000 * statistics.median(waits),
+        "ping_ms": 1000 * statistics.median(pings),
+        "requests_per_handover": requests / len(found),
     }
 
 

@@ -9,7 +9,11 @@ from .failover import FAILOVER
 from .gossip_scale import GOSSIP_SCALE
 from .migration import MIGRATION
 from .scale import SCALE
+from .cache import CACHE
+from .commands import COMMANDS
 from .section import Section
+from .startup import STARTUP
+from .throughput import THROUGHPUT
 
 SECTIONS: Final[tuple[Section, ...]] = (
     FAILOVER,
@@ -19,4 +23,8 @@ SECTIONS: Final[tuple[Section, ...]] = (
     SCALE,
     GOSSIP_SCALE,
     ENDURANCE,
+    COMMANDS,
+    THROUGHPUT,
+    STARTUP,
+    CACHE,
 )

@@ -1,191 +1,209 @@
-"""Compare Clustrio's performance with redis-server and Valkey.
+"""The `commands` section: CPU time per request and memory per key, compared with other servers."""
 
-All servers stay up for the whole run, configured as caches with a memory limit. Each workload runs
-on the servers in turn, and the last server's medians are compared with the best of the others.
-Missing a goal doesn't affect the exit code.
-"""
-
-import argparse
-import os
-import re
-import shlex
-import sys
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping
 from functools import partial
-from pathlib import Path
+from statistics import median
+from typing import Final
 
-from ...common.wire import CallError
-from ...local.server_process import (
-    CLUSTRIO_SERVER_COMMAND,
-    REDIS_SERVER_COMMAND,
-    ServerProcess,
-    StartError,
-)
-from . import measure
+from attrs import evolve
+
+from ...local.server_process import ServerProcess
+from .charts import ratio_chart
+from .comparison import chart_bar, comparison_rows, format_cost, ratio_to_best
 from .features import FEATURE_BENCHMARKS, FeatureBenchmark
-from .memory import compare_memory_per_element, compare_memory_per_key
-from .report import (
-    Comparison,
-    MetricRow,
-    as_json,
-    compare_with_best_baseline,
-    format_markdown_table,
-    format_text_table,
-    metric_rows,
-    print_progress,
+from .measure import CACHE_OPTIONS, QUICK_SCALE, pinned_servers, sample_alternately, sample_workload
+from .memory import memory_cases, memory_chart_section, memory_table
+from .results import Sample, SectionResults
+from .scenarios import IO_THREADS_SCENARIOS, SCENARIOS, measure_scenario
+from .section import BENCHMARK_PAGE, Case, Chart, Publication, Section, Sentence, Setup, Table
+from .servers import CLUSTRIO, REDIS, SYSTEM_REDIS, VALKEY
+from .workloads import UNCOUNTED_WORKLOADS, WORKLOADS
+
+#: Every workload with a higher ratio is published. Lower ones are within the measurement noise.
+_SLOWER_RATIO: Final = 1.1
+_PIPELINED_SUFFIX: Final = " -P 16"
+#: The cases that compare Clustrio with the other servers.
+COMPARED_CASES: Final = (
+    *(each.name for each in (*WORKLOADS, *UNCOUNTED_WORKLOADS)),
+    *FEATURE_BENCHMARKS,
+    *(each.workload.name for each in SCENARIOS),
 )
-from .scenarios import SCENARIOS, compare_scenarios
-from .workloads import BUILD_GOALS, STARTUP_GOAL, WORKLOADS, Workload
+_SCRIPT_CASE: Final = "EVALSHA of a token bucket"
+_WATCH_CASE: Final = "WATCH, MULTI, SET, EXEC"
+#: The cases that are published whatever their results are.
+_COMMON_CASES: Final = (
+    "GET",
+    "SET",
+    "GET -P 16",
+    "SET -P 16",
+    "INCR -P 16",
+    "HSET -P 16",
+    "LPUSH -P 16",
+    "SADD -P 16",
+    "ZADD -P 16",
+    "XADD -P 16",
+    "SET that evicts, allkeys-lru -P 16",
+    "SET with a replica and an AOF -P 16",
+    "GET of 100 KB",
+    "SET of 100 KB",
+    _SCRIPT_CASE,
+    "MULTI of 10 SET, EXEC",
+    _WATCH_CASE,
+    "PUBLISH to 50 subscribers",
+    "Connect, PING, disconnect",
+)
+#: The chart should include workloads for which Clustrio is slower.
+_CHART_CASE_BY_LABEL: Final = {
+    "GET": "GET",
+    "SET": "SET",
+    "GET, pipelined": "GET -P 16",
+    "SET, pipelined": "SET -P 16",
+    "ZADD, pipelined": "ZADD -P 16",
+    "a Lua script": _SCRIPT_CASE,
+    "WATCH to EXEC": _WATCH_CASE,
+}
+#: These take the place of a server's name in the samples of Clustrio's other configurations.
+_PURE_CORE: Final = "clustrio-pure"
+_IO_THREADS: Final = "clustrio-io-threads"
+_PURE_CORE_WORKLOADS: Final = [
+    evolve(each, requests=each.requests // 4)
+    for each in WORKLOADS
+    if each.name.removesuffix(_PIPELINED_SUFFIX) in ("GET", "SET", "HSET", "ZADD")
+]
 
-_QUICK_SCALE = 0.15
-#: Set a memory limit, because memory accounting is part of the cost of a write.
-_MAXMEMORY_OPTIONS = ("--maxmemory", "2gb", "--maxmemory-policy", "allkeys-lru")
+
+def _cases(setup: Setup) -> Iterator[Case]:
+    scale, rounds = (QUICK_SCALE, 1) if setup.is_quick else (1.0, 3)
+    with pinned_servers(setup.servers, CACHE_OPTIONS) as servers:
+        for workload in (*WORKLOADS, *UNCOUNTED_WORKLOADS):
+            yield Case(workload.name, partial(sample_workload, servers, workload, scale, rounds))
+        for name, benchmark in FEATURE_BENCHMARKS.items():
+            yield Case(name, partial(_sample_feature, servers, benchmark, scale, rounds))
+    for scenario in SCENARIOS:
+        measure = partial(measure_scenario, scenario, scale)
+        yield Case(
+            scenario.workload.name, partial(sample_alternately, setup.servers, measure, rounds)
+        )
+    if CLUSTRIO in setup.servers:
+        yield from _configuration_cases(setup.servers[CLUSTRIO], scale, rounds)
+    yield from memory_cases(setup)
 
 
-def _parse_args(arguments: Sequence[str] | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="use short runs for rough results")
-    parser.add_argument("--rounds", type=int, help="number of rounds per server")
-    parser.add_argument(
-        "--only",
-        default="",
-        metavar="PATTERN",
-        help="only run rows that match, such as 'zadd|geo|memory'",
+def _sample_feature(
+    servers: Mapping[str, ServerProcess], benchmark: FeatureBenchmark, scale: float, rounds: int
+) -> list[Sample]:
+    return sample_alternately(servers, lambda server: benchmark(server, scale), rounds)
+
+
+def _configuration_cases(command: tuple[str, ...], scale: float, rounds: int) -> Iterator[Case]:
+    """Compare Clustrio with itself: with the pure-Python core, and with I/O threads."""
+    commands = {CLUSTRIO: command, _PURE_CORE: ("env", "CLUSTRIO_PURE=1", *command)}
+    with pinned_servers(commands, CACHE_OPTIONS) as servers:
+        for workload in _PURE_CORE_WORKLOADS:
+            sample = partial(sample_workload, servers, workload, scale, rounds)
+            yield Case(f"pure-Python core: {workload.name}", sample)
+    # The other servers' I/O threads busy-wait, which takes minutes without spare CPUs.
+    commands = {CLUSTRIO: command, _IO_THREADS: (*command, "--io-threads", "2")}
+    for scenario in IO_THREADS_SCENARIOS:
+        measure = partial(measure_scenario, scenario, scale)
+        name = f"I/O threads: {scenario.workload.name}"
+        yield Case(name, partial(sample_alternately, commands, measure, rounds))
+
+
+def _split_by_pipelining(ratios: Mapping[str, float]) -> tuple[list[float], list[float]]:
+    """Return the ratios of the workloads without pipelining, and of those with it."""
+    return (
+        [ratio for name, ratio in ratios.items() if not name.endswith(_PIPELINED_SUFFIX)],
+        [ratio for name, ratio in ratios.items() if name.endswith(_PIPELINED_SUFFIX)],
     )
-    parser.add_argument(
-        "--server",
-        action="append",
-        default=[],
-        metavar="COMMAND",
-        help="a server to start; the last one is compared with the best of the others (default: "
-        "redis-server, those that clustrio.tests.support.engines has installed, and Clustrio)",
+
+
+def _publish_comparison(results: SectionResults, ratios: Mapping[str, float]) -> Iterator[Table]:
+    slower = [name for name, ratio in ratios.items() if ratio > _SLOWER_RATIO]
+    cases = {name: name for name in (*_COMMON_CASES, *sorted(slower, key=ratios.__getitem__))}
+    yield Table("commands", comparison_rows(results, "CPU time in µs", cases, "cpu_us"))
+    rows = [["Workloads", "Count", "Ratio above 1", f"Ratio above {_SLOWER_RATIO}", "Median ratio"]]
+    other, pipelined = _split_by_pipelining(ratios)
+    for label, found in (("Pipelines of 16", pipelined), ("All others", other)):
+        counts = (sum(ratio > limit for ratio in found) for limit in (1, _SLOWER_RATIO))
+        rows.append([label, str(len(found)), *map(str, counts), f"{median(found):.2f}"])
+    yield Table("commands-summary", rows)
+
+
+def _sentences(results: SectionResults, ratios: Mapping[str, float]) -> Iterator[Sentence]:
+    _, pipelined = _split_by_pipelining(ratios)
+    yield Sentence(
+        BENCHMARK_PAGE,
+        f"In {{count}} of the {{total}} pipelined workloads, the ratio is at most {_SLOWER_RATIO}, "
+        "and their median ratio is {median}.",
+        {
+            "count": str(sum(ratio <= _SLOWER_RATIO for ratio in pipelined)),
+            "total": str(len(pipelined)),
+            "median": f"{median(pipelined):.2f}",
+        },
     )
-    output_format = parser.add_mutually_exclusive_group()
-    output_format.add_argument("--json", action="store_true", help="print the results as JSON")
-    output_format.add_argument("--markdown", action="store_true", help="print a Markdown table")
-    options = parser.parse_args(arguments)
-    if len(options.server) == 1:
-        parser.error("--server must be given at least twice, or not at all")
-    return options
-
-
-def _server_name(command: tuple[str, ...]) -> str:
-    return "clustrio-server" if command == CLUSTRIO_SERVER_COMMAND else Path(command[0]).name
-
-
-def _run_benchmark_if_supported(
-    feature: FeatureBenchmark, server: ServerProcess, scale: float
-) -> measure.BenchmarkStats:
-    """Run a benchmark, or return no results if the server doesn't support the command."""
-    try:
-        return feature.measure(server, scale)
-    except (StartError, CallError) as failure:
-        print_progress(f"left out: {failure}")
-        return {}
-
-
-def _run_workload(
-    workload: Workload, server: ServerProcess, scale: float
-) -> measure.BenchmarkStats:
-    return measure.run_workload(server, workload, scale)
-
-
-def _compare_workloads(
-    commands: Sequence[tuple[str, ...]], options: argparse.Namespace, processor: int | None
-) -> Iterator[Comparison]:
-    is_brief = options.quick and not options.only
-    simple = [
-        FeatureBenchmark(each.name, each.goals, partial(_run_workload, each))
-        for each in WORKLOADS
-        if each.is_in_quick_run or not is_brief
-    ]
-    known = simple if is_brief else simple + FEATURE_BENCHMARKS
-    chosen = [each for each in known if re.search(options.only, each.name, re.I)]
-    if not chosen:
-        return
-    scale = _QUICK_SCALE if options.quick else 1.0
-    with ExitStack() as stack:
-        servers = [
-            stack.enter_context(ServerProcess(each, _MAXMEMORY_OPTIONS)) for each in commands
-        ]
-        for server in servers:
-            measure.pin_to_cpu(server, processor)
-        for count, feature in enumerate(chosen, 1):
-            print_progress(f"{count}/{len(chosen)} {feature.name}")
-            runs = [partial(_run_benchmark_if_supported, feature, each, scale) for each in servers]
-            stats = measure.measure_alternately(runs, options.rounds)
-            yield compare_with_best_baseline(feature.name, feature.goals, stats)
-
-
-def _compare_memory_and_startup(
-    commands: Sequence[tuple[str, ...]], options: argparse.Namespace
-) -> Iterator[Comparison]:
-    key_count = 100_000 if options.quick else 1_000_000
-    if re.search(options.only, "memory"):
-        print_progress(f"memory of {key_count} keys")
-        yield compare_memory_per_key(commands, key_count)
-    if options.only or not options.quick:
-        yield from compare_memory_per_element(commands, options.only, is_quick=options.quick)
-    if re.search(options.only, "start"):
-        print_progress("start")
-        runs = [partial(measure.measure_startup, command) for command in commands]
-        stats = measure.measure_alternately(runs, rounds=5)
-        yield compare_with_best_baseline("start", (STARTUP_GOAL,), stats)
-    if re.search(options.only, "build"):
-        print_progress("build")
-        yield compare_with_best_baseline("build", BUILD_GOALS, [measure.measure_build()])
-
-
-def _compare_all(
-    commands: Sequence[tuple[str, ...]], options: argparse.Namespace
-) -> Iterator[Comparison]:
-    measure.require_program("redis-benchmark", "redis-tools")
-    processor = measure.reserve_server_cpu()
-    if processor is None:
-        print_progress("only one CPU: the load generator competes with the server")
-    yield from _compare_workloads(commands, options, processor)
-    conditions = [each for each in SCENARIOS if re.search(options.only, each.name, re.I)]
-    if conditions and (options.only or not options.quick):
-        print_progress(f"{len(conditions)} conditions, each on fresh servers")
-        scale = _QUICK_SCALE if options.quick else 1.0
-        yield from compare_scenarios(commands, conditions, processor, options.rounds, scale)
-    yield from _compare_memory_and_startup(commands, options)
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    options = _parse_args(sys.argv[1:] if arguments is None else arguments)
-    options.rounds = options.rounds or (3 if options.quick else 5)
-    commands = [tuple(shlex.split(text)) for text in options.server] or [
-        *(REDIS_SERVER_COMMAND, *measure.installed_server_commands(), CLUSTRIO_SERVER_COMMAND)
-    ]
-    # Allow bytecode caching, so that servers start as they would for a user.
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    rows: list[MetricRow] = []
-    exit_code = 0
-    try:
-        for comparison in _compare_all(commands, options):
-            rows += (new := metric_rows([comparison]))
-            for row in new:
-                if row.goal:
-                    print_progress("    " + "  ".join(row.cells()))
-    except (StartError, CallError, KeyboardInterrupt) as failure:
-        # A full run takes half an hour, so print the partial results.
-        print_progress(str(failure) or "interrupted")
-        exit_code = 1
-        if not rows:
-            return exit_code
-    formatter = (
-        as_json
-        if options.json
-        else format_markdown_table
-        if options.markdown
-        else format_text_table
+    yield Sentence(
+        "README.md",
+        "`GET` needs {alone} times the CPU of Redis or Valkey, or {pipelined} times with",
+        {"alone": f"{ratios['GET']:.2f}", "pipelined": f"{ratios['GET -P 16']:.2f}"},
     )
-    others = " or ".join(dict.fromkeys(map(_server_name, commands[:-1])))
-    print(formatter([others, _server_name(commands[-1])], rows))
-    return exit_code
+    versions = (results.label(each).split()[1] for each in (SYSTEM_REDIS, REDIS, VALKEY))
+    yield Sentence(
+        "README.md",
+        "the compiled core with the best of Redis {old}, Redis {new} and Valkey {valkey},",
+        dict(zip(("old", "new", "valkey"), versions, strict=True)),
+    )
+    yield Sentence(
+        "README.md",
+        "the Lua script needs {script} times the CPU, and a transaction with `WATCH` {watch} times",
+        {"script": f"{ratios[_SCRIPT_CASE]:.1f}", "watch": f"{ratios[_WATCH_CASE]:.1f}"},
+    )
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def _publish_pure_core(results: SectionResults) -> Iterator[Publication]:
+    rows, ratios = [["CPU time in µs", "Compiled core", "Pure-Python core", "Ratio"]], {}
+    for name in (each.name for each in _PURE_CORE_WORKLOADS):
+        case = f"pure-Python core: {name}"
+        compiled, pure = (results.median(case, each, "cpu_us") for each in (CLUSTRIO, _PURE_CORE))
+        ratios[name] = pure / compiled
+        rows.append([name, format_cost(compiled), format_cost(pure), f"{ratios[name]:.1f}"])
+    yield Table("pure-core", rows)
+    alone, pipelined = _split_by_pipelining(ratios)
+    bounds = {"a": min(alone), "b": max(alone), "c": min(pipelined), "d": max(pipelined)}
+    template = "{a} to {b} times the CPU, or {c} to {d} times with pipelining"
+    for path in ("README.md", "docs/pages/install.md"):
+        yield Sentence(path, template, {name: f"{ratio:.0f}" for name, ratio in bounds.items()})
+
+
+def _io_threads_table(results: SectionResults) -> Table:
+    rows = [["CPU time in µs", "Default", "`io-threads 2`", "Ratio"]]
+    for name in (each.workload.name for each in IO_THREADS_SCENARIOS):
+        for label, metric in (("main thread", "main_thread_us"), ("all threads", "cpu_us")):
+            case = f"I/O threads: {name}"
+            one, two = (results.median(case, each, metric) for each in (CLUSTRIO, _IO_THREADS))
+            rows.append(
+                [f"{name}, {label}", format_cost(one), format_cost(two), f"{two / one:.2f}"]
+            )
+    return Table("io-threads", rows)
+
+
+def _chart(results: SectionResults) -> Chart:
+    bars = [chart_bar(results, *each, "cpu_us") for each in _CHART_CASE_BY_LABEL.items()]
+    parts = [("CPU time per request", "µs", bars), memory_chart_section(results)]
+    legend = "The line is the best of Redis and Valkey. Shorter is better."
+    return Chart("tools/dev/bench/chart.svg", ratio_chart(parts, "CPU and memory", legend))
+
+
+def _publish(results: SectionResults) -> Iterator[Publication]:
+    ratios = {name: ratio_to_best(results, name, "cpu_us") for name in COMPARED_CASES}
+    yield from _publish_comparison(results, ratios)
+    yield from _sentences(results, ratios)
+    yield from _publish_pure_core(results)
+    yield _io_threads_table(results)
+    yield memory_table(results)
+    yield _chart(results)
+
+
+COMMANDS: Final = Section(
+    "commands", "CPU time per request, and memory per key", 25, _cases, _publish
+)

@@ -1,20 +1,24 @@
 """Compare `clustrio.Server` with fakeredis in tests.
 
-Each result is the median of several new Python processes, alternating between the two. Python's
-bytecode is cached, as it is after `pip install`.
+Each measurement runs in a new Python process. Python's bytecode is cached, as it is after
+`pip install`.
 """
 
-import argparse
-import importlib.util
 import os
-import statistics
 import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping
+from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
+from ...local.server_process import StartError
+from .measure import sample_alternately
+from .results import Sample, SectionResults
+from .section import Table
+
+FAKEREDIS_CASE: Final = "tests compared with fakeredis"
 _TEST_COUNT: Final = 500
 _TIMEOUT_S: Final = 300
 
@@ -93,8 +97,9 @@ def test_typical(redis_client, n):
 """
 
 
-def _run_python(directory: Path, *args: str) -> str:
-    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
+def run_python(directory: Path, *args: str) -> str:
+    """Run Python with a directory for its files, including Clustrio's, and return its output."""
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", "XDG_STATE_HOME": str(directory)}
     # Plugins that happen to be installed would slow both contenders down.
     environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     done = subprocess.run(
@@ -107,7 +112,7 @@ def _run_python(directory: Path, *args: str) -> str:
         check=False,
     )
     if done.returncode:
-        sys.exit(done.stdout)
+        raise StartError(f"python {args} exited with code {done.returncode}:\n{done.stdout}")
     return done.stdout
 
 
@@ -115,50 +120,47 @@ def _time_test_suite(directory: Path, contender: str, tests: str) -> float:
     (directory / "conftest.py").write_text(_CONFTEST_SOURCE + _FIXTURE_SOURCE_BY_LIBRARY[contender])
     repeated = f'import pytest\npytestmark = pytest.mark.parametrize("n", range({_TEST_COUNT}))\n'
     (directory / "test_suite.py").write_text(repeated + tests)
-    _run_python(directory, "-m", "pytest", "-q", "-p", "clustrio.tools.pytest_cluster.plugin")
+    run_python(directory, "-m", "pytest", "-q", "-p", "clustrio.tools.pytest_cluster.plugin")
     return float((directory / "seconds").read_text())
 
 
 def _measure(contender: str) -> Mapping[str, float]:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        start_s = float(
-            _run_python(
-                directory, "-c", _STARTUP_SCRIPT.format(_STARTUP_CODE_BY_LIBRARY[contender])
-            )
-        )
+        script = _STARTUP_SCRIPT.format(_STARTUP_CODE_BY_LIBRARY[contender])
+        # The first run caches the bytecode.
+        run_python(directory, "-c", script)
+        start_s = float(run_python(directory, "-c", script))
         empty_s, ping_s, typical_s = (
             _time_test_suite(directory, contender, tests)
             for tests in (_EMPTY_TEST_SOURCE, _PING_TEST_SOURCE, _TYPICAL_TEST_SOURCE)
         )
     return {
-        "the first server, with imports, in s (goal: 0.5)": start_s,
-        "a test with the fixture and a PING, more than an empty one, in ms (goal: 10)": (
-            (ping_s - empty_s) * 1000 / _TEST_COUNT
-        ),
-        f"{_TEST_COUNT} typical tests, with the first start, in s (goal: as fakeredis)": typical_s,
+        "start_s": start_s,
+        "fixture_ms": (ping_s - empty_s) * 1000 / _TEST_COUNT,
+        "suite_s": typical_s,
     }
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="one round instead of five")
-    rounds = 1 if parser.parse_args().quick else 5
-    if importlib.util.find_spec("fakeredis") is None:
-        sys.exit("this comparison needs fakeredis: pip install fakeredis")
-    for code in _STARTUP_CODE_BY_LIBRARY.values():
-        _run_python(Path(tempfile.gettempdir()), "-c", _STARTUP_SCRIPT.format(code))
-    results: dict[str, dict[str, list[float]]] = {}
-    for number in range(rounds):
-        print(f"round {number + 1} of {rounds}", file=sys.stderr)
-        for contender in _STARTUP_CODE_BY_LIBRARY:
-            for row, value in _measure(contender).items():
-                results.setdefault(row, {}).setdefault(contender, []).append(value)
-    print(f"| | {' | '.join(_STARTUP_CODE_BY_LIBRARY)} |\n|---|---:|---:|")
-    for row, stats in results.items():
-        cells = (f"{statistics.median(each):.2f}" for each in stats.values())
-        print(f"| {row} | {' | '.join(cells)} |")
+def sample_test_suites(rounds: int) -> list[Sample]:
+    """Measure both libraries in turn."""
+    contenders = {"Clustrio": "Clustrio", f"fakeredis {version('fakeredis')}": "fakeredis"}
+    return sample_alternately(contenders, _measure, rounds)
 
 
-if __name__ == "__main__":
-    main()
+def fakeredis_table(results: SectionResults) -> Table:
+    """Compare the two libraries on the page about alternatives."""
+    contenders = list(dict.fromkeys(each.server for each in results.cases[FAKEREDIS_CASE]))
+    rows = [["Measurement", *contenders]]
+    for label, metric, template in (
+        ("Starting the first server in a process, including imports", "start_s", "{:.2f} s"),
+        (
+            "A test that uses the fixture and sends `PING`, minus the time of an empty test",
+            "fixture_ms",
+            "{:.1f} ms",
+        ),
+        (f"{_TEST_COUNT} typical tests, including the first startup", "suite_s", "{:.1f} s"),
+    ):
+        medians = (results.median(FAKEREDIS_CASE, each, metric) for each in contenders)
+        rows.append([label, *map(template.format, medians)])
+    return Table("fakeredis", rows, "docs/pages/compare/others.md")

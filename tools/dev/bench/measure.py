@@ -1,4 +1,4 @@
-"""Takes one measurement: a run of redis-benchmark, or the start of a server.
+"""Runs redis-benchmark against servers, and samples the servers in turn.
 
 Throughput and latency come from the load generator, CPU time from the kernel's accounting for the
 server. With two processors, the server runs on one and everything else on the other.
@@ -11,23 +11,25 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from statistics import median
-from tempfile import TemporaryDirectory
 from time import sleep
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from ....node.platforms import children
 from ...common.wire import LocalConnection
 from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
-from .workloads import KEY_COUNT, Metric, Workload
+from .results import Sample
+from .workloads import KEY_COUNT, Workload
 
-BenchmarkStats = dict[Metric, float]
+T = TypeVar("T")
+BenchmarkStats = dict[str, float]
 _FILL_BATCH_SIZE: Final = 1000
-_REPOSITORY: Final = Path(__file__).parents[3]
-_BUILD_ARTIFACT_PATTERNS: Final = (".*", "build", "*.egg-info", "__pycache__", "*.so", "compiled.c")
+#: Accounting for memory is part of the cost of a write, so the servers have a limit.
+CACHE_OPTIONS: Final = ("--maxmemory", "2gb", "--maxmemory-policy", "allkeys-lru")
+#: The share of the requests and the data that a quick run uses.
+QUICK_SCALE: Final = 0.1
 
 
 class ServerUnderLoad(Protocol):
@@ -57,6 +59,24 @@ def pin_to_cpu(server: ServerProcess, processor: int | None) -> None:
         children.set_cpu_affinity(server.pid, [processor])
 
 
+@contextmanager
+def pinned_servers(
+    commands: Mapping[str, Sequence[str]], options: Sequence[str]
+) -> Iterator[dict[str, ServerProcess]]:
+    """Run servers on one CPU, and keep this process and its other children off that CPU."""
+    with ExitStack() as stack:
+        processors = children.pinnable_processors()
+        if (processor := reserve_server_cpu()) is not None:
+            stack.callback(children.set_cpu_affinity, os.getpid(), processors)
+        servers = {
+            name: stack.enter_context(ServerProcess(command, options))
+            for name, command in commands.items()
+        }
+        for server in servers.values():
+            pin_to_cpu(server, processor)
+        yield servers
+
+
 def require_program(name: str, package: str) -> None:
     """Raise a clear error if a program is missing."""
     if shutil.which(name) is None:
@@ -73,13 +93,20 @@ def installed_server_commands(package: str = "*") -> list[tuple[str, ...]]:
     return [(str(path),) for path in cache_directory().glob(f"engines/{package}/bin/redis-server")]
 
 
+def request_count(workload: Workload, scale: float) -> int:
+    """Return the number of requests in a run of a workload."""
+    return max(min(1000, workload.requests), int(workload.requests * scale))
+
+
 def _run_redis_benchmark(
-    server: ServerUnderLoad, command: Sequence[str], clients: int, pipeline: int, requests: int
+    server: ServerUnderLoad, workload: Workload, scale: float
 ) -> dict[str, str]:
-    options = ["-p", str(server.port), "-c", str(clients), "-P", str(pipeline)]
-    options += ["-n", str(requests), "-r", str(KEY_COUNT), "--csv"]
+    require_program("redis-benchmark", "redis-tools")
+    options = ["-p", str(server.port), "-c", str(workload.clients), "-P", str(workload.pipeline)]
+    options += ["-n", str(request_count(workload, scale)), "-r", str(int(KEY_COUNT * scale))]
+    options += ["-k", "0" if workload.reconnects else "1", "--csv"]
     output = subprocess.run(
-        ["redis-benchmark", *options, *command],
+        ["redis-benchmark", *options, *workload.command],
         capture_output=True,
         text=True,
         timeout=300,
@@ -87,36 +114,36 @@ def _run_redis_benchmark(
     )
     rows = list(csv.reader(output.stdout.splitlines()))
     if output.returncode != 0 or len(rows) < 2:
-        raise StartError(f"{server.name}: {command[0]}: {output.stdout}{output.stderr}")
+        raise StartError(f"{server.name}: {workload.name}: {output.stdout}{output.stderr}")
     return dict(zip(rows[0], rows[-1], strict=True))
 
 
-def run_workload(server: ServerProcess, workload: Workload, scale: float) -> BenchmarkStats:
-    """Create the data for a workload, and run it once."""
+def create_data(server: ServerProcess, workload: Workload, scale: float) -> None:
+    """Replace a server's data with the data that a workload needs."""
     with closing(LocalConnection(server.port, 60.0)) as caller:
         caller.call("FLUSHALL")
         for command in workload.setup_commands:
-            _run_redis_benchmark(server, command, clients=50, pipeline=64, requests=2 * KEY_COUNT)
+            _run_redis_benchmark(
+                server, Workload(command[0], command, 50, 64, 2 * KEY_COUNT), scale
+            )
         for fill in workload.fill_commands:
-            for start in range(0, fill.element_count, _FILL_BATCH_SIZE):
-                numbers = range(start, min(start + _FILL_BATCH_SIZE, fill.element_count))
-                elements = [arg.format(n) for n in numbers for arg in fill.element_args]
+            numbers = range(max(1, int(fill.element_count * scale)))
+            for start in numbers[::_FILL_BATCH_SIZE]:
+                batch = numbers[start : start + _FILL_BATCH_SIZE]
+                elements = [arg.format(number) for number in batch for arg in fill.element_args]
                 caller.call(*fill.command, *elements)
         # Clustrio frees the old data in the background. Wait, so that this isn't measured.
         while "lazyfree_pending_objects:0" not in str(caller.call("INFO", "memory")):
             sleep(0.01)
-    return run_workload_without_setup(server, workload, scale)
 
 
 def run_workload_without_setup(
     server: ServerUnderLoad, workload: Workload, scale: float
 ) -> BenchmarkStats:
     """Run a workload once, with existing data."""
-    requests = max(min(1000, workload.requests), int(workload.requests * scale))
+    requests = request_count(workload, scale)
     before_s = server.cpu_seconds()
-    row = _run_redis_benchmark(
-        server, workload.command, workload.clients, workload.pipeline, requests
-    )
+    row = _run_redis_benchmark(server, workload, scale)
     return {
         "throughput": float(row["rps"]),
         "cpu_us": (server.cpu_seconds() - before_s) / requests * 1e6,
@@ -125,48 +152,28 @@ def run_workload_without_setup(
     }
 
 
-def measure_startup(command: Sequence[str]) -> BenchmarkStats:
-    """Measure the time from process start to the first reply to PING."""
-    with ServerProcess(command, uses_shortcuts=False) as server:
-        return {"start_ms": server.measured_startup_s * 1000}
+def sample_workload(
+    servers: Mapping[str, ServerProcess], workload: Workload, scale: float, rounds: int
+) -> Iterator[Sample]:
+    """Run a workload on each server in turn, except those that don't have its command."""
+    for number in range(rounds):
+        for name, server in servers.items():
+            with closing(LocalConnection(server.port)) as caller:
+                info = caller.call("COMMAND", "INFO", workload.command[0])
+            if info == [None]:
+                continue
+            # Creating the data takes longer than most runs, so reuse it if it can't have changed.
+            if number == 0 or "readonly" not in str(info):
+                create_data(server, workload, scale)
+            stats = run_workload_without_setup(server, workload, scale)
+            yield Sample(name, {"cpu_us": stats["cpu_us"], "requests_per_s": stats["throughput"]})
 
 
-def measure_build() -> BenchmarkStats:
-    """Measure the CPU time to build a wheel, including the compiler, and the wheel's size."""
-    before = os.times()
-    with TemporaryDirectory() as directory:
-        # Build in a copy, to avoid reusing the results of earlier builds.
-        source = Path(directory, "source")
-        shutil.copytree(
-            _REPOSITORY,
-            source,
-            symlinks=True,
-            ignore=shutil.ignore_patterns(*_BUILD_ARTIFACT_PATTERNS),
-        )
-        command = (sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps")
-        subprocess.run(
-            [*command, "--no-build-isolation", "--wheel-dir", directory, str(source)],
-            env={**os.environ, "CLUSTRIO_PURE": "0"},
-            check=True,
-        )
-        (wheel,) = Path(directory).glob("*.whl")
-        size = wheel.stat().st_size
-    after = os.times()
-    used_s = (
-        after.children_user - before.children_user + after.children_system - before.children_system
-    )
-    return {"build_s": used_s, "wheel_mb": size / 1e6}
-
-
-def measure_alternately(
-    runs: Sequence[Callable[[], BenchmarkStats]], rounds: int
-) -> list[BenchmarkStats]:
-    """Return the medians of alternating measurements, so that noise affects all servers."""
-    samples: list[list[BenchmarkStats]] = [[] for _ in runs]
-    for _ in range(rounds):
-        for measure, kept in zip(runs, samples, strict=True):
-            kept.append(measure())
-    return [{name: median(each[name] for each in kept) for name in kept[0]} for kept in samples]
+def sample_alternately(
+    subjects: Mapping[str, T], measure: Callable[[T], Mapping[str, float]], rounds: int
+) -> list[Sample]:
+    """Measure each subject in turn, so that changes in the machine's speed affect all of them."""
+    return [Sample(name, measure(each)) for _ in range(rounds) for name, each in subjects.items()]
 
 
 def resolve_server_commands(names: Sequence[str]) -> dict[str, Sequence[str]]:

@@ -4,20 +4,22 @@ Each figure is the growth of a fresh process, including the share of the keys. T
 small collections to make the buffers that a server keeps ready irrelevant.
 """
 
-import re
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from ...common.wire import encode
 from ...local.server_process import ServerProcess, StartError
-from .measure import BenchmarkStats, measure_alternately
-from .report import Comparison, compare_with_best_baseline
-from .workloads import MEMORY_GOAL, VALUE_BYTES, Goal
+from .charts import ChartSection
+from .comparison import chart_bar, comparison_rows
+from .measure import QUICK_SCALE, BenchmarkStats, sample_alternately
+from .results import Sample, SectionResults
+from .section import Case, Setup, Table
+from .workloads import VALUE_BYTES
 
-BYTES_PER_ELEMENT_GOAL: Final = Goal("bytes_per_element", 1.1)
+_METRIC: Final = "bytes_per_element"
 #: The size of a batch, which is small enough for its buffers not to matter.
 _BATCH_BYTES: Final = 16_384
 #: The number of elements per command.
@@ -25,7 +27,7 @@ _ELEMENTS_PER_COMMAND: Final = 100
 
 
 @frozen
-class CollectionKind:
+class _CollectionKind:
     """The commands that fill a type of collection; `{}` stands for the number of an element."""
 
     name: str
@@ -36,38 +38,39 @@ class CollectionKind:
 
 
 @frozen
-class DatasetSize:
-    """The number of collections, and of elements in each."""
+class _Dataset:
+    """A number of keys of one type, and the number of elements in each."""
 
     name: str
-    collection_count: int
-    elements_per_collection: int
+    kind: _CollectionKind
+    key_count: int
+    elements_per_key: int
 
 
-_STRING_KIND: Final = CollectionKind(
-    "string", "SET", (f"{{:0{VALUE_BYTES}}}",), elements_per_command=1
+_STRING_KIND: Final = _CollectionKind("String", "SET", (f"{{:0{VALUE_BYTES}}}",), 1)
+_COLLECTION_KINDS: Final = (
+    _CollectionKind("List", "RPUSH", ("element:{:08}",)),
+    _CollectionKind("Hash", "HSET", ("element:{:08}", "value:{:010}")),
+    _CollectionKind("Set", "SADD", ("element:{:08}",)),
+    _CollectionKind("Set of integers", "SADD", ("{}",)),
+    _CollectionKind("Sorted set", "ZADD", ("{}", "element:{:08}")),
+    _CollectionKind("Stream", "XADD", ("*", "field", "value:{:010}"), elements_per_command=1),
 )
-COLLECTION_KINDS: Final = (
-    CollectionKind("list", "RPUSH", ("element:{:08}",)),
-    CollectionKind("hash", "HSET", ("element:{:08}", "value:{:010}")),
-    CollectionKind("set", "SADD", ("element:{:08}",)),
-    CollectionKind("set of integers", "SADD", ("{}",)),
-    CollectionKind("zset", "ZADD", ("{}", "element:{:08}")),
-    CollectionKind("stream", "XADD", ("*", "field", "value:{:010}"), elements_per_command=1),
+_DATASETS: Final = (
+    _Dataset(f"String of {VALUE_BYTES} bytes", _STRING_KIND, 1_000_000, 1),
+    *(
+        _Dataset(f"{kind.name}, {size:,} elements", kind, key_count, size)
+        for kind in _COLLECTION_KINDS
+        for key_count, size in ((100_000, 5), (100_000, 10), (1, 300_000))
+    ),
 )
-DATASET_SIZES: Final = (
-    DatasetSize("5", 100_000, 5),
-    DatasetSize("10", 100_000, 10),
-    DatasetSize("300000", 1, 300_000),
-)
-_QUICK_DATASET_SIZES: Final = (DatasetSize("8", 30_000, 8), DatasetSize("100000", 1, 100_000))
 
 
-def _batches(kind: CollectionKind, dataset_size: DatasetSize) -> Iterator[list[bytes]]:
+def _batches(dataset: _Dataset) -> Iterator[list[bytes]]:
     """Yield the commands in batches."""
     batch: list[bytes] = []
     size = 0
-    for request in _requests(kind, dataset_size):
+    for request in _requests(dataset):
         batch.append(request)
         size += len(request)
         if size >= _BATCH_BYTES:
@@ -77,10 +80,10 @@ def _batches(kind: CollectionKind, dataset_size: DatasetSize) -> Iterator[list[b
         yield batch
 
 
-def _requests(kind: CollectionKind, dataset_size: DatasetSize) -> Iterator[bytes]:
-    number = 0
-    for collection in range(dataset_size.collection_count):
-        left = dataset_size.elements_per_collection
+def _requests(dataset: _Dataset) -> Iterator[bytes]:
+    kind, number = dataset.kind, 0
+    for collection in range(dataset.key_count):
+        left = dataset.elements_per_key
         while left:
             count = min(left, kind.elements_per_command)
             left -= count
@@ -91,15 +94,16 @@ def _requests(kind: CollectionKind, dataset_size: DatasetSize) -> Iterator[bytes
             yield encode(args)
 
 
-def measure_memory_per_element(
-    command: Sequence[str], kind: CollectionKind, dataset_size: DatasetSize
+def _measure_growth(
+    dataset: _Dataset, batches: Sequence[list[bytes]], command: Sequence[str]
 ) -> BenchmarkStats:
     """Fill a new server and return the growth of its memory."""
+    kind = dataset.kind
     with ServerProcess(command) as server, server.connect(timeout_s=60.0) as connection:
         before_bytes = server.rss_bytes()
         #: These return a string, the others return a number.
         reply_prefix = {"SET": b"+", "XADD": b"$"}.get(kind.command, b":")
-        for batch in _batches(kind, dataset_size):
+        for batch in batches:
             connection.sendall(b"".join(batch))
             missing = len(batch)
             while missing > 0:
@@ -108,32 +112,30 @@ def measure_memory_per_element(
                     raise StartError(f"{server.name} refused {kind.command}: {replies[:200]!r}")
                 missing -= replies.count(reply_prefix)
         grown_bytes = server.rss_bytes() - before_bytes
-        return {
-            "bytes_per_element": grown_bytes
-            / (dataset_size.collection_count * dataset_size.elements_per_collection)
-        }
+    return {_METRIC: grown_bytes / (dataset.key_count * dataset.elements_per_key)}
 
 
-def compare_memory_per_key(commands: Sequence[Sequence[str]], count: int) -> Comparison:
-    """Measure keys of 16 bytes with values of 64 bytes in all servers."""
-    dataset_size = DatasetSize("1", count, 1)
-    stats = [measure_memory_per_element(each, _STRING_KIND, dataset_size) for each in commands]
-    sizes = [{MEMORY_GOAL.metric: each["bytes_per_element"]} for each in stats]
-    return compare_with_best_baseline("memory", (MEMORY_GOAL,), sizes)
+def _sample_dataset(dataset: _Dataset, setup: Setup) -> list[Sample]:
+    if setup.is_quick and dataset.key_count > 1:
+        dataset = evolve(dataset, key_count=int(dataset.key_count * QUICK_SCALE))
+    measure = partial(_measure_growth, dataset, list(_batches(dataset)))
+    return sample_alternately(setup.servers, measure, rounds=1)
 
 
-def compare_memory_per_element(
-    commands: Sequence[Sequence[str]], only: str, *, is_quick: bool
-) -> Iterator[Comparison]:
-    """Measure all collections of matching shapes in all servers."""
-    for kind in COLLECTION_KINDS:
-        for dataset_size in _QUICK_DATASET_SIZES if is_quick else DATASET_SIZES:
-            name = f"memory: {kind.name} of {dataset_size.name}"
-            if re.search(only, name, re.I):
-                runs = [
-                    partial(measure_memory_per_element, each, kind, dataset_size)
-                    for each in commands
-                ]
-                yield compare_with_best_baseline(
-                    name, (BYTES_PER_ELEMENT_GOAL,), measure_alternately(runs, rounds=1)
-                )
+def memory_cases(setup: Setup) -> Iterator[Case]:
+    """Yield a case for each data set."""
+    for dataset in _DATASETS:
+        yield Case(f"memory: {dataset.name}", partial(_sample_dataset, dataset, setup))
+
+
+def memory_table(results: SectionResults) -> Table:
+    """Compare the servers on all data sets."""
+    cases = {each.name: f"memory: {each.name}" for each in _DATASETS}
+    return Table("memory", comparison_rows(results, "Bytes per element", cases, _METRIC))
+
+
+def memory_chart_section(results: SectionResults) -> ChartSection:
+    """Return the bars of the README's chart."""
+    names = {"a 64-byte string": _DATASETS[0].name, "a field of a hash": "Hash, 300,000 elements"}
+    bars = [chart_bar(results, label, f"memory: {name}", _METRIC) for label, name in names.items()]
+    return "Memory", "bytes", bars

@@ -4,9 +4,8 @@ Each measurement starts a new server, to avoid inheriting data and memory fragme
 previous one.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
-from functools import partial
 from time import monotonic, sleep
 from typing import Final
 
@@ -14,103 +13,75 @@ from attrs import evolve, frozen
 
 from ...common.wire import LocalConnection
 from ...local.server_process import ServerProcess, StartError
-from .measure import BenchmarkStats, measure_alternately, pin_to_cpu, run_workload_without_setup
-from .report import Comparison, compare_with_best_baseline
-from .workloads import CPU_TIME_GOALS, VALUE_BYTES, Goal, Workload
+from ...local.shape import HOST
+from .measure import (
+    CACHE_OPTIONS,
+    BenchmarkStats,
+    pinned_servers,
+    request_count,
+    run_workload_without_setup,
+)
+from .workloads import KEY_COUNT, VALUE_BYTES, Workload
 
-_SET_COMMAND: Final = ("SET", "key:__rand_int__", "v" * VALUE_BYTES)
-_REQUEST_COUNT: Final = 400_000
+_VALUE: Final = "v" * VALUE_BYTES
+_SET_COMMAND: Final = ("SET", "key:__rand_int__", _VALUE)
+#: These keys hardly ever repeat, so every write evicts, however many keys a server can hold.
+_SET_NEW_KEY_COMMAND: Final = ("SET", "__rand_int__:__rand_int__", _VALUE)
 _FULL_SYNC_TIMEOUT_S: Final = 30.0
 
 
 @frozen
-class BenchmarkScenario:
+class Scenario:
     """A configuration of the server, and the requests to send."""
 
-    name: str
-    server_options: tuple[str, ...] = ()
-    command: tuple[str, ...] = _SET_COMMAND
+    workload: Workload
+    server_options: tuple[str, ...] = CACHE_OPTIONS
     has_replica: bool = False
-    pipeline_depth: int = 16
 
 
-#: 10 MB is enough for less than half of the 100,000 keys of the load.
-_FULL_CACHE_OPTIONS: Final = ("--maxmemory", "10mb", "--maxmemory-policy")
-_IO_THREADS_OPTIONS: Final = ("--io-threads", "2")
-_IO_THREADS_GOALS: Final = (Goal("main_us", 0.5), Goal("cpu_us", 1.4))
-_SET_WITH_TTL: Final = (*_SET_COMMAND, "EX", "1000")
+def _eviction_scenario(policy: str, *set_options: str) -> Scenario:
+    command = (*_SET_NEW_KEY_COMMAND, *set_options)
+    workload = Workload(f"SET that evicts, {policy} -P 16", command, 50, 16, 150_000)
+    return Scenario(workload, ("--maxmemory", "10mb", "--maxmemory-policy", policy))
+
+
 SCENARIOS: Final = (
-    BenchmarkScenario("SET -P 16, full cache, allkeys-lru", (*_FULL_CACHE_OPTIONS, "allkeys-lru")),
-    BenchmarkScenario("SET -P 16, full cache, allkeys-lfu", (*_FULL_CACHE_OPTIONS, "allkeys-lfu")),
-    BenchmarkScenario(
-        "SET -P 16, full cache, allkeys-random", (*_FULL_CACHE_OPTIONS, "allkeys-random")
+    _eviction_scenario("allkeys-lru"),
+    _eviction_scenario("allkeys-lfu"),
+    _eviction_scenario("allkeys-random"),
+    _eviction_scenario("volatile-lru", "EX", "1000"),
+    _eviction_scenario("volatile-ttl", "EX", "1000"),
+    Scenario(
+        Workload("SET with a replica and an AOF -P 16", _SET_COMMAND, 50, 16, 200_000),
+        (*CACHE_OPTIONS, "--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
+        has_replica=True,
     ),
-    BenchmarkScenario(
-        "SET EX -P 16, full cache, volatile-lru",
-        (*_FULL_CACHE_OPTIONS, "volatile-lru"),
-        _SET_WITH_TTL,
-    ),
-    BenchmarkScenario(
-        "SET EX -P 16, full cache, volatile-ttl",
-        (*_FULL_CACHE_OPTIONS, "volatile-ttl"),
-        _SET_WITH_TTL,
-    ),
-    BenchmarkScenario(
-        "SET -P 16, maxmemory not reached",
-        ("--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"),
-    ),
-    BenchmarkScenario("SET EX -P 16", command=_SET_WITH_TTL),
-    BenchmarkScenario("SET -P 16, replica and log", ("--appendonly", "yes"), has_replica=True),
-    BenchmarkScenario("SET, two threads vs. one", _IO_THREADS_OPTIONS, pipeline_depth=1),
-    BenchmarkScenario("SET -P 16, two threads vs. one", _IO_THREADS_OPTIONS),
+)
+IO_THREADS_SCENARIOS: Final = (
+    Scenario(Workload("SET", _SET_COMMAND, 50, 1, 50_000)),
+    Scenario(Workload("SET -P 16", _SET_COMMAND, 50, 16, 500_000)),
 )
 
 
-def compare_scenarios(
-    commands: Sequence[tuple[str, ...]],
-    conditions: Sequence[BenchmarkScenario],
-    processor: int | None,
-    rounds: int,
-    scale: float,
-) -> Iterator[Comparison]:
-    """Measure the servers alternately under each condition."""
-    for each in conditions:
-        if each.server_options == _IO_THREADS_OPTIONS:
-            # Compare the last server with itself. The other servers' threads busy-wait, which takes
-            # minutes without spare CPUs.
-            both = (evolve(each, server_options=()), each)
-            runs = [partial(_measure, one, commands[-1], processor, scale) for one in both]
-            yield compare_with_best_baseline(
-                each.name, _IO_THREADS_GOALS, measure_alternately(runs, rounds)
-            )
-            continue
-        runs = [partial(_measure, each, command, processor, scale) for command in commands]
-        yield compare_with_best_baseline(
-            each.name, CPU_TIME_GOALS, measure_alternately(runs, rounds)
-        )
-
-
-def _measure(
-    condition: BenchmarkScenario, command: tuple[str, ...], processor: int | None, scale: float
-) -> BenchmarkStats:
-    requests = _REQUEST_COUNT if condition.pipeline_depth > 1 else _REQUEST_COUNT // 4
-    workload = Workload(
-        condition.name, condition.command, 50, condition.pipeline_depth, requests, ()
-    )
+def measure_scenario(scenario: Scenario, scale: float, command: Sequence[str]) -> BenchmarkStats:
+    """Start a server, and return the CPU time per request of all threads and of the main thread."""
+    workload = scenario.workload
     with ExitStack() as stack:
-        server = stack.enter_context(ServerProcess(command, condition.server_options))
-        pin_to_cpu(server, processor)
-        if condition.has_replica:
-            replicaof = ("--replicaof", "127.0.0.1", str(server.port))
+        (server,) = stack.enter_context(
+            pinned_servers({"primary": command}, scenario.server_options)
+        ).values()
+        if scenario.has_replica:
+            replicaof = ("--replicaof", HOST, str(server.port))
             _wait_for_full_sync(stack.enter_context(ServerProcess(command, replicaof)))
-        # The first run fills the cache.
-        run_workload_without_setup(server, workload, scale)
+        # Fill the cache. In a quick run too, or nothing would be evicted.
+        run_workload_without_setup(server, evolve(workload, pipeline=16, requests=KEY_COUNT), 1.0)
         before_s = server.main_thread_cpu_seconds()
-        stats = run_workload_without_setup(server, workload, scale)
-        # The main thread runs all commands, so it limits the server's throughput.
-        used_s = server.main_thread_cpu_seconds() - before_s
-        stats["main_us"] = used_s / (requests * scale) * 1e6
-        return stats
+        cpu_us = run_workload_without_setup(server, workload, scale)["cpu_us"]
+        main_thread_s = server.main_thread_cpu_seconds() - before_s
+    return {
+        "cpu_us": cpu_us,
+        "main_thread_us": main_thread_s / request_count(workload, scale) * 1e6,
+    }
 
 
 def _wait_for_full_sync(replica: ServerProcess) -> None:

@@ -1,55 +1,13 @@
-"""The workloads and their goals, as data.
+"""The workloads of the `commands` section and of the instruction counts, as data.
 
-A workload is a run of redis-benchmark. To measure another command, add a line here:
-`_standard_workloads` gives the three standard loads. Goals are ratios between the two servers, so a
-noisy machine affects both sides.
+A workload is a run of redis-benchmark. To measure another command, add it to
+`_COMMANDS_BY_SETUP_COMMAND`, and record its instruction count.
 """
 
 from collections.abc import Mapping
-from typing import Final, Literal
+from typing import Final
 
 from attrs import frozen
-
-Metric = Literal[
-    "throughput",
-    "cpu_us",
-    "main_us",
-    "p50_ms",
-    "p99_ms",
-    "bytes_per_key",
-    "bytes_per_element",
-    "start_ms",
-    "cost_percent",
-    "seconds",
-    "stall_ms",
-    "build_s",
-    "wheel_mb",
-]
-_UNITS: Final[Mapping[Metric, str]] = {
-    "cpu_us": " µs",
-    "cost_percent": " %",
-    "build_s": " s",
-    "wheel_mb": " MB",
-}
-
-
-@frozen
-class Goal:
-    """A limit for the ratio B/A of a metric, or for B alone."""
-
-    metric: Metric
-    limit: float
-    is_lower_bound: bool = False
-    is_absolute_not_ratio: bool = False
-
-    def is_met(self, first: float, second: float) -> bool:
-        value = second if self.is_absolute_not_ratio else second / first if first else 0.0
-        return value >= self.limit if self.is_lower_bound else value <= self.limit
-
-    def __str__(self) -> str:
-        sign = "≥" if self.is_lower_bound else "≤"
-        unit = _UNITS.get(self.metric, " ms") if self.is_absolute_not_ratio else ""
-        return f"{sign} {self.limit:g}{unit}"
 
 
 @frozen
@@ -71,24 +29,12 @@ class Workload:
     clients: int
     pipeline: int
     requests: int
-    goals: tuple[Goal, ...]
     #: Commands that create the data that the command needs; not measured.
     setup_commands: tuple[tuple[str, ...], ...] = ()
     fill_commands: tuple[FillCommand, ...] = ()
-    #: Whether it is part of a quick run.
-    is_in_quick_run: bool = True
+    #: Whether each request uses a new connection.
+    reconnects: bool = False
 
-
-#: Use no more CPU time than the best server, allowing for 10% of measurement noise.
-CPU_TIME_GOALS: Final = (Goal("cpu_us", 1.1),)
-LATENCY_GOALS: Final = (Goal("p50_ms", 1.5),)
-MEMORY_GOAL: Final = Goal("bytes_per_key", 1.1)
-STARTUP_GOAL: Final = Goal("start_ms", 400, is_absolute_not_ratio=True)
-#: Goals for building one platform's wheel on a single CPU.
-BUILD_GOALS: Final = (
-    Goal("build_s", 60, is_absolute_not_ratio=True),
-    Goal("wheel_mb", 1.5, is_absolute_not_ratio=True),
-)
 
 KEY_COUNT: Final = 100_000
 VALUE_BYTES: Final = 64
@@ -96,12 +42,11 @@ _KEY: Final = "key:__rand_int__"
 _VALUE: Final = "v" * VALUE_BYTES
 _PREFILL_COMMANDS: Final = (("SET", _KEY, _VALUE),)
 
-#: The numbers of clients, pipelined requests and requests, and the goals, by name suffix.
-_LOAD_SETTINGS_BY_NAME_SUFFIX: Final[Mapping[str, tuple[int, int, int, tuple[Goal, ...]]]] = {
-    "": (50, 1, 200_000, CPU_TIME_GOALS),
-    " -P 16": (50, 16, 1_000_000, CPU_TIME_GOALS),
-    " -P 100": (50, 100, 2_000_000, CPU_TIME_GOALS),
-    " -c 1": (1, 1, 40_000, LATENCY_GOALS),
+#: The numbers of clients, pipelined requests and requests, by name suffix.
+_LOAD_SETTINGS_BY_NAME_SUFFIX: Final[Mapping[str, tuple[int, int, int]]] = {
+    "": (50, 1, 50_000),
+    " -P 16": (50, 16, 500_000),
+    " -c 1": (1, 1, 10_000),
 }
 
 
@@ -113,12 +58,6 @@ def _workloads_for_suffixes(
         Workload(name + profile, command, *_LOAD_SETTINGS_BY_NAME_SUFFIX[profile], prepare)
         for profile in profiles
     ]
-
-
-def _standard_workloads(
-    name: str, command: tuple[str, ...], filled: bool = False
-) -> list[Workload]:
-    return _workloads_for_suffixes(name, command, "", " -P 16", " -P 100", filled=filled)
 
 
 #: Limits the number of requests, so that pop commands don't run out of elements.
@@ -144,10 +83,7 @@ def _collection_workloads(
     max_requests: int | None = None,
 ) -> list[Workload]:
     """Return workloads for a collection command, with and without pipelines of 16."""
-    profiles = (
-        ("", 1, 100_000, CPU_TIME_GOALS),
-        (" -P 16", 16, 400_000, CPU_TIME_GOALS),
-    )
+    profiles = (("", 1, 30_000), (" -P 16", 16, 200_000))
     return [
         Workload(
             name + suffix,
@@ -155,12 +91,10 @@ def _collection_workloads(
             50,
             pipeline,
             requests if max_requests is None else min(requests, max_requests),
-            goals,
             prepare,
             fills,
-            is_in_quick_run=False,
         )
-        for suffix, pipeline, requests, goals in profiles
+        for suffix, pipeline, requests in profiles
     ]
 
 
@@ -169,9 +103,7 @@ def _slow_command_workload(
 ) -> Workload:
     """Return a workload for a command with a long run time or a large reply."""
     prepare = () if fills else _LONG_LIST_SETUP
-    return Workload(
-        name, command, 50, 1, requests, CPU_TIME_GOALS, prepare, fills, is_in_quick_run=False
-    )
+    return Workload(name, command, 50, 1, requests, prepare, fills)
 
 
 #: More commands, keyed by the command that creates their data. They include those sent by Celery,
@@ -311,10 +243,7 @@ def _consumer_group_workload(name: str, request: str) -> Workload:
     """Return a workload for a consumer group that hasn't read anything yet."""
     fills = (FillCommand(("XGROUP", "CREATE", "stream", "group", "0"), (), 1),)
     command, prepare = tuple(request.split()), (("XADD", "stream", "*", "field", _VALUE),)
-    return Workload(
-        *(f"{name} -P 16", command, 50, 16, 20_000, CPU_TIME_GOALS, prepare, fills),
-        is_in_quick_run=False,
-    )
+    return Workload(f"{name} -P 16", command, 50, 16, 20_000, prepare, fills)
 
 
 def _pipelined_workload(*texts: str) -> Workload:
@@ -322,16 +251,14 @@ def _pipelined_workload(*texts: str) -> Workload:
     name = f"{texts[0]} -P 16"
     # Random members repeat, so the set is smaller than the request count and BZPOPMIN would block.
     requests = _MAX_POP_REQUESTS if command[0] == "BZPOPMIN" else 100_000
-    return Workload(name, command, 50, 16, requests, CPU_TIME_GOALS, (data,), is_in_quick_run=False)
+    return Workload(name, command, 50, 16, requests, (data,))
 
 
 WORKLOADS: Final[list[Workload]] = [
-    *_workloads_for_suffixes("PING", ("PING",), "", " -P 100", " -c 1"),
-    *_standard_workloads("SET", ("SET", _KEY, _VALUE)),
-    *_workloads_for_suffixes("SET", ("SET", _KEY, _VALUE), " -c 1"),
-    *_standard_workloads("GET", ("GET", _KEY), filled=True),
-    *_workloads_for_suffixes("GET", ("GET", _KEY), " -c 1", filled=True),
-    *_standard_workloads("INCR", ("INCR", "counter:__rand_int__")),
+    *_workloads_for_suffixes("PING", ("PING",), "", " -c 1"),
+    *_workloads_for_suffixes("SET", ("SET", _KEY, _VALUE), "", " -P 16", " -c 1"),
+    *_workloads_for_suffixes("GET", ("GET", _KEY), "", " -P 16", " -c 1", filled=True),
+    *_workloads_for_suffixes("INCR", ("INCR", "counter:__rand_int__"), "", " -P 16"),
     *_workloads_for_suffixes("MGET 10", ("MGET", *[_KEY] * 10), "", filled=True),
     *_workloads_for_suffixes("MSET 10", ("MSET", *[_KEY, _VALUE] * 10), ""),
     *_collection_workloads("LPUSH", "LPUSH", "list", _VALUE),
@@ -360,14 +287,14 @@ WORKLOADS: Final[list[Workload]] = [
     ),
     _consumer_group_workload("XACK", "XACK stream group 1-__rand_int__"),
     *_collection_workloads("ZRANK of 1000000", "ZRANK", "zset", _ELEMENT, fills=_HUGE_ZSET_FILL),
-    _slow_command_workload("LRANGE_100", "LRANGE", "list", "0", "99", requests=50_000),
-    _slow_command_workload("LRANGE_300", "LRANGE", "list", "0", "299", requests=20_000),
-    _slow_command_workload("LRANGE_600", "LRANGE", "list", "0", "599", requests=10_000),
+    _slow_command_workload("LRANGE_100", "LRANGE", "list", "0", "99", requests=15_000),
+    _slow_command_workload("LRANGE_300", "LRANGE", "list", "0", "299", requests=5_000),
+    _slow_command_workload("LRANGE_600", "LRANGE", "list", "0", "599", requests=3_000),
     _slow_command_workload(
-        "HGETALL of 1000", "HGETALL", "hash", requests=5_000, fills=_WIDE_HASH_FILL
+        "HGETALL of 1000", "HGETALL", "hash", requests=1_000, fills=_WIDE_HASH_FILL
     ),
     _slow_command_workload(
-        "SINTER of 100000", "SINTER", "one", "other", requests=200, fills=_TWO_SETS_FILL
+        "SINTER of 100000", "SINTER", "one", "other", requests=50, fills=_TWO_SETS_FILL
     ),
     *(
         _pipelined_workload(request, data)
@@ -375,3 +302,21 @@ WORKLOADS: Final[list[Workload]] = [
         for request in requests
     ),
 ]
+
+_LARGE_SET_COMMAND: Final = ("SET", "large", "v" * 100_000)
+#: Workloads that only redis-benchmark can run, so they have no instruction counts.
+UNCOUNTED_WORKLOADS: Final = (
+    Workload("SET of 100 KB", _LARGE_SET_COMMAND, 50, 1, 5_000),
+    Workload(
+        "GET of 100 KB",
+        ("GET", "large"),
+        50,
+        1,
+        5_000,
+        (),
+        (FillCommand(_LARGE_SET_COMMAND, (), 1),),
+    ),
+    # Few requests, because each closed connection occupies a local port for a minute.
+    Workload("Connect, PING, disconnect", ("PING",), 50, 1, 1_500, reconnects=True),
+    Workload("Connect, PING, disconnect -c 1", ("PING",), 1, 1, 1_500, reconnects=True),
+)

@@ -32,8 +32,8 @@ class Library:
 
     name: str
     server_command: tuple[str, ...]
-    #: The package that must be installed.
-    package: str
+    #: The distribution whose version is reported, or None for Clustrio's own library.
+    package: str | None
     anyio_backend: str
     #: Builds a cached function from a loader and a TTL, and passes it to a callback.
     run_with_cached_function: Callable[[str, AsyncGetter, int, BenchmarkCallback], Awaitable[None]]
@@ -148,18 +148,18 @@ async def _redis_py_locks(url: str) -> AsyncIterator[LockFactory]:
 
 LIBRARIES: Final = (
     Library(
-        "Clustrio", CLUSTRIO_SERVER_COMMAND, "anyio", "trio", _run_with_clustrio, _clustrio_locks
+        "clustrio.Cache", CLUSTRIO_SERVER_COMMAND, None, "trio", _run_with_clustrio, _clustrio_locks
     ),
     Library(
-        "Clustrio's library on redis-server",
+        "clustrio.Cache on redis-server",
         REDIS_SERVER_COMMAND,
-        "anyio",
+        None,
         "trio",
         _run_with_clustrio,
         _clustrio_locks,
     ),
     Library(
-        "cashews with a lock",
+        "cashews",
         REDIS_SERVER_COMMAND,
         "cashews",
         "asyncio",
@@ -167,15 +167,15 @@ LIBRARIES: Final = (
         _cashews_locks,
     ),
     Library(
-        "dogpile.cache with a lock",
+        "dogpile.cache",
         REDIS_SERVER_COMMAND,
-        "dogpile",
+        "dogpile.cache",
         "asyncio",
         _run_with_dogpile,
         None,
     ),
     Library(
-        "redis-py, GET and SET",
+        "redis-py",
         REDIS_SERVER_COMMAND,
         "redis",
         "asyncio",

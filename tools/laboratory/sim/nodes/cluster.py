@@ -58,7 +58,7 @@ class _Log(RedisLog):
 
     def write_raw(self, text: str) -> None:
         process = CurrentProcess.process
-        if process.is_alive and "needs 3 to 6 times as much CPU" not in text:
+        if process.is_alive and "is using the pure-Python core" not in text:
             # Drop the process ID, role and timestamp.
             line = text.split(" ", 5)[-1].rstrip() if text[:1].isdigit() else text
             self._node.world.log_line(self._node.name, line, process.local_time_s)
