@@ -64,6 +64,12 @@ def test_results_file_round_trips_with_one_line_per_sample(tmp_path: Path) -> No
     assert '{"server": "clustrio", "metrics": {"s": 0.25}},\n' in path.read_text(encoding="utf-8")
 
 
+def test_results_file_accepts_case_with_same_name_as_field_of_sample(tmp_path: Path) -> None:
+    results = {"startup": SectionResults(CONDITIONS, {"server": [Sample("clustrio", {"s": 1})]})}
+    write_results(tmp_path / "results.json", results)
+    assert read_results(tmp_path / "results.json") == results
+
+
 def test_sentence_replaces_only_its_figures_across_line_breaks() -> None:
     sentence = Sentence("page", "takes {a} s, or {b} s (median).", {"a": "0.3", "b": "1,200"})
     page = "In 20 runs, it takes\n0.24 s, or 23.1 s (median). 7 s"

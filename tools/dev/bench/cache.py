@@ -282,9 +282,9 @@ _COMPARISON_ROWS: Final = (
 )
 _FEATURE_ROWS: Final = (
     ("reads", "local_read_cpu_us", "CPU time to read a local copy, in µs"),
-    ("reads", "invalidation_p99_ms", "Time to invalidate a local copy, 99th percentile in ms"),
+    ("reads", "invalidation_p99_ms", "Use of a local copy after a change, 99th percentile in ms"),
     ("reads", "stale_read_p99_ms", "Stale read during a 1 s query, 99th percentile in ms"),
-    ("reads", "hot_key_ms", "Time until local copies take over the reads of a new hot key, in ms"),
+    ("reads", "hot_key_ms", "Time until local copies absorb the reads of a hot key, in ms"),
     (
         "races",
         "stale_reads",

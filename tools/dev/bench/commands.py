@@ -144,7 +144,7 @@ def _sentences(results: SectionResults, ratios: Mapping[str, float]) -> Iterator
     )
     yield Sentence(
         "README.md",
-        "`GET` needs {alone} times the CPU of Redis or Valkey, or {pipelined} times with",
+        "`GET` needs {alone} times the CPU of Redis or Valkey, or {pipelined} times",
         {"alone": f"{ratios['GET']:.2f}", "pipelined": f"{ratios['GET -P 16']:.2f}"},
     )
     versions = (results.label(each).split()[1] for each in (SYSTEM_REDIS, REDIS, VALKEY))

@@ -99,7 +99,8 @@ def test_typical(redis_client, n):
 
 def run_python(directory: Path, *args: str) -> str:
     """Run Python with a directory for its files, including Clustrio's, and return its output."""
-    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", "XDG_STATE_HOME": str(directory)}
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
+    environment["XDG_STATE_HOME"] = str(directory / "state")
     # Plugins that happen to be installed would slow both contenders down.
     environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     done = subprocess.run(

@@ -162,7 +162,7 @@ def sample_workload(
                 info = caller.call("COMMAND", "INFO", workload.command[0])
             if info == [None]:
                 continue
-            # Creating the data takes longer than most runs, so reuse it if it can't have changed.
+            # Creating the data takes longer than most runs, so read-only commands reuse it.
             if number == 0 or "readonly" not in str(info):
                 create_data(server, workload, scale)
             stats = run_workload_without_setup(server, workload, scale)

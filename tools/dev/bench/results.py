@@ -75,7 +75,7 @@ def write_results(path: Path, results: Mapping[str, SectionResults]) -> None:
     """Replace a results file atomically. Each sample takes one line, to keep diffs readable."""
     text = json.dumps({name: asdict(results[name]) for name in sorted(results)}, indent=1)
     text = re.sub(
-        r'\{\s+"server":.*?\}\s+\}',
+        r'\{\s+"server": ".*?\}\s+\}',
         lambda sample: json.dumps(json.loads(sample[0], parse_float=_round)),
         text,
         flags=re.DOTALL,

@@ -67,6 +67,7 @@ async def _run_with_dogpile(
     url: str, load: AsyncGetter, ttl_s: int, run: BenchmarkCallback
 ) -> None:
     from redis import BlockingConnectionPool
+    from redis.exceptions import LockError
 
     def refresh(region: Any, key: str, create: Callable[[], str], mutex: Any) -> None:
         """Load in the background, while others get the stale value."""
@@ -92,7 +93,11 @@ async def _run_with_dogpile(
     threads = anyio.CapacityLimiter(_MAX_THREADS)
 
     def wait(key: str) -> str:
-        found: str = region.get_or_create(key, partial(anyio.from_thread.run, load, key))
+        try:
+            found: str = region.get_or_create(key, partial(anyio.from_thread.run, load, key))
+        except LockError:
+            # On an overloaded machine, the lock can expire before its holder releases it.
+            return wait(key)
         return found
 
     async def value(key: str) -> str:
