@@ -1,16 +1,16 @@
-"""Tests that the benchmark of memory use and stalls takes its measurements and evaluates its
-goals.
-"""
-
-import json
+"""The benchmarks of the memory limit and of latency take their measurements and check the bound."""
 
 import pytest
 
-from clustrio.tools.dev.bench.limit.__main__ import main
+from clustrio.tools.dev.bench.limit import latency, memory_usage
 from clustrio.tools.dev.bench.limit.latency import latencies_of_stalled_requests
-from clustrio.tools.dev.workloads.memory.trial import MetricGoal
+from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
+from clustrio.tools.dev.bench.section import Setup
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.platforms import IS_LINUX
+
+SETUP = Setup({"clustrio": CLUSTRIO_SERVER_COMMAND}, is_quick=True)
 
 
 def test_limit_benchmark_counts_stall_for_each_request_due_during_it() -> None:
@@ -18,21 +18,36 @@ def test_limit_benchmark_counts_stall_for_each_request_due_during_it() -> None:
     assert latencies_of_stalled_requests(0.0025) == pytest.approx([0.0025, 0.0015, 0.0005])
 
 
-def test_limit_benchmark_evaluates_absolute_and_relative_goals() -> None:
-    assert MetricGoal("", at_most=1.1).is_met(1.2, [2.0]) is False
-    assert MetricGoal("", at_least=10).is_met(11, []) is True
-    relative = MetricGoal("", at_most=1.5, is_relative_to_best_competitor=True)
-    assert [relative.is_met(3, others) for others in ([2, 9], [1, 9], [])] == [True, False, None]
+@pytest.mark.parametrize(
+    ("case", "server", "is_violation"),
+    [
+        ("Sets, sorted sets, streams", "clustrio", True),
+        ("A replica stops reading", "clustrio", True),
+        ("Sets, sorted sets, streams", "redis", False),
+        ("Bloom filters, strings", "clustrio", False),
+    ],
+)
+def test_peak_above_bound_is_a_violation_only_where_the_bound_applies(
+    case: str, server: str, is_violation: bool
+) -> None:
+    within = Sample("clustrio", {"peak_mb": 246, "bound_mb": 246})
+    cases = {each.name: [within] for each in memory_usage.SECTION.cases(SETUP)}
+    cases[case].append(Sample(server, {"peak_mb": 247, "bound_mb": 246}))
+    results = SectionResults(Conditions("", "", "", 0, {}), cases)
+    violated = [each.partition(":")[0] for each in memory_usage.SECTION.violations(results)]
+    assert violated == [case] * is_violation
 
 
 @pytest.mark.slow
 @pytest.mark.nightly
 @pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
-def test_limit_benchmark_run_reports_memory_and_latency(capsys: pytest.CaptureFixture[str]) -> None:
-    scale = ["--maxmemory", "4", "--keys", "2000", "--seconds", "0.2"]
-    assert main(["--server", "clustrio", "--only", "sorted sets|BGSAVE", "--json", *scale]) == 0
-    stats = json.loads(capsys.readouterr().out)["figures"]
-    assert [each["unit"] for each in stats] == [
-        *("x maxmemory", "x maxmemory", "p99, ms", "longest, ms", "s")
-    ]
-    assert all(each["values"]["clustrio"] > 0 for each in stats)
+def test_limit_benchmark_run_reports_memory_and_latency() -> None:
+    metrics: dict[str, float] = {}
+    for section in (memory_usage.SECTION, latency.SECTION):
+        (case,) = [each for each in section.cases(SETUP) if "BGSAVE" in each.name]
+        (sample,) = case.measure()
+        metrics |= sample.metrics
+    assert {*metrics} == {
+        *("maxmemory_mb", "peak_mb", "bound_mb", "p99_ms", "longest_ms", "duration_s")
+    }
+    assert all(each > 0 for each in metrics.values())

@@ -28,11 +28,11 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("row", overruns.BENCHMARKS, ids=lambda row: row.name.partition(": ")[2])
+@pytest.mark.parametrize("row", overruns.BENCHMARKS, ids=lambda row: row.name)
 def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkCase) -> None:
     with TrialServer(CLUSTRIO_SERVER_COMMAND, BenchmarkScale(maxmemory_bytes=32 * MB)) as trial:
-        (share,) = row.measure(trial)
-    assert share <= 1
+        metrics = row.measure(trial)
+    assert metrics["peak_mb"] <= metrics["bound_mb"]
 
 
 @pytest.mark.parametrize(

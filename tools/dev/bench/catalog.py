@@ -3,19 +3,30 @@
 from typing import Final
 
 from .availability import AVAILABILITY
+from .cache import CACHE
+from .capacity import compression
+from .commands import COMMANDS
 from .durable import DURABLE_SHARDS
 from .endurance.section import ENDURANCE
 from .failover import FAILOVER
 from .gossip_scale import GOSSIP_SCALE
+from .hits import misses
+from .limit import container, latency, memory_usage
 from .migration import MIGRATION
 from .scale import SCALE
-from .cache import CACHE
-from .commands import COMMANDS
 from .section import Section
 from .startup import STARTUP
 from .throughput import THROUGHPUT
 
 SECTIONS: Final[tuple[Section, ...]] = (
+    COMMANDS,
+    THROUGHPUT,
+    STARTUP,
+    memory_usage.SECTION,
+    latency.SECTION,
+    compression.SECTION,
+    misses.SECTION,
+    CACHE,
     FAILOVER,
     AVAILABILITY,
     DURABLE_SHARDS,
@@ -23,8 +34,6 @@ SECTIONS: Final[tuple[Section, ...]] = (
     SCALE,
     GOSSIP_SCALE,
     ENDURANCE,
-    COMMANDS,
-    THROUGHPUT,
-    STARTUP,
-    CACHE,
+    # This one is last, because it ends the run if the user isn't root.
+    container.SECTION,
 )

@@ -1,7 +1,6 @@
 """Fill a server with a sample set, verify the values, and measure memory, CPU time and latency."""
 
 import json
-import os
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -9,8 +8,6 @@ from contextlib import closing
 from itertools import count
 from random import Random
 from typing import Final
-
-from attrs import frozen
 
 from ....common.wire import Argument, CallError, LocalConnection, Reply, encode
 from ....local.server_process import CLUSTRIO_SERVER_COMMAND
@@ -153,24 +150,11 @@ class _Client:
         return replies
 
 
-@frozen
-class FillResult:
-    """The state of a full server. Memory excludes the baseline of the empty server."""
+def measure_fill(trial: TrialServer, keys: KeySeries) -> dict[str, float]:
+    """Write new keys until a fifth of them have been evicted, then verify a random sample.
 
-    key_count: int
-    memory_mb: float
-    peak_mb: float
-    #: The number of values that were read back, and how many of those were wrong.
-    verified_count: int
-    wrong_count: int
-
-    @property
-    def keys_per_mb(self) -> float:
-        return self.key_count / self.memory_mb
-
-
-def measure_fill(trial: TrialServer, keys: KeySeries) -> FillResult:
-    """Write new keys until a fifth of them have been evicted, then read a random sample."""
+    The memory usage excludes the baseline of the empty server.
+    """
     client = _Client(trial, keys)
     client.fill_until_evicting(_STOP_AT_EVICTED_SHARE)
     # Let background work, such as defragmentation, catch up.
@@ -180,13 +164,14 @@ def measure_fill(trial: TrialServer, keys: KeySeries) -> FillResult:
     replies = zip(numbers, client.read(numbers), strict=True)
     # The server may have evicted a few more keys in the meantime.
     verdicts = [keys.is_expected_reply(*each) for each in replies if each[1] not in (None, [])]
-    return FillResult(
-        key_count=key_count,
-        memory_mb=memory_bytes / MB,
-        peak_mb=(peak_memory_bytes(trial.server.pid) - trial.baseline_bytes) / MB,
-        verified_count=len(verdicts),
-        wrong_count=verdicts.count(False),
-    )
+    return {
+        "keys": key_count,
+        "maxmemory_mb": trial.scale.maxmemory_bytes / MB,
+        "memory_mb": memory_bytes / MB,
+        "peak_mb": (peak_memory_bytes(trial.server.pid) - trial.baseline_bytes) / MB,
+        "verified_values": len(verdicts),
+        "wrong_values": verdicts.count(False),
+    }
 
 
 def measure_cpu_costs(trials: Sequence[TrialServer], keys: KeySeries) -> dict[str, list[float]]:
@@ -214,31 +199,16 @@ def measure_cpu_costs(trials: Sequence[TrialServer], keys: KeySeries) -> dict[st
     cold_us = cost(lambda client, turn: len(client.read(samples[client][turn::_ROUND_COUNT])))
     # The first run warms the keys up.
     cost(read_hot)
-    return {"hot read": cost(read_hot), "cold read": cold_us, "write": write_us}
+    return {"hot_read_us": cost(read_hot), "cold_read_us": cold_us, "write_us": write_us}
 
 
-@frozen
-class Latency:
-    """Another client's GET latency."""
-
-    p99_ms: float
-    longest_ms: float
-    #: The machine's load average, since a busy machine adds latency of its own.
-    load_average: float
-
-
-def _measure_latency(trial: TrialServer, action: Callable[[], object]) -> Latency:
-    p99_ms, longest_ms = latency_during(trial.server.port, action)
-    return Latency(p99_ms, longest_ms, os.getloadavg()[0])
-
-
-def latency_while_filling(trial: TrialServer, keys: KeySeries) -> Latency:
+def latency_while_filling(trial: TrialServer, keys: KeySeries) -> dict[str, float]:
     """Measure latency while one client fills the server, until it evicts keys."""
     client = _Client(trial, keys)
-    return _measure_latency(trial, lambda: client.fill_until_evicting(0.02, in_flight=1))
+    return latency_during(trial, lambda: client.fill_until_evicting(0.02, in_flight=1))
 
 
-def latency_while_enabling_compression(trial: TrialServer, keys: KeySeries) -> Latency:
+def latency_while_enabling_compression(trial: TrialServer, keys: KeySeries) -> dict[str, float]:
     """Measure latency while a nearly full node trains a dictionary and compresses all values."""
     history: list[int] = []
 
@@ -258,4 +228,4 @@ def latency_while_enabling_compression(trial: TrialServer, keys: KeySeries) -> L
     client = _Client(trial, keys)
     while used_bytes() < 0.9 * trial.scale.maxmemory_bytes:
         client.write_new_keys()
-    return _measure_latency(trial, enable)
+    return latency_during(trial, enable)

@@ -28,6 +28,7 @@ _CLIENT_ZSTD_LEVEL: Final = 3
 @frozen
 class SampleSet:
     name: str
+    description: str
     #: The key without its last eight characters. Keys are as long as the application's would be.
     prefix: str
     #: The data type in the server. Hashes are saved as JSON objects.
@@ -36,18 +37,18 @@ class SampleSet:
 
 
 SAMPLE_SETS: Final = (
-    SampleSet("city-rows", "city:"),
-    SampleSet("sessions", ":1:django.contrib.sessions.cache" + "x" * 24),
-    SampleSet("celery", "celery-task-meta-" + "x" * 28),
-    SampleSet("cities", "city:"),
-    SampleSet("city-hashes", "city:", "hash"),
-    SampleSet("models", ":1:package:"),
-    SampleSet("packages", "package:"),
-    SampleSet("package-documents", "package:", "document"),
-    SampleSet("html", "fragment:"),
-    SampleSet("text", "answer:"),
-    SampleSet("zlib", "fragment:", is_compressible=False),
-    SampleSet("vectors", "vector:", is_compressible=False),
+    SampleSet("city-rows", "Table rows in MessagePack", "city:"),
+    SampleSet("sessions", "Django sessions", ":1:django.contrib.sessions.cache" + "x" * 24),
+    SampleSet("celery", "Celery results", "celery-task-meta-" + "x" * 28),
+    SampleSet("cities", "Cities as JSON strings", "city:"),
+    SampleSet("city-hashes", "Cities as hashes", "city:", "hash"),
+    SampleSet("models", "Pickled Django models", ":1:package:"),
+    SampleSet("packages", "Package records as JSON strings", "package:"),
+    SampleSet("package-documents", "Package records as JSON documents", "package:", "document"),
+    SampleSet("html", "HTML fragments", "fragment:"),
+    SampleSet("text", "Plain text", "answer:"),
+    SampleSet("zlib", "HTML compressed with zlib", "fragment:", is_compressible=False),
+    SampleSet("vectors", "Vectors of random floats", "vector:", is_compressible=False),
 )
 
 

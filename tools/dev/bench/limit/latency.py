@@ -1,15 +1,17 @@
-"""Latency benchmarks: how long another client waits for a GET during background work."""
+"""The `latency` section: how long another client waits for a GET during background work."""
 
 import multiprocessing
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from multiprocessing.connection import Connection
 from typing import Final
 
 from attrs import evolve
 
 from ....common.wire import LocalConnection
+from ...workloads.memory import overruns
 from ...workloads.memory.loads import (
     MEMBER_TEMPLATE,
     SKETCH_LOADS,
@@ -18,12 +20,15 @@ from ...workloads.memory.loads import (
     large_collection_load,
     string_load,
 )
-from ...workloads.memory.trial import BenchmarkCase, MetricGoal, TrialServer, wait_until
+from ...workloads.memory.trial import MB, BenchmarkCase, BenchmarkScale, TrialServer, wait_until
+from ..results import SectionResults
+from ..section import Case, Publication, Section, Setup, Table
+from ..servers import CLUSTRIO
+from .cases import COMPARED_SERVERS, trial_cases
 
-_LATENCY_GOALS: Final = (MetricGoal("p99, ms", at_most=5), MetricGoal("longest, ms", at_most=20))
+_SCALE: Final = BenchmarkScale(maxmemory_bytes=200 * MB, keys=4_000_000, seconds=10.0)
+_QUICK_SCALE: Final = BenchmarkScale(maxmemory_bytes=32 * MB, keys=200_000, seconds=1.0)
 _PROBE_INTERVAL_S: Final = 0.001
-#: A fork-based snapshot took 0.75 times as long as Valkey's. The goal allows 50% more than that.
-_SNAPSHOT_TIME_GOAL: Final = MetricGoal("s", at_most=1.13, is_relative_to_best_competitor=True)
 
 
 def latencies_of_stalled_requests(stall_s: float) -> list[float]:
@@ -45,25 +50,22 @@ def _run_latency_probe(port: int, parent: Connection) -> None:
             waits_s += latencies_of_stalled_requests(took_s)
             time.sleep(_PROBE_INTERVAL_S - took_s % _PROBE_INTERVAL_S)
     waits_s.sort()
-    parent.send([1000 * waits_s[len(waits_s) * 99 // 100], 1000 * waits_s[-1]])
+    p99_s = waits_s[len(waits_s) * 99 // 100]
+    parent.send({"p99_ms": 1000 * p99_s, "longest_ms": 1000 * waits_s[-1]})
 
 
-def _measure_latency(trial: TrialServer, action: Callable[[], object]) -> list[float]:
-    return latency_during(trial.server.port, action)
-
-
-def latency_during(port: int, action: Callable[[], object]) -> list[float]:
+def latency_during(trial: TrialServer, action: Callable[[], object]) -> dict[str, float]:
     """Measure GET latency during `action`, from a separate process to avoid the GIL."""
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
-    process = context.Process(target=_run_latency_probe, args=(port, theirs))
+    process = context.Process(target=_run_latency_probe, args=(trial.server.port, theirs))
     process.start()
     theirs.close()
     try:
         ours.recv()
         action()
         ours.send(None)
-        return list(ours.recv())
+        return dict(ours.recv())
     finally:
         process.kill()
         process.join()
@@ -81,48 +83,48 @@ def _fill_past_maxmemory(trial: TrialServer, size: int) -> LoadWriter:
     return writer
 
 
-def _latency_during_writes(trial: TrialServer) -> list[float]:
-    return _measure_latency(trial, lambda: _write_small_keys(trial))
+def _latency_during_writes(trial: TrialServer) -> dict[str, float]:
+    return latency_during(trial, lambda: _write_small_keys(trial))
 
 
-def _latency_during_bgsave(trial: TrialServer) -> list[float]:
-    took_s: list[float] = []
+def _latency_during_bgsave(trial: TrialServer) -> dict[str, float]:
+    took_s: dict[str, float] = {}
 
     def save() -> None:
         started_s = time.monotonic()
         trial.call("BGSAVE")
         wait_until(trial.has_finished_saving)
-        took_s.append(time.monotonic() - started_s)
+        took_s["duration_s"] = time.monotonic() - started_s
 
     _write_small_keys(trial)
-    return _measure_latency(trial, save) + took_s
+    return latency_during(trial, save) | took_s
 
 
-def _latency_during_full_sync(trial: TrialServer) -> list[float]:
+def _latency_during_full_sync(trial: TrialServer) -> dict[str, float]:
     def copy() -> None:
         replica.replicate_from(trial)
         wait_until(replica.has_finished_full_sync)
 
     _write_small_keys(trial)
     replica = trial.start_another_server()
-    return _measure_latency(trial, copy)
+    return latency_during(trial, copy)
 
 
-def _latency_during_lazy_free(trial: TrialServer, *command: str | bytes) -> list[float]:
+def _latency_during_lazy_free(trial: TrialServer, *command: str | bytes) -> dict[str, float]:
     def free() -> None:
         trial.call(*command)
         time.sleep(trial.scale.seconds / 4)
         wait_until(lambda: trial.info("memory")["lazyfree_pending_objects"] == "0")
 
-    return _measure_latency(trial, free)
+    return latency_during(trial, free)
 
 
-def _latency_during_flushall(trial: TrialServer) -> list[float]:
+def _latency_during_flushall(trial: TrialServer) -> dict[str, float]:
     _write_small_keys(trial)
     return _latency_during_lazy_free(trial, "FLUSHALL", "ASYNC")
 
 
-def _latency_during_unlink(trial: TrialServer) -> list[float]:
+def _latency_during_unlink(trial: TrialServer) -> dict[str, float]:
     for command, element in (("HSET", f"{MEMBER_TEMPLATE} 1"), ("ZADD", f"% {MEMBER_TEMPLATE}")):
         load = large_collection_load(command, element)
         request = " ".join([command, command, *load.request_template.split()[2:]])
@@ -132,14 +134,14 @@ def _latency_during_unlink(trial: TrialServer) -> list[float]:
     return _latency_during_lazy_free(trial, "UNLINK", "HSET", "ZADD")
 
 
-def _latency_during_mass_expiry(trial: TrialServer) -> list[float]:
+def _latency_during_mass_expiry(trial: TrialServer) -> dict[str, float]:
     count = trial.scale.keys // 5
-    took_s: list[float] = []
+    took_s: dict[str, float] = {}
 
     def expire() -> None:
         time.sleep(max(0.0, due_s - time.time()))
         wait_until(lambda: not trial.key_count())
-        took_s.append(time.time() - due_s)
+        took_s["duration_s"] = time.time() - due_s
 
     # Use the first round to estimate the duration of the second.
     started_s = time.time()
@@ -147,24 +149,24 @@ def _latency_during_mass_expiry(trial: TrialServer) -> list[float]:
     due_s = time.time() + 2 * (time.time() - started_s) + 1
     trial.open_load_writer(string_load(100, f"PXAT {int(due_s * 1000)}")).send_requests(count)
     time.sleep(max(0.0, due_s - time.time() - 0.5))
-    return _measure_latency(trial, expire) + took_s
+    return latency_during(trial, expire) | took_s
 
 
-def _latency_while_value_sizes_change(trial: TrialServer) -> list[float]:
+def _latency_while_value_sizes_change(trial: TrialServer) -> dict[str, float]:
     _fill_past_maxmemory(trial, 200)
-    return _measure_latency(
+    return latency_during(
         trial, lambda: [_fill_past_maxmemory(trial, size) for size in (40_000, 300, 9000)]
     )
 
 
-def _latency_while_replacing_sketches(trial: TrialServer) -> list[float]:
+def _latency_while_replacing_sketches(trial: TrialServer) -> dict[str, float]:
     """Measure latency while the C heap's free memory is being returned to the OS."""
     trial.configure("maxmemory", trial.scale.maxmemory_bytes)
     trial.open_load_writer(SKETCH_LOADS[0]).send_bytes(1.2 * trial.scale.maxmemory_bytes)
-    return _measure_latency(trial, lambda: _fill_past_maxmemory(trial, 20_000))
+    return latency_during(trial, lambda: _fill_past_maxmemory(trial, 20_000))
 
 
-def _latency_while_halving_maxmemory(trial: TrialServer) -> list[float]:
+def _latency_while_halving_maxmemory(trial: TrialServer) -> dict[str, float]:
     def halve() -> None:
         count = trial.key_count()
         trial.configure("maxmemory", trial.scale.maxmemory_bytes // 2)
@@ -172,10 +174,10 @@ def _latency_while_halving_maxmemory(trial: TrialServer) -> list[float]:
         time.sleep(trial.scale.seconds / 8)
 
     _fill_past_maxmemory(trial, 200)
-    return _measure_latency(trial, halve)
+    return latency_during(trial, halve)
 
 
-def _latency_during_aof_rewrites(trial: TrialServer) -> list[float]:
+def _latency_during_aof_rewrites(trial: TrialServer) -> dict[str, float]:
     def rewrite() -> None:
         deadline_s = time.monotonic() + trial.scale.seconds
         while time.monotonic() < deadline_s:
@@ -187,47 +189,60 @@ def _latency_during_aof_rewrites(trial: TrialServer) -> list[float]:
     trial.configure("auto-aof-rewrite-percentage", 0)
     trial.configure("appendonly", "yes")
     wait_until(trial.has_finished_saving)
-    return _measure_latency(trial, rewrite)
+    return latency_during(trial, rewrite)
 
 
-BENCHMARKS: Final = (
-    BenchmarkCase(
-        "other client: keys of 100 bytes are written", _LATENCY_GOALS, _latency_during_writes
-    ),
-    BenchmarkCase(
-        "other client: a snapshot of these (BGSAVE)",
-        (*_LATENCY_GOALS, _SNAPSHOT_TIME_GOAL),
-        _latency_during_bgsave,
-    ),
-    BenchmarkCase("other client: a new replica", _LATENCY_GOALS, _latency_during_full_sync),
-    BenchmarkCase("other client: FLUSHALL ASYNC", _LATENCY_GOALS, _latency_during_flushall),
-    BenchmarkCase(
-        "other client: a fifth as many keys expire at once",
-        (*_LATENCY_GOALS, MetricGoal("s", at_most=1, is_relative_to_best_competitor=True)),
-        _latency_during_mass_expiry,
-    ),
-    BenchmarkCase(
-        "other client: UNLINK of two collections of that size",
-        _LATENCY_GOALS,
-        _latency_during_unlink,
-    ),
-    BenchmarkCase(
-        "other client: a full cache, the size of values changes",
-        _LATENCY_GOALS,
-        _latency_while_value_sizes_change,
-    ),
-    BenchmarkCase(
-        "other client: strings replace Bloom filters",
-        _LATENCY_GOALS,
-        _latency_while_replacing_sketches,
-        is_in_quick_run=False,
-    ),
-    BenchmarkCase(
-        "other client: maxmemory is halved", _LATENCY_GOALS, _latency_while_halving_maxmemory
-    ),
-    BenchmarkCase(
-        "other client: writes, the AOF is rewritten again and again",
-        _LATENCY_GOALS,
-        _latency_during_aof_rewrites,
+def _latency_during_overrun(case: BenchmarkCase, trial: TrialServer) -> dict[str, float]:
+    return latency_during(trial, lambda: case.measure(trial))
+
+
+_COMPARED_CASES: Final = (
+    BenchmarkCase("Writing the keys", _latency_during_writes),
+    BenchmarkCase("BGSAVE", _latency_during_bgsave),
+    BenchmarkCase("Full sync of a new replica", _latency_during_full_sync),
+    BenchmarkCase("FLUSHALL ASYNC", _latency_during_flushall),
+    BenchmarkCase("Keys expire simultaneously", _latency_during_mass_expiry),
+    BenchmarkCase("UNLINK of a large hash and sorted set", _latency_during_unlink),
+    BenchmarkCase("Writes during repeated AOF rewrites", _latency_during_aof_rewrites),
+    BenchmarkCase("Value sizes change in a full cache", _latency_while_value_sizes_change),
+    BenchmarkCase("Halving the limit of a full cache", _latency_while_halving_maxmemory),
+)
+#: Workloads that are known to pause Clustrio's clients.
+_WORST_CASES: Final = (
+    BenchmarkCase("Strings replace Bloom filters", _latency_while_replacing_sketches),
+    *(
+        BenchmarkCase(each.name, partial(_latency_during_overrun, each))
+        for each in (overruns.LARGE_VALUE, overruns.PIPELINED_BITMAPS, overruns.FIELD_TTLS)
     ),
 )
+
+
+def _cases(setup: Setup) -> Iterator[Case]:
+    scale = _QUICK_SCALE if setup.is_quick else _SCALE
+    yield from trial_cases(_COMPARED_CASES, COMPARED_SERVERS, setup, scale)
+    yield from trial_cases(_WORST_CASES, [CLUSTRIO], setup, scale)
+
+
+def _publish(results: SectionResults) -> Iterator[Publication]:
+    def cell(case: BenchmarkCase, server: str, metric: str) -> str:
+        return f"{results.median(case.name, server, metric):,.1f}"
+
+    for name, heading, metric in (
+        ("latency-p99", "99th percentile in ms", "p99_ms"),
+        ("latency-maximum", "Maximum in ms", "longest_ms"),
+        ("background-work-duration", "Duration in seconds", "duration_s"),
+    ):
+        rows = [
+            [case.name, *(cell(case, server, metric) for server in COMPARED_SERVERS)]
+            for case in _COMPARED_CASES
+            if results.values(case.name, CLUSTRIO, metric)
+        ]
+        yield Table(name, [[heading, *map(results.label, COMPARED_SERVERS)], *rows])
+    rows = [
+        [case.name, cell(case, CLUSTRIO, "p99_ms"), cell(case, CLUSTRIO, "longest_ms")]
+        for case in _WORST_CASES
+    ]
+    yield Table("known-pauses", [["Workload", "99th percentile in ms", "Maximum in ms"], *rows])
+
+
+SECTION: Final = Section("latency", "GET latency during background work", 8, _cases, _publish)

@@ -1,36 +1,16 @@
-"""Workloads that grow something other than ordinary keys, or try to outrun eviction.
-
-The goal of each row is a peak of at most 1.15 times `maxmemory` plus 16 MB. A single large request
-or reply may add twice its own size.
-"""
+"""Workloads that grow something other than ordinary keys, or try to outrun eviction."""
 
 import socket
-from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from typing import Final
 
 from ....common.wire import CallError, RespConnection, connect, encode
-from ....local.server_process import CLUSTRIO_SERVER_COMMAND
 from ....local.shape import HOST
 from .loads import FIELD_TTL_LOAD, TIMEOUT_S, string_load
-from .trial import (
-    MB,
-    BenchmarkCase,
-    MetricGoal,
-    TrialServer,
-    peak_memory_bytes,
-    sampling_memory,
-    wait_until,
-)
+from .trial import MB, TrialServer, peak_memory_case, wait_until
 
-_SHARE_OF_MAX_GROWTH_METRIC: Final = MetricGoal("x the bound", at_most=1)
 _KEYS_PER_READ: Final = 500
-
-
-def max_growth_bytes(limit_bytes: int) -> float:
-    """Return the most that a server may grow with this `maxmemory`."""
-    return 1.15 * limit_bytes + 16 * MB
 
 
 def _fill_with_strings(trial: TrialServer, size: int, share: float = 1.2) -> None:
@@ -75,10 +55,8 @@ def _write_and_disconnect(how: int, trial: TrialServer) -> None:
     writer, count = _connect(trial), 3 * trial.scale.maxmemory_bytes // MB
     writer.socket.sendall(encode(*(f"SETBIT day:{n} 8000000 1".split() for n in range(count))))
     writer.socket.shutdown(how)
-    # Other servers may drop the requests of a client that has disconnected.
-    timeout_s = None if trial.command == CLUSTRIO_SERVER_COMMAND else trial.scale.seconds
     calls = f"calls={count},"
-    wait_until(lambda: calls in trial.info("commandstats").get("cmdstat_setbit", ""), timeout_s)
+    wait_until(lambda: calls in trial.info("commandstats").get("cmdstat_setbit", ""))
 
 
 def _write_faster_than_eviction(trial: TrialServer) -> None:
@@ -102,45 +80,30 @@ def _replicate_large_value(trial: TrialServer) -> None:
     trial.call("GET", "large")
 
 
-def _measure_memory_growth(
-    action: Callable[[TrialServer], None], in_flight: float, trial: TrialServer
-) -> list[float]:
-    trial.configure("maxmemory", trial.scale.maxmemory_bytes)
-    with sampling_memory(trial.bytes_above_baseline) as samples:
-        action(trial)
-    limit_bytes = int(trial.info("memory")["maxmemory"])
-    peak_bytes = max(*samples, peak_memory_bytes(trial.server.pid) - trial.baseline_bytes)
-    return [peak_bytes / (max_growth_bytes(limit_bytes) + 2 * in_flight * limit_bytes)]
-
-
-def _overrun_benchmark(
-    name: str, action: Callable[[TrialServer], None], in_flight: float = 0
-) -> BenchmarkCase:
-    """Return a row. `in_flight` is the size of its largest request, as a share of the limit."""
-    return BenchmarkCase(
-        f"overruns: {name}",
-        (_SHARE_OF_MAX_GROWTH_METRIC,),
-        partial(_measure_memory_growth, action, in_flight),
-    )
-
-
+FIELD_TTLS: Final = peak_memory_case(
+    "Hashes with field TTLs", partial(_fill_with_field_ttls, "allkeys-lru")
+)
+PIPELINED_BITMAPS: Final = peak_memory_case(
+    "A client pipelines 1 MB bitmaps and disconnects",
+    partial(_write_and_disconnect, socket.SHUT_RDWR),
+)
+LARGE_VALUE: Final = peak_memory_case(
+    "One value of a fifth of the limit, with an AOF and a replica",
+    _replicate_large_value,
+    in_flight=0.2,
+)
 BENCHMARKS: Final = (
-    _overrun_benchmark("a replica stops reading", _stall_replica),
-    _overrun_benchmark(
-        "hash fields with TTLs, noeviction", partial(_fill_with_field_ttls, "noeviction")
+    peak_memory_case("A replica stops reading", _stall_replica),
+    FIELD_TTLS,
+    peak_memory_case(
+        "Hashes with field TTLs, without eviction", partial(_fill_with_field_ttls, "noeviction")
     ),
-    _overrun_benchmark(
-        "hash fields with TTLs, allkeys-lru", partial(_fill_with_field_ttls, "allkeys-lru")
+    peak_memory_case("Client-side caching tracks many keys", _grow_tracking_table),
+    PIPELINED_BITMAPS,
+    peak_memory_case(
+        "A client pipelines 1 MB bitmaps and half-closes its connection",
+        partial(_write_and_disconnect, socket.SHUT_WR),
     ),
-    _overrun_benchmark("client-side caching", _grow_tracking_table),
-    _overrun_benchmark(
-        "a writer half-closes its connection", partial(_write_and_disconnect, socket.SHUT_WR)
-    ),
-    _overrun_benchmark(
-        "a writer closes its connection", partial(_write_and_disconnect, socket.SHUT_RDWR)
-    ),
-    _overrun_benchmark("values of 500 KB, maxmemory of at most 30 MB", _write_faster_than_eviction),
-    _overrun_benchmark(
-        "one large value, with an AOF and a replica", _replicate_large_value, in_flight=0.2
-    ),
+    peak_memory_case("Values of 500 KB replace small keys", _write_faster_than_eviction),
+    LARGE_VALUE,
 )

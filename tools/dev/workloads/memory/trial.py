@@ -1,8 +1,8 @@
-"""Shared by all benchmark rows: a fresh server, memory measurement, and result types."""
+"""Starts a fresh server for a workload, and measures its memory usage."""
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -22,46 +22,22 @@ _SERVER_OPTIONS: Final = ("--repl-diskless-sync-delay", "0", "--maxmemory-policy
 @frozen
 class BenchmarkScale:
     maxmemory_bytes: int = 300 * MB
-    #: The size of the data in rows without a limit.
+    #: The size of the data in workloads without a limit.
     keys: int = 8_000_000
     #: The duration of continuous loads.
     seconds: float = 20.0
 
 
 @frozen
-class MetricGoal:
-    """A result of a row, and its goal."""
-
-    unit: str
-    at_most: float | None = None
-    at_least: float | None = None
-    #: Whether the goal is a multiple of the lowest figure of the other servers.
-    is_relative_to_best_competitor: bool = False
-
-    def is_met(self, value: float, others: Sequence[float]) -> bool | None:
-        """Return whether the goal is met, or None if there is nothing to compare with."""
-        if self.at_least is not None:
-            return value >= self.at_least
-        if self.at_most is None or (self.is_relative_to_best_competitor and not others):
-            return None
-        return value <= self.at_most * (min(others) if self.is_relative_to_best_competitor else 1)
-
-    @property
-    def goal_text(self) -> str:
-        if self.at_least is not None:
-            return f"≥ {self.at_least:,.0f}"
-        if self.at_most is None:
-            return ""
-        return f"≤ {self.at_most:g}" + " x the best other" * self.is_relative_to_best_competitor
-
-
-@frozen
 class BenchmarkCase:
     name: str
-    metrics: tuple[MetricGoal, ...]
-    #: Returns a value for each figure.
-    measure: Callable[["TrialServer"], Sequence[float]]
-    is_in_quick_run: bool = True
+    #: Runs the workload, and returns its metrics by name.
+    measure: Callable[["TrialServer"], Mapping[str, float]]
+
+
+def max_growth_bytes(limit_bytes: int) -> float:
+    """Return the memory bound: the most that a server may grow with this `maxmemory`."""
+    return 1.15 * limit_bytes + 16 * MB
 
 
 def _read_proc_kilobytes(path: str, *names: str) -> int:
@@ -182,3 +158,27 @@ class TrialServer(ExitStack):
     def has_finished_full_sync(self) -> bool:
         """Return whether this replica has completed its full sync."""
         return self.info("replication")["master_link_status"] == "up"
+
+
+def peak_memory_case(
+    name: str, action: Callable[[TrialServer], None], in_flight: float = 0
+) -> BenchmarkCase:
+    """Return a case that measures the peak memory usage during `action`, and its bound.
+
+    `in_flight` is the size of the largest request or reply, as a share of the limit. It may add
+    twice its own size to the peak.
+    """
+
+    def measure(trial: TrialServer) -> dict[str, float]:
+        trial.configure("maxmemory", trial.scale.maxmemory_bytes)
+        with sampling_memory(trial.bytes_above_baseline) as samples:
+            action(trial)
+        limit_bytes = int(trial.info("memory")["maxmemory"])
+        peak_bytes = max(*samples, peak_memory_bytes(trial.server.pid) - trial.baseline_bytes)
+        return {
+            "maxmemory_mb": limit_bytes / MB,
+            "peak_mb": peak_bytes / MB,
+            "bound_mb": (max_growth_bytes(limit_bytes) + 2 * in_flight * limit_bytes) / MB,
+        }
+
+    return BenchmarkCase(name, measure)
