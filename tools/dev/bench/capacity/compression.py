@@ -26,7 +26,7 @@ from .fills import (
 from .samples import SAMPLE_SETS, SampleSet, compressed_by_client, dictionary_overfit_share, load
 
 _GUIDE: Final = "docs/pages/operate/compression.md"
-_FILL_SCALE: Final = BenchmarkScale(maxmemory_bytes=200 * MB, seconds=1.0)
+_FILL_SCALE: Final = BenchmarkScale(maxmemory_bytes=150 * MB, seconds=0.75)
 #: CPU time and latency are measured on smaller servers, which fill up sooner.
 _CPU_SCALE: Final = BenchmarkScale(maxmemory_bytes=40 * MB)
 _LATENCY_SCALE: Final = BenchmarkScale(maxmemory_bytes=100 * MB)

@@ -19,9 +19,9 @@ _COLUMNS: Final = ((REDIS, "LRU"), (VALKEY, "LRU"), (CLUSTRIO, "LRU"), (CLUSTRIO
 #: The cache sizes, as percentages of a trace's data. Each is twice the previous one, so that the
 #: miss-ratio curve of the middle size can be compared with the results of the other two.
 SIZES_PERCENT: Final = (5, 10, 20)
-#: The number of requests and the size of the values. The smallest cache of either takes 1 MB.
-_TRACE_SHAPE: Final = (400_000, 1000)
-_QUICK_TRACE_SHAPE: Final = (20_000, 21_000)
+#: The number of requests and the size of the values.
+_TRACE_SHAPE: Final = (300_000, 1000)
+_QUICK_TRACE_SHAPE: Final = (20_000, 10_000)
 
 
 def case_name(trace_name: str, size_percent: float) -> str:

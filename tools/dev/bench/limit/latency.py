@@ -26,7 +26,7 @@ from ..section import Case, Publication, Section, Setup, Table
 from ..servers import CLUSTRIO
 from .cases import COMPARED_SERVERS, trial_cases
 
-_SCALE: Final = BenchmarkScale(maxmemory_bytes=200 * MB, keys=4_000_000, seconds=10.0)
+_SCALE: Final = BenchmarkScale(maxmemory_bytes=150 * MB, keys=3_000_000, seconds=10.0)
 _QUICK_SCALE: Final = BenchmarkScale(maxmemory_bytes=32 * MB, keys=200_000, seconds=1.0)
 _PROBE_INTERVAL_S: Final = 0.001
 
@@ -38,9 +38,10 @@ def latencies_of_stalled_requests(stall_s: float) -> list[float]:
     ]
 
 
-def _run_latency_probe(port: int, parent: Connection) -> None:
+def _run_latency_probe(port: int, start_s: float, parent: Connection) -> None:
     waits_s: list[float] = []
     with closing(LocalConnection(port, TIMEOUT_S)) as caller:
+        time.sleep(max(0.0, start_s - time.time()))
         caller.call("PING")
         parent.send(None)
         while not (waits_s and parent.poll()):
@@ -54,11 +55,16 @@ def _run_latency_probe(port: int, parent: Connection) -> None:
     parent.send({"p99_ms": 1000 * p99_s, "longest_ms": 1000 * waits_s[-1]})
 
 
-def latency_during(trial: TrialServer, action: Callable[[], object]) -> dict[str, float]:
-    """Measure GET latency during `action`, from a separate process to avoid the GIL."""
+def latency_during(
+    trial: TrialServer, action: Callable[[], object], start_s: float = 0.0
+) -> dict[str, float]:
+    """Measure GET latency during `action`, from a separate process to avoid the GIL.
+
+    Neither the measurement nor the action starts before the Unix time `start_s`.
+    """
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
-    process = context.Process(target=_run_latency_probe, args=(trial.server.port, theirs))
+    process = context.Process(target=_run_latency_probe, args=(trial.server.port, start_s, theirs))
     process.start()
     theirs.close()
     try:
@@ -146,10 +152,9 @@ def _latency_during_mass_expiry(trial: TrialServer) -> dict[str, float]:
     # Use the first round to estimate the duration of the second.
     started_s = time.time()
     trial.open_load_writer(string_load(100, "EX 1000")).send_requests(count)
-    due_s = time.time() + 2 * (time.time() - started_s) + 1
+    due_s = time.time() + 2 * (time.time() - started_s) + 3
     trial.open_load_writer(string_load(100, f"PXAT {int(due_s * 1000)}")).send_requests(count)
-    time.sleep(max(0.0, due_s - time.time() - 0.5))
-    return latency_during(trial, expire) | took_s
+    return latency_during(trial, expire, start_s=due_s - 0.05) | took_s
 
 
 def _latency_while_value_sizes_change(trial: TrialServer) -> dict[str, float]:

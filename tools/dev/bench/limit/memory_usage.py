@@ -21,7 +21,7 @@ from ..section import BENCHMARK_PAGE, Case, Publication, Section, Sentence, Setu
 from ..servers import CLUSTRIO, REDIS, VALKEY
 from .cases import COMPARED_SERVERS, trial_cases
 
-_SCALE: Final = BenchmarkScale(maxmemory_bytes=200 * MB)
+_SCALE: Final = BenchmarkScale(maxmemory_bytes=150 * MB)
 #: A node only monitors its resident memory if the limit is at least 32 MB.
 _QUICK_SCALE: Final = BenchmarkScale(maxmemory_bytes=32 * MB, seconds=2.0)
 #: A server has returned its memory once the excess is below this.
