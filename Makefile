@@ -218,7 +218,7 @@ format: $(STAMP) ## format the code and apply ruff's automatic fixes
 
 bench: install ## measure the published figures again; takes hours (BENCH_ARGUMENTS=--help)
 	$(BIN)/python -m clustrio.tools.dev.bench $(BENCH_ARGUMENTS)
-	@$(BIN)/python -m clustrio.tools.dev.gen.figures
+	@$(BIN)/python -m clustrio.tools.dev.gen.benchmarks
 
 instructions: install ## report workloads whose instruction counts have grown; needs Valgrind
 	$(BIN)/python -m clustrio.tools.dev.bench.instructions $(BENCH_ARGUMENTS)

@@ -12,7 +12,7 @@ from clustrio.tools.dev.bench.measure import pinned_servers, require_program, sa
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
 from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, Table
 from clustrio.tools.dev.bench.workloads import FillCommand, Workload
-from clustrio.tools.dev.gen.figures import updated_pages
+from clustrio.tools.dev.gen.benchmarks import updated_pages
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 
 VERSIONS = {

@@ -65,7 +65,7 @@ class Sentence:
 
     path: str
     template: str
-    figures: Mapping[str, str]
+    numbers: Mapping[str, str]
 
     def apply(self, page: str) -> str:
         """Return the page with the current figures."""
@@ -76,7 +76,7 @@ class Sentence:
             raise PageError(f"{self.path} has {len(matches)} matches for: {self.template}")
         for group, name in reversed(list(enumerate(parts[1::2], 1))):
             start, end = matches[0].span(group)
-            page = page[:start] + self.figures[name] + page[end:]
+            page = page[:start] + self.numbers[name] + page[end:]
         return page
 
 

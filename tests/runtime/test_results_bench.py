@@ -23,7 +23,7 @@ from clustrio.tools.dev.bench.section import (
     Sentence,
     Setup,
 )
-from clustrio.tools.dev.gen.figures import updated_pages
+from clustrio.tools.dev.gen.benchmarks import updated_pages
 
 pytestmark = pytest.mark.posix
 
@@ -70,7 +70,7 @@ def test_results_file_accepts_case_with_same_name_as_field_of_sample(tmp_path: P
     assert read_results(tmp_path / "results.json") == results
 
 
-def test_sentence_replaces_only_its_figures_across_line_breaks() -> None:
+def test_sentence_replaces_only_its_numbers_across_line_breaks() -> None:
     sentence = Sentence("page", "takes {a} s, or {b} s (median).", {"a": "0.3", "b": "1,200"})
     page = "In 20 runs, it takes\n0.24 s, or 23.1 s (median). 7 s"
     assert sentence.apply(page) == "In 20 runs, it takes\n0.3 s, or 1,200 s (median). 7 s"
