@@ -121,7 +121,7 @@ def make_parser() -> argparse.ArgumentParser:
     check.set_defaults(run=_check_history_command)
     export = commands.add_parser(
         "export",
-        help="convert a recorded history for the Porcupine linearizability checker",
+        help="convert a recorded history for the Porcupine checker (experimental)",
         description="Print the operations of the 'register' and 'append' workloads in the EDN "
         "format of Porcupine's key-value tests.",
     )
