@@ -31,7 +31,7 @@ TABLE_HEADER: Final = (
     "not linearizable",
     "inconclusive",
 )
-_PROMISES: Final = Guarantees(
+_GUARANTEES: Final = Guarantees(
     lost_writes="none",
     stale_reads="none",
     dirty_reads="none",
@@ -106,7 +106,7 @@ def plan_for_scenario(fault: str) -> Plan:
         options=DURABLE_SERVER_CONFIG,
         workloads=_WORKLOADS,
         faults=faults,
-        guarantees=_PROMISES,
+        guarantees=_GUARANTEES,
     )
 
 
@@ -116,7 +116,7 @@ def random_plan(seed: int) -> Plan:
         plan_from_seed(seed),
         replicas=1 + seed % 2,
         options=DURABLE_SERVER_CONFIG,
-        guarantees=_PROMISES,
+        guarantees=_GUARANTEES,
     )
 
 
