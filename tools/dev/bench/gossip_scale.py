@@ -136,5 +136,5 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 
 
 GOSSIP_SCALE: Final = Section(
-    "gossip-scale", "simulated clusters of up to 1,600 nodes", 45, _cases, _publish
+    "gossip-scale", "simulated clusters of up to 1,600 nodes", 20, _cases, _publish
 )
