@@ -17,6 +17,7 @@ from ...local.errors import LocalServerError
 from ...local.node import Node
 from ..workloads.backup import fill_cluster
 from ..workloads.checked import CheckedWorkload, NewKeyPerWriteModel
+from ..workloads.redis_py import Client
 from ..workloads.rolling_restart import NON_DURABLE_OPTIONS, probed_cluster, restart_in_turn
 from .harness import (
     CRASH,
@@ -57,7 +58,7 @@ class _TimedClient:
     """Repeats each request until it succeeds, and records the waits and the errors."""
 
     def __init__(self, cluster: LocalCluster, options: Mapping[str, object]) -> None:
-        self._client = cluster.client(**options)
+        self._client: Client = cluster.client(**options)
         self.waits_s: list[float] = []
         self.error_count = 0
 

@@ -119,7 +119,7 @@ def _measure_reads_during_writes(primary: PrimaryUnderLoad, scale: float) -> dic
         ["redis-benchmark", *options, *_SET_COMMAND], stdout=subprocess.DEVNULL
     ) as load:
         try:
-            reads = Workload("GET", ("GET", "other:__rand_int__"), 1, 1, 5000, ())
+            reads = Workload("GET", ("GET", "other:__rand_int__"), 1, 1, 5000)
             return _run(reads, primary, scale)
         finally:
             load.kill()
@@ -143,13 +143,13 @@ _COMPARISONS: Final = (
     _Comparison(
         "SET, 50 clients",
         CLUSTRIO,
-        partial(_run, Workload("SET", _SET_COMMAND, 50, 1, 100_000, ())),
+        partial(_run, Workload("SET", _SET_COMMAND, 50, 1, 100_000)),
         ("requests_per_s", "cpu_us"),
     ),
     _Comparison(
         "SET, 50 clients, pipelines of 16",
         CLUSTRIO,
-        partial(_run, Workload("SET", _SET_COMMAND, 50, 16, 600_000, ())),
+        partial(_run, Workload("SET", _SET_COMMAND, 50, 16, 600_000)),
         ("requests_per_s",),
     ),
     _Comparison(
