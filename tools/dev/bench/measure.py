@@ -6,11 +6,8 @@ server. With two processors, the server runs on one and everything else on the o
 
 import csv
 import os
-import re
-import shlex
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -19,7 +16,7 @@ from typing import Final, Protocol, TypeVar
 
 from ....node.platforms import children
 from ...common.wire import LocalConnection
-from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
+from ...local.server_process import ServerProcess, StartError
 from .results import Sample
 from .workloads import KEY_COUNT, Workload
 
@@ -174,25 +171,3 @@ def sample_alternately(
 ) -> list[Sample]:
     """Measure each subject in turn, so that changes in the machine's speed affect all of them."""
     return [Sample(name, measure(each)) for _ in range(rounds) for name, each in subjects.items()]
-
-
-def resolve_server_commands(names: Sequence[str]) -> dict[str, Sequence[str]]:
-    """Map server names to commands. "redis" and "valkey" select the newest installed version."""
-    servers: dict[str, Sequence[str]] = {}
-    for name in names:
-        if name == "clustrio":
-            servers[name] = CLUSTRIO_SERVER_COMMAND
-        elif name not in ("redis", "valkey"):
-            servers[name] = shlex.split(name)
-        elif installed := installed_server_commands(f"{name}-server=*"):
-            servers[name] = max(
-                installed, key=lambda command: _version_from_install_path(Path(command[0]))
-            )
-        else:
-            advice = "install it with python -m clustrio.tests.support.engines"
-            print(f"skipping {name}: {advice}", file=sys.stderr)
-    return servers
-
-
-def _version_from_install_path(program: Path) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", program.parents[1].name)]
