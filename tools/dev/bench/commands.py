@@ -169,10 +169,11 @@ def _publish_pure_core(results: SectionResults) -> Iterator[Publication]:
         rows.append([name, format_cost(compiled), format_cost(pure), f"{ratios[name]:.1f}"])
     yield Table("pure-core", rows)
     alone, pipelined = _split_by_pipelining(ratios)
-    bounds = {"a": min(alone), "b": max(alone), "c": min(pipelined), "d": max(pipelined)}
+    bounds = {"a": f"{min(alone):.1f}", "b": f"{max(alone):.1f}"}
+    bounds |= {"c": f"{min(pipelined):.0f}", "d": f"{max(pipelined):.0f}"}
     template = "{a} to {b} times the CPU, or {c} to {d} times with pipelining"
     for path in ("README.md", "docs/pages/install.md"):
-        yield Sentence(path, template, {name: f"{ratio:.0f}" for name, ratio in bounds.items()})
+        yield Sentence(path, template, bounds)
 
 
 def _io_threads_table(results: SectionResults) -> Table:

@@ -76,7 +76,7 @@ def _cases(setup: Setup) -> Iterator[Case]:
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
-    rows = [["Operation", "Median in ms", "Slowest in ms"]]
+    rows = [["Operation", "Median time in ms"]]
     for label, *key in (
         *(
             (f"Start one server: {results.label(each)}", "server", each, "start_s")
@@ -89,8 +89,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
             for mode in _MODES
         ),
     ):
-        times_s = results.median(*key), max(results.values(*key))
-        rows.append([label, *(f"{1000 * each:,.0f}" for each in times_s)])
+        rows.append([label, f"{1000 * results.median(*key):,.0f}"])
     yield Table("startup", rows)
     yield fakeredis_table(results)
     printed_s = results.median("clustrio up", CLUSTRIO, "printed_s")
