@@ -97,7 +97,7 @@ def _measure_cpu_costs(sample_set: SampleSet, setup: Setup) -> Iterator[Sample]:
     with start(compresses=False) as plain, start(compresses=True) as compressing:
         keys = KeySeries(sample_set, _load_values(sample_set))
         costs = measure_cpu_costs((plain, compressing), keys)
-    metrics = {}
+    metrics: dict[str, float] = {}
     for name, (plain_us, compressed_us) in costs.items():
         metrics |= {name: plain_us, f"compressed_{name}": compressed_us}
     yield Sample(CLUSTRIO, metrics)
@@ -181,11 +181,11 @@ def _publish_capacity(results: SectionResults) -> Iterator[Publication]:
     for path in (BENCHMARK_PAGE, _GUIDE):
         yield Sentence(path, "with `maxmemory {limit}mb`, relative", {"limit": limit})
     gains = [_gain(results, each) for each in _COMPRESSIBLE_SETS]
-    figures = {"least": min(gains), "most": max(gains), "mean": geometric_mean(gains)}
+    stats = {"least": min(gains), "most": max(gains), "mean": geometric_mean(gains)}
     yield Sentence(
         "README.md",
         "held {least} to {most} times as many keys ({mean} times on average)",
-        {name: f"{gain:.1f}" for name, gain in figures.items()},
+        {name: f"{gain:.1f}" for name, gain in stats.items()},
     )
     overfit = max(_metric(results, each, "compressed", "overfit_share") for each in SAMPLE_SETS)
     yield Sentence(BENCHMARK_PAGE, "at most {share}% larger", {"share": f"{100 * overfit:.1f}"})
