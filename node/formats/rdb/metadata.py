@@ -13,7 +13,7 @@ from ...data.metadata import ExtensionMetadata
 from .errors import CorruptDataError, IncompleteDataError, UnsupportedModuleValueError
 from .lengths import Cursor, encode_string
 
-METADATA_AUX_FIELD = b"clustrio-metadata"
+METADATA_AUX_FIELD = b"clustrio-kept"
 #: The flag with which an extension declares that a command recreates metadata.
 METADATA_COMMAND_FLAG: Final = "metadata"
 #: The search module's command. It doesn't have the flag, because some of its verbs delete keys.
