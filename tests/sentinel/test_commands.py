@@ -97,3 +97,23 @@ def test_acl_can_restrict_user_to_one_sentinel_subcommand(client: Client) -> Non
     client.call("AUTH ann secret")
     assert client.call("SENTINEL MASTERS").startswith(b"*1")
     assert client.call("SENTINEL RESET *").startswith(b"-NOPERM")
+
+
+@pytest.mark.parametrize("text", ["a\nb", "a\x00b", "a\x7fb"])
+@pytest.mark.parametrize(
+    ("line", "subject"),
+    [
+        ("SET shop notification-script {}", "notification-script"),
+        ("SET shop CLIENT-RECONFIG-SCRIPT {}", "client-reconfig-script"),
+        ("SET shop rename-command {} b", "rename-command arguments"),
+        ("SET shop rename-command a {}", "rename-command arguments"),
+        ("MONITOR {} 10.0.0.2 6379 2", "Master name"),
+        ("CONFIG SET announce-ip {}", "'announce-ip'"),
+    ],
+)
+def test_sentinel_rejects_control_characters_in_names_and_paths(
+    client: Client, line: str, subject: str, text: str
+) -> None:
+    client.state.deny_scripts_reconfig = False
+    reply = client.node.send_undecoded(["SENTINEL", *line.format(text).split(" ")])
+    assert reply == f"-ERR {subject} must not contain control characters\r\n".encode()

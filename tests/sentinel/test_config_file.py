@@ -41,9 +41,7 @@ def test_redis_sentinel_config_file_survives_parse_and_rewrite() -> None:
     assert (primary.config_epoch, primary.leader_epoch) == (7, 8)
     assert (list(primary.replicas), list(primary.peer_sentinels)) == (["10.0.0.2:6379"], [PEER_ID])
     assert primary.renamed_command("CONFIG") == "guarded"
-    again = config.rewrite(REDIS_SENTINEL_CONFIG, None, config_lines(state)).replace(
-        " config ", " CONFIG "
-    )
+    again = config.rewrite(REDIS_SENTINEL_CONFIG, None, config_lines(state))
     assert sorted(again.split("\n")) == sorted([*REDIS_SENTINEL_CONFIG.split("\n"), ""])
     assert again.splitlines()[:5] == REDIS_SENTINEL_CONFIG.splitlines()[:5]
     assert config_lines(parse_configuration(again)[1]) == config_lines(state)
@@ -76,3 +74,9 @@ def test_sentinel_config_rewrite_preserves_comments_and_order() -> None:
     after = config.rewrite(before, None, lines).splitlines()
     assert after[:5] == ["# Mine.", "sentinel monitor x 1.1.1.2 1 1", "port 5", "# Old.", ""]
     assert "sentinel myid 1" in after
+
+
+def test_sentinel_config_escapes_line_break_in_password_as_redis_does() -> None:
+    _, state = parse_configuration(REDIS_SENTINEL_CONFIG)
+    state.primaries["shop"].auth_pass = "a\nb"
+    assert r'sentinel auth-pass shop "a\nb"' in config_lines(state)

@@ -45,6 +45,12 @@ def command_error(text: str) -> CommandError:
     return CommandError(encode_lossless(text))
 
 
+def reject_control_characters(subject: str, text: str) -> None:
+    """Raise CommandError if `text` contains an ASCII control character."""
+    if any(letter < " " or letter == "\x7f" for letter in text):
+        raise command_error(f"ERR {subject} must not contain control characters")
+
+
 def encode_bulk(value: object) -> bytes:
     """Encode a value as a bulk string."""
     return bulk(encode_lossless(str(value)))
@@ -290,11 +296,12 @@ def monitor(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     quorum, port = parse_int_or_raise(args[5]), parse_int_or_raise(args[4])
     if quorum <= 0:
         raise CommandError(b"ERR Quorum must be 1 or greater.")
+    reject_control_characters("Master name", name)
     if not is_valid_host(host) or not (is_ip(host) or sentinel.state.resolve_hostnames):
         raise CommandError(b"ERR Invalid IP address or hostname specified")
     if not 0 <= port <= 65535:
         raise CommandError(b"ERR Invalid port number.")
-    if not name or "," in name or any(letter.isspace() or letter < " " for letter in name):
+    if not name or "," in name or any(letter.isspace() for letter in name):
         raise CommandError(b"ERR Invalid master name: it must not contain spaces or commas")
 
     def watch(turn: SentinelTurn) -> None:

@@ -11,7 +11,13 @@ from ...node.errors import CommandError
 from ...node.resp.encoder import OK
 from ...node.runtime.system.log import LEVELS
 from ...node.values.glob import glob_match
-from .commands import ADMIN_FLAGS, command, command_error, primary_from_args
+from .commands import (
+    ADMIN_FLAGS,
+    command,
+    command_error,
+    primary_from_args,
+    reject_control_characters,
+)
 from .core.links import force_reconnect
 from .core.messages import LogLevel
 from .core.state import Primary
@@ -100,6 +106,7 @@ def _prepare_option_change(
         attribute, what = _SCRIPT_OPTIONS[name]
         if denies_scripts:
             raise _SCRIPTS_DENIED_ERROR
+        reject_control_characters(name, value)
         if value and not os.access(value, os.X_OK):
             raise command_error(f"ERR {what} seems non existing or non executable")
         return lambda turn: setattr(primary, attribute, value)
@@ -114,11 +121,12 @@ def _prepare_option_change(
     old, new = values
     if not old or not new:
         raise command_error(f"ERR Invalid argument '{old and new}' for SENTINEL SET '{option}'")
+    reject_control_characters("rename-command arguments", old + new)
 
     def rename(turn: SentinelTurn) -> None:
         primary.renamed_commands.pop(old.lower(), None)
         if old.lower() != new.lower():
-            primary.renamed_commands[old.lower()] = new
+            primary.renamed_commands[old.lower()] = (old, new)
 
     return rename
 
@@ -178,6 +186,8 @@ def configure(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
         if index + 1 == len(option_args):
             raise command_error(f"ERR Missing argument '{option}' value")
         value = option_args[index + 1]
+        if name == "announce-ip":
+            reject_control_characters(f"'{option}'", value)
         if not _CONFIG_OPTION_VALIDATORS[name](value):
             raise command_error(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
         chosen[name] = value

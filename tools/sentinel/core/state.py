@@ -196,7 +196,8 @@ class Primary(DataInstance):
     auth_pass: str = ""
     notification_script: str = ""
     reconfig_script: str = ""
-    renamed_commands: dict[str, str] = field(factory=dict)
+    #: Each original name, as the user wrote it, and its replacement, by the name in lowercase.
+    renamed_commands: dict[str, tuple[str, str]] = field(factory=dict)
     config_epoch: int = 0
     #: When its address last changed or a replica was added. More changes are likely to follow.
     topology_changed_at: int = 0
@@ -230,7 +231,7 @@ class Primary(DataInstance):
 
     def renamed_command(self, name: str) -> str:
         """Return the name that a command has on these instances (see `rename-command`)."""
-        return self.renamed_commands.get(name.lower(), name)
+        return self.renamed_commands.get(name.lower(), (name, name))[1]
 
 
 @define

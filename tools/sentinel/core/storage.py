@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from ....node.config.syntax import quote_arg
 from ....slots.address import Address
 from .state import PeerSentinel, Primary, Replica, SentinelState, is_ip, new_link
 
@@ -224,7 +225,7 @@ def _apply_primary_directive(
     elif len(values) == 3 and name == "rename-command":
         if values[1].lower() in primary.renamed_commands:
             raise SettingError("Same command renamed multiple times with rename-command.")
-        primary.renamed_commands[values[1].lower()] = values[2]
+        primary.renamed_commands[values[1].lower()] = (values[1], values[2])
     elif len(values) == 3 and name != "known-sentinel":
         address = parse_address(state, values[1], values[2])
         if add_replica(state, primary, address, now) is None:
@@ -250,17 +251,7 @@ def propagate_down_after(primary: Primary) -> None:
 
 def quote_value(text: str) -> str:
     """Quote a value for a Redis configuration file, if necessary."""
-    if _UNQUOTED_VALUE_PATTERN.fullmatch(text):
-        return text
-    escaped = "".join(
-        f"\\{chr(byte)}"
-        if byte in b'"\\'
-        else chr(byte)
-        if 0x20 <= byte < 0x7F
-        else f"\\x{byte:02x}"
-        for byte in text.encode("utf-8", "surrogateescape")
-    )
-    return f'"{escaped}"'
+    return text if _UNQUOTED_VALUE_PATTERN.fullmatch(text) else quote_arg(text)
 
 
 def config_lines(state: SentinelState) -> tuple[str, ...]:
@@ -311,5 +302,5 @@ def _primary_config_lines(state: SentinelState, primary: Primary) -> list[tuple[
     for peer in primary.peer_sentinels.values():
         address = state.announced_address(peer.address)
         lines.append(("known-sentinel", name, address.host, address.port, peer.run_id))
-    lines += [("rename-command", name, old, new) for old, new in primary.renamed_commands.items()]
+    lines += [("rename-command", name, *names) for names in primary.renamed_commands.values()]
     return lines
