@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 
 from ...gossip import commands as ask
 from ...slots.hashing import SLOT_COUNT, key_slot
@@ -22,6 +23,8 @@ from ..errors import (
     wrong_arity,
 )
 from ..features.blocking import parse_milliseconds_timeout
+from ..migration.checks import check_can_open_slot
+from ..migration.coordinator import SlotMigrationCoordinator
 from ..resp.encoder import OK, bulk, bulk_array, integer
 from ..values.numbers import parse_integer
 from .arguments import parse_options, parse_slot
@@ -267,7 +270,9 @@ def _delete_keys_in_slots(session: Session, cluster: Cluster, slots: list[int]) 
     arity=-4,
 )
 @since("3.0.0")
-def cluster_setslot(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def cluster_setslot(
+    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
+) -> bytes:
     """Marks a slot as migrating or importing, sets its owner, or clears the marks."""
     if cluster.my_primary_id is not None:
         raise CommandError(b"ERR Please use SETSLOT only with masters.")
@@ -281,17 +286,14 @@ def cluster_setslot(session: Session, args: list[bytes], cluster: Cluster) -> by
         return execute_cluster_request(session, ask.SetSlotStable(slot), cluster)
     if len(args) == 5:
         node_id = decode_node_id(args[4])
+        apply = partial(_apply_setslot, session, cluster, slot_migration, timeout_ms)
         match action:
             case b"MIGRATING":
-                return _apply_setslot(
-                    session, ask.SetSlotMigrating(slot, node_id), cluster, timeout_ms
-                )
+                return apply(ask.SetSlotMigrating(slot, node_id))
             case b"IMPORTING":
-                return _apply_setslot(
-                    session, ask.SetSlotImporting(slot, node_id), cluster, timeout_ms
-                )
+                return apply(ask.SetSlotImporting(slot, node_id))
             case b"NODE":
-                return _apply_setslot(session, ask.SetSlotNode(slot, node_id), cluster, timeout_ms)
+                return apply(ask.SetSlotNode(slot, node_id))
     raise CommandError(
         b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP",
     )
@@ -299,9 +301,10 @@ def cluster_setslot(session: Session, args: list[bytes], cluster: Cluster) -> by
 
 def _apply_setslot(
     session: Session,
-    request: ask.SetSlotMigrating | ask.SetSlotImporting | ask.SetSlotNode,
     cluster: Cluster,
+    slot_migration: SlotMigrationCoordinator,
     timeout_ms: int,
+    request: ask.SetSlotMigrating | ask.SetSlotImporting | ask.SetSlotNode,
 ) -> bytes:
     """Apply a SETSLOT change once the replicas have acknowledged it."""
     table, slot, node_id = cluster.routing_state.table, request.slot, request.node_id
@@ -314,11 +317,13 @@ def _apply_setslot(
             importing[slot] = node_id
         case _ if node_id == cluster.routing_state.my_id and slot in importing:
             taken = (slot,)
+
+    def execute() -> bytes:
+        # Check this last, because an atomic migration can start while the replicas are awaited.
+        if not isinstance(request, ask.SetSlotNode):
+            check_can_open_slot(slot_migration.job_log, slot)
+        return execute_cluster_request(session, request, cluster)
+
     return cluster.open_slot_sender.run_after_replicas_ack(
-        session,
-        migrating,
-        importing,
-        taken,
-        lambda: execute_cluster_request(session, request, cluster),
-        timeout_ms,
+        session, migrating, importing, taken, execute, timeout_ms
     )

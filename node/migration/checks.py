@@ -4,7 +4,7 @@ from ...gossip.epoch_reservations import check_is_serving
 from ..cluster.cluster import Cluster
 from ..config import Config
 from ..errors import CommandError
-from .jobs import SlotMigrationJob, slot_ranges_to_bitmask
+from .jobs import JobLog, SlotMigrationJob, slot_ranges_to_bitmask
 
 
 def check_can_start_migration(cluster: Cluster, config: Config) -> None:
@@ -17,6 +17,19 @@ def check_can_start_migration(cluster: Cluster, config: Config) -> None:
         raise CommandError(b"ERR Slots are being manually imported")
     if cluster.routing_state.table.migrating:
         raise CommandError(b"ERR Slots are being manually migrated")
+
+
+def check_can_open_slot(job_log: JobLog, slot: int) -> None:
+    """Raise CommandError if the slot is in an atomic migration, and so can't be moved key by key.
+
+    Keys that MIGRATE sent to a third node would be unreachable after the handover.
+    """
+    if any(not job.has_ended and slot in job.slots for job in job_log.jobs):
+        raise CommandError(
+            b"ERR Slot %d is currently in an active atomic slot migration. CLUSTER SETSLOT cannot "
+            b"be used at this time. To perform a legacy slot migration instead, first cancel the "
+            b"ongoing task with CLUSTER MIGRATION CANCEL" % slot
+        )
 
 
 def migration_unavailable_reason(cluster: Cluster) -> str | None:

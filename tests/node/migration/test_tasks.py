@@ -133,3 +133,15 @@ def test_reported_redis_version_setting_changes_info_and_hello() -> None:
     assert node.call("CONFIG", "SET", "reported-redis-version", "8.2.0") == "OK"
     assert b"redis_version:8.2.0\r\n" in node.call("INFO", "server")
     assert b"8.2.0" in node.call("HELLO")
+
+
+def test_setslot_cannot_open_slot_during_its_atomic_migration(pair: MigrationPair) -> None:
+    """Keys that MIGRATE then sent elsewhere would be unreachable after the handover."""
+    send_keys(pair)
+    for node, marks in ((pair.a, ("MIGRATING", pair.b.id)), (pair.b, ("IMPORTING", pair.a.id))):
+        reply = node.call("CLUSTER", "SETSLOT", 99, *marks)
+        assert "Slot 99 is currently in an active atomic slot migration" in str(reply)
+        assert b"[99-" not in node.call("CLUSTER", "NODES")
+        assert node.call("CLUSTER", "SETSLOT", 100, *marks) == "OK"
+        assert node.call(*MIGRATION, "CANCEL", "ALL") == 1
+        assert node.call("CLUSTER", "SETSLOT", 99, *marks) == "OK"
