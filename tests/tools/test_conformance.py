@@ -8,11 +8,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
+from clustrio.tools.dev.conformance import multi_server
 from clustrio.tools.dev.conformance.__main__ import main
 from clustrio.tools.dev.conformance.exclusions import Exclusions, read_exclusions
 from clustrio.tools.dev.conformance.suite import parse_runner_output
+
+from ..support.waiting import wait_for
 
 #: Imitates the output of Redis' test runner, and runs the server from the same path as the real
 #: runner does.
@@ -88,6 +92,38 @@ def test_conformance_parser_handles_output_before_cluster_test_results() -> None
         "Key 1: as written: ...: Key 1 is empty",
         "Restarting: WARNING: Aborting the test.: Problems starting redis #2",
     ]
+
+
+def test_conformance_parser_reports_skipped_cluster_test_and_error_between_tests() -> None:
+    output = (
+        "12:00:01> Secrets match: SKIPPED\n12:00:02> Cluster is up: FAILED: down\n"
+        "12:00:03> Nodes are reachable: OK\nFAILED: caught an error in the test I/O error\n"
+    )
+    result = parse_runner_output("cluster/00-base", output, exit_status=1, seconds=2)
+    assert (result.passed, result.left_out) == (1, 1)
+    assert result.failures == ["Cluster is up: down", "caught an error in the test I/O error"]
+
+
+@pytest.mark.parametrize(
+    ("unit", "count"),
+    [("cluster/18-info", 2), ("cluster/12.1-replicas", 15), ("sentinel/18-unknown", None)],
+)
+def test_conformance_server_count_depends_on_group_and_number(unit: str, count: int | None) -> None:
+    assert multi_server.server_count(unit) == count
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_conformance_forks_requested_server_and_kills_it_at_the_end(tmp_path: Path) -> None:
+    (tmp_path / "redis_0").mkdir()
+    (tmp_path / "redis_0" / "redis.conf").write_text("port 0\nunixsocket socket\npidfile pid\n")
+    pid_file = tmp_path / "pid"
+    with multi_server.forking_servers(tmp_path) as pipes:
+        Path(pipes, "requests").write_text("redis_0/redis.conf\n")
+        with Path(pipes, "replies").open() as replies:
+            pid = replies.readline()
+        wait_for(lambda: pid_file.exists() and pid_file.read_text() == pid)
+    assert not psutil.pid_exists(int(pid))
 
 
 def test_conformance_exclusion_list_has_reason_for_skipped_unit() -> None:

@@ -7,10 +7,13 @@ f9b7fa0a9691fca310075482d5046fbd5f9f0cfb, from the day of the 8.8.0 release. Put
 other tools of that version on PATH; `python -m clustrio.tests.support.engines` installs them in
 `~/.cache/clustrio/engines`.
 
-Units named `cluster/...` start 20 nodes each, on ports from 30000 on. `left_out.toml` lists the
-skipped tests, with reasons. Redis' runner also skips the tests that need gigabytes of memory, and
-without `--slow` those that it tags as slow. Exit codes: 0 all other tests passed, 1 some failed, 2
-the tests could not be run.
+Units named `cluster/...` and `sentinel/...` start up to 20 servers each. The unit
+`unit/cluster/cluster-response-tls` requires openssl and the Tcl package `tls` (tcl-tls on Debian).
+
+`left_out.toml` lists the skipped tests, with reasons, and `suite.py` lists the changes to Redis'
+test files. Redis' runner also skips the tests that need gigabytes of memory, and without `--slow`
+those that it tags as slow. Without `--slow`, four cluster units also use fewer keys or slots. Exit
+codes: 0 all other tests passed, 1 some failed, 2 the tests could not be run.
 """
 
 import argparse

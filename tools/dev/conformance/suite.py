@@ -8,11 +8,15 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from attrs import frozen
+
+from . import multi_server
+
+_Replacement = str | Callable[[re.Match[str]], str]
 
 #: By default, the runner gives up on a unit after this time without progress.
 NO_PROGRESS_TIMEOUT_S: Final = 600
@@ -43,8 +47,12 @@ _STARTUP_TIMEOUT_PATCH: Final = (r"(server_is_up \S+ \$port) 100\b", r"\1 2000")
 #: The helpers wait until all nodes have the same secret, which Redis nodes generate to log in to
 #: each other. Clustrio has no such secret, so they compare the reply to PING instead.
 _INTERNAL_SECRET_PATCH: Final = (r"debug internal_secret", "ping")
+#: Redis has disabled two units because they are unstable on its own servers.
+_ENABLE_UNIT_PATCH: Final = (r"if \{false\}", "if {true}")
+#: These tests create three replicas for each primary, but only require two.
+_FEWER_REPLICAS_PATCH: Final = (r"(continuous_slots 5) 15", r"\1 10")
 #: Patches for Redis' test files, as patterns and replacements.
-_PATCH_BY_TEST_FILE: Final = {
+_PATCH_BY_TEST_FILE: Final[Mapping[str, tuple[str, _Replacement]]] = {
     "tests/support/cluster_util.tcl": _INTERNAL_SECRET_PATCH,
     "tests/cluster/cluster.tcl": _INTERNAL_SECRET_PATCH,
     # Redis truncates a corrupt base file before it refuses to start, and the next tests depend on
@@ -62,20 +70,53 @@ _PATCH_BY_TEST_FILE: Final = {
     "tests/unit/cluster/cli.tcl": (r"(cluster-node-timeout) 1\b", r"\1 1000"),
     # This checks Redis' memory accounting, and is also outside of any test.
     "tests/unit/cluster/slot-stats.tcl": (r"R 0 DEBUG ALLOCSIZE-SLOTS-ASSERT 1", ""),
+    # Clustrio deletes migrated keys in only one way, so there is no method to select. Also move the
+    # slots that a skipped test would have moved for the tests after it.
+    "tests/unit/cluster/atomic-slot-migration.tcl": (
+        r'R \S+ debug asm-trim-method .*|(test "Verify expire time is migrated correctly")',
+        lambda match: (
+            f"R 1 CLUSTER MIGRATION IMPORT 0 100; wait_for_asm_done; {match[1]}" if match[1] else ""
+        ),
+    ),
+    # Known difference: a client must finish its TLS handshake within 10 s. This client would only
+    # start the handshake with its first command, after all other servers have started.
+    "tests/support/redis.tcl": (r"set fd \[::tls::socket .*", r"\g<0>; ::tls::handshake $fd"),
+    "tests/cluster/run.tcl": multi_server.SETUP_PATCH,
+    "tests/sentinel/run.tcl": multi_server.SETUP_PATCH,
+    "tests/cluster/tests/20-half-migrated-slot.tcl": _ENABLE_UNIT_PATCH,
+    "tests/cluster/tests/21-many-slot-migration.tcl": _ENABLE_UNIT_PATCH,
+    "tests/cluster/tests/12-replica-migration-2.tcl": _FEWER_REPLICAS_PATCH,
+    "tests/cluster/tests/12.1-replica-migration-3.tcl": _FEWER_REPLICAS_PATCH,
+    # Known difference: the automatic failover would finish before the test can force one.
+    "tests/cluster/tests/28-cluster-shards.tcl": (
+        r"kill_instance redis 0\n",
+        r"R 4 config set cluster-replica-no-failover yes; \g<0>",
+    ),
     "tests/instances.tcl": _STARTUP_TIMEOUT_PATCH,
     "tests/sentinel/tests/12-master-reboot.tcl": _STARTUP_TIMEOUT_PATCH,
     # The sentinels also monitor a private address, which might be reachable. Replace it with a port
     # where nothing listens. The address of a test server would be substituted a second time.
     "tests/sentinel/tests/includes/sentinel.conf": (r"10\.0\.0\.1 \d+", "127.0.0.1 1"),
 }
+#: Give the first primary 100 slots instead of 3,277, because the test moves them one by one.
+_FEWER_SLOTS_PATCH: Final = (
+    r"cluster_create_with_continuous_slots 5 10",
+    "R 0 cluster addslotsrange 0 99\n"
+    "foreach id {1 2 3 4} {R $id cluster addslotsrange [expr $id*4071-3971] [expr $id*4071+99]}\n"
+    "cluster_allocate_slaves 5 10",
+)
+#: Without `--slow`, these patches also apply. They reduce workloads that take several minutes.
+_SMALLER_WORKLOAD_PATCH_BY_TEST_FILE: Final = {
+    "tests/cluster/tests/04-resharding.tcl": (r"(set num(?:keys|ops) \d+)0\b", r"\1"),
+    "tests/cluster/tests/12-replica-migration-2.tcl": _FEWER_SLOTS_PATCH,
+    "tests/cluster/tests/12.1-replica-migration-3.tcl": _FEWER_SLOTS_PATCH,
+    "tests/cluster/tests/21-many-slot-migration.tcl": (r"(\$(?:i|slot) < \d+)0\b", r"\1"),
+}
 #: Only at the start of a line, because failures are listed again at the end, after asterisks.
 _RESULT_PATTERN: Final = re.compile(r"^\[(ok|err|skip|ignore|exception)\]: (.*)", re.MULTILINE)
 _DURATION_PATTERN: Final = re.compile(r" \(\d+ ms\)$")
-#: Tests with several servers have runners of their own; their units start with these names.
-_MULTI_SERVER_GROUPS: Final = ("cluster", "sentinel")
-#: These runners print the time and name of a test, its output, and then the result.
-_CLUSTER_TEST_PATTERN: Final = re.compile(r"^\d\d:\d\d:\d\d> ", re.MULTILINE)
-_CLUSTER_RESULT_PATTERN: Final = re.compile(r"(OK$|FAILED: |^>{8} )(.*)", re.MULTILINE)
+#: This unit has no tests unless the runner uses TLS, which requires the Tcl package `tls`.
+_TLS_UNIT: Final = "unit/cluster/cluster-response-tls"
 
 
 class SuiteError(Exception):
@@ -93,23 +134,13 @@ class UnitResult:
     seconds: float
 
 
-def _parse_cluster_results(output: str) -> list[tuple[str, str]]:
-    found = []
-    for test in _CLUSTER_TEST_PATTERN.split(output)[1:]:
-        verdict = _CLUSTER_RESULT_PATTERN.search(test)
-        if verdict is not None:
-            name = test[: verdict.start()].partition("\n")[0].rstrip(": ")
-            found.append(("ok", name) if verdict[1] == "OK" else ("err", f"{name}: {verdict[2]}"))
-    return found
-
-
 def parse_runner_output(unit: str, output: str, *, exit_status: int, seconds: float) -> UnitResult:
     """Count the results in the output of the runner."""
     found = [
         (match[1], _DURATION_PATTERN.sub("", match[2]))
         for match in _RESULT_PATTERN.finditer(output)
     ]
-    found += _parse_cluster_results(output)
+    found += multi_server.parse_results(output)
     verdicts = [verdict for verdict, _ in found]
     failures = [name for verdict, name in found if verdict in ("err", "exception")]
     if exit_status and not failures:
@@ -146,12 +177,14 @@ class RedisTestSuite:
         timeout_s: int = NO_PROGRESS_TIMEOUT_S,
         logs: Path | None = None,
     ) -> None:
+        self._source = source.resolve()
         self._directory = directory
         self._timeout_s = timeout_s
         self._log_directory = logs or directory / "logs"
         self._log_directory.mkdir(parents=True, exist_ok=True)
         self._base_port = base_port
         self._includes_slow_tests = with_slow
+        self._has_real_servers = bool(real)
         if not (source / "tests" / "test_helper.tcl").is_file():
             raise SuiteError(
                 f"{source} has no tests/test_helper.tcl: give the source of Redis 8.8."
@@ -162,16 +195,17 @@ class RedisTestSuite:
         self._shell = shell
         # A runner locates programs relative to its real directory, which therefore can't be a
         # symlink.
-        for runner in ("tests", *(f"tests/{group}" for group in _MULTI_SERVER_GROUPS)):
+        for runner in ("tests", *(f"tests/{group}" for group in multi_server.GROUPS)):
             (directory / runner / "tmp").mkdir(parents=True)
             for entry in (source / runner).iterdir():
-                if entry.name not in ("tmp", *_MULTI_SERVER_GROUPS):
+                if entry.name not in ("tmp", "tls", *multi_server.GROUPS):
                     (directory / runner / entry.name).symlink_to(entry.resolve())
-        for name, (pattern, replacement) in _PATCH_BY_TEST_FILE.items():
+        smaller = {} if with_slow else _SMALLER_WORKLOAD_PATCH_BY_TEST_FILE
+        for name, (pattern, replacement) in (*_PATCH_BY_TEST_FILE.items(), *smaller.items()):
             self._patch_file(name, pattern, replacement)
         self._install_executables(real)
 
-    def _patch_file(self, name: str, pattern: str, replacement: str) -> None:
+    def _patch_file(self, name: str, pattern: str, replacement: _Replacement) -> None:
         """Replace the symlink to a file with a patched copy."""
         path = self._directory
         for part in name.split("/"):
@@ -185,7 +219,9 @@ class RedisTestSuite:
                 for entry in original.iterdir():
                     (path / entry.name).symlink_to(entry)
             else:
-                path.write_text(re.sub(pattern, replacement, original.read_text()))
+                shutil.copyfile(original, path)
+        if path.exists():
+            path.write_text(re.sub(pattern, replacement, path.read_text()))
 
     def _install_executables(self, real: Collection[str]) -> None:
         programs = self._directory / "src"
@@ -209,7 +245,7 @@ class RedisTestSuite:
             program.chmod(0o755)
 
     def _run_tcl_runner(
-        self, name: str, runner: str, *args: str
+        self, name: str, runner: str, *args: str, variables: Mapping[str, str] | None = None
     ) -> subprocess.CompletedProcess[str]:
         """Run one of Redis' runners, and save its output in the log with this name."""
         log = self._log_directory / f"{name.replace('/', '-')}.log"
@@ -217,7 +253,7 @@ class RedisTestSuite:
             process = subprocess.Popen(
                 [self._shell, f"tests/{runner}.tcl", *args],
                 cwd=self._directory,
-                env=os.environ | {"TERM": "dumb"},
+                env={**os.environ, **(variables or {}), "TERM": "dumb"},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -239,16 +275,15 @@ class RedisTestSuite:
             *self._run_tcl_runner("units", "test_helper", "--list-tests").stdout.split(),
             *(
                 f"{group}/{path.stem}"
-                for group in _MULTI_SERVER_GROUPS
+                for group in multi_server.GROUPS
                 for path in sorted((self._directory / "tests" / group / "tests").glob("*.tcl"))
             ),
         ]
 
     def run(self, unit: str, skipped_tests: Sequence[str]) -> UnitResult:
         started_s = time.monotonic()
-        group, _, name = unit.partition("/")
-        if group in _MULTI_SERVER_GROUPS:
-            done = self._run_tcl_runner(unit, f"{group}/run", "--single", f"/{name}.tcl")
+        if unit.partition("/")[0] in multi_server.GROUPS:
+            done = self._run_multi_server_unit(unit, skipped_tests)
         else:
             done = self._run_main_suite(unit, skipped_tests)
         return parse_runner_output(
@@ -258,14 +293,50 @@ class RedisTestSuite:
             seconds=time.monotonic() - started_s,
         )
 
+    def _run_multi_server_unit(
+        self, unit: str, skipped_tests: Sequence[str]
+    ) -> subprocess.CompletedProcess[str]:
+        group, _, name = unit.partition("/")
+        servers_directory = self._directory / "tests" / group / "tmp"
+        variables = {
+            "SERVER_COUNT": str(multi_server.server_count(unit) or ""),
+            "BASE_PORT": str(self._base_port),
+            "SKIPPED_TESTS": "\n".join(skipped_tests),
+        }
+        with multi_server.forking_servers(servers_directory) as pipes:
+            done = self._run_tcl_runner(
+                *(unit, f"{group}/run", "--single", f"/{name}.tcl", "--dont-clean"),
+                variables=variables
+                if self._has_real_servers
+                else variables | {"FORK_PIPES": pipes},
+            )
+        for log in list(servers_directory.glob("*/log.txt")):
+            shutil.move(log, self._log_directory / f"{group}-{name}.{log.parent.name}.log")
+            shutil.rmtree(log.parent)
+        return done
+
+    def _create_certificates(self) -> None:
+        (self._directory / "tests" / "tls").mkdir(exist_ok=True)
+        # Use standard Diffie-Hellman parameters, or Redis' script takes a minute to generate some.
+        parameters = "-genparam -algorithm DH -pkeyopt group:ffdhe2048 -out tests/tls/redis.dh"
+        for command in (
+            ["openssl", "genpkey", *parameters.split()],
+            [str(self._source / "utils" / "gen-test-certs.sh")],
+        ):
+            subprocess.run(command, cwd=self._directory, capture_output=True, check=True)
+
     def _run_main_suite(
         self, unit: str, skipped_tests: Sequence[str]
     ) -> subprocess.CompletedProcess[str]:
         skipped = self._directory / "skipped"
         skipped.write_text("".join(f"{name}\n" for name in skipped_tests))
+        if unit == _TLS_UNIT:
+            self._create_certificates()
         return self._run_tcl_runner(
             *(unit, "test_helper", "--single", unit, "--clients", "1", "--durable"),
             *("--skipfile", str(skipped), "--timeout", str(self._timeout_s)),
             *("--baseport", str(self._base_port), "--portcount", str(_PORT_COUNT)),
             *(() if self._includes_slow_tests else ("--tags", "-slow")),
+            *("--tags", "-modules", "--dump-logs"),
+            *(("--tls",) if unit == _TLS_UNIT else ()),
         )
