@@ -318,12 +318,16 @@ def _apply_setslot(
         case _ if node_id == cluster.routing_state.my_id and slot in importing:
             taken = (slot,)
 
-    def execute() -> bytes:
-        # Check this last, because an atomic migration can start while the replicas are awaited.
+    def check() -> None:
         if not isinstance(request, ask.SetSlotNode):
             check_can_open_slot(slot_migration.job_log, slot)
+
+    def execute() -> bytes:
+        # Check again, because an atomic migration can start while the replicas are awaited.
+        check()
         return execute_cluster_request(session, request, cluster)
 
+    check()
     return cluster.open_slot_sender.run_after_replicas_ack(
         session, migrating, importing, taken, execute, timeout_ms
     )

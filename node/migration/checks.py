@@ -24,12 +24,14 @@ def check_can_open_slot(job_log: JobLog, slot: int) -> None:
 
     Keys that MIGRATE sent to a third node would be unreachable after the handover.
     """
-    if any(not job.has_ended and slot in job.slots for job in job_log.jobs):
-        raise CommandError(
-            b"ERR Slot %d is currently in an active atomic slot migration. CLUSTER SETSLOT cannot "
-            b"be used at this time. To perform a legacy slot migration instead, first cancel the "
-            b"ongoing task with CLUSTER MIGRATION CANCEL" % slot
-        )
+    for job in job_log.jobs:
+        if not job.has_ended and slot in job.slots:
+            cancel = b"MIGRATION CANCEL" if job.task_id else b"CANCELSLOTMIGRATIONS on its source"
+            raise CommandError(
+                b"ERR Slot %d is currently in an active atomic slot migration. CLUSTER SETSLOT "
+                b"cannot be used at this time. To perform a legacy slot migration instead, first "
+                b"cancel the ongoing task with CLUSTER %b" % (slot, cancel)
+            )
 
 
 def migration_unavailable_reason(cluster: Cluster) -> str | None:

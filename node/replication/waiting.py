@@ -92,6 +92,7 @@ class AckWaits:
         """Reply with the result of `build_reply` once the healthy replicas have all writes so far.
 
         Wait for at least `count_min` replicas, even if fewer are connected at the moment.
+        `build_reply` is also called if the client leaves, so that it can undo what was sent.
         """
         count = max(self.healthy_replica_count, count_min)
         ack_wait = _AckWait(session, self._replication.offset, None, 0, count, build_reply)
@@ -107,7 +108,7 @@ class AckWaits:
             "wait",
             deadline_ms,
             lambda: self._end_wait_and_reply(ack_wait),
-            lambda: self._remove_wait(ack_wait),
+            lambda: self._abandon_wait(ack_wait),
         )
         reply = self._clients.park(session, wait)
         self._replication.request_acks()
@@ -138,6 +139,13 @@ class AckWaits:
             return integer(replicas)
         return array([integer(local), integer(replicas)])
 
+    def _abandon_wait(self, ack_wait: _AckWait) -> None:
+        """Fail a wait that is still pending, for example because its client has disconnected."""
+        if ack_wait in self._pending_waits:
+            self._remove_wait(ack_wait)
+            if ack_wait.build_reply is not None:
+                ack_wait.build_reply(False)
+
     def _remove_wait(self, ack_wait: _AckWait) -> None:
         if ack_wait in self._pending_waits:
             self._pending_waits.remove(ack_wait)
@@ -156,4 +164,6 @@ class AckWaits:
     def fail_all_on_demotion(self) -> None:
         """Unblock all waiting clients with an error, because this node is no longer a primary."""
         for ack_wait in list(self._pending_waits):
+            # Remove the wait first, because this node must no longer write to its replicas.
+            self._remove_wait(ack_wait)
             self._clients.unpark(ack_wait.session, FORCED_UNBLOCK)

@@ -60,6 +60,24 @@ def test_setslot_without_replica_ack_fails_and_is_rolled_back(pair: MigrationPai
     assert b"MARKS" in take_outbox_bytes(replica), "what was told is taken back"
 
 
+def test_setslot_of_disconnected_client_is_rolled_back_on_replicas(pair: MigrationPair) -> None:
+    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
+    operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
+    take_outbox_bytes(replica)
+    pair.a.machine.clients.disconnect(operator.session)
+    assert take_outbox_bytes(replica).endswith(b"MARKS\r\n")
+
+
+def test_setslot_during_atomic_migration_is_refused_before_replicas_see_it(
+    pair: MigrationPair,
+) -> None:
+    replica = attach_replica(pair, "slot-marks")
+    assert pair.a.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", pair.b.id) == "OK"
+    reply = pair.a.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
+    assert reply.endswith(b"with CLUSTER CANCELSLOTMIGRATIONS on its source\r\n")
+    assert b"MARKS" not in take_outbox_bytes(replica)
+
+
 def test_setslot_timeout_option_limits_wait_for_replicas(pair: MigrationPair) -> None:
     attach_replica(pair, "slot-marks")
     operator = pair.a.connect()
