@@ -40,21 +40,24 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     yield Sentence("README.md", "replaced in {median} s.", {"median": median})
 
 
-def _section(name: str, measured: list[str], interrupt_at: str = "") -> Section:
-    """Return a section with two cases, which append their names to `measured`."""
+def _section(name: str, measured: list[str], error: BaseException | None = None) -> Section:
+    """Return a section with two cases, which append their names to `measured`.
+
+    The second case raises `error` instead, if one is given.
+    """
 
     def cases(setup: Setup) -> Iterator[Case]:
         for case in (f"{name} 1", f"{name} 2"):
 
             def measure(case: str = case) -> list[Sample]:
-                if case == interrupt_at:
-                    raise KeyboardInterrupt
+                if error and case.endswith("2"):
+                    raise error
                 measured.append(case)
                 return [Sample("clustrio", {"order": len(measured)})]
 
             yield Case(case, measure)
 
-    return Section(name, "a section", 1, cases, _publish)
+    return Section(name, "a section", 1, cases, lambda results: ())
 
 
 def test_results_file_round_trips_with_one_line_per_sample(tmp_path: Path) -> None:
@@ -86,37 +89,40 @@ def test_changing_any_sample_changes_the_published_pages(tmp_path: Path) -> None
     (tmp_path / BENCHMARK_PAGE).parent.mkdir(parents=True)
     (tmp_path / BENCHMARK_PAGE).write_text("<!-- table: conditions --><!-- end of table -->")
     (tmp_path / "README.md").write_text("It is replaced in 9 s.")
-    sections = [_section("failover", [])]
+    sections = [evolve(_section("failover", []), publish=_publish)]
     pages = updated_pages(tmp_path, sections, {"failover": _results(1, 2, 3)})
     assert pages[tmp_path / "README.md"] == "It is replaced in 2 s."
     assert pages != updated_pages(tmp_path, sections, {"failover": _results(1, 2, 4)})
 
 
-@pytest.fixture
-def _fixed_conditions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "clustrio.tools.dev.bench.__main__.current_conditions", lambda setup: CONDITIONS
-    )
-
-
-@pytest.mark.usefixtures("_fixed_conditions")
 def test_interrupted_run_resumes_and_one_section_can_be_measured_again(tmp_path: Path) -> None:
     paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
     first, second = _section("a", measured), _section("b", measured)
     with pytest.raises(KeyboardInterrupt):
-        record_sections([first, _section("b", measured, interrupt_at="b 2")], SETUP, *paths)
+        record_sections(
+            [first, _section("b", measured, KeyboardInterrupt())], SETUP, CONDITIONS, *paths
+        )
     assert list(read_results(paths[0])) == ["a"]
-    record_sections([first, second], SETUP, *paths)
+    record_sections([first, second], SETUP, CONDITIONS, *paths)
     assert measured == ["a 1", "a 2", "b 1", "b 2"]
-    record_sections([first], SETUP, *paths)
+    record_sections([first], SETUP, CONDITIONS, *paths)
     results = read_results(paths[0])
     assert results["a"].values("a 2", "clustrio", "order") == [6]
     assert results["b"].values("b 2", "clustrio", "order") == [4]
 
 
-@pytest.mark.usefixtures("_fixed_conditions")
 def test_progress_from_another_commit_is_discarded(tmp_path: Path) -> None:
     paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
     write_results(paths[1], {"a": SectionResults(evolve(CONDITIONS, commit="old"), {"a 1": []})})
-    record_sections([_section("a", measured)], SETUP, *paths)
+    record_sections([_section("a", measured)], SETUP, CONDITIONS, *paths)
     assert measured == ["a 1", "a 2"]
+
+
+def test_failed_section_or_violation_is_counted_and_later_sections_run(tmp_path: Path) -> None:
+    paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
+    lossy = evolve(_section("b", measured), violations=lambda results: ["a write was lost"])
+    sections = [_section("a", measured, ValueError()), lossy]
+    assert record_sections(sections, SETUP, CONDITIONS, *paths) == 2
+    assert list(read_results(paths[0])) == ["b"]
+    assert record_sections([_section("a", measured), lossy], SETUP, CONDITIONS, *paths) == 1
+    assert measured == ["a 1", "b 1", "b 2", "a 2"]

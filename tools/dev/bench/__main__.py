@@ -8,6 +8,7 @@ lost write, or if a measurement failed. Slow results don't affect it.
 import argparse
 import os
 import sys
+import traceback
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -18,7 +19,7 @@ from ...local.server_process import StartError
 from .. import REPOSITORY_ROOT
 from .catalog import SECTIONS
 from .report import print_progress, render_table
-from .results import RESULTS_PATH, SectionResults, read_results, write_results
+from .results import RESULTS_PATH, Conditions, SectionResults, read_results, write_results
 from .runner import current_conditions, git_output, measure_section
 from .section import Section, Setup, Table
 from .servers import ALL_SERVERS, find_server
@@ -45,25 +46,42 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def record_sections(
-    sections: Sequence[Section], setup: Setup, results_path: Path, progress_path: Path
-) -> dict[str, SectionResults]:
-    """Measure the sections, continuing an interrupted run of the same commit, and save them."""
-    progress = read_results(progress_path)
+    sections: Sequence[Section],
+    setup: Setup,
+    conditions: Conditions,
+    results_path: Path,
+    progress_path: Path,
+) -> int:
+    """Measure the sections and save them. Return the number of failures and violations.
+
+    This continues an interrupted or failed run of the same commit.
+    """
+    progress = {
+        name: results
+        for name, results in read_results(progress_path).items()
+        if results.conditions.commit == conditions.commit
+    }
+    failure_count = violation_count = 0
     for section in sections:
-        conditions = current_conditions(setup)
-        earlier = progress.get(section.name)
-        if earlier is None or earlier.conditions.commit != conditions.commit:
-            earlier = SectionResults(conditions, {})
 
         def save(results: SectionResults, name: str = section.name) -> None:
             progress[name] = results
             write_results(progress_path, progress)
 
-        measured = measure_section(section, setup, earlier, save)
-        write_results(results_path, {**read_results(results_path), section.name: measured})
-    finished = {each.name: progress.pop(each.name) for each in sections}
-    write_results(progress_path, progress)
-    return finished
+        earlier = progress.get(section.name, SectionResults(conditions, {}))
+        try:
+            measured = measure_section(section, setup, earlier, save)
+            write_results(results_path, {**read_results(results_path), section.name: measured})
+            violation_count += _report(section, measured)
+        except Exception:
+            # A run takes hours, so don't let one section prevent the others.
+            print_progress(f"{traceback.format_exc()}{section.name} failed")
+            failure_count += 1
+    if not failure_count:
+        for section in sections:
+            progress.pop(section.name, None)
+        write_results(progress_path, progress)
+    return failure_count + violation_count
 
 
 def _report(section: Section, results: SectionResults) -> int:
@@ -92,21 +110,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
     setup, is_complete = Setup(servers, options.quick), not (options.only or options.server)
     # Allow bytecode caching, so that servers start as they would for a user.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    is_recorded = is_complete and not options.quick
+    if is_recorded and git_output("status", "--porcelain", "-uno", *_OUTPUT_PATTERNS):
+        parser.error("the results name a commit, so commit your changes or use --quick")
+    conditions, problem_count = current_conditions(setup), 0
     try:
-        if is_complete and not options.quick:
-            if git_output("status", "--porcelain", "--untracked-files=no", *_OUTPUT_PATTERNS):
-                parser.error("the results name a commit, so commit your changes or use --quick")
-            results = record_sections(sections, setup, RESULTS_PATH, _PROGRESS_PATH)
+        if is_recorded:
+            problem_count = record_sections(
+                sections, setup, conditions, RESULTS_PATH, _PROGRESS_PATH
+            )
         else:
-            empty = SectionResults(current_conditions(setup), {})
-            results = {
-                each.name: measure_section(each, setup, empty, lambda _: None, options.only)
-                for each in sections
-            }
+            for section in sections:
+                empty = SectionResults(conditions, {})
+                results = measure_section(section, setup, empty, lambda _: None, options.only)
+                problem_count += _report(section, results) if is_complete else 0
     except (StartError, CallError, LocalServerError, KeyboardInterrupt) as failure:
         print_progress(str(failure) or "interrupted")
         return 1
-    return int(is_complete and sum(_report(each, results[each.name]) for each in sections) > 0)
+    return int(problem_count > 0)
 
 
 if __name__ == "__main__":

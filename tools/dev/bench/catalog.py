@@ -23,6 +23,7 @@ SECTIONS: Final[tuple[Section, ...]] = (
     THROUGHPUT,
     STARTUP,
     memory_usage.SECTION,
+    container.SECTION,
     latency.SECTION,
     compression.SECTION,
     misses.SECTION,
@@ -34,6 +35,4 @@ SECTIONS: Final[tuple[Section, ...]] = (
     SCALE,
     GOSSIP_SCALE,
     ENDURANCE,
-    # This one is last, because it ends the run if the user isn't root.
-    container.SECTION,
 )

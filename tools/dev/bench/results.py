@@ -27,7 +27,7 @@ class Conditions:
     commit: str
     date: str
     machine: str
-    #: The one-minute load average before the section started, which is near 0 on an idle machine.
+    #: The one-minute load average before the run started, which is near 0 on an idle machine.
     load_average: float
     #: The product name and version of each server, such as "Redis 8.8.0".
     versions: Mapping[str, str]
