@@ -15,12 +15,13 @@ from .replay import Replayer
 
 _GUIDE: Final = "docs/pages/cache/eviction.md"
 #: The server and the policy of each column.
-_COLUMNS: Final = ((REDIS, "LRU"), (VALKEY, "LRU"), (CLUSTRIO, "LRU"), (CLUSTRIO, "adaptive"))
+_OTHER_COLUMNS: Final = ((REDIS, "LRU"), (REDIS, "LFU"), (VALKEY, "LRU"))
+_COLUMNS: Final = (*_OTHER_COLUMNS, (CLUSTRIO, "LRU"), (CLUSTRIO, "adaptive"))
 #: The cache sizes, as percentages of a trace's data. Each is twice the previous one, so that the
 #: miss-ratio curve of the middle size can be compared with the results of the other two.
 SIZES_PERCENT: Final = (5, 10, 20)
 #: The number of requests and the size of the values.
-_TRACE_SHAPE: Final = (300_000, 1000)
+_TRACE_SHAPE: Final = (240_000, 1250)
 _QUICK_TRACE_SHAPE: Final = (20_000, 10_000)
 
 
@@ -103,12 +104,12 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     bars = [
         (
             name,
-            round(min(percent(name, middle, "LRU", server) for server in (REDIS, VALKEY)), 1),
+            round(min(percent(name, middle, policy, each) for each, policy in _OTHER_COLUMNS), 1),
             round(percent(name, middle, "adaptive"), 1),
         )
         for name in SYNTHETIC_TRACES
     ]
-    legend = "The line is LRU in Redis or Valkey. Shorter is better."
+    legend = "The line is the best of the others' LRU and LFU. Shorter is better."
     svg = ratio_chart([("Misses with a tenth of the data", "%", bars)], "Misses", legend)
     yield Chart("docs/pages/cache/eviction.svg", svg)
 
