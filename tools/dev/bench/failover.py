@@ -13,7 +13,9 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
+from ...common.wire import CallError
 from ...local.cluster import LocalCluster
+from ...local.errors import LocalServerError
 from ...local.node import Node
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 from .harness import (
@@ -31,6 +33,7 @@ from .harness import (
     wait_for_write,
 )
 from .measure import require_program
+from .report import print_progress
 from .results import Sample, SectionResults
 from .section import Case, Publication, Section, Sentence, Setup, Table
 from .servers import CLUSTRIO, REDIS, VALKEY
@@ -45,6 +48,8 @@ _CASES: Final = [
 _BATCH_COUNT: Final = 3
 #: The number of clusters of each server that run concurrently. Idle clusters also use CPU time.
 _TRIALS_PER_BATCH: Final = 3
+#: With a short node timeout, the load alone can cause a failover, which spoils the trial.
+_ATTEMPTS_PER_TRIAL: Final = 3
 _LOAD_BEFORE_FAULT_S: Final = 0.5
 #: How long the load may continue after the fault, by node timeout. Keeping it up for the default
 #: timeout would leave time for only a few trials.
@@ -81,7 +86,9 @@ def _inject_fault_under_load(
     """Make a primary fail, and return a future for the outage in seconds."""
     primaries = cluster.current_primaries()
     victim = primaries[shard % len(primaries)]
-    (replica,), key = cluster.replicas_of(victim), key_served_by(victim)
+    if not (replicas := cluster.replicas_of(victim)):
+        raise LocalServerError(f"{victim} has no healthy replica")
+    replica, key = replicas[0], key_served_by(victim)
     with _write_load(cluster, primaries):
         time.sleep(_LOAD_BEFORE_FAULT_S)
         # This fails if the load alone has caused a failover, which would look like a short outage.
@@ -95,11 +102,10 @@ def _inject_fault_under_load(
     return outage
 
 
-def measure_outages(
-    servers: Mapping[str, ClusterServer], fault: str, timeout_ms: int, trials: int
+def _run_batch(
+    servers: Mapping[str, ClusterServer], names: Sequence[str], fault: str, timeout_ms: int
 ) -> list[Sample]:
-    """Start `trials` clusters of each server, and make a primary fail in each of them."""
-    names = [*servers] * trials
+    """Run a trial for each name. A cluster that fails before the fault yields no sample."""
     options = fixed_node_timeout(timeout_ms)
     clusters = [
         production_cluster(
@@ -110,17 +116,43 @@ def measure_outages(
     with ExitStack() as stack, ThreadPoolExecutor(len(clusters)) as pool:
         for cluster in clusters:
             stack.callback(cluster.close)
-        list(pool.map(LocalCluster.start, clusters))
+        starts = [pool.submit(cluster.start) for cluster in clusters]
+        wait(starts)
         time.sleep(SETTLE_S)
         load_s = _LOAD_AFTER_FAULT_S[timeout_ms]
-        outages = [
-            _inject_fault_under_load(cluster, number // len(servers), fault, load_s, pool)
-            for number, cluster in enumerate(clusters)
-        ]
-        return [
-            Sample(name, {"outage_s": outage.result()})
-            for name, outage in zip(names, outages, strict=True)
-        ]
+        outages: list[tuple[str, Future[float]]] = []
+        for number, (name, cluster) in enumerate(zip(names, clusters, strict=True)):
+            shard = number // len(servers)
+            try:
+                starts[number].result()
+                outage = _inject_fault_under_load(cluster, shard, fault, load_s, pool)
+            except (CallError, LocalServerError) as failure:
+                print_progress(f"a cluster of {name} failed before the fault: {failure}")
+                cluster.close()
+            else:
+                outages.append((name, outage))
+        return [Sample(name, {"outage_s": outage.result()}) for name, outage in outages]
+
+
+def measure_outages(
+    servers: Mapping[str, ClusterServer], fault: str, timeout_ms: int, trials: int
+) -> list[Sample]:
+    """Start `trials` clusters of each server, and make a primary fail in each of them.
+
+    Only trials that didn't reach the fault are repeated, so no measured outage is discarded.
+    """
+    pending = [*servers] * trials
+    samples: list[Sample] = []
+    for _ in range(_ATTEMPTS_PER_TRIAL):
+        for sample in _run_batch(servers, pending, fault, timeout_ms):
+            pending.remove(sample.server)
+            samples.append(sample)
+        if not pending:
+            return samples
+    raise LocalServerError(
+        f"a cluster of {pending[0]} failed before the fault {_ATTEMPTS_PER_TRIAL} times; "
+        "check that the machine is idle"
+    )
 
 
 def _measure_case(setup: Setup, fault: str, timeout_ms: int) -> Iterator[Sample]:
