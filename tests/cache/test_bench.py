@@ -25,7 +25,8 @@ def test_cache_benchmark_reports_timeout_if_no_client_takes_over_in_time() -> No
 
 
 def test_cache_benchmark_loses_no_confirmed_writes_when_primary_is_killed() -> None:
-    assert anyio.run(measure_lost_writes, 1_000)["lost_writes"] == 0
+    metrics = anyio.run(measure_lost_writes, 1_000)
+    assert metrics["confirmed_after_kill"] > metrics["lost_writes"] == 0
 
 
 def test_lock_benchmark_shows_fencing_tokens_distinguish_two_holders() -> None:

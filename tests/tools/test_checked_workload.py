@@ -74,3 +74,17 @@ def test_workload_records_failed_request_unless_failures_are_allowed(is_allowed:
     client = MemoryNodeClient(MemoryNode(), failure_count=1)
     workload = run_workload(SharedListsModel(), client, allows_failed_requests=is_allowed)
     assert workload.failures == ([] if is_allowed else ["CLUSTERDOWN"])
+
+
+class ForgetfulClient(MemoryNodeClient):
+    """A client whose reads never find the key."""
+
+    def execute(self, name: str, key: str, *args: Argument) -> Reply:
+        return 0 if name == "STRLEN" else super().execute(name, key, *args)
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+def test_read_that_misses_its_write_fails_unless_lost_writes_are_allowed(is_allowed: bool) -> None:
+    model = NewKeyPerWriteModel(allows_lost_writes=is_allowed)
+    workload = run_workload(model, ForgetfulClient(MemoryNode()))
+    assert bool(workload.failures) != is_allowed

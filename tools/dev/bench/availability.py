@@ -106,7 +106,7 @@ def _run_trial(event: str, key_count: int) -> Sample:
         clients = {name: _TimedClient(cluster, each) for name, each in _CLIENT_OPTIONS.items()}
         workloads = {
             name: CheckedWorkload(
-                NewKeyPerWriteModel(number),
+                NewKeyPerWriteModel(number, allows_lost_writes=event in FAULTS),
                 partial(clients.__getitem__, name),
                 threads=1,
                 pause_s=0.001,

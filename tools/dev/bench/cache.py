@@ -69,10 +69,13 @@ def measure_stampede(library: Library, clients: int, processes: int) -> Mapping[
                 process.start_requests()
             answers = [process.read_result() for process in own]
     waits = sorted(wait for waits, _ in answers for wait in waits)
+    started = clients // processes * processes
     return {
-        "clients": len(waits),
+        "clients": started,
+        # A client only reports its wait if it got the right value in time.
+        "failed_clients": started - len(waits),
         "loads": sum(loads for _, loads in answers),
-        "p99_ms": waits[len(waits) * 99 // 100],
+        **({"p99_ms": waits[len(waits) * 99 // 100]} if waits else {}),
     }
 
 
@@ -268,7 +271,8 @@ def _cases(setup: Setup) -> Iterator[Case]:
 #: The rows of the two tables: a case, its metric, and a label that may refer to its other metrics.
 _COMPARISON_ROWS: Final = (
     ("stampede", "loads", "Database queries when {clients:,.0f} clients request one missing value"),
-    ("stampede", "p99_ms", "99th percentile latency of those clients, in ms"),
+    ("stampede", "failed_clients", "Clients that time out or get a wrong value"),
+    ("stampede", "p99_ms", "99th percentile latency of the other clients, in ms"),
     ("loader crash", "takeover_ms", "Wait after `kill -9` of the loading process, in ms"),
     ("invalidation", "stale_values", "Values that stay cached if one is deleted while it loads"),
     (
@@ -295,6 +299,12 @@ _FEATURE_ROWS: Final = (
         "lost_writes",
         "Acknowledged changes lost if a primary is killed during {writes:,.0f} write-behind writes",
     ),
+    ("write-behind", "confirmed_writes", "Writes that were acknowledged in that run"),
+    (
+        "write-behind",
+        "confirmed_after_kill",
+        "Writes that were sent and acknowledged after the kill",
+    ),
     (
         "fencing",
         "wrong_writes",
@@ -304,6 +314,7 @@ _FEATURE_ROWS: Final = (
 #: The value that `clustrio.Cache` guarantees for each of these metrics.
 _GUARANTEES: Final = {
     "loads": 1,
+    "failed_clients": 0,
     "stale_values": 0,
     "failed_percent": 0,
     "stale_reads": 0,
@@ -337,6 +348,8 @@ def _violations(results: SectionResults) -> Iterator[str]:
             for value in results.values(case, _OWN_LIBRARY, metric):
                 if value != expected:
                     yield f"{case}: {metric} is {value:g} instead of {expected}"
+        if 0 in results.values(case, _OWN_LIBRARY, "confirmed_after_kill"):
+            yield f"{case}: no write was acknowledged after the primary was killed"
 
 
 CACHE: Final = Section(

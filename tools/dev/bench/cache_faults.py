@@ -143,6 +143,7 @@ async def measure_lost_writes(writes: int) -> Mapping[str, float]:
     """Kill a primary during write-behind, and count acknowledged writes that are lost."""
     confirmed: dict[int, int] = {}
     database: dict[int, int] = {}
+    confirmed_count = confirmed_after_kill = 0
     options = {"cluster-replicas-vote": "yes"}
     with LocalCluster(1, 2, mode="processes", options=options) as cluster:
         primary = cluster.nodes[0]
@@ -160,19 +161,28 @@ async def measure_lost_writes(writes: int) -> Mapping[str, float]:
                 database.update(changes)
 
             async def write(first: int) -> None:
+                nonlocal confirmed_count, confirmed_after_kill
                 for number in range(first, writes, 100):
                     if number == writes // 2:
                         await anyio.to_thread.run_sync(primary.kill)
+                    is_after_kill = not primary.is_up
                     try:
                         # Each key has one writer, so that the highest number is the last.
                         await value.set(number % 1_000, number)
                     except CacheError:
                         continue
                     confirmed[number % 1_000] = number
+                    confirmed_count += 1
+                    confirmed_after_kill += is_after_kill
 
             async with anyio.create_task_group() as tasks:
                 for first in range(100):
                     tasks.start_soon(write, first)
             await value.flush()
     lost = sum(database.get(key, -1) < number for key, number in confirmed.items())
-    return {"writes": writes, "lost_writes": lost}
+    return {
+        "writes": writes,
+        "confirmed_writes": confirmed_count,
+        "confirmed_after_kill": confirmed_after_kill,
+        "lost_writes": lost,
+    }

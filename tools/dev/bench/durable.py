@@ -1,8 +1,8 @@
 """Measures the cost of `cluster-durable`.
 
 A durable shard of three nodes is compared with a non-durable one, and with a Redis shard whose
-clients send `WAIT 1` after each SET. All nodes write an AOF and share the CPUs with each other and
-with the clients.
+clients send `WAIT 1` after each pipeline of SETs. All nodes write an AOF and share the CPUs with
+each other and with the clients.
 """
 
 import selectors
@@ -32,7 +32,10 @@ from .servers import CLUSTRIO, REDIS
 from .workloads import VALUE_BYTES, Workload
 
 _VALUE: Final = "v" * VALUE_BYTES
-_SET_COMMAND: Final = ("SET", "key:__rand_int__", _VALUE)
+_KEY: Final = "key:__rand_int__"
+_SET_COMMAND: Final = ("SET", _KEY, _VALUE)
+#: The reader and the writers share so few keys that some reads meet an unreplicated write.
+_SHARED_KEY_COUNT: Final = 100
 _ROUNDS: Final = 5
 _METRIC_LABELS: Final = {
     "requests_per_s": "requests per second",
@@ -78,9 +81,10 @@ def _measure_replicated_writes(
     clients: int, pipeline: int, primary: PrimaryUnderLoad, scale: float
 ) -> dict[str, float]:
     """Send SETs that are replicated before the reply. redis-benchmark can't add WAIT."""
+    # WAIT covers all earlier writes of its connection, so one per pipeline is enough.
     wait = () if primary.node.is_clustrio else (("WAIT", 1, 0),)
     # Both replies have one line.
-    lines = pipeline * (1 + len(wait))
+    lines = pipeline + len(wait)
     times_ms: list[float] = []
     seconds = 2 * scale
     with ExitStack() as stack:
@@ -89,7 +93,7 @@ def _measure_replicated_writes(
         for number in range(clients):
             client = stack.enter_context(connect(HOST, primary.port, 30.0))
             sets = (("SET", f"key:{number}:{each}", _VALUE) for each in range(pipeline))
-            batches[client] = encode(*(args for each in sets for args in (each, *wait)))
+            batches[client] = encode(*sets, *wait)
             selector.register(client, selectors.EVENT_READ, client)
             pending_replies[client], sent_s[client] = lines, perf_counter()
             client.sendall(batches[client])
@@ -114,12 +118,12 @@ def _measure_replicated_writes(
 
 
 def _measure_reads_during_writes(primary: PrimaryUnderLoad, scale: float) -> dict[str, float]:
-    options = ["-p", str(primary.port), "-c", "20", "-r", "100000", "-n", "100000000"]
+    options = ["-p", str(primary.port), "-c", "20", "-r", str(_SHARED_KEY_COUNT), "-n", "100000000"]
     with subprocess.Popen(
         ["redis-benchmark", *options, *_SET_COMMAND], stdout=subprocess.DEVNULL
     ) as load:
         try:
-            reads = Workload("GET", ("GET", "other:__rand_int__"), 1, 1, 5000)
+            reads = Workload("GET", ("GET", _KEY), 1, 1, 5000, key_count=_SHARED_KEY_COUNT)
             return _run(reads, primary, scale)
         finally:
             load.kill()

@@ -100,7 +100,8 @@ def _run_redis_benchmark(
 ) -> dict[str, str]:
     require_program("redis-benchmark", "redis-tools")
     options = ["-p", str(server.port), "-c", str(workload.clients), "-P", str(workload.pipeline)]
-    options += ["-n", str(request_count(workload, scale)), "-r", str(int(KEY_COUNT * scale))]
+    options += ["-n", str(request_count(workload, scale))]
+    options += ["-r", str(int(workload.key_count * scale))]
     options += ["-k", "0" if workload.reconnects else "1", "--csv"]
     output = subprocess.run(
         ["redis-benchmark", *options, *workload.command],

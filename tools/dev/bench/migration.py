@@ -91,12 +91,17 @@ _METHODS: Final[Mapping[str, SlotMover]] = {
 }
 
 
-def _fill_slots(node: Node, size: MigrationSize) -> None:
-    value = "v" * size.value_bytes
+def _filled_keys(size: MigrationSize) -> Iterator[list[str]]:
+    """Yield the keys of each moving slot."""
     for slot in range(size.slot_count):
         tag = hash_tag_for_slot(slot).decode()
-        pairs = [(f"{{{tag}}}{number}", value) for number in range(size.keys_per_slot)]
-        node.call("MSET", *(arg for pair in pairs for arg in pair))
+        yield [f"{{{tag}}}{number}" for number in range(size.keys_per_slot)]
+
+
+def _fill_slots(node: Node, size: MigrationSize) -> None:
+    value = "v" * size.value_bytes
+    for keys in _filled_keys(size):
+        node.call("MSET", *(arg for key in keys for arg in (key, value)))
 
 
 def _p99_ms(latencies_s: Sequence[float]) -> float:
@@ -104,10 +109,11 @@ def _p99_ms(latencies_s: Sequence[float]) -> float:
 
 
 def _move_under_load(
-    server: str, nodes: Sequence[Node], move: SlotMover, slots: range, turn: int
+    server: str, nodes: Sequence[Node], move: SlotMover, size: MigrationSize, turn: int
 ) -> Sample:
     """Move the slots away in an even turn, and back in an odd one."""
     source, target = (nodes[2], nodes[0]) if turn % 2 else (nodes[0], nodes[2])
+    slots = range(size.slot_count)
     staying = range(slots.stop, slots.stop + _PROBED_SLOT_COUNT)
     probed = [*slots[:: len(slots) // _PROBED_SLOT_COUNT], *staying]
     prefixes = [f"{{{hash_tag_for_slot(slot).decode()}}}turn{turn}:" for slot in probed]
@@ -121,13 +127,14 @@ def _move_under_load(
         move(server, source, target, slots)
         move_s = time.perf_counter() - started_s
     wait_for_agreement(nodes)
+    missing_count = sum(len(keys) - target.call_int("EXISTS", *keys) for keys in _filled_keys(size))
     during_s = workload.latencies_s[first_during:]
     metrics = {
         "move_s": move_s,
         "p99_before_ms": _p99_ms(workload.latencies_s[first_before:first_during]),
         "p99_during_ms": _p99_ms(during_s),
         "max_during_ms": 1000 * max(during_s, default=0.0),
-        "errors": len(workload.failures or workload.find_differences()),
+        "errors": len(workload.failures or workload.find_differences()) + missing_count,
     }
     return Sample(server, metrics)
 
@@ -151,7 +158,7 @@ def measure_moves(
             _fill_slots(nodes[name][0], size)
         for turn in range(size.move_count):
             for name in servers:
-                yield _move_under_load(name, nodes[name], move, range(size.slot_count), turn)
+                yield _move_under_load(name, nodes[name], move, size, turn)
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
@@ -174,7 +181,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 def _violations(results: SectionResults) -> Iterator[str]:
     for method in _METHODS:
         if errors := sum(results.values(method, CLUSTRIO, "errors")):
-            yield f"{method}: {errors:.0f} failed requests, wrong replies or lost writes"
+            yield f"{method}: {errors:.0f} failed requests, wrong replies or lost keys"
 
 
 MIGRATION: Final = Section(

@@ -9,6 +9,8 @@ from typing import Final
 
 from attrs import frozen
 
+KEY_COUNT: Final = 100_000
+
 
 @frozen
 class FillCommand:
@@ -34,9 +36,10 @@ class Workload:
     fill_commands: tuple[FillCommand, ...] = ()
     #: Whether each request uses a new connection.
     reconnects: bool = False
+    #: How many values `__rand_int__` can have.
+    key_count: int = KEY_COUNT
 
 
-KEY_COUNT: Final = 100_000
 VALUE_BYTES: Final = 64
 _KEY: Final = "key:__rand_int__"
 _VALUE: Final = "v" * VALUE_BYTES

@@ -137,9 +137,13 @@ class SharedListsModel:
 class NewKeyPerWriteModel:
     """Each write creates a key, so that lost writes can be counted. Requests may be retried."""
 
-    def __init__(self, name: int = 0) -> None:
+    def __init__(self, name: int = 0, *, allows_lost_writes: bool = True) -> None:
         """Workloads on the same cluster need different names."""
         self._name = name
+        #: The valid replies to a STRLEN that follows a write.
+        self._valid_lengths = (
+            (_NEW_KEY_VALUE_BYTES, 0) if allows_lost_writes else (_NEW_KEY_VALUE_BYTES,)
+        )
         self._key_counter = count()
         self.acknowledged_keys: list[str] = []
         #: For each thread, the longest time from a write's first attempt to its reply.
@@ -167,8 +171,8 @@ class NewKeyPerWriteModel:
             longest_s = self._longest_writes_s.get(thread, 0.0)
             self._longest_writes_s[thread] = max(longest_s, time.monotonic() - started_s)
         self.acknowledged_keys.append(key)
-        # The read only has to succeed, since some users of this model allow writes to be lost.
-        execute("STRLEN", key)
+        if (length := execute("STRLEN", key)) not in self._valid_lengths:
+            yield f"STRLEN {key} returned {length!r} instead of {_NEW_KEY_VALUE_BYTES}"
 
     def check_all(self, execute: CommandExecutor) -> Iterator[str]:
         """Yield one description for each lost write."""

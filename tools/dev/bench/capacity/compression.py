@@ -31,6 +31,8 @@ _FILL_SCALE: Final = BenchmarkScale(maxmemory_bytes=150 * MB, seconds=0.75)
 _CPU_SCALE: Final = BenchmarkScale(maxmemory_bytes=40 * MB)
 _LATENCY_SCALE: Final = BenchmarkScale(maxmemory_bytes=100 * MB)
 _QUICK_SCALE: Final = BenchmarkScale(maxmemory_bytes=16 * MB, seconds=0.1)
+#: A few sampled keys may be evicted before they are read, but this share must have a value.
+_VERIFIED_SHARE_MIN: Final = 0.9
 _COMPRESSIBLE_SETS: Final = [each for each in SAMPLE_SETS if each.is_compressible]
 _CPU_SETS: Final = [
     each
@@ -80,7 +82,11 @@ def _fill_compressed(sample_set: SampleSet, setup: Setup) -> Iterator[Sample]:
     """Let Clustrio compress the values itself, and compress them in the client for the others."""
     values, scale = _load_values(sample_set), _QUICK_SCALE if setup.is_quick else _FILL_SCALE
     # Only strings can hold compressed bytes, so hashes and documents lose their type.
-    compressed_keys = KeySeries(evolve(sample_set, kind="string"), compressed_by_client(values))
+    compressed_keys = KeySeries(
+        evolve(sample_set, kind="string"),
+        compressed_by_client(values),
+        has_ttl=sample_set.kind == "string",
+    )
     for server in (REDIS, VALKEY):
         if server in setup.servers:
             with TrialServer(setup.servers[server], scale) as trial:
@@ -238,6 +244,9 @@ def _violations(results: SectionResults) -> Iterator[str]:
             metric = partial(_metric, results, each, kind)
             if wrong_count := metric("wrong_values"):
                 yield f"{each.name}, {kind}: {wrong_count:.0f} values were read back wrong"
+            verified, sampled = metric("verified_values"), metric("sampled_values")
+            if verified < _VERIFIED_SHARE_MIN * sampled:
+                yield f"{each.name}, {kind}: only {verified:.0f} of {sampled:.0f} keys had a value"
             bound_mb = max_growth_bytes(round(metric("maxmemory_mb") * MB)) / MB
             # The memory bound doesn't cover JSON documents.
             if each.kind != "document" and metric("peak_mb") > bound_mb:

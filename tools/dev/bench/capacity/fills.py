@@ -36,7 +36,11 @@ class KeySeries:
     The requests are encoded once, so that the client needs far less CPU time than the server.
     """
 
-    def __init__(self, sample_set: SampleSet, values: Sequence[bytes]) -> None:
+    def __init__(
+        self, sample_set: SampleSet, values: Sequence[bytes], *, has_ttl: bool = True
+    ) -> None:
+        """`has_ttl` only applies to strings. Hashes and documents never expire."""
+        self._has_ttl = has_ttl
         self._value_kind, self._prefix = sample_set.kind, sample_set.prefix.encode()
         self._values = values
         self.read_command = _READ_COMMANDS[sample_set.kind]
@@ -61,7 +65,7 @@ class KeySeries:
             return "HSET", key, *(each for pair in json.loads(value).items() for each in pair)
         if self._value_kind == "document":
             return "JSON.SET", key, "$", value
-        return "SET", key, value, "EX", 86_400
+        return ("SET", key, value, "EX", 86_400) if self._has_ttl else ("SET", key, value)
 
     def batches(self) -> Iterator[tuple[int, bytes]]:
         """Yield encoded writes of new keys, each with its number of requests."""
@@ -169,6 +173,7 @@ def measure_fill(trial: TrialServer, keys: KeySeries) -> dict[str, float]:
         "maxmemory_mb": trial.scale.maxmemory_bytes / MB,
         "memory_mb": memory_bytes / MB,
         "peak_mb": (peak_memory_bytes(trial.server.pid) - trial.baseline_bytes) / MB,
+        "sampled_values": len(numbers),
         "verified_values": len(verdicts),
         "wrong_values": verdicts.count(False),
     }

@@ -26,8 +26,10 @@ from ..section import Case, Publication, Section, Setup, Table
 from ..servers import CLUSTRIO
 from .cases import COMPARED_SERVERS, trial_cases
 
-_SCALE: Final = BenchmarkScale(maxmemory_bytes=150 * MB, keys=3_000_000, seconds=10.0)
-_QUICK_SCALE: Final = BenchmarkScale(maxmemory_bytes=32 * MB, keys=200_000, seconds=1.0)
+_SCALE: Final = BenchmarkScale(
+    maxmemory_bytes=150 * MB, keys=3_000_000, seconds=10.0, uses_active_defrag=False
+)
+_QUICK_SCALE: Final = evolve(_SCALE, maxmemory_bytes=32 * MB, keys=200_000, seconds=1.0)
 _PROBE_INTERVAL_S: Final = 0.001
 
 
@@ -78,6 +80,21 @@ def latency_during(
         ours.close()
 
 
+def _latency_and_duration(
+    trial: TrialServer, work: Callable[[], object], *, minimum_s: float = 0.0, extra_s: float = 0.0
+) -> dict[str, float]:
+    """Time `work`. Measure latency for at least `minimum_s`, and until `extra_s` after the work."""
+    took_s: dict[str, float] = {}
+
+    def run() -> None:
+        started_s = time.monotonic()
+        work()
+        took_s["duration_s"] = time.monotonic() - started_s
+        time.sleep(max(extra_s, minimum_s - took_s["duration_s"]))
+
+    return latency_during(trial, run) | took_s
+
+
 def _write_small_keys(trial: TrialServer) -> None:
     trial.open_load_writer(string_load(100)).send_requests(trial.scale.keys)
 
@@ -90,20 +107,16 @@ def _fill_past_maxmemory(trial: TrialServer, size: int) -> LoadWriter:
 
 
 def _latency_during_writes(trial: TrialServer) -> dict[str, float]:
-    return latency_during(trial, lambda: _write_small_keys(trial))
+    return _latency_and_duration(trial, lambda: _write_small_keys(trial))
 
 
 def _latency_during_bgsave(trial: TrialServer) -> dict[str, float]:
-    took_s: dict[str, float] = {}
-
     def save() -> None:
-        started_s = time.monotonic()
         trial.call("BGSAVE")
         wait_until(trial.has_finished_saving)
-        took_s["duration_s"] = time.monotonic() - started_s
 
     _write_small_keys(trial)
-    return latency_during(trial, save) | took_s
+    return _latency_and_duration(trial, save)
 
 
 def _latency_during_full_sync(trial: TrialServer) -> dict[str, float]:
@@ -113,16 +126,15 @@ def _latency_during_full_sync(trial: TrialServer) -> dict[str, float]:
 
     _write_small_keys(trial)
     replica = trial.start_another_server()
-    return latency_during(trial, copy)
+    return _latency_and_duration(trial, copy)
 
 
 def _latency_during_lazy_free(trial: TrialServer, *command: str | bytes) -> dict[str, float]:
     def free() -> None:
         trial.call(*command)
-        time.sleep(trial.scale.seconds / 4)
         wait_until(lambda: trial.info("memory")["lazyfree_pending_objects"] == "0")
 
-    return latency_during(trial, free)
+    return _latency_and_duration(trial, free, minimum_s=trial.scale.seconds / 4)
 
 
 def _latency_during_flushall(trial: TrialServer) -> dict[str, float]:
@@ -159,7 +171,7 @@ def _latency_during_mass_expiry(trial: TrialServer) -> dict[str, float]:
 
 def _latency_while_value_sizes_change(trial: TrialServer) -> dict[str, float]:
     _fill_past_maxmemory(trial, 200)
-    return latency_during(
+    return _latency_and_duration(
         trial, lambda: [_fill_past_maxmemory(trial, size) for size in (40_000, 300, 9000)]
     )
 
@@ -176,10 +188,9 @@ def _latency_while_halving_maxmemory(trial: TrialServer) -> dict[str, float]:
         count = trial.key_count()
         trial.configure("maxmemory", trial.scale.maxmemory_bytes // 2)
         wait_until(lambda: trial.key_count() < 0.6 * count)
-        time.sleep(trial.scale.seconds / 8)
 
     _fill_past_maxmemory(trial, 200)
-    return latency_during(trial, halve)
+    return _latency_and_duration(trial, halve, extra_s=trial.scale.seconds / 8)
 
 
 def _latency_during_aof_rewrites(trial: TrialServer) -> dict[str, float]:
@@ -230,7 +241,8 @@ def _cases(setup: Setup) -> Iterator[Case]:
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
     def cell(case: BenchmarkCase, server: str, metric: str) -> str:
-        return f"{results.median(case.name, server, metric):,.1f}"
+        decimals = 2 if metric == "duration_s" else 1
+        return f"{results.median(case.name, server, metric):,.{decimals}f}"
 
     for name, heading, metric in (
         ("latency-p99", "99th percentile in ms", "p99_ms"),

@@ -29,6 +29,8 @@ _NEGLIGIBLE_EXCESS_BYTES: Final = 5 * MB
 #: Each load writes this multiple of the limit.
 _WRITTEN_MULTIPLE_OF_LIMIT: Final = 1.3
 _TTL_S: Final = 2
+#: A replica that falls behind is dropped and starts again, perhaps forever.
+_FULL_SYNC_TIMEOUT_S: Final = 40
 
 
 def _fill_past_maxmemory(trial: TrialServer, load: WriteLoad) -> LoadWriter:
@@ -56,14 +58,14 @@ def _write_during_slow_save(command: str, trial: TrialServer) -> None:
     writer.overwrite_until(trial.has_finished_saving)
 
 
-def _write_during_full_sync(trial: TrialServer) -> None:
+def _write_during_full_sync(trial: TrialServer) -> dict[str, float]:
     writer, replica = _fill_past_maxmemory(trial, string_load(1000)), trial.start_another_server()
     replica.replicate_from(trial)
-    # A replica that falls behind is dropped and starts again, perhaps forever.
-    deadline_s = time.monotonic() + 2 * trial.scale.seconds
+    deadline_s = time.monotonic() + _FULL_SYNC_TIMEOUT_S
     writer.overwrite_until(
         lambda: replica.has_finished_full_sync() or time.monotonic() > deadline_s
     )
+    return {"unfinished_syncs": int(time.monotonic() > deadline_s)}
 
 
 def _excess_memory(trial: TrialServer, needed_bytes: int) -> dict[str, float]:
@@ -104,6 +106,9 @@ def _loads_case(name: str, *sequence: WriteLoad, policy: str = "allkeys-lru") ->
     return peak_memory_case(name, partial(_fill_with_each_load, sequence, policy))
 
 
+_FULL_SYNC_CASE: Final = peak_memory_case(
+    "Overwriting keys during a full sync", _write_during_full_sync
+)
 #: These only use the data types that the memory bound covers.
 _BOUNDED_CASES: Final = (
     _loads_case("Strings of 200 bytes to 40 KB", *map(string_load, (200, 1500, 9000, 300, 40_000))),
@@ -136,7 +141,7 @@ _BOUNDED_CASES: Final = (
         "Overwriting keys during a slow AOF rewrite",
         partial(_write_during_slow_save, "CONFIG SET appendonly yes"),
     ),
-    peak_memory_case("Overwriting keys during a full sync", _write_during_full_sync),
+    _FULL_SYNC_CASE,
 )
 _OTHER_TYPE_CASES: Final = (
     _loads_case(
@@ -190,6 +195,10 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     for case in _BOUNDED_CASES:
         multiples = (_peak_multiple(results, case, server) for server in COMPARED_SERVERS)
         rows.append([case.name, *(f"{each:.2f}" for each in multiples)])
+    rows.append([f"The full sync finished within {_FULL_SYNC_TIMEOUT_S} s"])
+    for server in COMPARED_SERVERS:
+        is_unfinished = results.median(_FULL_SYNC_CASE.name, server, "unfinished_syncs")
+        rows[-1].append("no" if is_unfinished else "yes")
     yield Table("peak-memory", rows)
     yield _peak_and_bound_table("overruns", results, overruns.BENCHMARKS)
     yield _peak_and_bound_table("peak-memory-of-other-types", results, _OTHER_TYPE_CASES)
@@ -206,7 +215,11 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     theirs = max(
         _peak_multiple(results, case, each) for case in _BOUNDED_CASES for each in (REDIS, VALKEY)
     )
-    yield Sentence("README.md", "Valkey reached {peak} times the limit", {"peak": f"{theirs:.1f}"})
+    yield Sentence(
+        "README.md",
+        "Valkey reached {peak} times `maxmemory {limit}mb`",
+        {"peak": f"{theirs:.1f}", "limit": limit},
+    )
     ours = max(_peak_multiple(results, case, CLUSTRIO) for case in _OTHER_TYPE_CASES)
     yield Sentence(
         "docs/pages/operate/deploy.md",
@@ -220,6 +233,8 @@ def _violations(results: SectionResults) -> Iterator[str]:
         peak_mb = max(results.values(case.name, CLUSTRIO, "peak_mb"))
         if peak_mb > (bound_mb := results.median(case.name, CLUSTRIO, "bound_mb")):
             yield f"{case.name}: the peak is {peak_mb:.0f} MB, above the bound of {bound_mb:.0f} MB"
+    if any(results.values(_FULL_SYNC_CASE.name, CLUSTRIO, "unfinished_syncs")):
+        yield f"{_FULL_SYNC_CASE.name}: the sync didn't finish within {_FULL_SYNC_TIMEOUT_S} s"
 
 
 SECTION: Final = Section(

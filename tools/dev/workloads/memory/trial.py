@@ -26,6 +26,8 @@ class BenchmarkScale:
     keys: int = 8_000_000
     #: The duration of continuous loads.
     seconds: float = 20.0
+    #: Whether to enable `activedefrag` in Redis and Valkey. It saves memory, but adds latency.
+    uses_active_defrag: bool = True
 
 
 @frozen
@@ -111,9 +113,12 @@ class TrialServer(ExitStack):
         self.server = self.enter_context(ServerProcess([*prefix, *command], _SERVER_OPTIONS))
         self.call = self.enter_context(closing(LocalConnection(self.server.port, TIMEOUT_S))).call
         self.baseline_bytes = anonymous_memory_bytes(self.server.pid)
-        # Only servers that were built with jemalloc accept this.
-        with suppress(CallError):
-            self.call("CONFIG", "SET", "activedefrag", "yes")
+        if scale.uses_active_defrag:
+            # The default of 100 MB would tolerate waste of most of a small limit.
+            self.configure("active-defrag-ignore-bytes", "10mb")
+            # Only servers that were built with jemalloc accept this.
+            with suppress(CallError):
+                self.configure("activedefrag", "yes")
 
     def configure(self, name: str, value: str | int) -> None:
         self.call("CONFIG", "SET", name, value)
@@ -161,21 +166,22 @@ class TrialServer(ExitStack):
 
 
 def peak_memory_case(
-    name: str, action: Callable[[TrialServer], None], in_flight: float = 0
+    name: str, action: Callable[[TrialServer], Mapping[str, float] | None], in_flight: float = 0
 ) -> BenchmarkCase:
     """Return a case that measures the peak memory usage during `action`, and its bound.
 
     `in_flight` is the size of the largest request or reply, as a share of the limit. It may add
-    twice its own size to the peak.
+    twice its own size to the peak. `action` may return additional metrics.
     """
 
     def measure(trial: TrialServer) -> dict[str, float]:
         trial.configure("maxmemory", trial.scale.maxmemory_bytes)
         with sampling_memory(trial.bytes_above_baseline) as samples:
-            action(trial)
+            metrics = action(trial)
         limit_bytes = int(trial.info("memory")["maxmemory"])
         peak_bytes = max(*samples, peak_memory_bytes(trial.server.pid) - trial.baseline_bytes)
         return {
+            **(metrics or {}),
             "maxmemory_mb": limit_bytes / MB,
             "peak_mb": peak_bytes / MB,
             "bound_mb": (max_growth_bytes(limit_bytes) + 2 * in_flight * limit_bytes) / MB,
