@@ -223,5 +223,11 @@ def _compress_values(pytestconfig: pytest.Config) -> Iterator[None]:
     assert mode.codec.compressions, "--compress-values was given, but no value was compressed"
 
 
+def pytest_runtest_setup() -> None:
+    # The simulators and the server disable the garbage collector for the rest of their process.
+    # Later tests must not inherit that from a test that calls their entry points directly.
+    gc.enable()
+
+
 def pytest_collection_finish() -> None:
     gc.freeze()  # The tests themselves are there until the end.

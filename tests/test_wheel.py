@@ -27,7 +27,10 @@ with clustrio.LocalCluster(primaries=1, replicas=0) as cluster:
     print(clustrio.__file__)
 """
 
-pytestmark = pytest.mark.slow
+#: Compiling the core takes a minute of CPU time, and far longer on a busy machine.
+_TIMEOUT_S = 1800
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(_TIMEOUT_S)]
 
 
 def _run(command: Sequence[str | Path], directory: Path, **variables: str) -> str:
@@ -37,7 +40,7 @@ def _run(command: Sequence[str | Path], directory: Path, **variables: str) -> st
         env={**os.environ, **variables},
         capture_output=True,
         text=True,
-        timeout=300,
+        timeout=_TIMEOUT_S,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
