@@ -34,7 +34,7 @@ from .failover_state import (
 from .inputs import LinkId
 from .limits import SLOT_COUNT, SLOTS_BITMAP_BYTES
 from .liveness import LARGE_CLUSTER_THRESHOLD, Liveness
-from .messages import NO_SLOTS, FailoverAuthRequest, GossipEntry, NodeFlag, NodeId
+from .messages import NO_SLOTS, FailoverAuthRequest, GossipEntry, NodeFlag, NodeId, format_slots
 from .nodes_conf import StoredNode
 from .reasons import NoElectionReason
 
@@ -55,6 +55,17 @@ def bitmap_to_mask(slots: bytes) -> int:
 def mask_to_bitmap(mask: int) -> bytes:
     """Convert a slot mask to a wire bitmap."""
     return mask.to_bytes(SLOTS_BITMAP_BYTES, "little")
+
+
+def _drop_outdated_bitmaps(node_count: int) -> None:
+    """Clear the caches of bitmaps if they hold far more than a cluster of this size needs.
+
+    The caches are sized for the largest clusters. Each slot that moves creates new bitmaps, so
+    resharding would fill them with over 10 MB that is never used again.
+    """
+    for function in (bitmap_to_mask, mask_to_bitmap, format_slots):
+        if function.cache_info().currsize > 64 + 4 * node_count:
+            function.cache_clear()
 
 
 def slots_in(mask: int) -> Iterator[int]:
@@ -468,6 +479,8 @@ class ClusterState:
             # If the cluster has any replicas, a primary becomes a migration target with its first
             # slot.
             node.flags |= NodeFlag.MIGRATE_TO
+        if node.slot_mask:
+            _drop_outdated_bitmaps(len(self.nodes))
         node.slot_mask = mask
         node.slots = mask_to_bitmap(mask)
         if mask:

@@ -1,6 +1,7 @@
 """Slot sets, the slot table, and the invariants that guard it."""
 
 import random
+import tracemalloc
 from collections.abc import Callable
 
 import pytest
@@ -8,8 +9,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clustrio.gossip.invariants import BrokenInvariant, check_all
-from clustrio.gossip.messages import NodeFlag
-from clustrio.gossip.state import ClusterState, Link, Node, bitmap_to_mask, mask_to_bitmap, slots_in
+from clustrio.gossip.messages import NodeFlag, format_slots
+from clustrio.gossip.state import (
+    ALL_SLOTS,
+    ClusterState,
+    Link,
+    Node,
+    bitmap_to_mask,
+    mask_to_bitmap,
+    slots_in,
+)
 
 from ..support.gossip_world import World, id_of
 
@@ -166,3 +175,20 @@ def test_cluster_invariant_error_names_violated_rule(
     setattr(state.nodes[id_of(name)], field, value)
     with pytest.raises(BrokenInvariant, match=rule):
         check_all(state)
+
+
+def test_memory_does_not_grow_while_slots_move_one_at_a_time() -> None:
+    state = make_cluster_state("ab")
+    source, target = state.nodes.values()
+    state.assign_slots(ALL_SLOTS, source)
+    tracemalloc.start()
+    try:
+        for slot in range(500):
+            state.assign_slots(1 << slot, target)
+            for node in (source, target):
+                # A node converts the bitmaps in packets, and formats them for nodes.conf.
+                bitmap_to_mask(node.slots), format_slots(node.slots)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 1_000_000
