@@ -74,8 +74,8 @@ def test_warm_up_and_single_spike_are_not_violations() -> None:
 
 
 def test_steady_growth_is_a_violation() -> None:
-    assert _violations(lambda minute: 60 + minute / 4) == [
-        "durable cluster: long_lived_memory_mb grew from 74.25 to 89.25"
+    assert _violations(lambda minute: 60 + minute / 20) == [
+        "durable cluster: long_lived_memory_mb grew from 62.85 to 65.85"
     ]
 
 

@@ -29,7 +29,7 @@ from .history import ABSENT, KeyHistory, Write
 
 _CLIENT_COUNT: Final = 8
 #: The mean pause of each client between two steps. A step is a read, and usually a write.
-_PAUSE_S: Final = 0.8
+_PAUSE_S: Final = 0.4
 _WRITE_SHARE: Final = 0.7
 _DELETE_SHARE: Final = 0.05
 _TTL_SHARE: Final = 0.1

@@ -28,7 +28,6 @@ _CHART_PATH: Final = "tools/dev/bench/endurance/chart.svg"
 _ROUNDS_MIN: Final = 8
 #: In a shorter run, the nodes are still warming up.
 _LEVEL_OFF_MINUTES_MIN: Final = 60
-_GROWTH_FACTOR_MAX: Final = 1.1
 
 _ACTIVITY_LABELS: Final = {
     "duration_min": "Duration, in minutes",
@@ -65,14 +64,15 @@ _PROBLEM_LABELS: Final = {
 class _Resource:
     metric: str
     label: str
-    #: The growth that is allowed in addition to `_GROWTH_FACTOR_MAX`.
+    #: The growth that is allowed between the second and the last quarter. It isn't relative,
+    #: because most of a node's memory is code, which would hide a leak.
     allowance: float
 
 
 _RESOURCES: Final = (
     _Resource("memory_mb", "Resident memory, in MB", 2),
-    _Resource("descriptors", "Open file descriptors", 4),
-    _Resource("disk_mb", "Disk usage, in MB", 1),
+    _Resource("descriptors", "Open file descriptors", 8),
+    _Resource("disk_mb", "Disk usage, in MB", 1.5),
 )
 _NODE_GROUPS: Final = {"long_lived_": "Never restarted", "": "All"}
 
@@ -159,7 +159,7 @@ def find_violations(samples: Sequence[Sample]) -> Iterator[str]:
         for resource in _RESOURCES:
             for metric in (prefix + resource.metric for prefix in _NODE_GROUPS):
                 second, last = _quarter_levels(_series(samples, cluster, metric))
-                if last > second * _GROWTH_FACTOR_MAX + resource.allowance:
+                if last > second + resource.allowance:
                     yield f"{cluster} cluster: {metric} grew from {second:g} to {last:g}"
 
 
