@@ -25,7 +25,7 @@ from .workloads import KEY_COUNT, VALUE_BYTES, Workload
 
 _VALUE: Final = "v" * VALUE_BYTES
 _SET_COMMAND: Final = ("SET", "key:__rand_int__", _VALUE)
-#: These keys hardly ever repeat, so every write evicts, however many keys a server can hold.
+#: These keys rarely repeat, so every write evicts a key, regardless of the server's capacity.
 _SET_NEW_KEY_COMMAND: Final = ("SET", "__rand_int__:__rand_int__", _VALUE)
 _FULL_SYNC_TIMEOUT_S: Final = 30.0
 
