@@ -68,6 +68,18 @@ def test_setslot_of_disconnected_client_is_rolled_back_on_replicas(pair: Migrati
     assert take_outbox_bytes(replica).endswith(b"MARKS\r\n")
 
 
+def test_demoted_primary_sends_no_setslot_rollback_to_its_replicas(pair: MigrationPair) -> None:
+    """A write of its own would make its stream differ from that of the new primary."""
+    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
+    operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
+    take_outbox_bytes(replica)
+    replication = pair.a.machine.replication
+    offset = replication.offset
+    replication.replicate_from("127.0.0.1", 7001)
+    assert operator.session.outbox[0].startswith(b"-UNBLOCKED")
+    assert (replication.offset, take_outbox_bytes(replica)) == (offset, b"")
+
+
 def test_setslot_during_atomic_migration_is_refused_before_replicas_see_it(
     pair: MigrationPair,
 ) -> None:
