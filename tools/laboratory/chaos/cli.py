@@ -19,7 +19,7 @@ from attrs import evolve
 
 from ....slots.address import Address
 from ...admin.screen import colorize, format_count
-from ...common.argument_parsing import Parser, did_you_mean
+from ...common.argument_parsing import Parser, did_you_mean, format_os_error
 from ...local.errors import LocalServerError
 from . import durability_comparison, durable_guarantee
 from .compare import (
@@ -222,7 +222,8 @@ def main(arguments: Sequence[str]) -> int:
     except SystemExit as exit_request:
         return int(exit_request.code or 0)
     except (BadPlanError, HistoryError, LocalServerError, OSError) as failure:
-        print(f"clustrio chaos: {failure}", file=sys.stderr)
+        message = format_os_error(failure) if isinstance(failure, OSError) else failure
+        print(f"clustrio chaos: {message}", file=sys.stderr)
         return 1 if isinstance(failure, NeverConnectedError) else EXIT_USAGE
 
 
