@@ -248,6 +248,18 @@ def test_local_cluster_migrate_moves_slot_with_its_keys(
     assert client.get("{key}249") == b"249"
 
 
+def test_open_slot_leaves_target_unchanged_if_source_refuses(cluster: LocalCluster) -> None:
+    source = cluster.primary_of("key")
+    target = next(node for node in cluster.nodes[:3] if node is not source)
+    source.call("ACL", "SETUSER", "default", "-cluster|setslot")
+    try:
+        with pytest.raises(CallError, match="NOPERM"):
+            cluster.open_slot(key_slot(b"key"), target)
+    finally:
+        source.call("ACL", "SETUSER", "default", "+@all")
+    assert "-<-" not in target.call_str("CLUSTER", "NODES")
+
+
 def test_scripted_error_reply_is_returned_requested_number_of_times(cluster: LocalCluster) -> None:
     owner = cluster.primary_of("key")
     if is_redis_server(cluster):

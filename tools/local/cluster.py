@@ -29,6 +29,7 @@ from ...node.platforms import sockets
 from ...node.platforms.clocks import monotonic
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
+from ..common.wire import CallError
 from ..observe.reports import ReportSocket
 from .directories import ClusterDirectory, delete_data
 from .engine import (
@@ -1009,7 +1010,11 @@ class LocalCluster:
         )
         if source is not target:
             target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", current_node_id(source))
-            source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", current_node_id(target))
+            try:
+                source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", current_node_id(target))
+            except CallError:
+                target.call("CLUSTER", "SETSLOT", slot, "STABLE")
+                raise
         return source
 
     def migrate(self, slots: int | Iterable[int], to: NodeLike) -> int:
