@@ -267,7 +267,7 @@ class ClusterDirectives(DirectiveSection):
     cluster_databases = integer(
         1,
         "Number of databases in cluster mode. Set it to the same value on all nodes.",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
         minimum=1,
     )
     cluster_slot_stats_enabled = boolean(
@@ -289,7 +289,7 @@ class ClusterDirectives(DirectiveSection):
         False,
         "Forward requests to the node that owns their keys, instead of redirecting clients that "
         "are not cluster-aware. (Not available in Redis.)",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
     )
     cluster_replicas_vote = boolean(
         False,
@@ -301,7 +301,6 @@ class ClusterDirectives(DirectiveSection):
         "Never lose an acknowledged write: a shard with three nodes, or with two nodes and a "
         "witness, replies only after a majority has the write. Set it on all nodes of the shard. "
         "Requires `appendonly yes`. (Experimental. Not available in Redis.)",
-        Trait.NOT_IN_REDIS,
     )
     cluster_durable_witness = boolean(
         True,
@@ -322,7 +321,7 @@ class ClusterDirectives(DirectiveSection):
         "defaults of cluster-enabled, maxmemory, maxmemory-clients, shutdown-on-sigterm, "
         "repl-diskless-sync-delay, cluster-replicas-vote and cluster-allow-replica-migration. "
         "(Experimental. Not available in Redis.)",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
     )
     cluster_shards = integer(
         3,
@@ -385,14 +384,14 @@ class ClusterDirectives(DirectiveSection):
         "",
         "File with the secrets, separated by whitespace, to use instead of cluster-secret. It is "
         "reloaded when it changes. (Not available in Redis.)",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
     )
     cluster_secret_scope = string(
         "",
         "Text that is mixed into every cluster secret, such as the name of the cluster. Nodes with "
         "different scopes reject each other, even if they have the same secret. (Not available in "
         "Redis.)",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
         validate=lambda scope: None if scope.isprintable() else "it must be printable text",
     )
     cluster_share_keyspace_events = boolean(
@@ -410,7 +409,7 @@ class ClusterDirectives(DirectiveSection):
         "cluster. While it is enabled, an isolated primary pauses writes after about 0.5 s. (Not "
         "available in Redis.)",
     )
-    cluster_refuse_empty_primary = boolean(
+    cluster_refuse_stale_primary = boolean(
         True,
         "Make a restarted primary compare its data with that of its replicas before it serves, and "
         "let a replica with newer data take over. With `no`, the primary serves whatever it has "
@@ -429,7 +428,7 @@ class SecurityDirectives(DirectiveSection):
         "",
         "File with the passwords of the default user, one per line, to use instead of requirepass. "
         "It is reloaded when it changes. (Not available in Redis.)",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
         validate=lambda path: None if is_path_safe_unquoted(path) else _PATH_SPACES_OR_QUOTES_ERROR,
     )
     aclfile = string(

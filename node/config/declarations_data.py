@@ -76,14 +76,12 @@ class MemoryDirectives(DirectiveSection):
         True,
         "Track a sample of the keys to estimate the miss ratio with more or less memory. The "
         "results are shown in INFO stats. (Not available in Redis.)",
-        Trait.NOT_IN_REDIS,
     )
     value_compression = boolean(
         False,
         "Compress values with a dictionary that the node trains on its own data, once half of "
         "maxmemory is in use. Don't enable this for users who don't trust each other; see "
         "SECURITY.md. (Not available in Redis.)",
-        Trait.NOT_IN_REDIS,
     )
     maxmemory_samples = integer(
         5, "Number of keys to sample for each eviction.", minimum=1, maximum=64
@@ -165,7 +163,7 @@ class ClientDirectives(DirectiveSection):
     extension_workers = integer(
         2,
         "Number of worker threads for slow operations in extensions. (Not available in Redis.)",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
         minimum=1,
     )
     extension_time_limit = integer(

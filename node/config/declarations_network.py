@@ -62,7 +62,7 @@ class NetworkDirectives(DirectiveSection):
         0,
         "TCP port for metrics, health checks and the cache API over HTTP; 0 disables it. (Not "
         "available in Redis.)",
-        _IMMUTABLE | Trait.NOT_IN_REDIS,
+        _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
         maximum=PORT_MAX,
     )
     tcp_backlog = integer(

@@ -43,9 +43,9 @@ class Trait(Flag):
     #: The value refers to something that can change, such as a file, so setting the same value
     #: again counts as a change.
     REAPPLIED_IF_UNCHANGED = auto()
-    #: Specific to Clustrio. Tools that set every directive to its current value have no way to
-    #: detect that this one is immutable.
-    NOT_IN_REDIS = auto()
+    #: CONFIG SET accepts the current value of this immutable directive. Tools that set every
+    #: directive to its current value only skip those that are immutable in Redis.
+    ACCEPTS_CURRENT_VALUE = auto()
 
 
 @frozen
@@ -142,6 +142,11 @@ class Directive(Generic[T]):
         Hidden directives are internal, except for secrets, which are hidden to protect the value.
         """
         return not self.has_trait(Trait.HIDDEN) or self.has_trait(Trait.SENSITIVE)
+
+    @property
+    def is_clustrio_only(self) -> bool:
+        """Whether neither Redis nor Valkey has this directive, according to its description."""
+        return "Not available in Redis" in self.doc
 
     def has_trait(self, trait: Trait) -> bool:
         """Return whether the directive has any of the given traits."""

@@ -221,7 +221,8 @@ class Config(AllDirectives):
                     b"ERR Unknown option or number of arguments for CONFIG SET - '%b'"
                     % encode_lossless(name),
                 )
-            is_same = directive.has_trait(Trait.NOT_IN_REDIS) and text == self.format_value(name)
+            accepts_current = directive.has_trait(Trait.ACCEPTS_CURRENT_VALUE)
+            is_same = accepts_current and text == self.format_value(name)
             if directive.has_trait(Trait.IMMUTABLE) and not is_same:
                 raise _config_set_error(name, "can't set immutable config")
             if directive.has_trait(Trait.PROTECTED) and not self._may_set_protected(is_local):

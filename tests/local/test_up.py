@@ -16,7 +16,6 @@ import pytest
 from clustrio.node.platforms import children
 from clustrio.node.platforms.shell import quote
 from clustrio.tools.common.wire import CallError, LocalConnection
-from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.server import Server
 
 from ..support.platforms import IS_WINDOWS, kill_process
@@ -276,10 +275,9 @@ def test_up_with_dir_resumes_saved_cluster_unless_fresh_is_given(shell: Shell) -
 
 @pytest.mark.redis_server
 def test_up_mix_forms_one_cluster_of_redis_and_clustrio_nodes(shell: Shell) -> None:
-    with LocalCluster(1, 0) as cluster:
-        if cluster.nodes[0].call("COMMAND", "INFO", "PSYNC") == [None]:
-            pytest.skip("real replicas get no data from our primaries yet")
-    up = shell.run("up", "--detach", "--server", "redis-server", "--mix")
+    # Redis doesn't start with an unknown directive, so only the Clustrio nodes may get this one.
+    directive = ("--set", "cluster-replicas-vote=no")
+    up = shell.run("up", "--detach", "--server", "redis-server", "--mix", *directive)
     assert up.returncode == 0, up.stderr
     (state,) = json.loads(shell.run("status", "--json").stdout)
     assert {node["state"] for node in state["nodes"]} == {"ok"}

@@ -163,11 +163,9 @@ def _external_server_command_line(command: Sequence[str], launch: LaunchSpec) ->
 def _is_redis_or_valkey_directive(name: str) -> bool:
     """Return whether Redis or Valkey supports a directive. They don't start otherwise."""
     from ...node.config.declarations import DIRECTIVES
-    from ...node.config.directive import Trait
 
     directive = DIRECTIVES.get(name)
-    is_valkey_directive = name == "cluster-databases"
-    return is_valkey_directive or directive is None or not directive.has_trait(Trait.NOT_IN_REDIS)
+    return directive is None or not directive.is_clustrio_only
 
 
 def _require_file_size_limits() -> None:

@@ -247,7 +247,7 @@ class FullSyncReceiver:
             and not machine.config.cluster_replica_no_failover
         )
         return (
-            machine.config.cluster_refuse_empty_primary
+            machine.config.cluster_refuse_stale_primary
             and (should_fail_over or cluster.data_guard is None)
             and cluster.has_keys_in_primary_slots()
             and (machine.replication.is_synced or not cluster.has_previous_primary_data)
@@ -282,7 +282,7 @@ class FullSyncReceiver:
         raise LinkError(
             "The primary has restarted without its data. This replica keeps its own data and "
             "requests a failover (unless cluster-replica-no-failover is set). To replicate the "
-            "empty primary instead, set cluster-refuse-empty-primary to no."
+            "empty primary instead, set cluster-refuse-stale-primary to no."
         )
 
     def _make_reader(

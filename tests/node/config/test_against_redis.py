@@ -39,7 +39,7 @@ DIRECTIVES_FROM_OTHER_SERVERS = {
 }
 CLUSTRIO_ONLY_DIRECTIVES = {
     *("requirepass-file", "cluster-secret-file", "cluster-secret-scope"),
-    *("cluster-allow-cross-slot", "cluster-refuse-empty-primary", "cluster-share-keyspace-events"),
+    *("cluster-allow-cross-slot", "cluster-refuse-stale-primary", "cluster-share-keyspace-events"),
     *("cluster-forward", "cluster-replicas-vote", "http-port", "rdb-dialect", "tls-http"),
     *("cluster-durable", "cluster-durable-witness", "cluster-read-leases"),
     *("cluster-suspect-on-refusal", "miss-ratio-curve", "rdb-skip-refused-keys"),
@@ -111,8 +111,8 @@ def test_directive_names_and_defaults_match_real_redis() -> None:
     ours = dict(config.get(["*"]))
     assert theirs.keys() <= ours.keys()
     assert ours.keys() - theirs.keys() == DIRECTIVES_FROM_OTHER_SERVERS | CLUSTRIO_ONLY_DIRECTIVES
-    # The stable interface relies on this remark. CONFIG GET * omits cluster-secret.
-    marked = {name for name, each in DIRECTIVES.items() if "Not available in Redis" in each.doc}
+    # The stable interface and mixed clusters rely on this mark. CONFIG GET * omits cluster-secret.
+    marked = {name for name, each in DIRECTIVES.items() if each.is_clustrio_only}
     assert marked == CLUSTRIO_ONLY_DIRECTIVES | {"cluster-secret"}
     common = theirs.keys() & ours.keys()
     assert {name: ours[name] for name in common} == {name: theirs[name] for name in common}

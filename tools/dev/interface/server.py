@@ -42,7 +42,7 @@ _METRIC_PATTERN: Final = re.compile(r"# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n(.*)"
 def directive_entries() -> Iterator[Entry]:
     """Yield the directives that Redis and Valkey don't have."""
     for each in AllDirectives.directives():
-        if "Not available in Redis" in each.doc:
+        if each.is_clustrio_only:
             kind = each.value_kind
             detail = f"default={kind.format_for_config_get(each.default)!r}"
             detail += f" ({kind.allowed_values_hint})" if kind.allowed_values_hint else ""
