@@ -164,6 +164,4 @@ class AckWaits:
     def fail_all_on_demotion(self) -> None:
         """Unblock all waiting clients with an error, because this node is no longer a primary."""
         for ack_wait in list(self._pending_waits):
-            # Remove the wait first, because this node must no longer write to its replicas.
-            self._remove_wait(ack_wait)
             self._clients.unpark(ack_wait.session, FORCED_UNBLOCK)
