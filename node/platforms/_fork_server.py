@@ -163,7 +163,7 @@ def _run_module_main(request: dict[str, object], files: list[int]) -> object:
 
 def main() -> None:
     # Set the title before changing the environment, which is adjacent to it in memory.
-    setproctitle("clustrio-forge")
+    setproctitle("clustrio-fork-server")
     server = _ForkServer()
     try:
         server.serve()

@@ -96,10 +96,10 @@ def test_killed_fork_server_is_restarted_on_next_use(
 def test_process_gets_its_own_fork_server_after_os_fork(tmp_path: Path) -> None:
     text = (
         "import os\nfrom clustrio.tests.runtime.test_forked import *\n"
-        "forge = ForkServer(FORK_SERVER_MODULE)\n"
-        "first = parent_of(start_sleeper(forge).pid)\n"
+        "server = ForkServer(FORK_SERVER_MODULE)\n"
+        "first = parent_of(start_sleeper(server).pid)\n"
         "if os.fork():\n    os.wait()\n"
-        "else:\n    print(parent_of(start_sleeper(forge).pid) != first)"
+        "else:\n    print(parent_of(start_sleeper(server).pid) != first)"
     )
     done = subprocess.run(
         [sys.executable, "-c", text], cwd=tmp_path, capture_output=True, text=True, check=True
