@@ -62,7 +62,7 @@ def browser(control: ControlPort) -> Iterator[Browser]:
 
 def latest_incident_lines(browser: Browser) -> list[str]:
     """Return the lines of the newest incident."""
-    return browser.texts(".tale:first-of-type li")
+    return browser.texts(".incident:first-of-type li")
 
 
 def slot_count_of_node_4(browser: Browser) -> int:

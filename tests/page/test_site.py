@@ -70,7 +70,7 @@ def test_docs_browser_check_reports_only_deliberately_broken_page(site: Path) ->
 @requires_browser
 def test_docs_animations_play_next_to_text_before_simulator_loads(site: Path) -> None:
     def says(selector: str, phrase: str) -> str:
-        frame = "document.querySelector('.beside iframe')?.contentDocument"
+        frame = "document.querySelector('.side-by-side iframe')?.contentDocument"
         return f"{frame}?.querySelector('{selector}')?.textContent.includes('{phrase}')"
 
     with serve_directory(site) as address, Browser() as browser:
@@ -80,12 +80,14 @@ def test_docs_animations_play_next_to_text_before_simulator_loads(site: Path) ->
         )
         browser.open(f"{address}learn/slots.html")
         browser.wait_until_truthy(
-            "document.readyState === 'complete' && document.querySelector('.beside')"
+            "document.readyState === 'complete' && document.querySelector('.side-by-side')"
         )
-        browser.evaluate("document.querySelector('.beside').scrollIntoView({block: 'center'})")
+        browser.evaluate(
+            "document.querySelector('.side-by-side').scrollIntoView({block: 'center'})"
+        )
         browser.wait_until_truthy(says("#story", "moving 2,000 slots"), _PLAYBACK_TIMEOUT_S)
         text, scene = browser.evaluate(
-            "['.beside > :last-child', '.beside iframe']"
+            "['.side-by-side > :last-child', '.side-by-side iframe']"
             ".map(each => document.querySelector(each).getBoundingClientRect().toJSON())"
         )
         assert text["right"] < scene["left"]

@@ -42,7 +42,7 @@ def test_static_page_supports_replay_layouts_keyboard_and_lessons(address: str) 
     """The steps build on each other, and share a browser because loading Python is slow."""
     with Browser() as browser:
         browser.open(f"{address}#seed=7&nodes=6&replicas=1&do=kill.1@500")
-        browser.wait_until_truthy("document.querySelector('.tale .end')", LOADING_TIMEOUT_S)
+        browser.wait_until_truthy("document.querySelector('.incident .end')", LOADING_TIMEOUT_S)
         check_shared_link_replays_run(browser)
         for width, scheme in VIEWPORTS:
             check_layout(browser, width, scheme)
@@ -55,7 +55,7 @@ def check_shared_link_replays_run(browser: Browser) -> None:
         "document.querySelector('#headline').textContent.includes('answered again')"
     )
     assert browser.text("#advice").startswith("Node 4 took over from node 1 after 0.")
-    story = browser.texts(".tale li")
+    story = browser.texts(".incident li")
     assert story[0].startswith("0 sYou killed node 1.")
     # A new action changes both the run and the link.
     browser.press("r")
@@ -86,7 +86,7 @@ def check_keyboard_only_operation(browser: Browser) -> None:
     picked = select_node_with_keyboard(browser)
     browser.press("p")
     browser.wait_until_truthy("document.querySelector('#tools').textContent.includes('Unfreeze')")
-    assert f"You froze node {picked}" in " ".join(browser.texts(".tale:first-of-type li"))
+    assert f"You froze node {picked}" in " ".join(browser.texts(".incident:first-of-type li"))
     assert browser.page_errors == []
 
 
@@ -101,14 +101,14 @@ def check_lesson_measures_on_demand(browser: Browser) -> None:
     browser.click("[data-lesson='']")
     browser.click("[data-lesson='6']")
     # The previous lesson's cluster has been removed.
-    browser.wait_until_truthy("!document.querySelector('.tale')")
+    browser.wait_until_truthy("!document.querySelector('.incident')")
     browser.click("[data-choice='0']")
     browser.wait_until_truthy(
         "document.querySelector('#lessons .number').textContent.endsWith('%')", 200
     )
     # The answer is drawn on the stage, and ends with the same number.
     browser.wait_until_truthy(
-        "[...document.querySelectorAll('#crowd text')].some(text => text.textContent"
+        "[...document.querySelectorAll('#dot-chart text')].some(text => text.textContent"
         " === document.querySelector('#lessons .number').textContent)"
     )
     assert browser.page_errors == []

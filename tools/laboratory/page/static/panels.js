@@ -60,7 +60,7 @@ export function paintIncidentLog(state, view) {
     let element = incidentElements.get(key);
     if (!element) {
       element = document.createElement('details');
-      element.className = 'tale';
+      element.className = 'incident';
       element.innerHTML = '<summary><h2></h2><time></time></summary><ol></ol>';
       // Only the newest incident is expanded.
       for (const other of incidentElements.values()) other.open = false;

@@ -19,7 +19,7 @@ export class DotChart {
     new ResizeObserver(([{ contentRect }]) => {
       this.size = contentRect;
       this.paint();
-    }).observe($('crowd'));
+    }).observe($('dot-chart'));
   }
 
   // Show two idle panels side by side. `options.outcomes` labels where dots stop and where they
@@ -49,7 +49,7 @@ export class DotChart {
     if (!w || !this.panels.length) return;
     const panelWidth = w / this.panels.length;
     const elapsed = ({ startedAt }) => (reducedMotion.matches ? Infinity : performance.now() - startedAt);
-    setHtml($('crowd'), this.panels.map((panel, i) => panel.draw(panel, elapsed(panel), panelWidth * (i + 0.5), panelWidth, h)).join('') + `<path d="M${coord(panelWidth)} 24V${h - 24}" stroke="var(--hair)"/>`);
+    setHtml($('dot-chart'), this.panels.map((panel, i) => panel.draw(panel, elapsed(panel), panelWidth * (i + 0.5), panelWidth, h)).join('') + `<path d="M${coord(panelWidth)} 24V${h - 24}" stroke="var(--hair)"/>`);
   }
 }
 

@@ -188,7 +188,7 @@ export class Lessons {
   updateStage() {
     const lesson = LESSONS[this.lesson];
     const hasChart = Boolean(lesson?.chart) && !$('lessons').hidden;
-    document.body.classList.toggle('crowded', hasChart);
+    document.body.classList.toggle('has-chart', hasChart);
     if (hasChart) this.chart.open(lesson.buttons.map(([text]) => text), lesson.chart);
   }
 
