@@ -67,7 +67,8 @@ async def hot_key_overload_duration_ms(url: str) -> float:
                 return key
 
             functions.append(value)
-            await value(1)
+            # Connect with another key, so that the hot key is still new when the timing starts.
+            await value(0)
 
         async def read(function: Cached[[int], int]) -> None:
             while True:

@@ -29,6 +29,7 @@ from .harness import (
     cluster_servers,
     fixed_node_timeout,
     format_seconds,
+    inject_fault,
     key_served_by,
     wait_for_write,
 )
@@ -93,9 +94,7 @@ def _inject_fault_under_load(
         time.sleep(_LOAD_BEFORE_FAULT_S)
         # This fails if the load alone has caused a failover, which would look like a short outage.
         victim.call("SET", key, "value")
-        fault_at_s = time.perf_counter()
-        FAULTS[fault](victim)
-        outage = pool.submit(wait_for_write, replica, key, fault_at_s)
+        outage = pool.submit(wait_for_write, replica, key, inject_fault(cluster, fault, victim))
         wait([outage], load_s)
     if outage.done():
         cluster.close()

@@ -8,6 +8,7 @@ from typing import Final
 
 from ....slots.hashing import hash_tag_for_slot
 from ...common.wire import CallError
+from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
 from ...local.node import Node
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
@@ -48,18 +49,28 @@ def key_served_by(node: Node) -> str:
     return hash_tag_for_slot(next(iter(node.myself().slots))).decode()
 
 
+def inject_fault(cluster: LocalCluster, fault: str, victim: Node) -> float:
+    """Inject one of `FAULTS`, and return the `monotonic` time at which it began.
+
+    This excludes the requests that `LocalCluster` sends to the victim beforehand.
+    """
+    FAULTS[fault](victim)
+    fault_at_s, _ = cluster.history[-1]
+    return fault_at_s
+
+
 def wait_for_write(node: Node, key: str, fault_at_s: float) -> float:
-    """Repeat a SET until it succeeds, and return the seconds since the `perf_counter` value."""
+    """Repeat a SET until it succeeds, and return the seconds since the `monotonic` time."""
     while True:
         try:
             node.call("SET", key, "value")
         except CallError as failure:
-            if (elapsed_s := time.perf_counter() - fault_at_s) > _OUTAGE_TIMEOUT_S:
+            if (elapsed_s := time.monotonic() - fault_at_s) > _OUTAGE_TIMEOUT_S:
                 raise LocalServerError(f"{node} wasn't promoted: {failure}") from None
             # This limits both the error of the result and the load from long outages.
             time.sleep(max(0.002, min(0.02, elapsed_s / 200)))
         else:
-            return time.perf_counter() - fault_at_s
+            return time.monotonic() - fault_at_s
 
 
 def run_cluster_command(*args: str) -> None:

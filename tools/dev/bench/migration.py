@@ -185,5 +185,5 @@ def _violations(results: SectionResults) -> Iterator[str]:
 
 
 MIGRATION: Final = Section(
-    "migration", "the speed of slot migrations under load", 2, _cases, _publish, _violations
+    "migration", "the speed of slot migrations under load", 5, _cases, _publish, _violations
 )

@@ -20,6 +20,7 @@ from .harness import (
     FAULTS,
     SETTLE_S,
     fixed_node_timeout,
+    inject_fault,
     key_served_by,
     run_cluster_command,
     wait_for_write,
@@ -94,12 +95,16 @@ def _measure_idle_costs(nodes: Sequence[Node], idle_s: float) -> Iterator[dict[s
 
 def _measure_failovers(cluster: LocalCluster, faults: Sequence[str]) -> Iterator[dict[str, float]]:
     """Make one primary after another fail, each in a different shard. They stay down."""
-    for fault, victim in zip(faults, cluster.current_primaries(), strict=False):
-        (replica,), key = cluster.replicas_of(victim), key_served_by(victim)
+    for fault in faults:
+        victim, replica = next(
+            (primary, replica)
+            for primary in cluster.current_primaries()
+            for replica in cluster.replicas_of(primary)
+        )
+        key = key_served_by(victim)
         victim.call("SET", key, "value")
         time.sleep(SETTLE_S)
-        fault_at_s = time.perf_counter()
-        FAULTS[fault](victim)
+        fault_at_s = inject_fault(cluster, fault, victim)
         yield {_OUTAGE_METRICS[fault]: wait_for_write(replica, key, fault_at_s)}
         cluster.wait_for_failover(victim, _TIMEOUT_S)
 

@@ -47,12 +47,12 @@ def _run_clients(name: str, url: str, key: str, clients: int, *, hangs: bool) ->
                 if await value(key) == f"the value of {key}":
                     waits.append(1000 * (time.perf_counter() - started_at))
 
-            with anyio.move_on_after(_TIMEOUT_S):
-                async with anyio.create_task_group() as tasks:
-                    for _ in range(clients):
-                        tasks.start_soon(ask)
-                    await start()
-                    go.set()
+            async with anyio.create_task_group() as tasks:
+                for _ in range(clients):
+                    tasks.start_soon(ask)
+                await start()
+                tasks.cancel_scope.deadline = anyio.current_time() + _TIMEOUT_S
+                go.set()
 
         if not hangs:
             # Open the connections first. In some libraries, that takes longer than everything else.
