@@ -407,15 +407,21 @@ class _SlotRepairBuilder:
     ) -> SlotRepair:
         slot = self.slot
         expected_target_id = owner.migrating[slot]
-        target = next((node for node in importing if node.node_id == expected_target_id), None)
+        # Keys on the expected target show that the migration had begun, even without its mark.
+        holders = [node for node in self.nodes if node is not owner and self._key_count(node)]
+        candidates = importing or holders
+        target = next((node for node in candidates if node.node_id == expected_target_id), None)
         if target is None and len(importing) == 1:
             target = importing[0]
         several = len(importing) > 1
         case = SlotProblem.OPEN_SEVERAL_IMPORTING if several else SlotProblem.OPEN_BOTH_ENDS
-        if target is None and not several:
+        if not importing:
             case = SlotProblem.OPEN_ONLY_MIGRATING
         final_owner = target or owner
-        if target is not None:
+        if target is None:
+            # Close the slot first, because a migrating node redirects the keys that it is sent.
+            self.actions.append(SetSlotStable(owner.node_id, slot, case.value))
+        else:
             self.actions.append(FinishMigration(owner.node_id, target.node_id, slot, case.value))
         for node in self.nodes:
             is_end = node is owner or node is target
@@ -423,6 +429,4 @@ class _SlotRepairBuilder:
                 node in importing or slot in node.migrating or self._key_count(node)
             ):
                 self._move_keys_to_owner(node, final_owner, case.value)
-        if target is None:
-            self.actions.append(SetSlotStable(owner.node_id, slot, case.value))
         return self._build_repair(case, final_owner)

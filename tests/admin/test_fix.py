@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
 
@@ -53,6 +54,11 @@ def open_slot_and_migrate_one_key(owner: Node, other: Node, third: Node) -> None
 
 def mark_only_source_migrating(owner: Node, other: Node, third: Node) -> None:
     _set_slot_state(owner, "MIGRATING", other)
+
+
+def close_half_moved_slot_on_target(owner: Node, other: Node, third: Node) -> None:
+    open_slot_and_migrate_one_key(owner, other, third)
+    other.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
 
 
 def mark_only_target_importing(owner: Node, other: Node, third: Node) -> None:
@@ -105,6 +111,7 @@ def assign_slot_to_two_owners(owner: Node, other: Node, third: Node) -> None:
         open_slot_on_both_nodes,
         open_slot_and_migrate_one_key,
         mark_only_source_migrating,
+        close_half_moved_slot_on_target,
         mark_only_target_importing,
         mark_two_targets_importing,
         finish_migration_on_target_only,
@@ -130,6 +137,27 @@ def test_fix_repairs_each_inconsistent_slot_state_without_losing_keys(
     assert_keys_intact(cluster, written)
     again = run_admin("fix", third.address, "--yes", "--json").assert_exit_code().document
     assert again["repairs"] == []
+
+
+def test_half_moved_slot_stays_open_on_target_if_source_refuses_to_resume(
+    cluster: LocalCluster,
+) -> None:
+    """Otherwise, both nodes would redirect requests for the keys that have already moved."""
+    owner = cluster.primary_of(KEY)
+    other, third = (node for node in cluster.nodes if node is not owner)
+    owner.call("SET", KEY, "value")
+    open_slot_and_migrate_one_key(owner, other, third)
+    owner.call("ACL", "SETUSER", "default", "-cluster|setslot")
+    try:
+        run_admin("fix", third.address, "--yes").assert_exit_code(1)
+        assert SLOT in other.myself().importing
+        with pytest.raises(CallError, match="NOPERM"):
+            cluster.migrate(SLOT, other)
+        assert SLOT in other.myself().importing
+    finally:
+        owner.call("ACL", "SETUSER", "default", "+@all")
+        run_admin("fix", third.address, "--yes").assert_exit_code()
+    assert_keys_intact(cluster, {KEY: "value"})
 
 
 def test_fix_dry_run_lists_repairs_without_applying_them(cluster: LocalCluster) -> None:

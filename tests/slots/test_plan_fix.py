@@ -98,13 +98,14 @@ REPAIR_CASES: list[tuple[dict[str, str], SlotProblem, str]] = [
     (
         {"a": "owns migrating>d keys=1", "b": "importing<a", "c": "importing<a keys=1", "d": ""},
         SlotProblem.OPEN_SEVERAL_IMPORTING,
-        "b closes, 1 keys c>a, c closes, a closes",
+        "a closes, b closes, 1 keys c>a, c closes",
     ),
     ({"a": "owns migrating>b keys=3", "b": ""}, SlotProblem.OPEN_ONLY_MIGRATING, "a closes"),
+    ({"a": "owns migrating>b keys=3", "b": "keys=1"}, SlotProblem.OPEN_ONLY_MIGRATING, "slot a>b"),
     (
-        {"a": "owns migrating>b keys=3", "b": "keys=1"},
+        {"a": "owns migrating>b keys=3", "b": "", "c": "keys=1"},
         SlotProblem.OPEN_ONLY_MIGRATING,
-        "b opens to a, 1 keys b>a, b closes, a closes",
+        "a closes, c opens to a, 1 keys c>a, c closes",
     ),
     (
         {"a": "owns", "b": "importing<a keys=4", "c": "importing<a"},
@@ -281,6 +282,7 @@ class _Model:
         assert source.table.owner(SLOT) is not None, "MIGRATE would be told that nobody serves"
         owns = target.table.owner(SLOT) == target.node_id
         assert owns or SLOT in target.table.importing, "the target would redirect RESTORE"
+        assert SLOT not in target.table.migrating, "the target would reply to RESTORE with ASK"
         target.keys += source.keys
         source.keys = 0
 

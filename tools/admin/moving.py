@@ -238,8 +238,9 @@ class SlotMover:
         try:
             source.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
         except ReplyError:
-            # The source no longer owns the slot, so clear the importing state on the target.
-            target.connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
+            # If an earlier attempt left the slot open, the target must keep serving the moved keys.
+            if slot not in myself_line(read_cluster_nodes(source.connection)).migrating:
+                target.connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
             raise
         return True
 

@@ -1013,7 +1013,9 @@ class LocalCluster:
             try:
                 source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", current_node_id(target))
             except CallError:
-                target.call("CLUSTER", "SETSLOT", slot, "STABLE")
+                # If the slot was already open, the target must keep serving the moved keys.
+                if slot not in source.myself().migrating:
+                    target.call("CLUSTER", "SETSLOT", slot, "STABLE")
                 raise
         return source
 
