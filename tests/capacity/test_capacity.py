@@ -31,12 +31,13 @@ MACHINE = NodeMachine(memory_bytes=10 * GB, usable_memory_fraction=1.0, network_
     ("data", "memory", "use", "nodes"),
     [("10TB", "128GB", "66.6667%", 120), ("100TB", "64GB", "100%", 1600)],
 )
-def test_plan_matches_naive_estimate_with_whiteboard_and_exceeds_it_without(
+def test_plan_matches_naive_estimate_only_without_overhead(
     data: str, memory: str, use: str, nodes: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     common = ["--data", data, "--memory", memory, "--usable-memory", use, "--json"]
     assert main([*common, "--no-overhead", "--replicas", "0"]) == 0
-    assert json.loads(capsys.readouterr().out)["nodes"] == nodes
+    # JSON has no Infinity, although Python's parser accepts it by default.
+    assert json.loads(capsys.readouterr().out, parse_constant=pytest.fail)["nodes"] == nodes
     assert main(common) == 0
     # Keys, bookkeeping and replicas need memory, too.
     assert json.loads(capsys.readouterr().out)["nodes"] > 2 * nodes

@@ -6,6 +6,7 @@ Exit codes: 0 success, 1 the workload does not fit or the hit ratio can't be rea
 
 import argparse
 import json
+import math
 import sys
 import tomllib
 from collections.abc import Callable, Sequence
@@ -174,7 +175,11 @@ def main(arguments: Sequence[str]) -> int:
         print(f"clustrio capacity: {failure}", file=sys.stderr)
         return 1
     if options.json:
-        document = {"nodes": plan.nodes, **attrs.asdict(plan), "measured": attrs.asdict(costs)}
+        # With --no-overhead, the transfer rates are unlimited, but JSON has no infinity.
+        measured = {
+            name: None if cost == math.inf else cost for name, cost in attrs.asdict(costs).items()
+        }
+        document = {"nodes": plan.nodes, **attrs.asdict(plan), "measured": measured}
         print(json.dumps(document, indent=1, default=str))
     else:
         print("\n".join(format_plan(plan, costs)))
