@@ -6,4 +6,9 @@ from ..replication.primary import ConnectedReplica
 
 def is_replication_link_of(peer: ConnectedReplica, node: Node) -> bool:
     """Return whether `peer` is the link over which `node` receives the replication stream."""
-    return peer.is_receiving_stream and node.ip == peer.ip and peer.port in (node.port, node.pport)
+    if not peer.is_receiving_stream:
+        return False
+    # Behind NAT, the addresses differ. They are only compared for Redis, which reports no ID.
+    if peer.cluster_node_id:
+        return peer.cluster_node_id == node.node_id
+    return node.ip == peer.ip and peer.port in (node.port, node.pport)

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from ...gossip.nodes_conf import is_node_id
 from ..cluster.authentication import NodeAuthentication
 from ..cluster.cluster import Cluster
 from ..core.call.call import parse_int_or_raise
@@ -20,6 +21,7 @@ from ..replication.waiting import NO_LOCAL_AOF_ERROR
 from ..resp.encoder import OK, simple_string
 from ..values.numbers import parse_integer
 from .arguments import parse_options
+from .cluster_requests import decode_node_id
 
 command = command_group("server")
 
@@ -212,8 +214,8 @@ def replconf(
             # Take the major version from a string such as 9.1.2. Other formats are ignored.
             peer.valkey_major_version = parse_integer(value.partition(b".")[0]) or 0
         elif name == b"set-cluster-node-id":
-            # The node ID is already available from the cluster bus.
-            continue
+            node_id = decode_node_id(value)
+            peer.cluster_node_id = node_id if is_node_id(node_id) else ""
         elif name == b"rdb-only":
             peer.is_rdb_only = value != b"0"
         elif name == b"rdb-filter-only":

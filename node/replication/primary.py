@@ -59,6 +59,8 @@ class ConnectedReplica(ClientFeature):
         self._on_disconnect = on_disconnect
         self.state = ReplicaState.NEW
         self.announced_ip = ""
+        #: The node ID that the replica reported. Only Valkey and Clustrio report one.
+        self.cluster_node_id = ""
         #: The replica's node ID, if it is a member or learner of this durable shard.
         self.durable_member_id = ""
         self.port = 0

@@ -37,3 +37,14 @@ def test_planner_promotes_replica_when_primary_loses_disk_without_quorum(
     assert cluster.run_until_logged("takes over from", 10)
     assert cluster.run_until_healthy(15)
     assert cluster.missing_keys(keys) == []
+
+
+def test_shutdown_failover_finds_replica_whose_link_reports_another_port(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """Behind NAT, a replica's port in the gossip differs from the one that its primary sees."""
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, replica_announce_port=7000)
+    primary, *_, replica = cluster.nodes
+    cluster.spawn(cluster.new_client().call_node(primary.ip, "SHUTDOWN", "FAILOVER"))
+    assert cluster.run_until(lambda: replica.is_primary or not primary.is_up, 3)
+    assert replica.is_primary
