@@ -3,13 +3,19 @@
 A SETSLOT that opens or takes over a slot only succeeds once the healthy replicas have acknowledged
 it. This ensures that after a failover, the successor continues the migration and every slot still
 has an owner. The marks are always sent as a complete list, and only if all replicas support them,
-which redis-server doesn't.
+which redis-server doesn't. The list includes the marks of every SETSLOT that is still waiting.
+
+Replicas assign a slot to their primary as soon as it is about to take the slot (TAKEN). If that
+SETSLOT then fails, the primary tells them who still owns the slot (RETURNED).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
+from attrs import field, frozen
+
 from ...gossip.commands import RecordPrimaryOpenSlots
+from ...gossip.limits import SLOT_COUNT
 from ...slots.slotset import SlotSet
 from ...slots.table import SlotTable
 from ..data.propagation import encode_command
@@ -22,10 +28,21 @@ from ..values.numbers import parse_integer
 ACK_TIMEOUT_MS: Final = 2000
 _MIGRATING: Final = b"MIGRATING"
 _IMPORTING: Final = b"IMPORTING"
-_TAKEN_SLOTS_KEYWORD: Final = b"TAKEN"
+_TAKEN: Final = b"TAKEN"
+_RETURNED: Final = b"RETURNED"
+_NO_NODE_ID: Final = "-"
 NO_REPLICAS_ERROR: Final = CommandError(b"NOREPLICAS Not enough good replicas to write.")
 
 OpenSlotMarks = Mapping[int, str]
+
+
+@frozen
+class SlotChange:
+    """What a SETSLOT is about to change."""
+
+    migrating: OpenSlotMarks = field(factory=dict)
+    importing: OpenSlotMarks = field(factory=dict)
+    taken_slots: tuple[int, ...] = ()
 
 
 class OpenSlotSender:
@@ -38,30 +55,46 @@ class OpenSlotSender:
         self._last_sent_marks: tuple[bytes, ...] | None = None
         #: The nodes that have taken slots from this one, with the config epochs that they used.
         self._new_owner_epochs: dict[str, int] = {}
+        #: The changes that are waiting for the replicas' acknowledgment.
+        self._pending_changes: list[SlotChange] = []
 
-    def propagate(
-        self, migrating: OpenSlotMarks, importing: OpenSlotMarks, taken: Sequence[int] = ()
-    ) -> bool:
-        """Send the marks if they have changed. Return False if they can't be replicated."""
+    def propagate_current_marks(self, returned_slots: Sequence[int] = ()) -> bool:
+        """Send the marks if they have changed. Return False if they can't be replicated.
+
+        `returned_slots` also go to the backlog, for replicas that are reconnecting.
+        """
         replication = self._replication
         peers = [peer for peer in replication.replicas if peer.has_requested_sync]
-        if replication.is_replica or not peers:
+        if replication.is_replica or not (peers or returned_slots):
             return False
         if not all(peer.supports_slot_migration_state for peer in peers):
             return False
-        args: list[bytes] = []
-        for kind, marks in ((_MIGRATING, migrating), (_IMPORTING, importing)):
-            for slot, node_id in sorted(marks.items()):
-                args += (kind, b"%d" % slot, node_id.encode())
-        for slot in taken:
-            args += (_TAKEN_SLOTS_KEYWORD, b"%d" % slot, b"-")
-        mark_args = tuple(args)
+        mark_args = self._build_mark_args(returned_slots)
         if mark_args != (self._last_sent_marks or ()):
             self._last_sent_marks = mark_args
             replication.append_to_stream(
                 encode_command((b"CLUSTER", b"SYNCSLOTS", b"MARKS", *mark_args))
             )
         return True
+
+    def _build_mark_args(self, returned_slots: Sequence[int]) -> tuple[bytes, ...]:
+        table = self._slot_table
+        marks: dict[bytes, dict[int, str]] = {
+            _MIGRATING: dict(table.migrating),
+            _IMPORTING: dict(table.importing),
+            _RETURNED: {slot: table.owner(slot) or _NO_NODE_ID for slot in returned_slots},
+            _TAKEN: {},
+        }
+        for change in self._pending_changes:
+            marks[_MIGRATING].update(change.migrating)
+            marks[_IMPORTING].update(change.importing)
+            marks[_TAKEN].update(dict.fromkeys(change.taken_slots, _NO_NODE_ID))
+        return tuple(
+            arg
+            for kind, node_ids in marks.items()
+            for slot, node_id in sorted(node_ids.items())
+            for arg in (kind, b"%d" % slot, node_id.encode())
+        )
 
     def propagate_owner(self, slots: Iterable[int], owner_id: str, epoch: int) -> None:
         """Send the new owner of slots that this primary has given up, ahead of their deletions.
@@ -81,10 +114,6 @@ class OpenSlotSender:
             args = b"CLUSTER", b"SYNCSLOTS", b"OWNER", owner_id.encode(), b"%d" % epoch, ranges
             replication.append_to_stream(encode_command(args))
 
-    def propagate_current_marks(self) -> bool:
-        """Send the current marks."""
-        return self.propagate(self._slot_table.migrating, self._slot_table.importing)
-
     def on_replica_online(self) -> None:
         """Send a new replica the marks and new owners, which snapshots and AOFs don't have."""
         new_owner_epochs, self._new_owner_epochs = self._new_owner_epochs, {}
@@ -97,34 +126,35 @@ class OpenSlotSender:
         self.propagate_current_marks()
 
     def run_after_replicas_ack(
-        self,
-        session: Session,
-        migrating: OpenSlotMarks,
-        importing: OpenSlotMarks,
-        taken: Sequence[int],
-        action: Callable[[], bytes],
-        timeout_ms: int = ACK_TIMEOUT_MS,
+        self, session: Session, change: SlotChange, action: Callable[[], bytes], timeout_ms: int
     ) -> bytes:
-        """Call `action` once the healthy replicas have acknowledged the marks.
+        """Call `action` once the healthy replicas have acknowledged the change.
 
         Return its reply if there is no need to wait; otherwise, block the client.
         """
         waits = self._replication.ack_waits
-        may_wait = waits.healthy_replica_count and session.may_block
-        if not may_wait or not self.propagate(migrating, importing, taken):
-            return action()
+        self._pending_changes.append(change)
+        is_sent = self.propagate_current_marks()
+
+        def apply_or_roll_back(is_acknowledged: bool) -> bytes:
+            self._pending_changes.remove(change)
+            try:
+                if not is_acknowledged:
+                    raise NO_REPLICAS_ERROR
+                return action()
+            except CommandError:
+                self.propagate_current_marks(change.taken_slots if is_sent else ())
+                raise
 
         def finish(is_acknowledged: bool) -> bytes:
-            error = NO_REPLICAS_ERROR
-            if is_acknowledged:
-                try:
-                    return action()
-                except CommandError as failure:
-                    error = failure
-            self.propagate_current_marks()
-            return error.encoded()
+            try:
+                return apply_or_roll_back(is_acknowledged)
+            except CommandError as failure:
+                return failure.encoded()
 
-        return waits.wait_for_healthy_replicas(session, timeout_ms, finish)
+        if is_sent and waits.healthy_replica_count and session.may_block:
+            return waits.wait_for_healthy_replicas(session, timeout_ms, finish)
+        return apply_or_roll_back(is_acknowledged=True)
 
 
 def parse_open_slots(args: Sequence[bytes]) -> RecordPrimaryOpenSlots | None:
@@ -132,17 +162,19 @@ def parse_open_slots(args: Sequence[bytes]) -> RecordPrimaryOpenSlots | None:
     found: dict[bytes, list[tuple[int, str]]] = {
         _MIGRATING: [],
         _IMPORTING: [],
-        _TAKEN_SLOTS_KEYWORD: [],
+        _TAKEN: [],
+        _RETURNED: [],
     }
     if len(args) % 3:
         return None
     for kind, slot_arg, node_id in zip(args[::3], args[1::3], args[2::3], strict=True):
         slot = parse_integer(slot_arg)
-        if kind not in found or slot is None:
+        if kind not in found or slot is None or not 0 <= slot < SLOT_COUNT:
             return None
         found[kind].append((slot, node_id.decode("latin-1")))
     return RecordPrimaryOpenSlots(
         tuple(found[_MIGRATING]),
         tuple(found[_IMPORTING]),
-        tuple(slot for slot, _ in found[_TAKEN_SLOTS_KEYWORD]),
+        tuple(slot for slot, _ in found[_TAKEN]),
+        tuple(found[_RETURNED]),
     )

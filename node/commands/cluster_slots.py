@@ -7,7 +7,7 @@ from functools import partial
 from ...gossip import commands as ask
 from ...slots.hashing import SLOT_COUNT, key_slot
 from ..cluster.cluster import Cluster
-from ..cluster.open_slots import ACK_TIMEOUT_MS
+from ..cluster.open_slots import ACK_TIMEOUT_MS, SlotChange
 from ..config.syntax import decode_lossless
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.context import NodeContext
@@ -307,16 +307,15 @@ def _apply_setslot(
     request: ask.SetSlotMigrating | ask.SetSlotImporting | ask.SetSlotNode,
 ) -> bytes:
     """Apply a SETSLOT change once the replicas have acknowledged it."""
-    table, slot, node_id = cluster.routing_state.table, request.slot, request.node_id
-    migrating, importing = dict(table.migrating), dict(table.importing)
-    taken: tuple[int, ...] = ()
+    view, slot, node_id = cluster.routing_state, request.slot, request.node_id
     match request:
         case ask.SetSlotMigrating():
-            migrating[slot] = node_id
+            change = SlotChange(migrating={slot: node_id})
         case ask.SetSlotImporting():
-            importing[slot] = node_id
-        case _ if node_id == cluster.routing_state.my_id and slot in importing:
-            taken = (slot,)
+            change = SlotChange(importing={slot: node_id})
+        case _:
+            is_taken = node_id == view.my_id and slot in view.table.importing
+            change = SlotChange(taken_slots=(slot,) if is_taken else ())
 
     def check() -> None:
         if not isinstance(request, ask.SetSlotNode):
@@ -328,6 +327,4 @@ def _apply_setslot(
         return execute_cluster_request(session, request, cluster)
 
     check()
-    return cluster.open_slot_sender.run_after_replicas_ack(
-        session, migrating, importing, taken, execute, timeout_ms
-    )
+    return cluster.open_slot_sender.run_after_replicas_ack(session, change, execute, timeout_ms)

@@ -57,7 +57,7 @@ def test_setslot_without_replica_ack_fails_and_is_rolled_back(pair: MigrationPai
     pair.a.tick()
     assert operator.session.outbox[0] == b"-NOREPLICAS Not enough good replicas to write.\r\n"
     assert not pair.a.cluster.routing_state.table.migrating
-    assert b"MARKS" in take_outbox_bytes(replica), "what was told is taken back"
+    assert b"MARKS" in take_outbox_bytes(replica)
 
 
 def test_setslot_of_disconnected_client_is_rolled_back_on_replicas(pair: MigrationPair) -> None:
@@ -88,6 +88,17 @@ def test_setslot_during_atomic_migration_is_refused_before_replicas_see_it(
     reply = pair.a.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
     assert reply.endswith(b"with CLUSTER CANCELSLOTMIGRATIONS on its source\r\n")
     assert b"MARKS" not in take_outbox_bytes(replica)
+
+
+def test_concurrent_setslots_keep_each_others_marks_on_replicas(pair: MigrationPair) -> None:
+    replica, first, second = attach_replica(pair, "slot-marks"), pair.a.connect(), pair.a.connect()
+    first.send_undecoded(("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id))
+    take_outbox_bytes(replica)
+    second.send_undecoded(("CLUSTER", "SETSLOT", 9001, "IMPORTING", pair.b.id))
+    assert b"\r\n9000\r\n" in take_outbox_bytes(replica)
+    pair.a.machine.clients.disconnect(first.session)
+    replicated = take_outbox_bytes(replica)
+    assert (b"\r\n9000\r\n" in replicated, b"\r\n9001\r\n" in replicated) == (False, True)
 
 
 def test_setslot_timeout_option_limits_wait_for_replicas(pair: MigrationPair) -> None:

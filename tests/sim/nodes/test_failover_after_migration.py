@@ -319,6 +319,37 @@ def cluster_with_open_slot(
     return cluster, keys
 
 
+@pytest.mark.parametrize("loses_link", [False, True], ids=["connected", "reconnecting"])
+def test_targets_replica_does_not_claim_slot_after_failed_setslot_node(
+    simulate: SimulatedClusterFactory, loses_link: bool
+) -> None:
+    cluster = simulate.classic(0, 0, 1, repl_diskless_sync_delay=0, cluster_node_timeout=15000)
+    source, other, target, replica = cluster.nodes
+    target.call("CLUSTER", "BUMPEPOCH")
+    cluster.run(1)
+    assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
+    # The replica receives the request, but neither acknowledges it nor gets corrected by gossip.
+    cluster.hold_packets(replica, target, 0.5, is_bus=False)
+    for node in source, other, target:
+        cluster.hold_packets(node, replica, 3, is_bus=True)
+    request = "CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id, "TIMEOUT", 100
+    task = cluster.spawn(cluster.new_client().call_node(target.ip, *request))
+    cluster.run(0.05)
+    if loses_link:
+        assert target.call("CLIENT", "KILL", "TYPE", "REPLICA") == 1
+    cluster.run(0.25)
+    assert "NOREPLICAS" in str(task.result)
+    for node in source, target:
+        assert node.call("CLUSTER", "SETSLOT", SLOT, "STABLE") == b"OK"
+    keys = cluster.write_keys(10, "{b}")
+    cluster.run(2)
+    target.kill()
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster.run(2)
+    assert cluster.missing_keys(keys) == []
+
+
 @pytest.mark.parametrize("allows_migration", ["yes", "no"])
 def test_manual_failover_with_open_slot_keeps_all_nodes_in_shard(
     simulate: SimulatedClusterFactory, allows_migration: str
