@@ -282,8 +282,8 @@ class RecordPrimaryOpenSlots:
     importing_from: tuple[tuple[int, NodeId], ...]
     #: Slots that the primary will take once this replica has been notified.
     slots_primary_will_take: tuple[int, ...] = ()
-    #: Slots that the primary hasn't taken after all, with their owners.
-    returned_slots: tuple[tuple[int, NodeId], ...] = ()
+    #: The actual owners of slots that the primary was once about to take, but didn't.
+    slot_owners: tuple[tuple[int, NodeId], ...] = ()
 
 
 Request: TypeAlias = (

@@ -58,10 +58,10 @@ def record_primary_open_slots(
     state.primary_migrating_to = dict(request.migrating_to)
     state.primary_importing_from = dict(request.importing_from)
     primary = state.primary_of(state.myself)
-    for slot, owner_id in request.returned_slots:
-        if primary is not None and primary.slot_mask >> slot & 1:
+    for slot, owner_id in request.slot_owners:
+        owner = state.find_member(owner_id)
+        if primary is not None and (owner is primary) != bool(primary.slot_mask >> slot & 1):
             # The owner may have been replaced since. If so, gossip reveals its successor.
-            owner = state.find_member(owner_id)
             turn.assign_slots(1 << slot, owner if owner and owner.is_primary else None)
     mask = sum(1 << slot for slot in set(request.slots_primary_will_take))
     if primary is not None and primary.is_primary and mask & ~primary.slot_mask:

@@ -6,7 +6,7 @@ has an owner. The marks are always sent as a complete list, and only if all repl
 which redis-server doesn't. The list includes the marks of every SETSLOT that is still waiting.
 
 Replicas assign a slot to their primary as soon as it is about to take the slot (TAKEN). If that
-SETSLOT then fails, the primary tells them who still owns the slot (RETURNED).
+SETSLOT then fails, the primary sends the slot's actual owner (OWNER).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -29,7 +29,7 @@ ACK_TIMEOUT_MS: Final = 2000
 _MIGRATING: Final = b"MIGRATING"
 _IMPORTING: Final = b"IMPORTING"
 _TAKEN: Final = b"TAKEN"
-_RETURNED: Final = b"RETURNED"
+_OWNER: Final = b"OWNER"
 _NO_NODE_ID: Final = "-"
 NO_REPLICAS_ERROR: Final = CommandError(b"NOREPLICAS Not enough good replicas to write.")
 
@@ -57,19 +57,18 @@ class OpenSlotSender:
         self._new_owner_epochs: dict[str, int] = {}
         #: The changes that are waiting for the replicas' acknowledgment.
         self._pending_changes: list[SlotChange] = []
+        #: Slots that were announced as taken by a SETSLOT that then failed.
+        self._rolled_back_slots: set[int] = set()
 
-    def propagate_current_marks(self, returned_slots: Sequence[int] = ()) -> bool:
-        """Send the marks if they have changed. Return False if they can't be replicated.
-
-        `returned_slots` also go to the backlog, for replicas that are reconnecting.
-        """
+    def propagate_current_marks(self, with_owners_of: Iterable[int] = ()) -> bool:
+        """Send the marks if they have changed. Return False if they can't be replicated."""
         replication = self._replication
         peers = [peer for peer in replication.replicas if peer.has_requested_sync]
-        if replication.is_replica or not (peers or returned_slots):
+        if replication.is_replica or not peers:
             return False
         if not all(peer.supports_slot_migration_state for peer in peers):
             return False
-        mark_args = self._build_mark_args(returned_slots)
+        mark_args = self._build_mark_args(with_owners_of)
         if mark_args != (self._last_sent_marks or ()):
             self._last_sent_marks = mark_args
             replication.append_to_stream(
@@ -77,12 +76,12 @@ class OpenSlotSender:
             )
         return True
 
-    def _build_mark_args(self, returned_slots: Sequence[int]) -> tuple[bytes, ...]:
+    def _build_mark_args(self, with_owners_of: Iterable[int]) -> tuple[bytes, ...]:
         table = self._slot_table
         marks: dict[bytes, dict[int, str]] = {
             _MIGRATING: dict(table.migrating),
             _IMPORTING: dict(table.importing),
-            _RETURNED: {slot: table.owner(slot) or _NO_NODE_ID for slot in returned_slots},
+            _OWNER: {slot: table.owner(slot) or _NO_NODE_ID for slot in with_owners_of},
             _TAKEN: {},
         }
         for change in self._pending_changes:
@@ -123,7 +122,8 @@ class OpenSlotSender:
         if self._last_sent_marks is not None:
             # The replica may have old marks, so even an empty list must be sent.
             self._last_sent_marks = (b"",)
-        self.propagate_current_marks()
+        # The replica may have missed a rollback, or replayed one that a retry has made obsolete.
+        self.propagate_current_marks(with_owners_of=self._rolled_back_slots)
 
     def run_after_replicas_ack(
         self, session: Session, change: SlotChange, action: Callable[[], bytes], timeout_ms: int
@@ -143,7 +143,8 @@ class OpenSlotSender:
                     raise NO_REPLICAS_ERROR
                 return action()
             except CommandError:
-                self.propagate_current_marks(change.taken_slots if is_sent else ())
+                self._rolled_back_slots.update(change.taken_slots)
+                self.propagate_current_marks(with_owners_of=change.taken_slots)
                 raise
 
         def finish(is_acknowledged: bool) -> bytes:
@@ -163,7 +164,7 @@ def parse_open_slots(args: Sequence[bytes]) -> RecordPrimaryOpenSlots | None:
         _MIGRATING: [],
         _IMPORTING: [],
         _TAKEN: [],
-        _RETURNED: [],
+        _OWNER: [],
     }
     if len(args) % 3:
         return None
@@ -176,5 +177,5 @@ def parse_open_slots(args: Sequence[bytes]) -> RecordPrimaryOpenSlots | None:
         tuple(found[_MIGRATING]),
         tuple(found[_IMPORTING]),
         tuple(slot for slot, _ in found[_TAKEN]),
-        tuple(found[_RETURNED]),
+        tuple(found[_OWNER]),
     )

@@ -239,7 +239,8 @@ class SlotMover:
             source.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
         except ReplyError:
             # If an earlier attempt left the slot open, the target must keep serving the moved keys.
-            if slot not in myself_line(read_cluster_nodes(source.connection)).migrating:
+            is_open = slot in myself_line(read_cluster_nodes(source.connection)).migrating
+            if not (is_open or target.connection.call("CLUSTER", "COUNTKEYSINSLOT", slot)):
                 target.connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
             raise
         return True

@@ -1014,7 +1014,8 @@ class LocalCluster:
                 source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", current_node_id(target))
             except CallError:
                 # If the slot was already open, the target must keep serving the moved keys.
-                if slot not in source.myself().migrating:
+                is_open = slot in source.myself().migrating
+                if not (is_open or target.call("CLUSTER", "COUNTKEYSINSLOT", slot)):
                     target.call("CLUSTER", "SETSLOT", slot, "STABLE")
                 raise
         return source

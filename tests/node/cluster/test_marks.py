@@ -161,13 +161,11 @@ def test_syncslots_marks_is_rejected_from_normal_client(pair: MigrationPair) -> 
 
 
 @pytest.mark.parametrize(
-    "words", [(b"MIGRATING",), (b"MIGRATING", b"x", b"y"), (b"AWAY", b"5", b"y")]
+    "args", ["MIGRATING", "MIGRATING x y", "AWAY 5 y", "TAKEN -1 -", "OWNER 16384 y"]
 )
-def test_malformed_syncslots_marks_from_primary_is_rejected(
-    pair: MigrationPair, words: tuple[bytes, ...]
-) -> None:
+def test_malformed_syncslots_marks_from_primary_is_rejected(pair: MigrationPair, args: str) -> None:
     replay = pair.b.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
-    replay.apply([b"CLUSTER", b"SYNCSLOTS", b"MARKS", *words])
+    replay.apply([b"CLUSTER", b"SYNCSLOTS", b"MARKS", *args.encode().split()])
     assert replay.failed_count == 1
 
 

@@ -350,6 +350,33 @@ def test_targets_replica_does_not_claim_slot_after_failed_setslot_node(
     assert cluster.missing_keys(keys) == []
 
 
+def test_replica_that_replays_failed_setslot_node_keeps_slot_from_successful_retry(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 0, 1, repl_diskless_sync_delay=0, cluster_node_timeout=15000)
+    source, other, target, replica = cluster.nodes
+    keys = cluster.write_keys(2, "{b}")
+    assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
+    assert source.call("MIGRATE", target.ip, 6379, "", 0, 1000, "KEYS", *keys) == b"OK"
+    cluster.run(0.1)
+    cluster.hold_packets(target, replica, 1, is_bus=False)
+    request = "CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id, "TIMEOUT", 100
+    assert "NOREPLICAS" in str(target.call(*request))
+    # Without a replica, the retry doesn't wait, and only gossip announces its result.
+    cluster.reset_non_bus_connections(target, replica)
+    cluster.run(0.05)
+    assert target.call(*request) == b"OK"
+    cluster.run(0.2)
+    for node in source, other, target:
+        cluster.hold_packets(node, replica, 5, is_bus=True)
+    cluster.run(3)
+    assert target.info("stats")["sync_partial_ok"] == "1"
+    target.kill()
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert replica.owns_key(keys[0])
+
+
 @pytest.mark.parametrize("allows_migration", ["yes", "no"])
 def test_manual_failover_with_open_slot_keeps_all_nodes_in_shard(
     simulate: SimulatedClusterFactory, allows_migration: str
