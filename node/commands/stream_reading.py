@@ -222,6 +222,8 @@ def _read_for_group(call: Call, options: StreamOptions, stream: StreamValue, ind
         if options.claim_min_idle_ms >= 0:
             count = _claim_idle_entries(call, options, stream, group, consumer, index)
         count = _deliver_new_entries(call, options, stream, group, consumer, index, count)
+        if count > 0:
+            call.record_change_ignoring_watch(index, b"", 1)
     call.wrap_replies_in_array(reply_start, count)
     if is_new and (is_history or options.needs_no_ack or count == 0):
         # Replicas only create a consumer implicitly when an entry is assigned to it, which didn't
@@ -300,8 +302,6 @@ def _claim_idle_entries(
             call, options, stream, group, consumer, index, _increment_delivery_count(deliveries)
         )
         count += 1
-    if count > 0:
-        call.record_change_ignoring_watch(index, b"", 1)
     return count
 
 
@@ -334,7 +334,6 @@ def _deliver_new_entries(
             count += 1
     if count == before:
         return count
-    call.record_change_ignoring_watch(index, b"", 1)
     call.propagate_as(b"XGROUP", 6)
     call.propagate_literal(b"SETID")
     call.propagate_arg(call.arg(index))

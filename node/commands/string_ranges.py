@@ -130,8 +130,11 @@ def lcs(session: Session, args: list[bytes]) -> bytes:
     for value in (left, right):
         if value is not None and type(value) is not bytes and type(value) is not bytearray:
             raise CommandError(b"ERR The specified keys must contain string values")
-    options = dict(parse_options(args, 3, LEN=0, IDX=0, WITHMATCHLEN=0, MINMATCHLEN=1))
-    min_match_len = parse_int_or_raise(options["MINMATCHLEN"][0]) if "MINMATCHLEN" in options else 0
+    options, min_match_len = set(), 0
+    for name, values in parse_options(args, 3, LEN=0, IDX=0, WITHMATCHLEN=0, MINMATCHLEN=1):
+        options.add(name)
+        if name == "MINMATCHLEN":
+            min_match_len = parse_int_or_raise(values[0])
     if "LEN" in options and "IDX" in options:
         raise _LCS_LEN_AND_INDEX_CONFLICT
     one, other = bytes(left or b""), bytes(right or b"")

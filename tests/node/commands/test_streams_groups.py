@@ -255,3 +255,14 @@ def test_repeated_xnack_moves_entry_behind_other_nacked_entries(node: MemoryNode
             "XREADGROUP", "GROUP", "g", "d", "CLAIM", 0, "STREAMS", key, ">"
         )
         assert [entry[0] for entry in entries] == [b"3-0", b"2-0", b"1-0", b"4-0"], key
+
+
+def test_xreadgroup_that_claims_and_reads_entries_counts_as_one_change(node: MemoryNode) -> None:
+    node.call("XGROUP", "CREATE", "counted", "g", "$", "MKSTREAM")
+    node.call("XADD", "counted", "1-0", "field", "value")
+    node.call("XREADGROUP", "GROUP", "g", "bob", "STREAMS", "counted", ">")
+    node.call("XADD", "counted", "2-0", "field", "value")
+    effects = node.machine.keyspace.effects
+    before = effects.dirty
+    node.call("XREADGROUP", "GROUP", "g", "bob", "CLAIM", 0, "STREAMS", "counted", ">")
+    assert effects.dirty == before + 1

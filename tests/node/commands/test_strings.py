@@ -177,3 +177,8 @@ def test_resp_integer_as_argument_is_protocol_error_and_closes_connection(node: 
     replies = node.machine.process_input(node.session, request * 7 + odd)
     assert replies == b"+OK\r\n" * 7 + b"-ERR Protocol error: expected '$', got ':'\r\n"
     assert node.session.closes_after_reply
+
+
+def test_lcs_reports_first_invalid_option(node: MemoryNode) -> None:
+    reply = node.call("LCS", "a", "b", "MINMATCHLEN", "1.5", "unknown")
+    assert reply == Failure("ERR value is not an integer or out of range")
