@@ -35,6 +35,16 @@ KNOWN_DIFFERENCES: Final = (
         r"LSET .*\d{19}",
     ),
     KnownDifference(
+        "other servers build this endless reply until the machine runs out of memory",
+        NEWEST_ENGINES,
+        r".*RAND(MEMBER|FIELD).*-9223372036854775807",
+    ),
+    KnownDifference(
+        "whether the same TTL is greater the second time depends on the clock",
+        NEWEST_ENGINES,
+        r".*EXPIRE \S+ [12]0+ .*GT",
+    ),
+    KnownDifference(
         "without sources, other servers don't check the permission for the destination",
         NEWEST_ENGINES,
         r"ACL DRYRUN \S+ PFMERGE \S+$",
@@ -49,6 +59,11 @@ KNOWN_DIFFERENCES: Final = (
         "Valkey lets a group have read more entries than were added, so its lag can be negative",
         [VALKEY_9_1],
         "XGROUP .* ENTRIESREAD",
+    ),
+    KnownDifference(
+        "Valkey validates the expiration time even if the key doesn't exist",
+        [VALKEY_9_1],
+        r"GETEX .* [EP]X(AT)? (?![1-9]\d{0,14}( |$))",
     ),
     KnownDifference("Valkey refuses unknown types", [VALKEY_9_1], "SCAN .*TYPE"),
     KnownDifference(
@@ -65,6 +80,11 @@ KNOWN_DIFFERENCES: Final = (
         "here, max-deleted-entry-id also counts what is trimmed one by one, as on replicas",
         [REDIS_8_8],
         "X(ADD|TRIM) .*(ACKED|DELREF)",
+    ),
+    KnownDifference(
+        "Redis 8 keeps the order of its first claim if a request names a stream twice",
+        [REDIS_8_8],
+        r"XREADGROUP .*CLAIM .*STREAMS (.* )?([ST]) (.* )?\2 ",
     ),
     KnownDifference(
         "Redis 8 checks the options of XADD in another order", [REDIS_8_8], "XADD .* IDMP"

@@ -109,6 +109,11 @@ class _KeyspaceEventRecorder:
         return received
 
 
+def _may_change_without_counting(args: Sequence[bytes]) -> bool:
+    """Redis doesn't count the removal of references to a deleted entry as a change."""
+    return {arg.upper() for arg in args} >= {b"XDELEX", b"DELREF"}
+
+
 def _count_changes(client: RawClient) -> int:
     info = client.call("INFO", "persistence").text
     return int(info.partition(b"changes_since_last_save:")[2].split()[0])
@@ -161,6 +166,8 @@ class ServerPair:
                         return Difference(history, "the last reply", repr(our), repr(their))
                 self.compared_count += len(batch)
                 events = [listener.events(client) for listener, client in listeners]
+                if any(map(_may_change_without_counting, commands)):
+                    events = [each[:-1] for each in events]
                 if events and events[0] != events[1]:
                     history = steps[: start + len(batch)]
                     return Difference(history, "the events of keys", *map(str, events))

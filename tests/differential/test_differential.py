@@ -95,10 +95,13 @@ def test_generated_commands_give_same_replies_and_data_as_valkey(
 def test_stream_trimming_with_acked_and_delref_matches_redis(
     pair: ServerPair, seed: int, pytestconfig: pytest.Config
 ) -> None:
-    # The other runs skip ACKED and DELREF, because XINFO would show a known difference.
+    # The other runs skip ACKED and DELREF, because XINFO and XSETID reveal a known difference.
     def is_skipped(engine: Engine, args: Sequence[bytes]) -> bool:
         uppercase_args = {arg.upper() for arg in args}
-        return not uppercase_args.isdisjoint({b"XINFO", b"IDMP", b"IDMPAUTO"}) or (
+        # With `~`, a server may keep extra entries. Redis doesn't with DELREF, but Clustrio does.
+        if uppercase_args >= {b"~", b"DELREF"}:
+            return True
+        return not uppercase_args.isdisjoint({b"XINFO", b"XSETID", b"IDMP", b"IDMPAUTO"}) or (
             uppercase_args.isdisjoint({b"ACKED", b"DELREF"}) and is_known_difference(engine, args)
         )
 

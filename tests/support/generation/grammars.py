@@ -141,6 +141,8 @@ _COMPARATORS: Final[dict[str, ReplyComparator]] = {
     )
     for name in names.split()
 }
+#: Keys that must keep distinct locations and equal scores, so that their order is defined.
+_SPECIAL_KEYS: Final = ("apart ", "even ")
 #: With mutated arguments, these commands could block for a long time or set very short TTLs.
 _NEVER_MUTATED: Final = frozenset(
     [
@@ -182,7 +184,7 @@ def _make_rule(group: str, name: str, syntax: str) -> Rule:
         vocabulary=make_vocabulary(group, name, _draw_data_request),
         agreement=_COMPARATORS.get(name, match_exactly),
         weight=_WEIGHTS.get(name, 1),
-        can_mutate=name not in _NEVER_MUTATED,
+        can_mutate=name not in _NEVER_MUTATED and not syntax.startswith(_SPECIAL_KEYS),
     )
 
 
