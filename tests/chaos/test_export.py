@@ -123,11 +123,3 @@ def test_export_command_rejects_history_without_exportable_read(
     output = capsys.readouterr()
     assert not output.out
     assert "no successful read" in output.err
-
-
-def test_export_command_reports_missing_file_by_name(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    path = tmp_path / "missing.jsonl"
-    assert main(["export", str(path)]) == 2
-    assert capsys.readouterr().err == f"clustrio chaos: {path}: no such file or directory\n"

@@ -53,7 +53,7 @@ def test_cli_reports_missing_file_as_error_message_with_exit_code_2(
 ) -> None:
     missing = tmp_path / "missing"
     assert main(["chaos", "check", str(missing)]) == 2
-    assert repr(str(missing)) in capsys.readouterr().err
+    assert f"{missing}: no such file or directory" in capsys.readouterr().err
 
 
 def test_shell_completion_covers_subcommands_and_options() -> None:
