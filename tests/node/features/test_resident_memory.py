@@ -6,6 +6,8 @@ import errno
 
 import pytest
 
+from clustrio.node.core.store.pages import PageStats
+from clustrio.node.features import resident_memory
 from clustrio.node.features.memory_limit import MemoryLimit
 from clustrio.node.features.pending_logins import PendingLogins
 from clustrio.node.features.resident_memory import ResidentMemory, auto_maxmemory_bytes
@@ -14,6 +16,12 @@ from ...support.memory_node import MemoryNode, info
 
 MB = 1 << 20
 _VALUE = b"v" * (MB // 4)
+
+
+@pytest.fixture(autouse=True)
+def _no_free_space_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide the allocator's statistics, which include what earlier tests have left behind."""
+    monkeypatch.setattr(resident_memory, "page_stats", PageStats)
 
 
 @pytest.mark.parametrize(
