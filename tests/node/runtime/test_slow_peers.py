@@ -45,7 +45,13 @@ async def test_diskless_snapshot_to_slow_reader_does_not_time_out(
 ) -> None:
     async with running_server(tmp_path, SETTINGS) as server, await connect(tmp_path) as reader:
         server.machine.keyspace.database(0).set(b"k", b"x" * value_bytes)
-        await reader.send_all(b"REPLCONF capa eof rdb-only 1\r\nPSYNC ? -1\r\n")
+        await send_and_receive(reader, b"REPLCONF capa eof rdb-only 1\r\n", 5)
+        # TCP buffers megabytes. The reader could spend a whole timeout on them, without the server
+        # noticing any progress.
+        (session,) = server.machine.clients.sessions.values()
+        session.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * READ_BYTES)
+        reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * READ_BYTES)
+        await reader.send_all(b"PSYNC ? -1\r\n")
         body = (await read_slowly(reader, clock, 0.4)).partition(b"$EOF:")[2]
     assert len(body) > value_bytes
     assert body[-40:] == body[:40]
