@@ -238,12 +238,14 @@ class Keyspace:
         )
 
     def replace_keys_from(self, other: "Keyspace") -> None:
-        """Replace all keys with the keys of `other`, a keyspace loaded from a snapshot."""
+        """Replace all keys with those of `other`, a loaded snapshot that is then discarded."""
         for source in other.existing_databases():
             database = self.database(source.index)
             database.swap_keys_with(source)
             database.set_collection_accounting(self._tracks_collection_sizes)
             self._configure_access_tracking(database)
+        # Databases refer to their keyspace, and a server leaks long-lived reference cycles.
+        other._databases.clear()
         self.measure_field_ttl_index()
 
     def swap_databases(self, first: int, second: int) -> None:

@@ -6,7 +6,7 @@ another node still owns the slots. Snapshots include them too (`Keyspace.import_
 so a replica or an AOF that starts during the migration is complete.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from ...slots.hashing import key_slot
@@ -34,16 +34,25 @@ _BAD_PAYLOAD = b"ERR The payload of a key is corrupt"
 
 
 class _FlushListener:
-    """Listens for FLUSHALL and FLUSHDB, without subscribing to key changes."""
+    """Drops staged keys on FLUSHALL and FLUSHDB, since replicas and the AOF have dropped them.
+
+    It must not refer to its `SlotImport`, because a server leaks long-lived reference cycles.
+    """
 
     wanted_effects: Final = ConsumerInterest(wants_events=False, wants_only_watched_keys=True)
 
-    def __init__(self, on_flush: Callable[[int], None]) -> None:
-        self._on_flush = on_flush
+    def __init__(self, context: NodeContext, staged_databases: dict[int, Database]) -> None:
+        self._context = context
+        self._staged_databases = staged_databases
+        self.is_flushed = False
 
     def on_effects(self, batch: EffectBatch) -> None:
-        for index in batch.flushed_databases:
-            self._on_flush(index)
+        for flushed in batch.flushed_databases:
+            for index, staged in self._staged_databases.items():
+                # -1 means all databases.
+                if flushed in (-1, index):
+                    self.is_flushed = True
+                    self._context.lazy_free.enqueue_removed_keys(staged.clear())
 
 
 class SlotImport:
@@ -65,21 +74,14 @@ class SlotImport:
         self._staged_databases: dict[int, Database] = {}
         #: The database that the source has selected.
         self._selected_db = self._get_staged_database(0)
-        #: Whether a flush deleted staged keys, in which case the slots must not be taken.
-        self.is_flushed = False
         self._throttle = StreamThrottle()
-        self._flush_listener = _FlushListener(self._on_flush)
+        self._flush_listener = _FlushListener(context, self._staged_databases)
         self._effects.add_consumer(self._flush_listener)
 
-    def _on_flush(self, flushed: int) -> None:
-        """Drop a flushed database's staged keys, since replicas and the AOF have dropped them.
-
-        -1 means all databases.
-        """
-        for index, staged in self._staged_databases.items():
-            if flushed in (-1, index):
-                self.is_flushed = True
-                self._context.lazy_free.enqueue_removed_keys(staged.clear())
+    @property
+    def is_flushed(self) -> bool:
+        """Whether a flush deleted staged keys, in which case the slots must not be taken."""
+        return self._flush_listener.is_flushed
 
     def _get_staged_database(self, index: int) -> Database:
         staged = self._staged_databases.get(index)

@@ -23,6 +23,7 @@ from clustrio.node.runtime.clients import tls_handshakes
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import ServerProcess
 
+from ..support.cycles import collect_young_cycles, collections_disabled
 from ..support.platforms import is_readable
 from ..support.raw import RawClient, encode_command, simple
 from ..support.servers import client_of, start_clustrio
@@ -252,24 +253,8 @@ def test_junk_flood_causes_no_evictions_delays_or_lockouts(target: TargetNode, p
 
 @pytest.fixture
 def no_collections() -> Iterator[None]:
-    """Disable the garbage collector as a server does, so that all new objects stay young."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    gc.collect(0)
-    yield
-    if was_enabled:
-        gc.enable()
-
-
-def _collect_young_cycles() -> set[str]:
-    """Return the types of the objects that only the garbage collector can free."""
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    try:
-        gc.collect(0)
-        return {f"{type(each).__module__}.{type(each).__name__}" for each in gc.garbage}
-    finally:
-        gc.set_debug(0)
-        gc.garbage.clear()
+    with collections_disabled():
+        yield
 
 
 @pytest.mark.usefixtures("no_collections")
@@ -288,7 +273,7 @@ async def test_closed_connections_leave_no_reference_cycles(
         async with running_tls_server(tmp_path, certificates, tls_port, *lines) as server:
             logins = server.machine.parts[PendingLogins]
             await trio.testing.wait_all_tasks_blocked()
-            _collect_young_cycles()
+            collect_young_cycles()
             # Without a certificate, the handshake fails.
             for identity in (certificates.client, None) if uses_tls else (None,):
                 context = certificates.client_context(identity) if uses_tls else None
@@ -302,7 +287,7 @@ async def test_closed_connections_leave_no_reference_cycles(
                 for attacker in attackers:
                     attacker.socket.close()
                 await wait_until(lambda: logins.used_bytes == 0)
-            cycles = _collect_young_cycles()
+            cycles = collect_young_cycles()
     leaked = {name for name in cycles if name.startswith(("clustrio.node", "ssl", "outcome"))}
     assert not leaked
 

@@ -14,6 +14,7 @@ from clustrio.node.migration.exports import CHUNK_KEYS_MAX
 from clustrio.node.migration.jobs import JobEndedError, JobState, MigrationDirection
 from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES
 
+from ...support.cycles import collect_young_cycles, collections_disabled
 from ...support.memory_node import CommandArg, Failure
 from ...support.migration_pair import (
     TAGS,
@@ -68,6 +69,16 @@ def test_slot_migration_moves_all_keys_and_hides_them_until_handover() -> None:
     )
     assert not pair.a.machine.keyspace.import_staging_databases
     assert not pair.b.machine.keyspace.import_staging_databases
+
+
+def test_slot_migration_leaves_no_reference_cycles() -> None:
+    pair = MigrationPair()
+    add_migrating_keys(pair.a, 30)
+    with collections_disabled():
+        pair.begin()
+        pair.send_all_chunks()
+        pair.hand_over()
+        assert not [name for name in collect_young_cycles() if name.startswith("clustrio.")]
 
 
 def test_migration_target_syncs_aof_before_taking_slots() -> None:

@@ -5,8 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.runtime.system.garbage import YoungGenerationCollector
 
+from ...support.cycles import collect_young_cycles, collections_disabled
 from ...support.memory_node import MemoryNode, node_without_effect_recording
 
 
@@ -46,3 +48,13 @@ def test_gc_chore_does_not_run_if_host_program_disabled_gc(node: MemoryNode) -> 
     node.machine.keyspace.effects.dirty += len(values)
     node.tick()
     assert not node.machine.chores["garbage_collection"].step_count
+
+
+def test_keyspace_of_full_sync_leaves_no_reference_cycles_after_swap() -> None:
+    machine = MemoryNode().machine
+    with collections_disabled():
+        loaded = Keyspace(1, False, machine.clock, machine.rng)
+        loaded.database(0).set(b"key", b"value")
+        machine.keyspace.replace_keys_from(loaded)
+        del loaded
+        assert not collect_young_cycles()
