@@ -140,4 +140,4 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     yield Table("scale", rows)
 
 
-SCALE: Final = Section("scale", "a cluster of 100 real nodes", 10, _cases, _publish)
+SCALE: Final = Section("scale", "a cluster of 100 real nodes", 14, _cases, _publish)
