@@ -58,16 +58,26 @@ def record_primary_open_slots(
     state.primary_migrating_to = dict(request.migrating_to)
     state.primary_importing_from = dict(request.importing_from)
     primary = state.primary_of(state.myself)
-    for slot, owner_id in request.slot_owners:
-        owner = state.find_member(owner_id)
-        if primary is not None and (owner is primary) != bool(primary.slot_mask >> slot & 1):
-            # The owner may have been replaced since. If so, gossip reveals its successor.
-            turn.assign_slots(1 << slot, owner if owner and owner.is_primary else None)
+    if primary is not None:
+        for slot, owner_id in request.slot_owners:
+            _record_slot_owner(turn, primary, slot, state.find_member(owner_id))
     mask = sum(1 << slot for slot in set(request.slots_primary_will_take))
     if primary is not None and primary.is_primary and mask & ~primary.slot_mask:
         turn.assign_slots(mask, primary)
     turn.report_open_slots()
     return commands.Done()
+
+
+def _record_slot_owner(turn: GossipTurn, primary: Node, slot: int, owner: Node | None) -> None:
+    """Apply a primary's report of a slot's owner, which may be replayed after later changes."""
+    known_owner = turn.state.owner_of(slot)
+    if owner is not None and owner.shard_id == primary.shard_id:
+        has_moved_on = known_owner is not None and known_owner.config_epoch > primary.config_epoch
+        if known_owner is not primary and not has_moved_on:
+            turn.assign_slots(1 << slot, primary)
+    elif known_owner is primary:
+        # The owner may have been replaced since. If so, gossip reveals its successor.
+        turn.assign_slots(1 << slot, owner if owner and owner.is_primary else None)
 
 
 def inherit_open_slots(turn: GossipTurn) -> None:

@@ -81,6 +81,23 @@ def test_promoted_replica_claims_slot_that_its_primary_was_about_to_claim() -> N
     assert not target_replica.core.state.importing_from
 
 
+def test_replayed_owner_mark_does_not_take_slot_from_primarys_successor() -> None:
+    world, source, _, source_replica, _ = make_migrating_cluster()
+    take_over(world, source_replica)
+    source.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (), ((SLOT, id_of("A")),)))
+    assert source.view_of("D").slot_mask >> SLOT & 1
+
+
+def test_replayed_owner_mark_does_not_take_slot_from_shard_with_greater_epoch() -> None:
+    _, _, _, source_replica, _ = make_migrating_cluster()
+    newer = source_replica.view_of("C")
+    assert newer.config_epoch > source_replica.view_of("A").config_epoch
+    slot = newer.slot_mask.bit_length() - 1
+    mark = commands.RecordPrimaryOpenSlots((), (), (), ((slot, id_of("A")),))
+    source_replica.run_command_ok(mark)
+    assert newer.slot_mask >> slot & 1
+
+
 def test_promoted_replica_discards_invalid_migrating_and_importing_states() -> None:
     world, _, _, source_replica, _ = make_migrating_cluster()
     foreign = next(s for s in range(16_384) if world.sims["C"].myself.slot_mask >> s & 1)
