@@ -282,7 +282,7 @@ class RecordPrimaryOpenSlots:
     importing_from: tuple[tuple[int, NodeId], ...]
     #: Slots that the primary will take once this replica has been notified.
     slots_primary_will_take: tuple[int, ...] = ()
-    #: The actual owners of slots that the primary was once about to take, but didn't.
+    #: The actual owners of slots for which a SETSLOT NODE on the primary has failed.
     slot_owners: tuple[tuple[int, NodeId], ...] = ()
 
 

@@ -72,8 +72,8 @@ def _record_slot_owner(turn: GossipTurn, primary: Node, slot: int, owner: Node |
     """Apply a primary's report of a slot's owner, which may be replayed after later changes."""
     known_owner = turn.state.owner_of(slot)
     if owner is not None and owner.shard_id == primary.shard_id:
-        has_moved_on = known_owner is not None and known_owner.config_epoch > primary.config_epoch
-        if known_owner is not primary and not has_moved_on:
+        is_outdated = known_owner is not None and known_owner.config_epoch > primary.config_epoch
+        if known_owner is not primary and not is_outdated:
             turn.assign_slots(1 << slot, primary)
     elif known_owner is primary:
         # The owner may have been replaced since. If so, gossip reveals its successor.

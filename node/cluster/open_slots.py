@@ -38,7 +38,7 @@ OpenSlotMarks = Mapping[int, str]
 
 @frozen
 class SlotChange:
-    """What a SETSLOT is about to change."""
+    """The marks that a pending SETSLOT adds, and the slots that it takes."""
 
     migrating: OpenSlotMarks = field(factory=dict)
     importing: OpenSlotMarks = field(factory=dict)

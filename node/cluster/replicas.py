@@ -8,7 +8,7 @@ def is_replication_link_of(peer: ConnectedReplica, node: Node) -> bool:
     """Return whether `peer` is the link over which `node` receives the replication stream."""
     if not peer.is_receiving_stream:
         return False
-    # Behind NAT, the addresses differ. They are only compared for Redis, which reports no ID.
+    # Prefer the node ID, because the addresses differ behind NAT. Redis doesn't report an ID.
     if peer.cluster_node_id:
         return peer.cluster_node_id == node.node_id
     return node.ip == peer.ip and peer.port in (node.port, node.pport)
