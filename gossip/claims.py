@@ -41,6 +41,7 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
     """Handle a slot claim, received either directly from the claimer or via an UPDATE."""
     state, myself = turn.state, turn.state.myself
     claimed = bitmap_to_mask(slots)
+    state.provisional_slots &= ~(claimed & claimer.slot_mask)
     state.unclaimed_slots &= ~(claimed & claimer.slot_mask)
     state.unclaimed_slots |= claimer.slot_mask & ~claimed
     our_primary = state.shard_primary(myself)

@@ -236,10 +236,10 @@ def _predates_slot_handover(turn: GossipTurn, sender: Node, header: messages.Hea
 def has_unchanged_slots(state: ClusterState, owner: Node, header: messages.Header) -> bool:
     """Return whether a heartbeat contains nothing new about an owner's slots.
 
-    Once an owner has stopped claiming a slot, its next claim must be processed even though
+    If a slot is unclaimed or provisional, its owner's next claim must be processed even though
     ownership doesn't change.
     """
-    return header.slots == owner.slots and not state.unclaimed_slots
+    return header.slots == owner.slots and not (state.unclaimed_slots or state.provisional_slots)
 
 
 def _process_role_and_slots(

@@ -4,6 +4,10 @@ A primary sends its marks to its replicas over the replication link before execu
 that sets them. A promoted replica continues the migrations, and nodes that were migrating slots to
 or from the old primary switch to its successor. Replicas never migrate slots themselves.
 
+When a primary is about to take a slot, its replicas assign the slot to it *provisionally*, until a
+claim on the bus settles who owns it. If the attempt fails, the primary reports the actual owner.
+The replication stream can lag far behind the bus, so such reports only affect provisional slots.
+
 Concurrent migrations need care. The target may already have taken a slot that this node is
 migrating, without this node having noticed. If this node then takes a new epoch (by importing
 another slot, or through a failover), its claim would win the slot back, and the target would delete
@@ -58,26 +62,22 @@ def record_primary_open_slots(
     state.primary_migrating_to = dict(request.migrating_to)
     state.primary_importing_from = dict(request.importing_from)
     primary = state.primary_of(state.myself)
-    if primary is not None:
-        for slot, owner_id in request.slot_owners:
-            _record_slot_owner(turn, primary, slot, state.find_member(owner_id))
+    for slot, owner_id in request.slot_owners:
+        if state.provisional_slots >> slot & 1:
+            owner = state.find_member(owner_id)
+            is_ours = owner is not None and owner.shard_id == state.myself.shard_id
+            _assign_provisionally(turn, 1 << slot, primary if is_ours else owner)
     mask = sum(1 << slot for slot in set(request.slots_primary_will_take))
     if primary is not None and primary.is_primary and mask & ~primary.slot_mask:
-        turn.assign_slots(mask, primary)
+        _assign_provisionally(turn, mask & ~primary.slot_mask, primary)
     turn.report_open_slots()
     return commands.Done()
 
 
-def _record_slot_owner(turn: GossipTurn, primary: Node, slot: int, owner: Node | None) -> None:
-    """Apply a primary's report of a slot's owner, which may be replayed after later changes."""
-    known_owner = turn.state.owner_of(slot)
-    if owner is not None and owner.shard_id == primary.shard_id:
-        is_outdated = known_owner is not None and known_owner.config_epoch > primary.config_epoch
-        if known_owner is not primary and not is_outdated:
-            turn.assign_slots(1 << slot, primary)
-    elif known_owner is primary:
-        # The owner may have been replaced since. If so, gossip reveals its successor.
-        turn.assign_slots(1 << slot, owner if owner and owner.is_primary else None)
+def _assign_provisionally(turn: GossipTurn, mask: int, owner: Node | None) -> None:
+    # The owner may have been replaced since the report. If so, gossip reveals its successor.
+    turn.assign_slots(mask, owner if owner and owner.is_primary else None)
+    turn.state.provisional_slots |= mask
 
 
 def inherit_open_slots(turn: GossipTurn) -> None:

@@ -138,6 +138,8 @@ def record_slots_given_up_by_primary(
     state = turn.state
     primary = state.primary_of(state.myself)
     mask = 0 if primary is None else request.slot_mask & primary.slot_mask
+    # A provisional slot came from the same stream, so this report is newer whatever its epoch.
+    state.unclaimed_slots |= mask & state.provisional_slots
     if primary is not None and request.epoch <= primary.config_epoch:
         # The report may be so old that the slots have since come back.
         mask &= state.unclaimed_slots

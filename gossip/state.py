@@ -278,6 +278,8 @@ class ClusterState:
     assigned_slots: int = field(default=0, repr=False)
     #: Slots whose owner has stopped claiming them, and that no other node has claimed yet.
     unclaimed_slots: int = field(default=0, repr=False)
+    #: Slots whose owner a replica only knows from its primary's marks; see `open_slots`.
+    provisional_slots: int = field(default=0, repr=False)
     current_epoch: int = 0
     #: Messages cannot raise the current epoch beyond this; see `epochs.clamp_epochs`.
     epoch_limit: int = 0
@@ -467,6 +469,7 @@ class ClusterState:
             self.assigned_slots |= mask
             self._set_slot_mask(owner, owner.slot_mask | mask if owner.slot_mask else mask)
         self.unclaimed_slots &= ~mask
+        self.provisional_slots &= ~mask
         if owner is not self.myself:
             for slot in [slot for slot in self.migrating_to if mask >> slot & 1]:
                 del self.migrating_to[slot]

@@ -88,14 +88,39 @@ def test_replayed_owner_mark_does_not_take_slot_from_primarys_successor() -> Non
     assert source.view_of("D").slot_mask >> SLOT & 1
 
 
-def test_replayed_owner_mark_does_not_take_slot_from_shard_with_greater_epoch() -> None:
-    _, _, _, source_replica, _ = make_migrating_cluster()
-    newer = source_replica.view_of("C")
-    assert newer.config_epoch > source_replica.view_of("A").config_epoch
-    slot = newer.slot_mask.bit_length() - 1
-    mark = commands.RecordPrimaryOpenSlots((), (), (), ((slot, id_of("A")),))
-    source_replica.run_command_ok(mark)
-    assert newer.slot_mask >> slot & 1
+@pytest.mark.parametrize(
+    ("is_confirmed", "reported_owner", "expected_owner"),
+    [(False, "A", "A"), (False, "B", "B"), (True, "A", "B")],
+)
+def test_owner_mark_only_rolls_back_slot_that_primary_has_not_claimed(
+    is_confirmed: bool, reported_owner: str, expected_owner: str
+) -> None:
+    world, _, target, _, replica = make_migrating_cluster()
+    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
+    if is_confirmed:
+        target.run_command_ok(commands.SetSlotNode(SLOT, id_of("B")))
+        world.run(100)
+    owners = ((SLOT, id_of(reported_owner)),)
+    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (), owners))
+    assert replica.core.state.owner_of(SLOT) is replica.view_of(expected_owner)
+
+
+def test_owner_mark_of_successful_retry_overrides_replayed_rollback() -> None:
+    _, _, _, _, replica = make_migrating_cluster()
+    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
+    for owner in "AB":
+        replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (), ((SLOT, id_of(owner)),)))
+        assert replica.core.state.owner_of(SLOT) is replica.view_of(owner)
+
+
+def test_replica_gives_up_provisional_slot_even_if_new_owner_has_smaller_epoch() -> None:
+    """The replica replays how its primary took the slot and passed it on, long after the fact."""
+    _, _, _, _, replica = make_migrating_cluster()
+    epoch = replica.view_of("A").config_epoch
+    assert epoch < replica.view_of("B").config_epoch
+    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
+    replica.run_command_ok(commands.RecordSlotsGivenUpByPrimary(1 << SLOT, id_of("A"), epoch))
+    assert replica.core.state.owner_of(SLOT) is replica.view_of("A")
 
 
 def test_promoted_replica_discards_invalid_migrating_and_importing_states() -> None:

@@ -350,31 +350,80 @@ def test_targets_replica_does_not_claim_slot_after_failed_setslot_node(
     assert cluster.missing_keys(keys) == []
 
 
-def test_replica_that_replays_failed_setslot_node_keeps_slot_from_successful_retry(
-    simulate: SimulatedClusterFactory,
-) -> None:
+def move_keys_and_fail_setslot_node(simulate: SimulatedClusterFactory) -> tuple[Cluster, list[str]]:
+    """Move the keys of `SLOT`, and let SETSLOT NODE fail while the target's stream is delayed."""
     cluster = simulate.classic(0, 0, 1, repl_diskless_sync_delay=0, cluster_node_timeout=15000)
-    source, other, target, replica = cluster.nodes
+    source, _, target, replica = cluster.nodes
     keys = cluster.write_keys(2, "{b}")
     assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
     assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
     assert source.call("MIGRATE", target.ip, 6379, "", 0, 1000, "KEYS", *keys) == b"OK"
     cluster.run(0.1)
-    cluster.hold_packets(target, replica, 1, is_bus=False)
+    cluster.hold_packets(target, replica, 3, is_bus=False)
     request = "CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id, "TIMEOUT", 100
     assert "NOREPLICAS" in str(target.call(*request))
+    return cluster, keys
+
+
+def take_epoch_and_wait_until_seen(cluster: Cluster, node: Node, observer: Node) -> None:
+    assert node.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    seen = observer.gossip_state.nodes[node.node_id]
+    assert cluster.run_until(lambda: seen.config_epoch == node.gossip_state.myself.config_epoch, 2)
+
+
+@pytest.mark.parametrize("source_takes_epoch", [False, True])
+def test_replica_that_replays_failed_setslot_node_keeps_slot_from_successful_retry(
+    simulate: SimulatedClusterFactory, source_takes_epoch: bool
+) -> None:
+    cluster, keys = move_keys_and_fail_setslot_node(simulate)
+    source, other, target, replica = cluster.nodes
+    replication = target.server_state_machine.replication
     # Without a replica, the retry doesn't wait, and only gossip announces its result.
     cluster.reset_non_bus_connections(target, replica)
     cluster.run(0.05)
-    assert target.call(*request) == b"OK"
+    assert target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id) == b"OK"
     cluster.run(0.2)
+    if source_takes_epoch:
+        take_epoch_and_wait_until_seen(cluster, source, replica)
+    assert replica.server_state_machine.replication.offset < replication.offset
     for node in source, other, target:
-        cluster.hold_packets(node, replica, 5, is_bus=True)
-    cluster.run(3)
+        cluster.hold_packets(node, replica, 7, is_bus=True)
+    cluster.run(5)
     assert target.info("stats")["sync_partial_ok"] == "1"
     target.kill()
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     assert replica.owns_key(keys[0])
+
+
+def test_lagging_replica_does_not_take_back_slot_that_moved_on_after_failed_setslot_node(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, keys = move_keys_and_fail_setslot_node(simulate)
+    source, other, target, replica = cluster.nodes
+    replication = target.server_state_machine.replication
+    cluster.run(4)
+    assert target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id) == b"OK"
+    cluster.run(1)
+    # The stream stalls just before the marks that a reconnecting replica receives.
+    replication.replica_online_listeners.insert(
+        0, lambda: cluster.hold_packets(target, replica, 4, is_bus=False)
+    )
+    cluster.reset_non_bus_connections(target, replica)
+    assert cluster.run_until(lambda: replication.stats.partial_syncs == 1, 5)
+    migrate(target, other)
+    assert cluster.run_until(lambda: other.owns_key(keys[0]), 2)
+    cluster.run(0.1)
+    take_epoch_and_wait_until_seen(cluster, target, replica)
+    assert replica.server_state_machine.replication.offset < replication.offset
+    for node in source, other, target:
+        cluster.hold_packets(node, replica, 8, is_bus=True)
+    cluster.run(7)
+    assert replica.server_state_machine.replication.offset == replication.offset
+    target.kill()
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert not replica.owns_key(keys[0])
+    cluster.run(3)
+    assert cluster.missing_keys(keys) == []
 
 
 @pytest.mark.parametrize("allows_migration", ["yes", "no"])
