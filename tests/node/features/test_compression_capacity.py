@@ -190,6 +190,8 @@ class RequestProbe(MemoryNode):
         keyspace = self.machine.keyspace
         if request[0].upper() == b"SORT" and b"STORE" in map(bytes.upper, request):
             return None  # The result is new data, which may be too large to compress.
+        if request[0].upper() == b"RESTORE" and b"REPLACE" in map(bytes.upper, request):
+            return None  # The payload is new data, possibly of a type that isn't compressed.
         effects = keyspace.effects
         dirty, reply = effects.dirty, self.call(*request)
         if effects.dirty == dirty:
@@ -269,9 +271,11 @@ class FilledNode(CompressionNode):
     def capacity_problems(self, data: bytes) -> Iterator[str]:
         """Run requests, yield the ways in which they have reduced the capacity, and undo them."""
         keyspace, before_bytes, self.peak_bytes = self.machine.keyspace, self.used_bytes, 0
-        dirty = keyspace.effects.dirty
+        dirty, index_bytes = keyspace.effects.dirty, keyspace.field_ttl_index_bytes
         self.run(data)
         self.finish_background_work()
+        # Shortening a field's TTL adds an entry to an index, with or without compression.
+        before_bytes += max(0, keyspace.field_ttl_index_bytes - index_bytes)
         if self.budget.evicted_count:
             yield f"evicted {self.budget.evicted_count} of {self.key_count} keys"
         if self.peak_bytes > 1.15 * self.limit_bytes:
