@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -41,9 +42,20 @@ def is_redis_server(cluster: LocalCluster) -> bool:
     return "redis-server" in cluster.nodes[0].info("server").get("executable", "")
 
 
+@pytest.fixture
+def no_failovers(cluster: LocalCluster) -> Iterator[None]:
+    """Keep the original roles, even if a busy machine stalls a primary beyond the node timeout."""
+    for node in cluster:
+        node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    yield
+    for node in cluster:
+        node.call("CONFIG", "SET", "cluster-replica-no-failover", "no")
+
+
 # ---- what a cluster is ---------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_local_cluster_serves_keys_and_all_nodes_agree_on_topology(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
@@ -57,6 +69,7 @@ def test_local_cluster_serves_keys_and_all_nodes_agree_on_topology(
     assert {cluster.primary_of(f"key{number}").index for number in range(20)} == {0, 1, 2}
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_local_cluster_reset_flushes_data_without_restarting_nodes(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
@@ -67,6 +80,7 @@ def test_local_cluster_reset_flushes_data_without_restarting_nodes(
     assert [node.pid for node in cluster.nodes] == pids
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_replicas_of_returns_replicas_of_given_primary(cluster: LocalCluster) -> None:
     assert cluster.replicas_of(2) == [cluster.node(5)]
     assert (cluster.node(5).number, cluster.node(5).directory.name) == (5, "node-5")
@@ -228,6 +242,7 @@ def test_client_connections_can_be_slowed_and_partitioned(cluster: LocalCluster)
 # ---- slots and replies ---------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_local_cluster_migrate_moves_empty_slot(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
@@ -238,6 +253,7 @@ def test_local_cluster_migrate_moves_empty_slot(
     assert client.set("key", "value")
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_local_cluster_migrate_moves_slot_with_its_keys(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
@@ -248,6 +264,7 @@ def test_local_cluster_migrate_moves_slot_with_its_keys(
     assert client.get("{key}249") == b"249"
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_open_slot_leaves_target_unchanged_if_source_refuses(cluster: LocalCluster) -> None:
     source = cluster.primary_of("key")
     target = next(node for node in cluster.nodes[:3] if node is not source)
@@ -260,6 +277,7 @@ def test_open_slot_leaves_target_unchanged_if_source_refuses(cluster: LocalClust
     assert "-<-" not in target.call_str("CLUSTER", "NODES")
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_scripted_error_reply_is_returned_requested_number_of_times(cluster: LocalCluster) -> None:
     owner = cluster.primary_of("key")
     if is_redis_server(cluster):
@@ -283,6 +301,7 @@ def test_scripted_error_reply_is_returned_requested_number_of_times(cluster: Loc
     assert owner.call("GET", "key") == b"value"
 
 
+@pytest.mark.usefixtures("no_failovers")
 def test_redis_py_transparently_retries_scripted_tryagain(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
