@@ -7,11 +7,12 @@ import pytest
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
+from ...support.admin_commands import run_admin
 from .harness import flush_keys_and_functions
 
 
 @pytest.fixture(scope="package")
-def shared_cluster() -> Iterator[LocalCluster]:
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     options = {"cluster-databases": "4"}
     with LocalCluster(
         2,
@@ -22,6 +23,10 @@ def shared_cluster() -> Iterator[LocalCluster]:
         options=options,
         _internal=NO_RELAY_OPTIONS,
     ) as cluster:
+        # The first backup starts the replication streams, which can change their offsets and cause
+        # a retry. The tests count retries, so none of them may be the first.
+        directory = tmp_path_factory.mktemp("first-backup")
+        run_admin("backup", cluster.nodes[0].address, directory).assert_exit_code()
         yield cluster
 
 
