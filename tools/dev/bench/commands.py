@@ -131,7 +131,7 @@ def _publish_comparison(results: SectionResults, ratios: Mapping[str, float]) ->
 
 
 def _sentences(results: SectionResults, ratios: Mapping[str, float]) -> Iterator[Sentence]:
-    _, pipelined = _split_by_pipelining(ratios)
+    other, pipelined = _split_by_pipelining(ratios)
     yield Sentence(
         BENCHMARK_PAGE,
         f"In {{count}} of the {{total}} pipelined workloads, the ratio is at most {_SLOWER_RATIO}, "
@@ -144,8 +144,8 @@ def _sentences(results: SectionResults, ratios: Mapping[str, float]) -> Iterator
     )
     yield Sentence(
         "README.md",
-        "`GET` needs {alone} times the CPU of Redis or Valkey, or {pipelined} times",
-        {"alone": f"{ratios['GET']:.2f}", "pipelined": f"{ratios['GET -P 16']:.2f}"},
+        "The median workload needs {alone} times the CPU of Redis or Valkey, or {pipelined} times",
+        {"alone": f"{median(other):.1f}", "pipelined": f"{median(pipelined):.1f}"},
     )
     versions = (results.label(each).split()[1] for each in (SYSTEM_REDIS, REDIS, VALKEY))
     yield Sentence(
