@@ -41,7 +41,9 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
     """Handle a slot claim, received either directly from the claimer or via an UPDATE."""
     state, myself = turn.state, turn.state.myself
     claimed = bitmap_to_mask(slots)
-    state.provisional_slots &= ~(claimed & claimer.slot_mask)
+    if state.provisional_slots & claimed & claimer.slot_mask:
+        state.provisional_slots &= ~(claimed & claimer.slot_mask)
+        turn.schedule_save()
     state.unclaimed_slots &= ~(claimed & claimer.slot_mask)
     state.unclaimed_slots |= claimer.slot_mask & ~claimed
     our_primary = state.shard_primary(myself)

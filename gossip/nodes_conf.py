@@ -114,6 +114,8 @@ class StoredCluster:
     unclaimed_slots: bytes = field(default=NO_SLOTS, repr=slots_repr)
     #: Key-value pairs used by durable shards and the planner.
     extra_vars: tuple[tuple[str, str], ...] = ()
+    #: Slots whose owner no claim on the bus has confirmed yet; see `open_slots`.
+    provisional_slots: bytes = field(default=NO_SLOTS, repr=slots_repr)
 
     @property
     def myself(self) -> StoredNode:
@@ -152,6 +154,7 @@ _SLOT_RANGE_PATTERN: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 #: Variables that only Clustrio uses; Redis skips them.
 _UNCLAIMED_SLOTS_VAR: Final = "not-claimed"
+_PROVISIONAL_SLOTS_VAR: Final = "provisional"
 _EXTRA_VAR_NAME_PATTERN: Final = re.compile(r"(?:backup|durable|history|planner)-[!-~]{1,512}")
 _EXTRA_VAR_VALUE_PATTERN: Final = re.compile(r"[!-~]+")
 _SHARD_ID_AUX: Final = "shard-id"
@@ -180,10 +183,12 @@ def encode_nodes_conf(
             for node in nodes
             for name, value in _aux_fields(node, tls_cluster=tls_cluster)
         ]
-    if cluster.unclaimed_slots != NO_SLOTS:
-        lines.append(
-            f"vars {_UNCLAIMED_SLOTS_VAR} {format_slots(cluster.unclaimed_slots).replace(' ', ',')}"
-        )
+    for name, slots in (
+        (_UNCLAIMED_SLOTS_VAR, cluster.unclaimed_slots),
+        (_PROVISIONAL_SLOTS_VAR, cluster.provisional_slots),
+    ):
+        if slots != NO_SLOTS:
+            lines.append(f"vars {name} {format_slots(slots).replace(' ', ',')}")
     lines += [
         f"vars {_require_match(_EXTRA_VAR_NAME_PATTERN, name)} "
         f"{_require_match(_EXTRA_VAR_VALUE_PATTERN, value)}"
@@ -302,6 +307,7 @@ class _NodesConfParser:
     migrating_to: dict[int, NodeId] = Factory(dict)
     importing_from: dict[int, NodeId] = Factory(dict)
     unclaimed_slots: int = 0
+    provisional_slots: int = 0
 
     def make_error(self, reason: CorruptionReason) -> NodesConfError:
         return NodesConfError(self.line_number, reason)
@@ -321,6 +327,8 @@ class _NodesConfParser:
             self.parse_number(value, limits.MAX_EPOCH)
         elif name == _UNCLAIMED_SLOTS_VAR:
             self.unclaimed_slots = self._parse_slot_ranges(value.split(","))
+        elif name == _PROVISIONAL_SLOTS_VAR:
+            self.provisional_slots = self._parse_slot_ranges(value.split(","))
         elif (aux := _parse_aux_variable(name)) is not None:
             self.node_with_aux_field(StoredNode(aux[1], "", 0, 0, NodeFlag.NONE), aux[0], value)
 
@@ -382,6 +390,7 @@ class _NodesConfParser:
                 for each in self.variables.items()
                 if _EXTRA_VAR_NAME_PATTERN.fullmatch(each[0])
             ),
+            _slot_mask_to_bitmap(self.provisional_slots),
         )
 
     def node_with_aux_field(self, node: StoredNode, name: str, value: str) -> StoredNode:

@@ -113,6 +113,16 @@ def test_owner_mark_of_successful_retry_overrides_replayed_rollback() -> None:
         assert replica.core.state.owner_of(SLOT) is replica.view_of(owner)
 
 
+def test_owner_mark_rolls_back_provisional_slot_after_replica_restarts() -> None:
+    world, _, _, _, replica = make_migrating_cluster()
+    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
+    stored = decode_nodes_conf(encode_nodes_conf(replica.core.to_stored_cluster()))
+    restarted = GossipCore(replica.config, random.Random(1), replica, world.now, stored=stored)
+    rollback = commands.RecordPrimaryOpenSlots((), (), (), ((SLOT, id_of("A")),))
+    restarted.run_command(rollback, world.now)
+    assert restarted.state.owner_of(SLOT) is restarted.state.nodes[id_of("A")]
+
+
 def test_replica_gives_up_provisional_slot_even_if_new_owner_has_smaller_epoch() -> None:
     """The replica replays how its primary took the slot and passed it on, long after the fact."""
     _, _, _, _, replica = make_migrating_cluster()
