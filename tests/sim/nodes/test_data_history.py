@@ -258,6 +258,8 @@ def test_history_written_after_restart_outranks_longer_one_of_same_epoch(
     primary.restart()
     cluster.heal()
     assert cluster.run_until_healthy(30)
+    # The replica looks healthy until a retransmission reveals that its old connection is dead.
+    assert cluster.run_until(lambda: set(keys) <= set(replica.string_values()), 30)
     assert cluster.missing_keys(keys) == []
     assert restorable_keys(replica, tmp_path) == set(longer)
 
