@@ -22,6 +22,7 @@ from clustrio.tools.dev.bench.section import (
     Section,
     Sentence,
     Setup,
+    Table,
 )
 from clustrio.tools.dev.gen.benchmarks import updated_pages
 
@@ -83,6 +84,12 @@ def test_sentence_replaces_only_its_numbers_across_line_breaks() -> None:
 def test_sentence_that_is_missing_or_ambiguous_is_an_error(page: str) -> None:
     with pytest.raises(PageError, match="matches for: takes"):
         Sentence("page", "takes {a} s.", {"a": "1"}).apply(page)
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_table_that_is_missing_or_repeated_is_an_error(count: int) -> None:
+    with pytest.raises(PageError, match="exactly once"):
+        Table("times", [("Time",)]).apply("<!-- table: times --><!-- end of table -->" * count)
 
 
 def test_changing_any_sample_changes_the_published_pages(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ _NUMBER_PATTERN: Final = r"\d(?:[\d,.]*\d)?"
 
 
 class PageError(Exception):
-    """A page doesn't contain the table or sentence that a section publishes in it."""
+    """A table or sentence that a section publishes is missing from its page, or is repeated."""
 
 
 @frozen
@@ -48,10 +48,10 @@ class Table:
     def apply(self, page: str) -> str:
         """Return the page with the current version of the table."""
         begin, end = f"<!-- table: {self.name} -->", "<!-- end of table -->"
-        head, has_begin, rest = page.partition(begin)
+        head, _, rest = page.partition(begin)
         _, has_end, tail = rest.partition(end)
-        if not (has_begin and has_end):
-            raise PageError(f"{self.path} is missing the markers {begin} and {end}")
+        if page.count(begin) != 1 or not has_end:
+            raise PageError(f"{self.path} must contain {begin} exactly once, followed by {end}")
         return f"{head}{begin}\n\n{render_table(self.rows, is_markdown=True)}\n\n{end}{tail}"
 
 
