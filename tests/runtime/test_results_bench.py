@@ -24,7 +24,7 @@ from clustrio.tools.dev.bench.section import (
     Setup,
     Table,
 )
-from clustrio.tools.dev.gen.benchmarks import updated_pages
+from clustrio.tools.dev.gen.benchmarks import MissingResultsError, updated_pages
 
 pytestmark = pytest.mark.posix
 
@@ -100,6 +100,12 @@ def test_changing_any_sample_changes_the_published_pages(tmp_path: Path) -> None
     pages = updated_pages(tmp_path, sections, {"failover": _results(1, 2, 3)})
     assert pages[tmp_path / "README.md"] == "It is replaced in 2 s."
     assert pages != updated_pages(tmp_path, sections, {"failover": _results(1, 2, 4)})
+
+
+def test_section_without_results_is_an_error(tmp_path: Path) -> None:
+    sections = [_section("failover", []), _section("scale", [])]
+    with pytest.raises(MissingResultsError, match="BENCH_ARGUMENTS='scale'"):
+        updated_pages(tmp_path, sections, {"failover": _results(1)})
 
 
 def test_interrupted_run_resumes_and_one_section_can_be_measured_again(tmp_path: Path) -> None:

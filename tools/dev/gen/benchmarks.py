@@ -12,6 +12,10 @@ from ..bench.section import PageError, Publication, Section, Table
 from . import write_or_check
 
 
+class MissingResultsError(Exception):
+    """A section hasn't been measured, so nothing supports the figures that it publishes."""
+
+
 def _conditions_table(results: Mapping[str, SectionResults]) -> Table:
     """List how each section was measured. The digest makes a change to any sample visible."""
     rows = [("Section", "Date", "Commit", "Machine", "Load average", "Digest of the results")]
@@ -25,11 +29,14 @@ def _conditions_table(results: Mapping[str, SectionResults]) -> Table:
 def _publications(
     sections: Sequence[Section], results: Mapping[str, SectionResults]
 ) -> Iterator[Publication]:
-    measured = {each.name: results[each.name] for each in sections if each.name in results}
-    yield _conditions_table(measured)
+    if missing := " ".join(each.name for each in sections if each.name not in results):
+        raise MissingResultsError(
+            f"{RESULTS_PATH.name} has no results for: {missing}\n"
+            f"To measure them, run: make bench BENCH_ARGUMENTS='{missing}'"
+        )
+    yield _conditions_table({each.name: results[each.name] for each in sections})
     for section in sections:
-        if section.name in measured:
-            yield from section.publish(measured[section.name])
+        yield from section.publish(results[section.name])
 
 
 def updated_pages(
@@ -48,6 +55,8 @@ def updated_pages(
 if __name__ == "__main__":
     try:
         text_by_path = updated_pages(REPOSITORY_ROOT, SECTIONS, read_results(RESULTS_PATH))
+    except MissingResultsError as problem:
+        sys.exit(str(problem))
     except PageError as problem:
         sys.exit(f"{problem}\nRestore the text, or change it in its benchmark section too.")
     sys.exit(
