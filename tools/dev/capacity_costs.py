@@ -30,19 +30,21 @@ _KEY_COUNT: Final = 500_000
 _READY_TIMEOUT_S: Final = 120.0
 
 
+def _set_request(index: int, *, expires: bool) -> bytes:
+    """Return a SET of a 16-byte key, with a value of 64 bytes on average.
+
+    The sizes vary because allocations are rounded up, which can hide the cost of a TTL at one size.
+    """
+    size = _VALUE_BYTES // 2 + index % (_VALUE_BYTES + 1)
+    ttl = b" EX 100000" if expires else b""
+    return b"SET key:%012d %0*d%b\r\n" % (index, size, index, ttl)
+
+
 def _fill_with_keys(server: ServerProcess, count: int, *, expires: bool) -> None:
-    """Add keys of 16 bytes with values of 64 bytes."""
-    extra = b"$2\r\nEX\r\n$6\r\n100000\r\n" if expires else b""
-    arg_count = 5 if expires else 3
     with server.connect(timeout_s=60.0) as connection:
         for start in range(0, count, _BATCH_SIZE):
-            connection.sendall(
-                b"".join(
-                    b"*%d\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$64\r\n%064d\r\n%b"
-                    % (arg_count, index, index, extra)
-                    for index in range(start, start + _BATCH_SIZE)
-                )
-            )
+            batch = range(start, start + _BATCH_SIZE)
+            connection.sendall(b"".join(_set_request(index, expires=expires) for index in batch))
             missing = _BATCH_SIZE * len(b"+OK\r\n")
             while missing > 0:
                 missing -= len(connection.recv(65536))
