@@ -54,7 +54,7 @@ async def local_copy_staleness_ms(url: str, changes: int) -> float:
 async def hot_key_overload_duration_ms(url: str) -> float:
     """Return how long the node that owns a new hot key receives at least 1,000 reads/s.
 
-    100 processes read the key 100,000 times per second, or as fast as the machine allows. A result
+    100 clients read the key 100,000 times per second, or as fast as the machine allows. A result
     of 0 means that the machine can't reach 1,000.
     """
     async with AsyncExitStack() as stack:
