@@ -252,6 +252,10 @@ class Cluster:
         is_ours = self.data_guard is not None or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
         table, log = self.routing_state.table, self._context.log
         filled_slots = self._context.keyspace.non_empty_slots()
+        if not filled_slots:
+            # Nothing is left over, so the check could only delete keys that arrive from now on.
+            self._foreign_key_check_due_ms = None
+            return
         unassigned_slots = tuple(slot for slot in filled_slots if table.owner(slot) is None)
         if unassigned_slots:
             log.notice(

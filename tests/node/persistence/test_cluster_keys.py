@@ -60,6 +60,21 @@ def test_loaded_keys_of_foreign_slots_are_kept_unless_node_wrote_the_rdb(
     assert machine.keyspace.database(0).exists(UNASSIGNED_SLOT_KEY)
 
 
+def test_node_that_started_empty_keeps_foreign_keys_that_arrive_later() -> None:
+    """The keys come from a migration that was closed too early, so they have no other copy."""
+    node, cluster = restarted_cluster_node()
+    database = node.machine.keyspace.database(0)
+    for key in (UNASSIGNED_SLOT_KEY, OWN_SLOT_KEY, FOREIGN_SLOT_KEY):
+        database.delete(key)
+    cluster.reconcile_loaded_keys({})
+    database.set(FOREIGN_SLOT_KEY, b"value")
+    node.machine.clock.monotonic_ms += 2500
+    cluster.routing_state.is_cluster_state_ok = True
+    cluster.tick()
+    cluster.slot_trimmer.propagate_pending({key_slot(FOREIGN_SLOT_KEY)})
+    assert database.exists(FOREIGN_SLOT_KEY)
+
+
 def test_rdb_records_node_id_only_in_cluster_mode() -> None:
     from clustrio.node.runtime.persistence.snapshots import snapshot_metadata
 
