@@ -45,6 +45,7 @@ from ...gossip.outputs import (
     UnpauseWrites,
 )
 from ...gossip.state import bitmap_to_mask, slots_in
+from ...gossip.succession import is_shard_mixed
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
@@ -618,7 +619,12 @@ class Cluster:
         else:
             self._replication.become_primary()
             self._replication.move_branch_to_current_term()
-        self._schedule_foreign_key_check()
+        if self.data_guard is None and is_shard_mixed(self.core.state):
+            # Such a shard may not replicate its open slots, so keys in other nodes' slots could be
+            # the only copy from an unfinished migration. Keep them, as Redis does.
+            self._foreign_key_check_due_ms = None
+        else:
+            self._schedule_foreign_key_check()
 
     def _schedule_foreign_key_check(self) -> None:
         """Schedule a check for keys in other nodes' slots, to run once ownership has settled."""
@@ -636,8 +642,8 @@ class Cluster:
     def unowned_slots_with_keys(self) -> list[int]:
         """Return the slots of other nodes in which this node has keys that it should delete.
 
-        Such keys are left over from a failed migration. Unassigned slots and slots that an operator
-        has marked as importing don't count. In a durable shard, the shard records decide instead.
+        Unassigned slots and slots that are marked as importing don't count, so these keys are
+        normally left over from a migration. In a durable shard, the shard records decide instead.
         """
         if self.durable_shard.latest_shard_record is not None:
             return []

@@ -23,6 +23,7 @@ from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.views import wait_until
 
+from ..support.admin_commands import run_admin, slot_of
 from ..support.platforms import IS_LINUX
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
@@ -154,6 +155,42 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
             )
             wait_until_ready(nodes)
             assert other.cluster_nodes()[primary_id].primary_id == replica_id
+
+
+@pytest.mark.parametrize("does_target_crash", [False, True], ids=["manual", "crash"])
+def test_promoted_replica_of_redis_target_keeps_keys_of_half_moved_slot(
+    does_target_crash: bool,
+) -> None:
+    """Redis doesn't tell its replicas that it is importing, and the source has deleted its copy."""
+    slot = slot_of("key")
+    with running_node_processes(clustrio=1, redis=3, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+        replica, target, other, source = nodes
+        form_cluster([target, other, source], [(replica, target)])
+        source.call("SET", "key", "value")
+        target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
+        source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
+        source.call("MIGRATE", "127.0.0.1", target.port, "key", 0, 30_000)
+        wait_until("the key is replicated", lambda: "" if replica.call("DBSIZE") else "no", nodes)
+        if does_target_crash:
+            target.kill()
+        else:
+            replica.call("CLUSTER", "FAILOVER")
+
+        def uptime_s() -> int:
+            return int(replica.info("server")["uptime_in_seconds"])
+
+        wait_until("a promotion", lambda: "no" if replica.myself().is_replica else "", [replica])
+        wait_until("a healthy cluster", lambda: "" if replica.is_ok() else "no", [replica])
+        # A new primary deletes leftover keys after two seconds, and nothing shows that it didn't.
+        due_s = uptime_s() + 4
+        wait_until("the check is over", lambda: "" if uptime_s() >= due_s else "no", [replica])
+        assert replica.call("DBSIZE") == 1
+        if does_target_crash:
+            target.restart()
+        wait_until_ready(nodes)
+        run_admin("fix", other.address, "--yes").assert_exit_code()
+        owner = source if source.serves(slot) else replica
+        assert owner.call("GET", "key") == b"value"
 
 
 @pytest.mark.skipif(not IS_LINUX, reason="only Linux has all of 127.0.0.0/8")
