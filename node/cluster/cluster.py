@@ -6,6 +6,7 @@ pauses), routes requests, and delegates the rest to the `ClusterRuntime`, in the
 """
 
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import Final
 
 from attrs import evolve
@@ -71,6 +72,7 @@ from .open_slots import OpenSlotSender
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
 from .replicas import is_replication_link_of
 from .routing import Routing
+from .set_aside import set_aside_keys
 from .trimming import SlotTrimmer
 
 #: How long slot ownership may take to settle after startup or a promotion.
@@ -157,9 +159,18 @@ class Cluster:
         """Set the planner and the data guard of a node with `cluster-join`."""
         self.planning, self.data_guard = planning, guard
 
-    def prepare_to_discard_keys(self, reason: str, slots: Collection[int] | None = None) -> bool:
-        """Return whether keys may be discarded now; see `DataGuard.prepare_to_discard_keys`."""
-        return self.data_guard is None or self.data_guard.prepare_to_discard_keys(reason, slots)
+    def prepare_to_discard_foreign_keys(self, reason: str, slots: Collection[int]) -> bool:
+        """Set aside the keys in some slots of other nodes, and return whether they may be deleted.
+
+        They are normally left over from a migration. But a node can't tell them from the keys of an
+        unfinished key-by-key migration whose importing mark it has lost, which have no other copy.
+        """
+        if self.data_guard is not None:
+            return self.data_guard.prepare_to_discard_keys(reason, slots)
+        if set(self._context.keyspace.non_empty_slots()).isdisjoint(slots):
+            return True
+        save = partial(self._persistence.files.set_aside_slots, slots)
+        return set_aside_keys(self._context, reason, save) is None
 
     def _apply_stored_state(self) -> None:
         """Apply the state that the gossip core has read from nodes.conf."""
@@ -240,11 +251,11 @@ class Cluster:
 
         Unassigned slots are claimed and other nodes' slots are marked as importing, so that no keys
         are lost and they can be migrated to their owner. However, if this node wrote the file as a
-        cluster member, keys in other nodes' slots are left over from a handover. The owner has
-        newer data, so these keys are deleted once slot ownership has settled.
+        cluster member, keys in other nodes' slots are normally left over from a handover, and
+        the owner has newer data. They are set aside once slot ownership has settled.
 
         `metadata` is the file's metadata. Not every file identifies its writer, so a node with a
-        data guard saves such keys to a file instead of opening slots, which would block the
+        data guard always sets such keys aside instead of opening slots, which would block the
         planner.
         """
         if self.core.state.myself.is_replica:
@@ -537,10 +548,10 @@ class Cluster:
         if self.durable_shard.controls_slot_ownership:
             return
         lost = list(slots_in(bitmap_to_mask(slots)))
+        guard, reason = self.data_guard, "another node has taken their slots"
         # The guard can only save keys that are completely loaded.
-        is_still_loading = self.data_guard is not None and self._loading.is_active
-        if not is_still_loading and self.prepare_to_discard_keys(
-            "another node has taken their slots", lost
+        if guard is None or (
+            not self._loading.is_active and guard.prepare_to_discard_keys(reason, lost)
         ):
             self.slot_trimmer.delete_slot_keys(lost)
             if self.slot_trimmer.pending_slot_count:
@@ -642,8 +653,8 @@ class Cluster:
     def unowned_slots_with_keys(self) -> list[int]:
         """Return the slots of other nodes in which this node has keys that it should delete.
 
-        Unassigned slots and slots that are marked as importing don't count, so these keys are
-        normally left over from a migration. In a durable shard, the shard records decide instead.
+        Unassigned slots and slots that are marked as importing don't count. In a durable shard, the
+        shard records decide instead.
         """
         if self.durable_shard.latest_shard_record is not None:
             return []
@@ -655,15 +666,16 @@ class Cluster:
         ]
 
     def drop_foreign_keys(self) -> None:
-        """Delete the keys in `unowned_slots_with_keys`, which clients can't access here."""
+        """Set aside and delete the keys in `unowned_slots_with_keys`, which clients can't see."""
         if not (foreign := self.unowned_slots_with_keys()):
             return
-        if self.prepare_to_discard_keys("their slots belong to other nodes", foreign):
+        if self.prepare_to_discard_foreign_keys("their slots belong to other nodes", foreign):
             count = self.slot_trimmer.delete_slot_keys(foreign)
             self._context.log.warning(
                 f"Removed {count} keys in {len(foreign)} slots that belong to other nodes"
             )
-        else:
+        elif self.data_guard is not None:
+            # Only the guard backs off from a full disk. Without one, the keys stay, as in Redis.
             self._schedule_foreign_key_check()
 
     # --- leaving -----------------------------------------------------------------------------

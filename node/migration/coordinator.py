@@ -422,7 +422,8 @@ class SlotMigrationCoordinator:
                 b"ERR Slot is already being imported on the target by a different migration"
             )
         check_importable(self._cluster, job)
-        if not self._cluster.prepare_to_discard_keys("it is about to import their slots", slots):
+        reason = "it is about to import their slots"
+        if not self._cluster.prepare_to_discard_foreign_keys(reason, slots):
             raise CommandError(
                 b"ERR The target cannot save its old keys in these slots; see its log"
             )

@@ -1,5 +1,7 @@
 """The interface to snapshots and the append-only file, implemented by the runtime."""
 
+import errno
+from collections.abc import Collection
 from typing import Protocol
 
 
@@ -46,6 +48,9 @@ class DataFiles(Protocol):
     def aof_total_appended_bytes(self) -> int:
         """Return the total size of all data ever added to the AOF."""
 
+    def set_aside_slots(self, slots: Collection[int]) -> str:
+        """Write the keys of some slots to a set-aside file, and return its path. Raises OSError."""
+
 
 class NoFiles:
     """A node without files: nothing is ever saved."""
@@ -78,3 +83,7 @@ class NoFiles:
         return 0
 
     aof_total_appended_bytes = aof_buffer_bytes
+
+    def set_aside_slots(self, slots: Collection[int]) -> str:
+        """Raise OSError, because there is no disk."""
+        raise OSError(errno.EROFS, "this node has no files")

@@ -7,7 +7,7 @@ threads. Only one snapshot or rewrite runs at a time.
 import contextlib
 import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
@@ -315,6 +315,10 @@ class ServerPersistence:
     def stop_saving(self) -> None:
         """Stop the snapshot or rewrite that is running."""
         self.background_saver.cancel_run()
+
+    def set_aside_slots(self, slots: Collection[int]) -> str:
+        """Write the keys of some slots to a set-aside file, and return its path. Raises OSError."""
+        return self.set_aside_files.save_keys(slots)
 
     def flush_aof(self) -> None:
         """Write all pending data to the AOF, even if the disk blocks."""

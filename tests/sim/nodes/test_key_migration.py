@@ -1,11 +1,15 @@
 """A key-by-key migration loses no writes to a planned failover or a delayed request."""
 
+from collections.abc import Callable
+from pathlib import Path
+
 import pytest
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
+from .test_last_copy import restorable_keys, set_aside_files
 
 KEY = "{b}:0"
 SLOT = key_slot(KEY.encode())
@@ -104,3 +108,100 @@ def test_slot_stays_in_migrating_state_after_power_failure(
     source.start()
     assert cluster.run_until(lambda: source.is_loaded)
     assert source.gossip_state.migrating_to == {SLOT: target.node_id}
+
+
+def cluster_with_half_moved_closed_slot(
+    simulate: SimulatedClusterFactory, **options: object
+) -> Cluster:
+    """Return a cluster in which n1, whose replica is n4, has the only copy of `KEY`.
+
+    The key's slot still belongs to n0, and neither node has it marked as open.
+    """
+    cluster = simulate.classic(1, 1, 0, repl_diskless_sync_delay=0, appendonly="yes", **options)
+    source, target, *_ = cluster.nodes
+    cluster.write_keys(2, "{b}")
+    assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
+    assert source.call(*migrate_command(target, KEY)) == b"OK"
+    for node in source, target:
+        assert node.call("CLUSTER", "SETSLOT", SLOT, "STABLE") == b"OK"
+    cluster.run(1)
+    return cluster
+
+
+def restart_target(cluster: Cluster) -> Node:
+    target = cluster.nodes[1]
+    target.terminate()
+    assert cluster.run_until(lambda: not target.is_up)
+    target.start()
+    return target
+
+
+def promote_targets_replica(cluster: Cluster) -> Node:
+    (replica,) = cluster.nodes[1].replicas
+    assert replica.call("CLUSTER", "FAILOVER") == b"OK"
+    return replica
+
+
+def migrate_slot_atomically(cluster: Cluster) -> Node:
+    source, target, *_ = cluster.nodes
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.node_id
+    assert source.call(*command) == b"OK"
+    return target
+
+
+TARGET_CLEANUPS = [restart_target, promote_targets_replica, migrate_slot_atomically]
+
+
+@pytest.mark.parametrize("start_cleanup", TARGET_CLEANUPS)
+def test_target_sets_aside_keys_of_half_moved_slot_before_deleting_them(
+    simulate: SimulatedClusterFactory, tmp_path: Path, start_cleanup: Callable[[Cluster], Node]
+) -> None:
+    cluster = cluster_with_half_moved_closed_slot(simulate)
+    node = start_cleanup(cluster)
+    cluster.run(10)
+    assert KEY not in node.string_values()
+    assert restorable_keys(node, tmp_path) == {KEY}
+
+
+@pytest.mark.parametrize("start_cleanup", TARGET_CLEANUPS)
+def test_target_keeps_keys_of_half_moved_slot_if_it_cannot_set_them_aside(
+    simulate: SimulatedClusterFactory, start_cleanup: Callable[[Cluster], Node]
+) -> None:
+    cluster = cluster_with_half_moved_closed_slot(simulate)
+    for each in cluster.nodes:
+        # A file is in the way of the directory.
+        each.disk.link("set-aside", each.disk.lookup_or_raise("nodes.conf"))
+    node = start_cleanup(cluster)
+    assert cluster.run_until_logged("It keeps them", 10)
+    cluster.run(10)
+    assert KEY in node.string_values()
+
+
+def test_target_deletes_keys_of_half_moved_slot_without_file_if_set_aside_is_off(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = cluster_with_half_moved_closed_slot(simulate, cluster_set_aside="no")
+    target = restart_target(cluster)
+    assert cluster.run_until_logged("because cluster-set-aside is no", 10)
+    assert KEY not in target.string_values()
+    assert not set_aside_files(*cluster.nodes)
+
+
+def test_moving_slot_back_and_forth_with_failover_and_restart_sets_nothing_aside(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 1, 0, repl_diskless_sync_delay=0, appendonly="yes")
+    source, target, *_ = cluster.nodes
+    keys = cluster.write_keys(10, "{b}")
+    migrate_slot_atomically(cluster)
+    assert cluster.run_until(lambda: target.owns_key(KEY))
+    cluster.run(1)
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", source.node_id
+    assert target.call(*command) == b"OK"
+    assert cluster.run_until(lambda: not target.replicas[0].string_values())
+    for start_cleanup in restart_target, promote_targets_replica:
+        start_cleanup(cluster)
+        cluster.run(10)
+    assert cluster.missing_keys(keys) == []
+    assert not set_aside_files(*cluster.nodes)
