@@ -12,6 +12,8 @@ from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
 from clustrio.tools.__main__ import main
 
+from ..support.memory_node import MemoryNode
+
 
 @pytest.fixture
 def snapshot(tmp_path: Path) -> Path:
@@ -42,6 +44,19 @@ def test_dump_tool_shows_keys_sizes_and_ttls(
     assert "function library of 12 bytes" in out
     assert "db 3: 1" in out
     assert out.splitlines()[-1].endswith("valid, 3 keys")
+
+
+def test_dump_tool_lists_and_counts_keys_of_module_types(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node = MemoryNode()
+    assert node.call("JSON.SET", "document", "$", "{}") == "OK"
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(b"".join(encode_snapshot_chunks(node.machine.keyspace, RdbMetadata())))
+    assert main(["dump", str(path)]) == 0
+    _, row, *_, validity = capsys.readouterr().out.splitlines()
+    assert (row.split()[1], row.split()[-1]) == ("ReJSON-RL", "document")
+    assert validity.endswith("valid, 1 keys")
 
 
 def test_dump_summary_lists_only_biggest_keys(

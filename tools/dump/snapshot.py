@@ -21,7 +21,7 @@ from .options import DumpOptions
 _CHUNK_BYTES: Final = 1 << 20
 #: The end of the year 9999. Later times are printed as numbers.
 _MAX_DATE_MS: Final = 253_402_300_799_999
-_ROW_FORMAT: Final = "{:>3}  {:<7} {:<24} {:>11} {:>9}  {:<20}  {}"
+_ROW_FORMAT: Final = "{:>3}  {:<9} {:<24} {:>11} {:>9}  {:<20}  {}"
 
 
 @frozen
@@ -110,6 +110,12 @@ class _KeyStatsCollector(SnapshotSink):
     def on_function(self, code: bytes) -> None:
         self.function_sources.append(code.decode("utf-8", "backslashreplace"))
 
+    def on_skipped_module_raw_bytes(
+        self, database: int, key: bytes, name: str, body: bytes, expire_at_ms: int | None
+    ) -> None:
+        # A module's value isn't parsed, so it counts as a single element.
+        self._add_key(KeyEntry(len(body), database, key, name, "module", 1, expire_at_ms))
+
     def on_module_skipped(self, name: str, key: bytes | None) -> None:
         self.skipped_module_counts[name] += 1
 
@@ -136,12 +142,16 @@ class _KeyStatsCollector(SnapshotSink):
             *(size, database, key, name, names[type_number], elements),
             *(expire_at_ms, idle_s, frequency),
         )
+        self._add_key(entry)
+
+    def _add_key(self, entry: KeyEntry) -> None:
+        size = entry.size_bytes
         self.key_count += 1
-        self.key_counts_by_database[database] += 1
-        self.expiring_count += expire_at_ms is not None
-        totals = self.totals_by_type.setdefault(name, [0, 0, 0])
+        self.key_counts_by_database[entry.database] += 1
+        self.expiring_count += entry.expire_at_ms is not None
+        totals = self.totals_by_type.setdefault(entry.type_name, [0, 0, 0])
         totals[0] += 1
-        totals[1] += elements
+        totals[1] += entry.element_count
         totals[2] += size
         request = self._options
         if len(self._largest_keys_heap) < request.largest_key_count:
