@@ -163,8 +163,7 @@ class Node(NodeHeartbeatFields):
     replication_offset: int = 0
     #: What a node of our shard last reported about its data, in its current role.
     data_report: ShardNodeDataReport | None = None
-    #: False for Redis and Valkey nodes, and None until the node's first heartbeat.
-    supports_data_history: bool | None = None
+    supports_data_history: bool = False
     #: Whether the node restarted with less data than a replica and has asked to be replaced.
     requests_replacement: bool = False
     #: When we last voted for one of the node's replicas.

@@ -47,14 +47,6 @@ def is_in_own_shard(state: ClusterState, node: Node) -> bool:
     return node.shard_id == myself.shard_id or primary_id in (node.node_id, node.replica_of)
 
 
-def is_shard_mixed(state: ClusterState) -> bool:
-    """Return whether this node has heard from a Redis or Valkey node in its own shard."""
-    return any(
-        node.supports_data_history is False and is_in_own_shard(state, node)
-        for node in state.gossip_order
-    )
-
-
 def history_tip_extension(turn: GossipTurn, receiver: Node) -> HistoryTipExtension | None:
     """Return this node's report for a heartbeat, or None if the receiver doesn't get one."""
     if not (receiver.supports_data_history and is_in_own_shard(turn.state, receiver)):

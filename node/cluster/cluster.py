@@ -6,7 +6,6 @@ pauses), routes requests, and delegates the rest to the `ClusterRuntime`, in the
 """
 
 from collections.abc import Callable, Collection, Mapping
-from functools import partial
 from typing import Final
 
 from attrs import evolve
@@ -46,7 +45,6 @@ from ...gossip.outputs import (
     UnpauseWrites,
 )
 from ...gossip.state import bitmap_to_mask, slots_in
-from ...gossip.succession import is_shard_mixed
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
@@ -72,11 +70,12 @@ from .open_slots import OpenSlotSender
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
 from .replicas import is_replication_link_of
 from .routing import Routing
-from .set_aside import set_aside_keys
 from .trimming import SlotTrimmer
 
 #: How long slot ownership may take to settle after startup or a promotion.
 _OWNERSHIP_SETTLE_MS: Final = 2000
+#: How long a node without a data guard waits after it has failed to set keys aside.
+_SET_ASIDE_RETRY_MS: Final = 60_000
 #: How long a command may run before other nodes may consider this one failing.
 _HEARTBEATS_WHILE_BUSY_MAX_MS: Final = 10_000
 
@@ -169,8 +168,23 @@ class Cluster:
             return self.data_guard.prepare_to_discard_keys(reason, slots)
         if set(self._context.keyspace.non_empty_slots()).isdisjoint(slots):
             return True
-        save = partial(self._persistence.files.set_aside_slots, slots)
-        return set_aside_keys(self._context, reason, save) is None
+        log = self._context.log
+        if not self._context.config.cluster_set_aside:
+            log.warning(f"Discarding keys because {reason}, and cluster-set-aside is no.")
+            return True
+        try:
+            path = self._persistence.files.set_aside_slots(slots)
+        except OSError as failure:
+            log.warning(f"Cannot set aside keys of other nodes' slots: {failure.strerror}.")
+            return False
+        log.warning(
+            f"Discarding keys because {reason}. They were set aside in {path} in the data "
+            "directory. They are normally outdated copies from a slot migration, and you can "
+            "delete the file. If keys are missing after an unfinished key-by-key migration, run "
+            "'clustrio cluster restore HOST:PORT FILE --skip-existing', which also brings back "
+            "any of these keys that clients have deleted."
+        )
+        return True
 
     def _apply_stored_state(self) -> None:
         """Apply the state that the gossip core has read from nodes.conf."""
@@ -379,9 +393,11 @@ class Cluster:
         runtime = self._runtime
         if outputs.state_to_save is not None:
             runtime.save_nodes_conf(outputs.state_to_save, outputs.must_fsync)
-        for change in outputs.node_state_changes:
-            self._apply_change(change)
-        if outputs.node_state_changes:
+        if changes := outputs.node_state_changes:
+            if any(isinstance(change, BecomeReplica) for change in changes):
+                self._set_aside_foreign_keys_if_leaving_shard()
+            for change in changes:
+                self._apply_change(change)
             self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
         if outputs.state_to_save is not None:
             self.history.update_shard_id(self.routing_state.primary_id)
@@ -630,16 +646,11 @@ class Cluster:
         else:
             self._replication.become_primary()
             self._replication.move_branch_to_current_term()
-        if self.data_guard is None and is_shard_mixed(self.core.state):
-            # Such a shard may not replicate its open slots, so keys in other nodes' slots could be
-            # the only copy from an unfinished migration. Keep them, as Redis does.
-            self._foreign_key_check_due_ms = None
-        else:
-            self._schedule_foreign_key_check()
+        self._schedule_foreign_key_check()
 
-    def _schedule_foreign_key_check(self) -> None:
+    def _schedule_foreign_key_check(self, delay_ms: int = _OWNERSHIP_SETTLE_MS) -> None:
         """Schedule a check for keys in other nodes' slots, to run once ownership has settled."""
-        self._foreign_key_check_due_ms = self._context.clock.monotonic_ms + _OWNERSHIP_SETTLE_MS
+        self._foreign_key_check_due_ms = self._context.clock.monotonic_ms + delay_ms
 
     def _drop_foreign_keys_if_due(self) -> None:
         is_settled = self.routing_state.is_cluster_state_ok and not self._loading.is_active
@@ -674,9 +685,25 @@ class Cluster:
             self._context.log.warning(
                 f"Removed {count} keys in {len(foreign)} slots that belong to other nodes"
             )
-        elif self.data_guard is not None:
-            # Only the guard backs off from a full disk. Without one, the keys stay, as in Redis.
+        elif self.data_guard is None:
+            self._schedule_foreign_key_check(_SET_ASIDE_RETRY_MS)
+        else:
+            # The guard has its own backoff.
             self._schedule_foreign_key_check()
+
+    def _set_aside_foreign_keys_if_leaving_shard(self) -> None:
+        """Save the keys that no node takes over when this primary joins another shard.
+
+        Call this before the routing table changes, so that the slots that were just handed over
+        don't count. A data guard makes its own check before the full sync.
+        """
+        is_leaving = (
+            not self._replication.is_replica
+            and self.core.state.myself.shard_id != self._followed_shard_id
+        )
+        if is_leaving and self.data_guard is None and not self._loading.is_active:
+            slots = {*self.unowned_slots_with_keys(), *self.routing_state.table.importing}
+            self.prepare_to_discard_foreign_keys("this node is joining another shard", slots)
 
     # --- leaving -----------------------------------------------------------------------------
 

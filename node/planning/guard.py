@@ -9,7 +9,6 @@ intervenes. The node therefore backs off, and reports the error to the planner.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from ...gossip.messages import NodeId
@@ -17,7 +16,6 @@ from ...slots.hashing import key_slot
 from ...slots.history import History, common_prefix_offset, includes_all_writes
 from ...slots.planner.shape import Member, NodeAvailability
 from ..cluster.cluster import Cluster
-from ..cluster.set_aside import set_aside_keys
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..errors import CommandError
@@ -214,15 +212,26 @@ class NodeDataGuard:
     def _write_set_aside_file(
         self, reason: str, slots: set[int] | None, keys: set[bytes] | None
     ) -> bool:
-        is_enabled = self._context.config.cluster_set_aside
-        if is_enabled and self.is_backing_off_after_disk_error:
+        log = self._context.log
+        text = f"This node must discard keys because {reason}, but no other node is known to have"
+        if not self._context.config.cluster_set_aside:
+            log.warning(f"{text} them. They were discarded, because cluster-set-aside is no.")
+            return True
+        if self.is_backing_off_after_disk_error:
             return False
-        save = partial(self.set_aside_files.save_keys, slots, keys)
-        if (failure := set_aside_keys(self._context, reason, save)) is not None:
+        try:
+            path = self.set_aside_files.save_keys(slots, keys)
+        except OSError as failure:
             self.on_disk_error(failure)
-        elif is_enabled:
-            self._end_backoff()
-        return failure is None
+            log.warning(f"{text} them. It keeps them until it can save them: {failure.strerror}.")
+            return False
+        self._end_backoff()
+        log.warning(
+            f"{text} them. They were set aside in {path} in its data directory. List them with "
+            "'clustrio dump FILE'. To add the keys that the cluster doesn't have, run 'clustrio "
+            "cluster restore HOST:PORT FILE --skip-existing'. Delete the file when you are done."
+        )
+        return True
 
 
 def _parse_commands(stream: bytes) -> Iterator[list[bytes]]:

@@ -158,7 +158,7 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
 
 
 @pytest.mark.parametrize("does_target_crash", [False, True], ids=["manual", "crash"])
-def test_promoted_replica_of_redis_target_keeps_keys_of_half_moved_slot(
+def test_promoted_replica_of_redis_target_sets_aside_keys_of_half_moved_slot(
     does_target_crash: bool,
 ) -> None:
     """Redis doesn't tell its replicas that it is importing, and the source has deleted its copy."""
@@ -175,20 +175,14 @@ def test_promoted_replica_of_redis_target_keeps_keys_of_half_moved_slot(
             target.kill()
         else:
             replica.call("CLUSTER", "FAILOVER")
-
-        def uptime_s() -> int:
-            return int(replica.info("server")["uptime_in_seconds"])
-
-        wait_until("a promotion", lambda: "no" if replica.myself().is_replica else "", [replica])
-        wait_until("a healthy cluster", lambda: "" if replica.is_ok() else "no", [replica])
-        # A new primary deletes leftover keys after two seconds, and nothing shows that it didn't.
-        due_s = uptime_s() + 4
-        wait_until("the check is over", lambda: "" if uptime_s() >= due_s else "no", [replica])
-        assert replica.call("DBSIZE") == 1
+        wait_until("the key is deleted", lambda: "no" if replica.call("DBSIZE") else "", [replica])
+        (path,) = (replica.directory / "set-aside").glob("*.rdb")
         if does_target_crash:
             target.restart()
         wait_until_ready(nodes)
         run_admin("fix", other.address, "--yes").assert_exit_code()
+        restore = "restore", other.address, str(path), "--skip-existing", "--yes"
+        run_admin(*restore).assert_exit_code()
         owner = source if source.serves(slot) else replica
         assert owner.call("GET", "key") == b"value"
 

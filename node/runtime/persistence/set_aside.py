@@ -43,7 +43,7 @@ class SetAsideFiles:
     ) -> str:
         """Write the keys that match both filters, and return the path. Raises OSError.
 
-        Like SAVE, this blocks the node. It only happens after a failure.
+        Like SAVE, this blocks the node.
         """
         machine, disk = self._machine, self._disk
         slot_filter = None if slots is None else frozenset(slots)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from clustrio.gossip.state import slots_in
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 
@@ -173,9 +174,41 @@ def test_target_keeps_keys_of_half_moved_slot_if_it_cannot_set_them_aside(
         # A file is in the way of the directory.
         each.disk.link("set-aside", each.disk.lookup_or_raise("nodes.conf"))
     node = start_cleanup(cluster)
-    assert cluster.run_until_logged("It keeps them", 10)
+    assert cluster.run_until_logged("Cannot set aside", 10)
     cluster.run(10)
     assert KEY in node.string_values()
+
+
+def test_target_tries_again_to_set_aside_keys_after_disk_error(
+    simulate: SimulatedClusterFactory, tmp_path: Path
+) -> None:
+    """If the keys stayed, they would reappear when the slot is assigned to this node."""
+    cluster = cluster_with_half_moved_closed_slot(simulate)
+    disk = cluster.nodes[1].disk
+    disk.link("set-aside", disk.lookup_or_raise("nodes.conf"))
+    target = restart_target(cluster)
+    assert cluster.run_until_logged("Cannot set aside", 10)
+    disk.unlink("set-aside")
+    assert cluster.run_until(lambda: KEY not in target.string_values(), 70)
+    assert restorable_keys(target, tmp_path) == {KEY}
+
+
+@pytest.mark.parametrize("receiver", [0, 2], ids=["to the source", "to another node"])
+def test_target_that_loses_its_last_slot_only_sets_aside_keys_of_half_moved_slot(
+    simulate: SimulatedClusterFactory, tmp_path: Path, receiver: int
+) -> None:
+    """It becomes a replica of another shard, and the full sync replaces all of its keys."""
+    cluster = cluster_with_half_moved_closed_slot(simulate)
+    target = cluster.nodes[1]
+    keys = cluster.write_keys(2, "{c}")
+    assert target.owns_key(keys[0])
+    slots = list(slots_in(target.gossip_state.myself.slot_mask))
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slots[0], slots[-1]
+    assert target.call(*command, "NODE", cluster.nodes[receiver].node_id) == b"OK"
+    cluster.run(5)
+    assert not target.is_primary
+    assert cluster.missing_keys(keys) == []
+    assert restorable_keys(target, tmp_path) == {KEY}
 
 
 def test_target_deletes_keys_of_half_moved_slot_without_file_if_set_aside_is_off(
@@ -183,7 +216,7 @@ def test_target_deletes_keys_of_half_moved_slot_without_file_if_set_aside_is_off
 ) -> None:
     cluster = cluster_with_half_moved_closed_slot(simulate, cluster_set_aside="no")
     target = restart_target(cluster)
-    assert cluster.run_until_logged("because cluster-set-aside is no", 10)
+    assert cluster.run_until_logged("cluster-set-aside is no", 10)
     assert KEY not in target.string_values()
     assert not set_aside_files(*cluster.nodes)
 
