@@ -394,8 +394,9 @@ class Cluster:
         if outputs.state_to_save is not None:
             runtime.save_nodes_conf(outputs.state_to_save, outputs.must_fsync)
         if changes := outputs.node_state_changes:
-            if any(isinstance(change, BecomeReplica) for change in changes):
-                self._set_aside_foreign_keys_if_leaving_shard()
+            for change in changes:
+                if isinstance(change, BecomeReplica):
+                    self._set_aside_foreign_keys_before_following(change.primary_id)
             for change in changes:
                 self._apply_change(change)
             self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
@@ -691,19 +692,19 @@ class Cluster:
             # The guard has its own backoff.
             self._schedule_foreign_key_check()
 
-    def _set_aside_foreign_keys_if_leaving_shard(self) -> None:
-        """Save the keys that no node takes over when this primary joins another shard.
+    def _set_aside_foreign_keys_before_following(self, primary_id: NodeId) -> None:
+        """Save the keys that a full sync would erase, if this node has just lost its last slot.
 
         Call this before the routing table changes, so that the slots that were just handed over
         don't count. A data guard makes its own check before the full sync.
         """
-        is_leaving = (
-            not self._replication.is_replica
-            and self.core.state.myself.shard_id != self._followed_shard_id
-        )
-        if is_leaving and self.data_guard is None and not self._loading.is_active:
-            slots = {*self.unowned_slots_with_keys(), *self.routing_state.table.importing}
-            self.prepare_to_discard_foreign_keys("this node is joining another shard", slots)
+        table = self.routing_state.table
+        owners = table.owners()
+        if self.routing_state.my_id in owners and not (self.data_guard or self._loading.is_active):
+            # A former replica owned no slots, and continues this node's imports.
+            abandoned_imports = table.importing if primary_id in owners else ()
+            slots = {*self.unowned_slots_with_keys(), *abandoned_imports}
+            self.prepare_to_discard_foreign_keys("this node has lost its last slot", slots)
 
     # --- leaving -----------------------------------------------------------------------------
 

@@ -111,6 +111,17 @@ def test_slot_stays_in_migrating_state_after_power_failure(
     assert source.gossip_state.migrating_to == {SLOT: target.node_id}
 
 
+def move_one_key(source: Node, target: Node) -> None:
+    assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
+    assert source.call(*migrate_command(target, KEY)) == b"OK"
+
+
+def close_slot(*nodes: Node) -> None:
+    for node in nodes:
+        assert node.call("CLUSTER", "SETSLOT", SLOT, "STABLE") == b"OK"
+
+
 def cluster_with_half_moved_closed_slot(
     simulate: SimulatedClusterFactory, **options: object
 ) -> Cluster:
@@ -121,11 +132,8 @@ def cluster_with_half_moved_closed_slot(
     cluster = simulate.classic(1, 1, 0, repl_diskless_sync_delay=0, appendonly="yes", **options)
     source, target, *_ = cluster.nodes
     cluster.write_keys(2, "{b}")
-    assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
-    assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
-    assert source.call(*migrate_command(target, KEY)) == b"OK"
-    for node in source, target:
-        assert node.call("CLUSTER", "SETSLOT", SLOT, "STABLE") == b"OK"
+    move_one_key(source, target)
+    close_slot(source, target)
     cluster.run(1)
     return cluster
 
@@ -238,3 +246,39 @@ def test_moving_slot_back_and_forth_with_failover_and_restart_sets_nothing_aside
         cluster.run(10)
     assert cluster.missing_keys(keys) == []
     assert not set_aside_files(*cluster.nodes)
+
+
+def test_manual_failover_of_target_with_open_slot_sets_nothing_aside(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 1, 0, repl_diskless_sync_delay=0)
+    keys = cluster.write_keys(2, "{b}")
+    move_one_key(*cluster.nodes[:2])
+    cluster.run(1)
+    replica = promote_targets_replica(cluster)
+    cluster.run(5)
+    assert replica.is_primary
+    assert cluster.missing_keys(keys) == []
+    assert not set_aside_files(*cluster.nodes)
+
+
+def test_reset_replica_that_rejoins_its_old_shard_sets_aside_keys_of_half_moved_slot(
+    simulate: SimulatedClusterFactory, tmp_path: Path
+) -> None:
+    """A soft reset keeps the shard ID, so the ID doesn't show that the node changes shards."""
+    cluster = simulate.classic(0, 1, 0, repl_diskless_sync_delay=0)
+    source, primary, _, node = cluster.nodes
+    cluster.write_keys(2, "{b}")
+    assert node.call("CLUSTER", "RESET", "SOFT") == b"OK"
+    for other in cluster.nodes[:3]:
+        assert node.call("CLUSTER", "MEET", other.ip, 6379) == b"OK"
+    cluster.run(5)
+    migrate_slots = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", key_slot(b"c"), key_slot(b"c"), "NODE"
+    assert primary.call(*migrate_slots, node.node_id) == b"OK"
+    cluster.run(2)
+    move_one_key(source, node)
+    close_slot(source, node)
+    assert node.call(*migrate_slots, primary.node_id) == b"OK"
+    cluster.run(5)
+    assert not node.is_primary
+    assert restorable_keys(node, tmp_path) == {KEY}
