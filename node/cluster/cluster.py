@@ -50,6 +50,7 @@ from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
 from ...slots.randomness import RandomGenerator
 from ...slots.table import SlotTable
+from ..data.effects import PropagationTarget
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.process import Process
@@ -445,14 +446,7 @@ class Cluster:
             case StartHistoryBranch():
                 self._replication.move_branch_to_current_term()
             case FlushData():
-                for database in self._context.keyspace.existing_databases():
-                    database.clear()
-                self._replication.invalidate_history()
-                self._replication.begin_history_branch()
-                self._context.compression.discard_dictionary()
-                if self._context.config.appendonly:
-                    # Otherwise, a restart would restore the keys and claim their slots again.
-                    self._persistence.rewrite_stats.schedule()
+                self._flush_data()
             case DeliverPublish(channel, message, sharded):
                 self._clients.deliver_published_message(channel, message, sharded)
             case DeliverShardMessage(sender, text):
@@ -461,6 +455,21 @@ class Cluster:
                 self.planning.receive(change)
             case NodeIdChanged(node_id):
                 self._on_node_id_changed(node_id)
+
+    def _flush_data(self) -> None:
+        """Delete all keys of a replica that has left its shard."""
+        keyspace = self._context.keyspace
+        for database in keyspace.existing_databases():
+            database.clear()
+        # The node may get new slots and restart before the rewrite below has finished. Replicas
+        # must not get the command, because it isn't a write in any shard's history.
+        keyspace.effects.propagate_before_current(0, (b"FLUSHALL",), PropagationTarget.AOF.value)
+        keyspace.effects.deliver()
+        self._replication.invalidate_history()
+        self._replication.begin_history_branch()
+        self._context.compression.discard_dictionary()
+        if self._context.config.appendonly:
+            self._persistence.rewrite_stats.schedule()
 
     def _on_slots_moved(self, slots: list[int], owner_id: NodeId | None) -> None:
         table = self.routing_state.table

@@ -259,11 +259,13 @@ class Effects(EffectsBase):
                 PropagatedCommand(database, args, audience) for args in commands
             )
 
-    def propagate_before_current(self, database: int, args: Sequence[bytes]) -> None:
+    def propagate_before_current(
+        self, database: int, args: Sequence[bytes], target: int = PropagationTarget.ALL.value
+    ) -> None:
         """Propagate a command before those of the running command (lazy expiry, eviction)."""
         if self.has_consumers:
             self.has_pending_effects = True
-            self._commands.append(PropagatedCommand(database, args))
+            self._commands.append(PropagatedCommand(database, args, target))
 
     def record_removal(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record that a key has expired or was evicted, and propagate a DEL."""

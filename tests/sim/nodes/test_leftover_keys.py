@@ -1,4 +1,4 @@
-"""A node that restarts with the keys of a failed import deletes them, and opens no slot."""
+"""A node that restarts with outdated keys in its files deletes them, and opens no slot."""
 
 import pytest
 
@@ -39,3 +39,24 @@ def test_failed_import_keys_are_deleted_even_if_aof_base_is_missing_own_node_id(
     assert not target.gossip_state.importing_from
     assert cluster.run_until(lambda: not target.string_values(), 10)
     assert cluster.missing_keys(keys) == []
+
+
+def test_former_replica_that_imports_its_old_slot_does_not_reload_deleted_keys(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """The replica's old keys are still in its AOF, because the rewrite hasn't finished."""
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, cluster_node_timeout=1000)
+    source, _, _, node = cluster.nodes
+    cluster.run(3)
+    deleted, *kept = cluster.write_keys(3, "{b}")
+    assert cluster.run_until(lambda: deleted in node.string_values())
+    assert node.call("CONFIG", "SET", "rdb-key-save-delay", 1_000_000) == b"OK"
+    assert node.call("BGSAVE") == b"Background saving started"
+    assert node.call("CLUSTER", "REPLICATE", "NO", "ONE") == b"OK"
+    cluster.run(0.5)
+    assert source.call("DEL", deleted) == 1
+    assert source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", node.node_id)
+    assert cluster.run_until(lambda: node.owns_key(deleted), 1)
+    node.restart()
+    cluster.run(4)
+    assert sorted(node.string_values()) == kept
