@@ -119,10 +119,15 @@ def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
 
     A failure only counts once this primary has been in contact since. While it is cut off, it can
     reach a quorum with old failure reports about a replica that has recovered and replaced it.
+
+    A node that follows one of our replicas also counts, because that replica has probably been
+    elected, even if we regard it as failed.
     """
     is_confirmed = (node.failed_at or 0) <= state.fencing.last_contact_at
     is_dead = node.is_confirmed_failed and is_confirmed and not state.former_voters
-    return node.replica_of == state.myself.node_id and not is_dead
+    followed = state.primary_of(node)
+    primary_ids = node.replica_of, followed and followed.replica_of
+    return state.myself.node_id in primary_ids and not is_dead
 
 
 def _failover_candidates(state: ClusterState) -> list[Node]:

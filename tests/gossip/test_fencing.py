@@ -120,3 +120,24 @@ def test_primary_does_not_hold_writes_after_its_own_process_stalls() -> None:
         world.thaw("A")
     measure_writable_ms(world, 500)
     assert WRITES_HELD_EVENT not in world.events()
+
+
+def test_primary_holds_writes_when_its_last_live_replica_follows_a_failed_one() -> None:
+    """The primary only hears that its replica has a new primary, not that this one was elected."""
+    world = make_cluster(3, 2, is_bus_authenticated=True)
+    primary = world.sims["A"]
+    successor, sibling = (
+        name for name, sim in world.sims.items() if sim.myself.replica_of == primary.myself.node_id
+    )
+    world.cut(successor)
+    world.run_until(lambda: primary.view_of(successor).is_failed, 3 * NODE_TIMEOUT_MS)
+    world.drop = lambda sender, receiver, _: {sender, receiver} == {"A", successor}
+    world.heal()
+    assert measure_writable_ms(world, NODE_TIMEOUT_MS) == NODE_TIMEOUT_MS
+    world.drop = lambda sender, receiver, _: (
+        sender == "A" or (receiver == "A" and sender != sibling)
+    )
+    world.sims[successor].run_command_ok(Failover(force=True, takeover=True))
+    successor_id = world.sims[successor].myself.node_id
+    world.run_until(lambda: primary.view_of(sibling).replica_of == successor_id, NODE_TIMEOUT_MS)
+    assert measure_writable_ms(world, 2_000) <= 550
