@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from ..data.database import Database
+from ..data.effects import PropagationTarget
 from ..dispatch.context import NodeContext
 from ..protocol_events import SlotKeysDeleted
 
@@ -102,8 +103,13 @@ class SlotTrimmer:
             self.completed_slot_count += slot_and_db not in self._unpropagated_keys
 
     def discard_pending(self) -> None:
-        """Drop all pending deletions, because a replica doesn't propagate anything itself."""
+        """Withhold all pending deletions from the stream, because this node becomes a replica.
+
+        The AOF still needs them, since the node may be promoted or restart before a full sync.
+        """
         self.cancelled_slot_count += len(self._unpropagated_keys)
+        for (_, database), keys in self._unpropagated_keys.items():
+            self._propagate(database, keys, PropagationTarget.AOF)
         self._unpropagated_keys.clear()
 
     def propagate_pending(self, slots: Iterable[int]) -> None:
@@ -131,11 +137,13 @@ class SlotTrimmer:
                 break
         return bool(self._unpropagated_keys)
 
-    def _propagate(self, database: int, keys: list[bytes]) -> None:
+    def _propagate(
+        self, database: int, keys: list[bytes], target: PropagationTarget = PropagationTarget.ALL
+    ) -> None:
         effects = self._context.keyspace.effects
         self.propagated_key_count += len(keys)
         for start in range(0, len(keys), _KEYS_PER_UNLINK_MAX):
             effects.propagate_before_current(
-                database, (b"UNLINK", *keys[start : start + _KEYS_PER_UNLINK_MAX])
+                database, (b"UNLINK", *keys[start : start + _KEYS_PER_UNLINK_MAX]), target.value
             )
             effects.deliver()

@@ -60,3 +60,27 @@ def test_former_replica_that_imports_its_old_slot_does_not_reload_deleted_keys(
     node.restart()
     cluster.run(4)
     assert sorted(node.string_values()) == kept
+
+
+def test_source_demoted_right_after_handover_does_not_reload_moved_keys(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """It restarts before the full sync that would have replaced its AOF."""
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, hz=1)
+    source, target, _, replica = cluster.nodes
+    cluster.write_keys(5, "{b}")
+    cluster.run(1)
+    assert replica.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"
+
+    def fail_over(node: Node, event: ProtocolEvent) -> None:
+        if node is source and isinstance(event, MigrationStepped) and event.state == "success":
+            cluster.spawn(cluster.client.call_node(replica.ip, "CLUSTER", "FAILOVER", "TAKEOVER"))
+
+    cluster.event_observers.append(fail_over)
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.node_id)
+    assert cluster.run_until(lambda: not source.is_primary, 2)
+    cluster.run(2)
+    assert not source.string_values()
+    source.restart()
+    assert cluster.run_until(lambda: source.is_loaded, 1)
+    assert not source.string_values()
