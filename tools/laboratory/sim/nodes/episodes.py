@@ -461,10 +461,13 @@ class FaultEpisodeRunner:
                 primary = rng.choice([node for node in cluster.nodes if node.replicas])
             self._client_load.send_burst(tag, 10)
             replica = rng.choice(primary.replicas)
+            peer = replica.gossip_state.nodes[primary.node_id]
+            link = peer.outbound_link
             self.faults.send_operator_command(replica, "CLUSTER", "FAILOVER")
             if cluster.run_until(lambda: replica.is_primary, 5):
                 self._require_writes_resume(tag, cluster.now, "a manual failover")
-            elif not self.migration_operator.can_migrate:
+            elif not self.migration_operator.can_migrate and peer.outbound_link is link:
+                # As in Redis, the request is lost if an earlier fault has left its link stalled.
                 raise NotConverged("progress", f"the manual failover to {replica} didn't happen")
 
     @_register_episode(3, needs_healthy_cluster=True)

@@ -84,6 +84,8 @@ class SlotOwnerChecks:
         self._last_claims_by_node: dict[Node, tuple[object, ...]] = {}
         #: The promotion, or the source of the import, that explains a node's next claim.
         self._claim_reasons: dict[Node, Promotion | str] = {}
+        #: The process in which each node last agreed to hand over slots.
+        self._handover_processes: dict[Node, Process] = {}
         #: What each primary had when it shut down cleanly, by node ID, until it serves again.
         self._states_at_clean_shutdown: dict[str | None, object] = {}
         #: The IDs of those among them whose successor had all of that.
@@ -103,6 +105,8 @@ class SlotOwnerChecks:
                     self.interrupt_key_migrations()
             case events.ManualFailoverEnded(ManualFailoverEndReason.TIMEOUT):
                 self.interrupt_key_migrations()
+            case MigrationStepped("failover-granted", node.node_id):
+                self._handover_processes[node] = node.process
             case MigrationStepped("success", source_id, node.node_id):
                 self._claim_reasons[node] = source_id
 
@@ -297,7 +301,11 @@ class SlotOwnerChecks:
             ledger.required_writes_by_hash_tag[tag] - stored_writes.tokens_in_memory(node, tag),
             None,
         )
-        if reason == old.node_id:
+        if reason == old.node_id and self._has_served_since_restart_during_handover(old):
+            # The target got the source's last message late, and the source no longer expects it.
+            cause = rival.loss_cause = LossCause.INTERRUPTED_MIGRATION
+            self._record_migration(tag, old.node)
+        elif reason == old.node_id:
             rival.loss_cause, rival.paused_until = (
                 LossCause.INTERRUPTED_MIGRATION,
                 now + _CLIENT_PAUSE_S,
@@ -315,7 +323,7 @@ class SlotOwnerChecks:
                 self._give_up_never_checks.check_no_avoidable_rollback(node, tag, missing)
             if reason.is_planned:
                 rival.paused_until = reason.started_at_s + _CLIENT_PAUSE_S
-            elif not reason.is_forced:
+            elif not (reason.is_forced or self._may_still_be_marked_as_failed(old.node)):
                 rival.fencing_window_s = _FENCING_WINDOW_S
         else:
             cause = self._indirect_transfer_loss_cause(node, tag, old, missing, reason)
@@ -325,6 +333,22 @@ class SlotOwnerChecks:
         if cause is not None:
             ledger.permit_loss(tag, missing, cause)
         ledger.check_owner_has_required_writes(node, tag)
+
+    def _may_still_be_marked_as_failed(self, primary: Node) -> bool:
+        """Return whether a primary that opts out of fast failover has only just restarted.
+
+        It only holds back writes after the node timeout. But a FAIL flag lasts for two timeouts, so
+        its earlier outage can still cause an election.
+        """
+        return (
+            primary.has_opened_ports
+            and primary.cluster_part.core.config.prefers_restart_to_failover
+            and self._cluster.now - primary.started_at < 2 * self._settings.node_timeout_s
+        )
+
+    def _has_served_since_restart_during_handover(self, source: _Owner) -> bool:
+        granting = self._handover_processes.get(source.node)
+        return granting is not source.node.process and granting not in (None, source.process)
 
     def _on_export_by_restarted_owner(self, tag: str, old: _Owner) -> None:
         """Handle an export by a restarted primary that hasn't served any client yet."""
