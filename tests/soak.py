@@ -105,13 +105,20 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
                 )
                 if code != 0:
                     failed += 1
-                    print(*output.splitlines()[-_FAILURE_OUTPUT_LINES:], sep="\n")
+                    print(*_failure_summary(output), sep="\n")
                     print(f"repeat it with: {_PYTHON} {shlex.join(args)}", flush=True)
             seed += 1
     print(f"\n{_format_elapsed(started_s)}  {done} jobs ran, {failed} failed")
     if not done:
         sys.exit("No job finished, so nothing was tested. Increase SOAK_MINUTES.")
     return failed
+
+
+def _failure_summary(output: str) -> list[str]:
+    """Return the end of a job's output, after the failed seeds that a simulator printed earlier."""
+    lines = output.splitlines()
+    seeds = [line for line in lines[:-_FAILURE_OUTPUT_LINES] if line.startswith("seed ")]
+    return [*seeds, *lines[-_FAILURE_OUTPUT_LINES:]]
 
 
 def _format_elapsed(started_s: float) -> str:
