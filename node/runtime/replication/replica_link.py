@@ -207,6 +207,8 @@ class ReplicaLink:
             self._primary_changed_event = trio.Event()
             primary = self._replication.primary
             self._log.role = "M" if primary is None else "S"
+            if primary is None:
+                self._full_sync_receiver.restart_aof_after_promotion()
             if primary is None or not primary.port:
                 await self._primary_changed_event.wait()
                 continue

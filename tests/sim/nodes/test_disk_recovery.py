@@ -1,5 +1,7 @@
 """A node recovers from disk errors without an operator, and its buffers stay bounded."""
 
+from random import Random
+
 import pytest
 
 from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES
@@ -114,3 +116,27 @@ def test_replica_that_ignores_disk_errors_stays_in_sync(simulate: SimulatedClust
     assert replica.info("replication")["master_link_status"] == "up"
     assert replica.digest() == primary.digest()
     check_recovery(cluster, primary, replica)
+
+
+def test_replica_promoted_after_interrupted_full_sync_writes_its_aof_again(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """A full sync stops the AOF before it drops the old data."""
+    cluster = simulate.classic(0, 0, 0, repl_diskless_sync_delay=0, appendfsync="always")
+    primary = cluster.nodes[0]
+    cluster.write_keys(20, "{b}")
+    primary.call("CONFIG", "SET", "rdb-key-save-delay", 500_000)
+    primary.call("SET", "{b}large", Random(1).randbytes(200_000))
+    replica = cluster.add_node(repl_diskless_load="on-empty-db", appendfsync="always")
+    assert replica.call("CLUSTER", "MEET", primary.ip, 6379) == b"OK"
+    cluster.run(2)
+    assert replica.call("CLUSTER", "REPLICATE", primary.node_id) == b"OK"
+    assert cluster.run_until(lambda: replica.server_state_machine.loading.is_active, 15)
+    primary.kill()
+    cluster.run(1)
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster.run(3)
+    assert replica.call("SET", "{b}new", "value") == b"OK"
+    replica.restart()
+    cluster.run(1)
+    assert replica.string_values() == {"{b}new": b"value"}
