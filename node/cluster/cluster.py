@@ -710,8 +710,11 @@ class Cluster:
         table = self.routing_state.table
         owners = table.owners()
         if self.routing_state.my_id in owners and not (self.data_guard or self._loading.is_active):
-            # A former replica owned no slots, and continues this node's imports.
-            abandoned_imports = table.importing if primary_id in owners else ()
+            # A former replica continues this node's imports. The shard ID alone doesn't identify
+            # one, because a node keeps it after a soft reset.
+            is_same_shard = self._replication.lineage.shard_id == self.core.state.myself.shard_id
+            is_former_replica = is_same_shard and primary_id not in owners
+            abandoned_imports = () if is_former_replica else table.importing
             slots = {*self.unowned_slots_with_keys(), *abandoned_imports}
             self.prepare_to_discard_foreign_keys("this node has lost its last slot", slots)
 

@@ -282,3 +282,24 @@ def test_reset_replica_that_rejoins_its_old_shard_sets_aside_keys_of_half_moved_
     cluster.run(5)
     assert not node.is_primary
     assert restorable_keys(node, tmp_path) == {KEY}
+
+
+def test_target_that_gives_its_last_slot_to_an_empty_primary_sets_aside_imported_keys(
+    simulate: SimulatedClusterFactory, tmp_path: Path
+) -> None:
+    """Like a former replica, the new primary owned no slots, but it doesn't continue the import."""
+    cluster = simulate.classic(0, 0, 0, repl_diskless_sync_delay=0)
+    source, last_slot = cluster.nodes[0], 0
+    cluster.write_keys(2, "{b}")
+    target, empty = cluster.add_node(), cluster.add_node()
+    for node in target, empty:
+        assert node.call("CLUSTER", "MEET", source.ip, 6379) == b"OK"
+    cluster.run(5)
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", last_slot, last_slot, "NODE", target.node_id
+    assert source.call(*command) == b"OK"
+    cluster.run(2)
+    move_one_key(source, target)
+    assert empty.call("CLUSTER", "SETSLOT", last_slot, "IMPORTING", target.node_id) == b"OK"
+    assert empty.call("CLUSTER", "SETSLOT", last_slot, "NODE", empty.node_id) == b"OK"
+    assert cluster.run_until(lambda: not target.is_primary, 5)
+    assert restorable_keys(target, tmp_path) == {KEY}
