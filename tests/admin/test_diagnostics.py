@@ -64,15 +64,16 @@ def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: Local
 
 
 def test_check_suggests_takeover_only_if_automatic_failover_is_impossible() -> None:
-    with LocalCluster(3, 1, _internal=NO_RELAY_OPTIONS) as cluster:
+    # Rule out elections from the start, so that the nodes keep their roles even on a busy machine.
+    options = {"cluster-suspect-on-refusal": "no"}
+    with LocalCluster(
+        3, 1, node_timeout_ms=600_000, options=options, _internal=NO_RELAY_OPTIONS
+    ) as cluster:
         first, second, third, *_ = cluster.nodes
-        for node in cluster.nodes:
-            # Keep the cluster in the state that precedes the election.
-            node.call("CONFIG", "SET", "cluster-node-timeout", 600_000)
-            node.call("CONFIG", "SET", "cluster-suspect-on-refusal", "no")
         first.kill()
         shown = run_admin("check", third.address).assert_exit_code(1).out
         assert "next: wait for the automatic failover" in shown
         assert "--takeover" not in shown
         second.kill()
-        assert "--takeover" in run_admin("check", third.address).assert_exit_code(1).out
+        shown = run_admin("check", third.address).assert_exit_code(1).out
+        assert "--takeover" in shown, shown
