@@ -180,10 +180,10 @@ class Cluster:
             return False
         log.warning(
             f"Discarding keys because {reason}. They were set aside in {path} in the data "
-            "directory. They are normally outdated copies from a slot migration, and you can "
-            "delete the file. If keys are missing after an unfinished key-by-key migration, run "
-            "'clustrio cluster restore HOST:PORT FILE --skip-existing', which also brings back "
-            "any of these keys that clients have deleted."
+            "directory. List them with 'clustrio dump FILE'. After an unfinished key-by-key "
+            "migration, this may be their only copy: run 'clustrio cluster restore HOST:PORT FILE "
+            "--skip-existing', which also brings back any of them that clients have deleted. "
+            "Otherwise, they are outdated copies from a migration, and you can delete the file."
         )
         return True
 
