@@ -19,7 +19,7 @@ _LENGTH_LINE_MAX_BYTES: Final = 128
 _LINE_MAX_BYTES: Final = 1024
 _DECLARED_LENGTH_MAX: Final = 1 << 31
 _NUMBER_MAX_DIGITS: Final = 19
-#: An incomplete command of this size is handed over to `_LargeCommandParser`.
+#: An incomplete command of this size is handed over to `LargeCommandParser`.
 _LARGE_COMMAND_BYTES: Final = 256 * 1024
 #: The start of an annotation that may follow every command. Hiredis can parse it as a simple
 #: string.
@@ -37,10 +37,6 @@ class AofFormatError(Exception):
         self.offset = offset
 
 
-#: The encoded size of an empty argument.
-_EMPTY_ARG_ENCODED_SIZE: Final = len(b"$0\r\n\r\n")
-
-
 class AofReader:
     """A parser for an AOF file, or for the commands after its RDB preamble."""
 
@@ -54,7 +50,7 @@ class AofReader:
         #: The commands and annotations in the latest `feed`.
         self.last_parsed_entries: list[list[bytes]] = []
         self._unparsed_input = b""
-        self._large_command_parser: _LargeCommandParser | None = None
+        self._large_command_parser: LargeCommandParser | None = None
         #: Don't try to parse again before this much input is available.
         self._min_bytes_for_next_parse = 0
         self._is_at_eof = False
@@ -95,14 +91,14 @@ class AofReader:
         # Avoid reparsing a huge command for every chunk.
         self._min_bytes_for_next_parse = 0 if size else 2 * len(buffer)
         if not size and len(buffer) >= _LARGE_COMMAND_BYTES:
-            self._large_command_parser, self._min_bytes_for_next_parse = _LargeCommandParser(), 0
+            self._large_command_parser, self._min_bytes_for_next_parse = LargeCommandParser(), 0
             return self._continue_large_command(self._large_command_parser, buffer)
         if self._with_annotations or b"#" not in buffer:
             return entries
         return [args for args in entries if len(args) > 1 or not _is_annotation(args)]
 
     def _continue_large_command(
-        self, large: "_LargeCommandParser", buffer: bytes
+        self, large: "LargeCommandParser", buffer: bytes
     ) -> list[list[bytes]]:
         try:
             self._unparsed_input = buffer[large.feed(buffer) :]
@@ -138,7 +134,7 @@ class AofReader:
         )
 
 
-class _LargeCommandParser:
+class LargeCommandParser:
     """An incremental parser for one command."""
 
     def __init__(self) -> None:
@@ -285,20 +281,6 @@ def parse_command_at(buffer: bytes, position: int) -> tuple[list[bytes], int] | 
             raise ValueError(position)
         args.append(buffer[start : start + length])
     return args, position
-
-
-def min_size_to_complete_command(buffer: bytes, position: int) -> int:
-    """Return the minimum buffer length that could hold the entire truncated command."""
-    header = _parse_length_line_at(buffer, position, 0x2A)
-    if header is None:
-        return len(buffer) + 1
-    count, position = header
-    while header := _parse_length_line_at(buffer, position, 0x24):
-        count -= 1
-        position = header[1] + header[0] + 2
-        if position > len(buffer):
-            break
-    return max(position + count * _EMPTY_ARG_ENCODED_SIZE, len(buffer) + 1)
 
 
 def _parse_length_line_at(buffer: bytes, position: int, type_byte: int) -> tuple[int, int] | None:

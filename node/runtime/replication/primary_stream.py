@@ -16,6 +16,7 @@ which would destroy a copy of the data and require an operator.
 """
 
 from collections.abc import Awaitable, Callable
+from io import BytesIO
 from typing import Final
 
 import trio
@@ -23,7 +24,7 @@ import trio
 from ....gossip.fencing import REPLICA_ACK_INTERVAL_MS
 from ...data.load_compression import StreamThrottle
 from ...dispatch.session import ClientKind, Session
-from ...formats.aof_reader import min_size_to_complete_command, parse_command_at
+from ...formats.aof_reader import LargeCommandParser, parse_command_at
 from ...machine import Machine
 from ...persistence.replay import CommandReplayer, ReplayError
 from ...platforms import sockets
@@ -62,13 +63,15 @@ class StreamApplier:
         self._replayer = plane.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
         self._replayer.session = session
         session.db = session.context.keyspace.database(plane.machine.replication.stream_selected_db)
-        #: Input that hasn't been applied yet. It may start with an incomplete transaction.
-        self._unapplied_chunks: list[bytes] = []
-        self._parsed_bytes = 0
-        #: The minimum amount of input needed to complete the next command.
-        self._next_command_min_bytes = 1
+        #: The part of an incomplete transaction or large command that has been parsed. It is only
+        #: kept to be forwarded, since copying or parsing it after each read takes quadratic time.
+        self._parsed_input = BytesIO()
+        #: The input that follows `_parsed_input`.
+        self._unparsed_chunks: list[bytes] = []
+        #: The next command, if it spans several reads.
+        self._large_command: LargeCommandParser | None = None
         self._ack_due_ms = 0
-        #: Input that follows `_unapplied_chunks` and arrived while the stream was waiting for a
+        #: Input that follows `_unparsed_chunks` and arrived while the stream was waiting for a
         #: snapshot.
         self._held_input = bytearray()
         #: Whether the next command has to wait for a snapshot, and whether that wait is over.
@@ -99,7 +102,7 @@ class StreamApplier:
         if self._is_waiting_for_snapshot or self._held_input:
             self._held_input += data
         else:
-            self._unapplied_chunks.append(data)
+            self._unparsed_chunks.append(data)
         return self.apply_pending()
 
     def compression_pause_ms(self, size_bytes: int) -> int:
@@ -166,12 +169,10 @@ class StreamApplier:
     def _apply_held_input(self, max_bytes: int, *, may_wait: bool) -> bool:
         self._is_waiting_for_snapshot = False
         if self._held_input:
-            self._unapplied_chunks.append(bytes(self._held_input[:max_bytes]))
+            self._unparsed_chunks.append(bytes(self._held_input[:max_bytes]))
             del self._held_input[:max_bytes]
-        if (
-            self._machine.clock.are_clients_paused
-            or sum(map(len, self._unapplied_chunks)) < self._next_command_min_bytes
-        ):
+        has_work = self._unparsed_chunks or self._large_command
+        if self._machine.clock.are_clients_paused or not has_work:
             return False
         return self._apply_chunks(may_wait=may_wait)
 
@@ -183,7 +184,7 @@ class StreamApplier:
 
     def _apply_chunks(self, *, may_wait: bool) -> bool:
         data, replay, replication = (
-            b"".join(self._unapplied_chunks),
+            b"".join(self._unparsed_chunks),
             self._replayer,
             self._machine.replication,
         )
@@ -194,30 +195,35 @@ class StreamApplier:
             and not replication.is_durable_member
         )
         replication.is_data_ahead_of_offset = True
-        position, done_bytes, wants_ack = self._parsed_bytes, 0, False
-        is_write, written_bytes = False, 0
+        position, wants_ack, is_write = 0, False, False
+        # These sizes are measured from the start of `_parsed_input`.
+        earlier_bytes, done_bytes, written_bytes = self._parsed_input.tell(), 0, 0
         try:
             while True:
-                if not replay.in_transaction:
-                    done_bytes = self._machine.request_loop.replay_replication_stream(
+                if not replay.in_transaction and self._large_command is None:
+                    end = self._machine.request_loop.replay_replication_stream(
                         replay.session, data, position
                     )
-                    if is_write or done_bytes > position:
+                    done_bytes = earlier_bytes + end
+                    if is_write or end > position:
                         written_bytes = done_bytes
-                    position = done_bytes
-                if position == len(data):
-                    self._next_command_min_bytes = position + 1 - done_bytes
+                    position = end
+                if (large := self._large_command) is not None:
+                    position += large.feed(data[position:])
+                    if not large.is_complete:
+                        break
+                    args, end = large.args, position
+                elif position < len(data) and (found := parse_command_at(data, position)):
+                    args, end = found
+                elif len(data) - position > _READ_BYTES:
+                    self._large_command = LargeCommandParser()
+                    continue
+                else:
                     break
-                found = parse_command_at(data, position)
-                if found is None:
-                    self._next_command_min_bytes = (
-                        min_size_to_complete_command(data, position) - done_bytes
-                    )
+                if may_wait and self._must_wait_for_snapshot(args):
+                    self._is_waiting_for_snapshot = True
                     break
-                if may_wait and self._must_wait_for_snapshot(found[0]):
-                    self._is_waiting_for_snapshot, self._next_command_min_bytes = True, 1
-                    break
-                args, position = found
+                position, self._large_command = end, None
                 is_write = args[0].upper() not in _NON_WRITE_COMMANDS
                 if args[0] == b"REPLCONF":
                     wants_ack = True
@@ -226,14 +232,25 @@ class StreamApplier:
         except ValueError as failure:
             raise ReplayError(f"Protocol error in the replication stream: {failure}") from None
         replication.is_data_ahead_of_offset = False
-        self._unapplied_chunks, self._parsed_bytes = [data[done_bytes:]], position - done_bytes
+        applied = self._take_applied_input(data, position, done_bytes)
         if done_bytes:
             replication.stream_selected_db = replay.session.db.index
-            replication.on_stream_applied(data[:done_bytes], written_bytes)
+            replication.on_stream_applied(applied, written_bytes)
             if self._plane.before_sending_replies is not None:
                 # Everything that we acknowledge must be in our append-only file.
                 self._plane.before_sending_replies()
         return wants_ack or self._is_ack_due()
+
+    def _take_applied_input(self, data: bytes, position: int, done_bytes: int) -> bytes:
+        """Return the first `done_bytes` of the input. `data` has been parsed up to `position`."""
+        self._unparsed_chunks = [data[position:]] if position < len(data) else []
+        end = max(0, done_bytes - self._parsed_input.tell())
+        applied = data[:end]
+        if done_bytes > end:
+            self._parsed_input.write(applied)
+            applied, self._parsed_input = self._parsed_input.getvalue(), BytesIO()
+        self._parsed_input.write(data[end:position])
+        return applied
 
     def _is_ack_due(self) -> bool:
         """Return whether to send an unsolicited ACK, so the primary can see it isn't isolated."""

@@ -11,12 +11,14 @@ import trio.testing
 
 from clustrio.node.data.compression import Compression
 from clustrio.node.data.digest import data_digest
+from clustrio.node.formats.aof_reader import parse_command_at
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
 from clustrio.node.persistence.replay import ReplayError
 from clustrio.node.persistence.snapshot import Snapshot
 from clustrio.node.platforms import sockets
 from clustrio.node.replication.replica import LinkError
 from clustrio.node.runtime.clients.dataplane import DataPlane
+from clustrio.node.runtime.replication import primary_stream
 from clustrio.node.runtime.replication.primary_stream import DirectStreamReader, StreamApplier
 
 from ...support.fake_replicas import make_synced_replica
@@ -276,6 +278,47 @@ def test_replication_stream_split_anywhere_yields_same_data(
             rest = rest[size:]
         assert replica.machine.replication.offset == sent
     assert data_digest(replica.machine.keyspace) == data_digest(source.machine.keyspace)
+
+
+def _apply_in_reads(applier: StreamApplier, stream: bytes) -> None:
+    for start in range(0, len(stream), 32 * 1024):
+        applier.apply(stream[start : start + 32 * 1024])
+
+
+@pytest.mark.parametrize("is_transaction", [True, False])
+def test_large_write_is_not_copied_or_parsed_again_after_each_read(
+    replica: ReplicaWithLink, monkeypatch: pytest.MonkeyPatch, is_transaction: bool
+) -> None:
+    buffers: dict[int, bytes] = {}
+
+    def parse(buffer: bytes, position: int) -> tuple[list[bytes], int] | None:
+        buffers[id(buffer)] = buffer
+        return parse_command_at(buffer, position)
+
+    monkeypatch.setattr(primary_stream, "parse_command_at", parse)
+    value = " " + "x" * 1000
+    lines = ["MULTI", *["RPUSH l" + value] * 900, "EXEC"]
+    stream = _encode_commands(*lines if is_transaction else ["RPUSH l" + value * 900])
+    _apply_in_reads(StreamApplier(replica.plane, replica.session), stream)
+    assert replica.node.call("LLEN", "l") == 900
+    backlog = replica.machine.replication.backlog
+    assert backlog is not None
+    assert b"".join(backlog.chunks_since(1)) == stream
+    assert 0 < sum(map(len, buffers.values())) < 2 * len(stream)
+
+
+def test_large_command_is_applied_once_after_waiting_for_snapshot(replica: ReplicaWithLink) -> None:
+    applier, replication = (
+        StreamApplier(replica.plane, replica.session),
+        replica.machine.replication,
+    )
+    _start_snapshot_of_large_list(replica, applier)
+    start, stream = replication.offset, encode_command([b"RPUSH", b"large", bytes(200_000)])
+    _apply_in_reads(applier, stream)
+    assert (replica.node.call("LLEN", "large"), replication.offset) == (3000, start)
+    applier.apply_remaining_input()
+    assert replica.node.call("LLEN", "large") == 3001
+    assert replication.offset == replication.lineage.last_write_offset == start + len(stream)
 
 
 @pytest.mark.parametrize(("is_member", "expected_ms"), [(False, 400), (True, 100)])
