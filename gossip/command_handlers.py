@@ -7,6 +7,7 @@ error messages match Redis.
 from collections.abc import Callable
 from typing import Final
 
+from ..slots.slotset import SlotSet
 from . import (
     commands,
     durable_shard,
@@ -147,24 +148,24 @@ def _set_slots_owner(
     turn: GossipTurn, slots: tuple[int, ...], owner: Node | None
 ) -> commands.CommandResult:
     state = turn.state
-    mask = 0
+    assigned = SlotSet(state.assigned_slots).flags()
+    seen = bytearray(len(assigned))
     for slot in slots:
-        bit = 1 << slot
-        is_assigned = bool(state.assigned_slots & bit)
+        is_assigned = assigned[slot]
         if owner is None and not is_assigned:
             return commands.Refused(f"Slot {slot} is already unassigned")
         if owner is not None and is_assigned:
             return commands.Refused(f"Slot {slot} is already busy")
-        if mask & bit:
+        if seen[slot]:
             return commands.Refused(f"Slot {slot} specified multiple times")
-        mask |= bit
+        seen[slot] = 1
     if owner is not None and not owner.is_primary:
         # Redis assigns the slots even to a replica, but no other node would accept that.
         return commands.Refused("Please use ADDSLOTS only with masters.")
     had_imports = bool(state.importing_from)
     for slot in set(slots) & state.importing_from.keys():
         del state.importing_from[slot]
-    turn.assign_slots(mask, owner)
+    turn.assign_slots(SlotSet.of_flags(bytes(seen)).mask, owner)
     if had_imports:
         turn.report_open_slots()
     return OK

@@ -19,6 +19,7 @@ from typing import Final
 from attrs import Factory, define, field
 
 from ..slots.randomness import RandomGenerator
+from ..slots.slotset import SlotSet
 from .commands import ProbeAddress
 from .electorate import select_voters
 from .failover_state import (
@@ -40,7 +41,7 @@ from .reasons import NoElectionReason
 
 ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
 FAILING_FLAGS: Final = NodeFlag.PFAIL | NodeFlag.FAIL
-_BYTEWISE_SCAN_SLOTS_MIN: Final = 64
+_FULL_SCAN_SLOTS_MIN: Final = 64
 #: Cache size for bitmap conversions. The same bitmaps arrive with every packet.
 _BITMAP_CACHE_SIZE: Final = 1_024
 
@@ -69,16 +70,12 @@ def _drop_outdated_bitmaps(node_count: int) -> None:
 
 
 def slots_in(mask: int) -> Iterator[int]:
-    """Yield the slots in a mask in ascending order."""
-    if mask.bit_count() > _BYTEWISE_SCAN_SLOTS_MIN:
-        # Every operation on a 2 kB integer touches all its bytes, so scanning the bytes once is
-        # faster.
-        for index, byte in enumerate(mask.to_bytes(-(-mask.bit_length() // 8), "little")):
-            if byte:
-                for bit in range(8):
-                    if byte >> bit & 1:
-                        yield 8 * index + bit
-        return
+    """Iterate over the slots in a mask in ascending order."""
+    # Every operation on a 2 kB integer touches all its bytes, so one scan is faster for many slots.
+    return iter(SlotSet(mask)) if mask.bit_count() > _FULL_SCAN_SLOTS_MIN else _set_bits(mask)
+
+
+def _set_bits(mask: int) -> Iterator[int]:
     while mask:
         lowest = mask & -mask
         yield lowest.bit_length() - 1

@@ -15,6 +15,7 @@ from .hashing import SLOT_COUNT
 _ALL_SLOTS: Final = range(SLOT_COUNT)
 #: Translates the ASCII digits `0` and `1` to falsy and truthy bytes.
 _BIT_CHAR_TO_BYTE_TABLE: Final = bytes.maketrans(b"01", b"\0\1")
+_BYTE_TO_BIT_CHAR_TABLE: Final = bytes.maketrans(b"\0\1", b"01")
 _FULL_MASK: Final = (1 << SLOT_COUNT) - 1
 
 
@@ -45,6 +46,11 @@ class SlotSet:
         return cls(int.from_bytes(bitmap, "little"))
 
     @classmethod
+    def of_flags(cls, flags: bytes) -> "SlotSet":
+        """Create a set from the format that `flags` returns."""
+        return cls(int(flags.translate(_BYTE_TO_BIT_CHAR_TABLE)[::-1], 2))
+
+    @classmethod
     def of_ranges(cls, ranges: Iterable[tuple[int, int]]) -> "SlotSet":
         """Create a set from inclusive ranges."""
         mask = 0
@@ -63,6 +69,12 @@ class SlotSet:
     def mask(self) -> int:
         """The underlying bitmask. `SlotSet(mask)` recreates the set."""
         return self._mask
+
+    def flags(self) -> bytes:
+        """Return one byte for each of the 16384 slots: 1 if it is in the set, and otherwise 0."""
+        return (
+            self._bit_string().encode().translate(_BIT_CHAR_TO_BYTE_TABLE).ljust(SLOT_COUNT, b"\0")
+        )
 
     def text(self) -> str:
         """Return the set in nodes.conf format, or an empty string if the set is empty."""

@@ -5,6 +5,8 @@ the planners, and isn't affected by the migrating and importing states.
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import repeat
+from operator import eq
 
 from .hashing import SLOT_COUNT
 from .slotset import SlotSet, validate_slot
@@ -33,7 +35,10 @@ class SlotTable:
 
     def assign_all(self, slots: Iterable[int], node_id: str) -> None:
         """Assign several slots to a node."""
-        self._set_owner([*map(validate_slot, slots)], node_id)
+        if ordered := sorted(slots):
+            validate_slot(ordered[0])
+            validate_slot(ordered[-1])
+            self._set_owner(ordered, node_id)
 
     def unassign(self, slot: int) -> None:
         """Remove a slot's owner."""
@@ -56,7 +61,7 @@ class SlotTable:
         """Return the slots that a node owns."""
         found = self._slots_by_owner.get(node_id)
         if found is None:
-            found = SlotSet.of(slot for slot, owner in enumerate(self._owners) if owner == node_id)
+            found = SlotSet.of_flags(bytes(map(eq, self._owners, repeat(node_id))))
             self._slots_by_owner[node_id] = found
         return found
 

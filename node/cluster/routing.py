@@ -1,6 +1,6 @@
 """Decides whether this node serves a request, and where to redirect it otherwise."""
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from math import inf
 from typing import Final
 
@@ -22,6 +22,7 @@ from ...slots.router import (
     ServeLocally,
     TryAgain,
 )
+from ...slots.slotset import SlotSet
 from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.context import NodeContext
 from ..dispatch.registry import Command, Flag, Trait
@@ -32,6 +33,8 @@ from ..features.watching import remote_watched_keys
 from ..replication.rejections import ReadonlyMode
 
 _ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
+#: From this many slots on, recomputing all slots with bitmasks is faster than visiting each one.
+_FULL_REFRESH_SLOTS_MIN: Final = 1_000
 #: An operator needs these commands to reset a node whose cluster is gone.
 _FLUSH_COMMANDS: Final = ("flushall", "flushdb")
 _TRY_AGAIN: Final = RedirectError(
@@ -60,10 +63,16 @@ class Routing:
         self._allowed_slot_mask = _ALL_SLOTS
         context.own_slot_count = lambda: len(view.table.slots_of(view.my_id))
 
-    def refresh_fast_path_slots(self, slots: Iterable[int]) -> None:
+    def refresh_fast_path_slots(self, slots: Collection[int]) -> None:
         """Recompute `fast_path_slots` for the given slots."""
         view = self._routing_state
         table = view.table
+        if len(slots) >= _FULL_REFRESH_SLOTS_MIN:
+            served = SlotSet()
+            if view.is_cluster_state_ok:
+                served = table.slots_of(view.my_id) & SlotSet(self._allowed_slot_mask)
+            self.fast_path_slots[:] = (served - SlotSet.of(table.migrating)).flags()
+            return
         for slot in slots:
             is_mine = table.owner(slot) == view.my_id and slot not in self.slots_not_to_serve
             self.fast_path_slots[slot] = (
@@ -75,8 +84,9 @@ class Routing:
         slots = _ALL_SLOTS if slots is None else slots
         changed, self._allowed_slot_mask = slots ^ self._allowed_slot_mask, slots
         if changed:
-            self.slots_not_to_serve ^= set(slots_in(changed))
-            self.refresh_fast_path_slots(slots_in(changed))
+            changed_slots = set(slots_in(changed))
+            self.slots_not_to_serve ^= changed_slots
+            self.refresh_fast_path_slots(changed_slots)
 
     def is_served_elsewhere(self, slot: int) -> bool:
         """Return whether all requests for a slot would get a MOVED redirect."""

@@ -107,7 +107,11 @@ class Keyspace:
 
     def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot, across all databases."""
-        return sum(database.count_keys_in_slot(slot) for database in self._databases.values())
+        # A failover calls this for thousands of slots, and a generator would dominate the cost.
+        count = 0
+        for database in self._databases.values():
+            count += database.count_keys_in_slot(slot)
+        return count
 
     def key_count(self) -> int:
         """Return the number of keys in all databases."""

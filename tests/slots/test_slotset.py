@@ -92,3 +92,10 @@ def test_slotset_round_trips_through_text_and_ranges(members: frozenset[int]) ->
     ranges = found.ranges()
     assert SlotSet.of_ranges(ranges) == found
     assert all(before[1] + 1 < after[0] for before, after in pairwise(ranges))
+
+
+@pytest.mark.parametrize("text", ["", "0", "3-9 16383", "0-16383"])
+def test_slot_set_converts_to_and_from_one_flag_per_slot(text: str) -> None:
+    slots = SlotSet.of_text(text)
+    assert list(slots.flags()) == [slot in slots for slot in range(SLOT_COUNT)]
+    assert SlotSet.of_flags(slots.flags()) == slots

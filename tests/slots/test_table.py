@@ -1,5 +1,7 @@
 """SlotTable: slot owners, and the migrating and importing states."""
 
+import pytest
+
 from clustrio.slots.hashing import SLOT_COUNT
 from clustrio.slots.slotset import SlotSet
 from clustrio.slots.table import SlotTable
@@ -39,3 +41,11 @@ def test_migrating_or_importing_slot_is_open_until_closed() -> None:
     assert [slot for slot in range(12) if table.is_migrating_or_importing(slot)] == [0, 10]
     table.clear_migration_state(0)
     assert not table.is_migrating_or_importing(0)
+
+
+@pytest.mark.parametrize("slot", [-1, SLOT_COUNT])
+def test_assigning_slots_changes_nothing_if_one_is_out_of_range(slot: int) -> None:
+    table = SlotTable()
+    with pytest.raises(ValueError, match="no such slot"):
+        table.assign_all([1, slot, 2], "a")
+    assert table.owners() == set()
