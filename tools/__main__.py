@@ -50,8 +50,8 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "isolate": Subcommand(
             ".laboratory.control.cli", "partition a node from the other nodes", ("isolate",)
         ),
-        "slow": Subcommand(
-            ".laboratory.control.cli", "slow down a node by freezing it repeatedly", ("slow",)
+        "throttle": Subcommand(
+            ".laboratory.control.cli", "slow down a node by freezing it repeatedly", ("throttle",)
         ),
         "heal": Subcommand(
             ".laboratory.control.cli", "remove all injected faults from a node", ("heal",)

@@ -23,7 +23,7 @@ def test_refused_connections_trigger_failover_before_node_timeout() -> None:
         cluster.kill(first)
         cluster.wait_for_failover(first)
         assert "refuses connections" in second.log()
-        cluster.reject(second)
+        cluster.isolate(second, rejects=True)
         cluster.wait_for_failover(second)
         assert second.myself().slots
         cluster.heal()
@@ -38,7 +38,7 @@ def test_primary_behind_one_way_firewall_pauses_writes() -> None:
         _internal=InternalOptions(uses_test_presets=False),
     ) as cluster:
         primary = cluster.primary_of("key")
-        cluster.reject(primary, one_way=True)
+        cluster.isolate(primary, rejects=True, one_way=True)
         cluster.wait_for_failover(primary)
         cluster.wait_for(lambda: "paused_reason:out_of_contact" in primary.call_str("INFO"))
         assert "refuses connections" not in primary.log()

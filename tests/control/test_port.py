@@ -108,10 +108,10 @@ def test_partitioned_primary_accepts_write_that_is_reported_as_lost(
     assert cluster.wait_for("ready")["n"] == 3
 
 
-def test_control_cli_slows_and_heals_node_and_reports_errors(
+def test_control_cli_throttles_and_heals_node_and_reports_errors(
     cluster: RemoteCluster, local: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert cli.main(["slow", "5", "--ms", "60", "--name", "tested", "--json"]) == 0
+    assert cli.main(["throttle", "5", "--ms", "60", "--name", "tested", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["seq"]
     assert local.nodes[4].call("PING") == b"PONG"
     assert cli.main(["heal", "5", "--name", "tested"]) == 0
@@ -123,7 +123,7 @@ def test_control_cli_slows_and_heals_node_and_reports_errors(
     assert "clustrio up" in capsys.readouterr().err
 
 
-def test_slow_command_freezes_node_repeatedly_as_its_help_states(
+def test_throttle_command_freezes_node_repeatedly_as_its_help_states(
     cluster: RemoteCluster,
     local: LocalCluster,
     monkeypatch: pytest.MonkeyPatch,
@@ -137,7 +137,7 @@ def test_slow_command_freezes_node_repeatedly_as_its_help_states(
         frozen_indexes.append(index)
 
     monkeypatch.setattr(local.engine, "pause", record_pause)
-    assert cli.main(["slow", "5", "--ms", "1", "--name", "tested"]) == 0
+    assert cli.main(["throttle", "5", "--ms", "1", "--name", "tested"]) == 0
     try:
         wait_for(lambda: len(frozen_indexes) >= 3)
         assert not local.relay.rules.delay_by_link
@@ -148,9 +148,9 @@ def test_slow_command_freezes_node_repeatedly_as_its_help_states(
 
     assert clustrio(["--help"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    (summary,) = (line for line in lines if line.split()[:1] == ["slow"])
+    (summary,) = (line for line in lines if line.split()[:1] == ["throttle"])
     assert "freezing it repeatedly" in summary
-    assert "freezing it repeatedly" in cli.make_parser("slow").format_help()
+    assert "freezing it repeatedly" in cli.make_parser("throttle").format_help()
 
 
 def test_scripted_error_reply_is_returned_once(cluster: RemoteCluster, local: LocalCluster) -> None:

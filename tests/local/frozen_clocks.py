@@ -225,7 +225,7 @@ def test_injected_faults_can_be_undone_under_frozen_clock(server: Server, freeze
     with freeze(PAST_S):
         with server.slow(5):
             assert client.ping()
-        with server.down(), server.pause():
+        with server.disconnect(), server.pause():
             pass
         server.restart()
         # Use a new connection, because the relay may still be closing the old one.

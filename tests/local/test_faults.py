@@ -52,8 +52,11 @@ FAULTS: dict[str, tuple[FaultInjector, Callable[[LocalCluster], bool]]] = {
     "kill": (lambda c: c.kill(2), lambda c: is_connection_refused(c.node(2))),
     "stop": (lambda c: c.node(2).stop(), lambda c: not c.node(2).is_running),
     "pause": (lambda c: c.node(2).pause(), lambda c: c.node(2).is_paused),
-    "down": (lambda c: c.down(2), lambda c: is_connection_refused(c.node(2))),
-    "reject": (lambda c: c.reject(2), lambda c: is_bus_connection_refused(c.node(2))),
+    "disconnect": (lambda c: c.disconnect(2), lambda c: is_connection_refused(c.node(2))),
+    "firewall": (
+        lambda c: c.isolate(2, rejects=True),
+        lambda c: is_bus_connection_refused(c.node(2)),
+    ),
     "isolate": (lambda c: c.isolate(2), has_link_faults),
     "partition": (lambda c: c.partition(iter([2]), "clients"), has_link_faults),
     "slow": (lambda c: c.slow(2, 5), has_link_faults),
@@ -89,15 +92,15 @@ def test_every_fault_of_a_server_has_the_same_name_in_a_cluster() -> None:
             and "Fault" in str(getattr(method, "__annotations__", {}).get("return"))
         }
 
-    assert faults_of(Server) == {"down", "kill", "pause", "inject_error", "slow"}
-    assert faults_of(Server) < faults_of(LocalCluster) == {*FAULTS, "fill_disk"}
+    assert faults_of(Server) == {"disconnect", "kill", "pause", "inject_error", "slow"}
+    assert faults_of(Server) < faults_of(LocalCluster) == {*FAULTS, "fill_disk"} - {"firewall"}
 
 
-def test_down_fault_closes_connections_and_keeps_data(shared: LocalCluster) -> None:
+def test_disconnect_fault_closes_connections_and_keeps_data(shared: LocalCluster) -> None:
     node = shared.node(1)
     client = LocalConnection(node.port)
     client.call("SET", "key", "value")
-    shared.down(node)
+    shared.disconnect(node)
     with pytest.raises(OSError, match=r"closed|reset|pipe|aborted"):
         client.call("GET", "key")
     client.close()

@@ -20,7 +20,7 @@ from clustrio.tools.local.ports import reserve_port
 #: A latency that no test waits for.
 HOUR_MS: Final = 3_600_000
 FAULTS: Final[dict[str, Callable[[Server], Any]]] = {
-    "down": Server.down,
+    "disconnect": Server.disconnect,
     "pause": Server.pause,
     "kill": Server.kill,
     "slow": lambda server: server.slow(HOUR_MS),
@@ -54,7 +54,7 @@ def test_server_down_fault_drops_and_refuses_clients_but_keeps_data(server: Serv
     client.set("key", "value")
     with closing(LocalConnection(server.port)) as connected:
         connected.call("PING")
-        with server.down():
+        with server.disconnect():
             with pytest.raises(ConnectionError):
                 connected.call("PING")
             with pytest.raises(redis.ConnectionError, match="refused"):
@@ -76,7 +76,7 @@ def test_server_fault_is_undone_when_with_block_raises(server: Server, fault: st
 
 
 @pytest.mark.parametrize("inner", FAULTS)
-@pytest.mark.parametrize("outer", ["down", "slow"])
+@pytest.mark.parametrize("outer", ["disconnect", "slow"])
 def test_network_fault_stays_active_after_nested_fault_is_undone(
     server: Server, outer: str, inner: str
 ) -> None:
@@ -92,7 +92,7 @@ def test_network_faults_can_change_while_the_server_is_stopped(
     server: Server, stopped: str
 ) -> None:
     with FAULTS[stopped](server):
-        server.down()
+        server.disconnect()
         with pytest.raises(NodeDownError, match=r"call (resume|restart)\(\) first"):
             server.advance_clock(1)
     assert_request_fails(server)
@@ -194,7 +194,7 @@ def test_network_faults_also_affect_a_unix_socket(tmp_path_factory: pytest.TempP
             started_s = time.monotonic()
             assert client.ping()
             assert time.monotonic() - started_s >= 0.04
-        with server.down():
+        with server.disconnect():
             for _ in range(2):
                 with pytest.raises(redis.ConnectionError):
                     client.ping()
@@ -258,7 +258,7 @@ def test_setting_unknown_server_attribute_raises_error_with_hint(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     server: Any = Server()
-    with pytest.raises(AttributeError, match=r"use `with server\.down\(\):`"):
+    with pytest.raises(AttributeError, match=r"use `with server\.disconnect\(\):`"):
         server.connected = False
     with pytest.raises(AttributeError, match=r"no attribute 'maxmemory'.*options="):
         server.maxmemory = "1gb"

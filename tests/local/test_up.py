@@ -143,7 +143,7 @@ def test_up_detach_starts_cluster_that_status_shows_and_down_stops(shell: Shell)
     (state,) = json.loads(status.stdout)
     assert state["ports"] == [node["port"] for node in nodes]
     assert {node["state"] for node in state["nodes"]} == {"ok"}
-    assert shell.run("slow", "1").returncode == 0
+    assert shell.run("throttle", "1").returncode == 0
     assert shell.run("heal", "1").returncode == 0
     again = shell.run("up", "--detach")
     assert again.returncode == 1

@@ -36,7 +36,7 @@ _HEALTH_LABEL_BY_FAULT: Final = {
     "kill": "down",
     "pause": "paused",
     "isolate": "cut off",
-    "slow": "slow",
+    "throttle": "slow",
 }
 #: Events left out of the log, because every node reports them and the table already shows them.
 _UNLOGGED_EVENTS: Final = frozenset({"state", "epoch", "healthy"})

@@ -394,7 +394,7 @@ class LocalCluster:
         with self._lock:
             atexit.unregister(self.close)
             for node in self.nodes:
-                node.disconnect()
+                node.close_connection()
                 node.is_started = False
             self._engine = None
             self._relay = None
@@ -703,7 +703,7 @@ class LocalCluster:
 
     def _stop_node(self, node: Node, *, graceful: bool) -> Node:
         self._record_change(f"node {node.number} was {'stopped' if graceful else 'killed'}")
-        node.disconnect()
+        node.close_connection()
         if node.is_running:
             if node.is_paused and graceful:
                 self.resume(node)
@@ -766,7 +766,7 @@ class LocalCluster:
         if not node.is_up:
             return Fault(node, lambda: None)
         self._record_change(f"node {node.number} was paused")
-        node.disconnect()
+        node.close_connection()
         self.engine.pause(node.index)
         node.is_paused = True
         return self._make_undoable_fault(node, partial(self.resume, node))
@@ -862,18 +862,38 @@ class LocalCluster:
         undo = self.relay.update_link_faults(lambda rules: rules.add(pairs, slowness))
         return lambda: self.relay.update_link_faults(lambda rules: undo())
 
-    def isolate(self, node: NodeLike, *, clients: bool = False) -> Fault[Node]:
+    def isolate(
+        self, node: NodeLike, *, clients: bool = False, rejects: bool = False, one_way: bool = False
+    ) -> Fault[Node]:
         """Partition a node from all other nodes, until the end of the `with` block or `heal()`.
 
-        Clients can still reach the node, unless `clients` is true.
+        clients: also cut the node off from clients, which can otherwise still reach it.
+        rejects: refuse and reset the other nodes' connections like a firewall, instead of silently
+            dropping their packets.
+        one_way: with `rejects`, only reject incoming packets. The other nodes get connection
+            errors, while the node itself just stops receiving data.
         """
+        if one_way and not rejects:
+            raise LocalServerError(
+                "one_way needs rejects=True; to drop packets in one direction, use partition()"
+            )
         node = self._prepare_fault_target(node)
-        others: list[Node | int | str] = [other for other in self.nodes if other is not node]
-        return self._make_undoable_fault(
-            node, self._cut_links(node, [*others, CLIENTS_PARTITION_SIDE] if clients else others)
-        )
+        silenced: list[Node | str] = [CLIENTS_PARTITION_SIDE] if clients else []
+        if not rejects:
+            silenced += [other for other in self.nodes if other is not node]
+        undo = contextlib.ExitStack()
+        if silenced:
+            undo.callback(self._cut_links(node, silenced))
+        if rejects:
+            self._record_change(
+                f"node {node.number} was cut off by a firewall that rejects connections"
+            )
+            set_firewall = partial(self.relay.set_rejecting_firewall, node.index)
+            if not set_firewall(is_on=True, one_way=one_way):
+                undo.callback(set_firewall, is_on=False)
+        return self._make_undoable_fault(node, undo.close)
 
-    def down(self, node: NodeLike) -> Fault[Node]:
+    def disconnect(self, node: NodeLike) -> Fault[Node]:
         """Disconnect a node from clients and other nodes, and refuse new connections.
 
         The node keeps running, and keeps its data. The outage lasts until the end of the `with`
@@ -888,21 +908,6 @@ class LocalCluster:
         return self._make_undoable_fault(
             node, lambda: was_on or self.relay.set_node_down(node.index, is_on=False)
         )
-
-    def reject(self, node: NodeLike, *, one_way: bool = False) -> Fault[Node]:
-        """Isolate a node with a simulated firewall that refuses and resets connections.
-
-        With `one_way`, only incoming packets are rejected, as by an input rule on the node's host:
-        the other nodes get connection errors, while the node itself just stops receiving data. The
-        firewall stays until the end of the `with` block, or until `heal()` is called.
-        """
-        node = self._prepare_fault_target(node)
-        self._record_change(
-            f"node {node.number} was cut off by a firewall that rejects connections"
-        )
-        change = partial(self.relay.set_rejecting_firewall, node.index)
-        was_on = change(is_on=True, one_way=one_way)
-        return self._make_undoable_fault(node, lambda: was_on or change(is_on=False))
 
     def heal(self, a: PartitionSide | None = None, b: PartitionSide | None = None) -> None:
         """Remove the network faults between `a` and `b`.

@@ -237,7 +237,7 @@ class Node:
         path = self.launch_plan.directory / LOG_FILE
         return path.read_text("utf-8", errors="replace") if path.exists() else ""
 
-    def disconnect(self) -> None:
+    def close_connection(self) -> None:
         """Close the connection used by `call()`, before the node is stopped or paused.
 
         Internal to this package.

@@ -68,12 +68,9 @@ class RemoteCluster:
         """Partition a node from the other nodes. Clients can still reach it."""
         return self.send_action(f"/nodes/{node}/isolate")
 
-    def slow(self, node: int, ms: int = 200) -> int:
-        """Slow down a node by freezing it repeatedly, for `ms` milliseconds at a time.
-
-        Unlike `LocalCluster.slow()`, this doesn't add network latency.
-        """
-        return self.send_action(f"/nodes/{node}/slow", ms=ms)
+    def throttle(self, node: int, ms: int = 200) -> int:
+        """Slow down a node by freezing it repeatedly, for `ms` milliseconds at a time."""
+        return self.send_action(f"/nodes/{node}/throttle", ms=ms)
 
     def heal(self, node: int) -> int:
         """Remove all injected faults from a node."""

@@ -63,7 +63,7 @@ class Server:
     ```
 
     The methods that inject faults take effect immediately. To undo a fault automatically, use it in
-    a `with` statement, as in `with server.down():` or `with server.slow(200):`.
+    a `with` statement, as in `with server.disconnect():` or `with server.slow(200):`.
 
     A server without a password rejects connections from other OS users, except on Windows. There,
     pass `options={"requirepass": ...}` if the machine is shared.
@@ -116,12 +116,12 @@ class Server:
             if name == "connected":
                 raise AttributeError(
                     "Server has no attribute 'connected': to simulate an outage, use "
-                    "`with server.down():`, or call server.down() and later server.heal()"
+                    "`with server.disconnect():`, or call server.disconnect() and later server.heal()"
                 )
             if not (name.startswith("_") or hasattr(Server, name) or type(self) is not Server):
                 raise AttributeError(
                     f"Server has no attribute {name!r}: to configure the server, use "
-                    "Server(options={...}); to inject a fault, call down(), pause(), kill(), "
+                    "Server(options={...}); to inject a fault, call disconnect(), pause(), kill(), "
                     "slow() or inject_error()"
                 )
             super().__setattr__(name, value)
@@ -226,7 +226,7 @@ class Server:
     def is_running(self) -> bool:
         """Whether the server has been started, and not stopped by `close()`, `kill()` or SHUTDOWN.
 
-        This is also true while the server is paused, and during `down()`.
+        This is also true while the server is paused, and during `disconnect()`.
         """
         return self._node_thread is not None and self._node_thread.thread.is_alive()
 
@@ -330,7 +330,7 @@ class Server:
 
     # --- faults -----------------------------------------------------------------------------------
 
-    def down(self) -> Fault[Self]:
+    def disconnect(self) -> Fault[Self]:
         """Disconnect all clients and refuse new connections, without losing any data.
 
         The outage lasts until the end of the `with` block, or until `heal()` is called.
@@ -361,7 +361,7 @@ class Server:
         return fault
 
     def heal(self) -> None:
-        """Remove the network faults: undo `down()` and `slow()`."""
+        """Remove the network faults: undo `disconnect()` and `slow()`."""
         self._set_link_delay(None)
         self._set_refusing_clients(False)
 
@@ -406,7 +406,7 @@ class Server:
     def kill(self) -> Fault[Self]:
         """Simulate a crash (SIGKILL). The server restarts at the end of the `with` block, if any.
 
-        Without a `directory`, the data is lost. To keep it, use `down()` instead.
+        Without a `directory`, the data is lost. To keep it, use `disconnect()` instead.
         """
         node = self._require_started()
         if node.thread.is_alive():

@@ -164,7 +164,7 @@ class EventLog:
         node = self._nodes[number]
         node.injected_fault = fault
         node.are_lost_writes_logged = False
-        if fault != "slow":
+        if fault != "throttle":
             node.silent_since = t
         return [_make_event(t, "fault", n=number, fault=fault, by=by, **extra_fields)]
 
@@ -173,7 +173,7 @@ class EventLog:
         node = self._nodes[number]
         fault, node.injected_fault, node.silent_since = node.injected_fault, None, None
         node.has_stopped_in_minority = False
-        if fault != "slow":
+        if fault != "throttle":
             # The node may have been replaced, and has missed the latest writes.
             node.is_syncing = True
         for other in self._nodes.values():

@@ -39,4 +39,4 @@ class KnownNode:
 
     @property
     def is_responsive(self) -> bool:
-        return self.injected_fault in (None, "slow")
+        return self.injected_fault in (None, "throttle")

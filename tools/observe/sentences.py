@@ -14,7 +14,7 @@ _FAULT_TEMPLATES: Final = {
     "kill": "node {n} was killed",
     "pause": "node {n} was frozen",
     "isolate": "node {n} was cut off from the others",
-    "slow": "node {n} was slowed down",
+    "throttle": "node {n} was slowed down",
     "wipe": "node {n} was wiped, including its disk",
 }
 

@@ -211,7 +211,9 @@ class FaultRunner:
         undo_cut = self._cut_links([(nodes, clients)] if clients else [])
         release = self._active_faults.register_fault("rejecting", nodes)
         for index in nodes:
-            self._cluster.reject(self._cluster.nodes[index], one_way=bool(settings["one_way"]))
+            self._cluster.isolate(
+                self._node(index), rejects=True, one_way=bool(settings["one_way"])
+            )
 
         def admit() -> None:
             undo_cut()

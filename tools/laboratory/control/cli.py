@@ -13,7 +13,7 @@ from ...common.argument_parsing import Parser
 from ...common.interrupts import iterate_interruptibly
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
-from .requests import DEFAULT_SLOW_MS, NODE_ACTIONS
+from .requests import DEFAULT_FREEZE_MS, NODE_ACTIONS
 
 #: Further actions besides `NODE_ACTIONS`.
 CLUSTER_ACTION_DESCRIPTIONS: Final[Mapping[str, str]] = {
@@ -32,11 +32,11 @@ def make_parser(subcommand: str) -> argparse.ArgumentParser:
     add = parser.add_argument
     if subcommand in NODE_ACTIONS:
         add("node", type=int, help="node number, starting at 1")
-    if subcommand == "slow":
+    if subcommand == "throttle":
         add(
             "--ms",
             type=int,
-            default=DEFAULT_SLOW_MS,
+            default=DEFAULT_FREEZE_MS,
             help="length of each freeze, which delays replies by up to this time; a freeze longer "
             "than the node timeout counts as a failure (default: %(default)s)",
         )
@@ -88,8 +88,8 @@ def main(arguments: Sequence[str]) -> int:
 
 def _execute_action(cluster: RemoteCluster, subcommand: str, options: argparse.Namespace) -> int:
     match subcommand:
-        case "slow":
-            return cluster.slow(options.node, options.ms)
+        case "throttle":
+            return cluster.throttle(options.node, options.ms)
         case "move":
             return cluster.move_slots(options.source, options.target, options.count)
         case "add":

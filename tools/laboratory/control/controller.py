@@ -39,7 +39,7 @@ _FAULT_LABELS: Final[Mapping[str, str]] = {
     "kill": "killed",
     "pause": "frozen",
     "isolate": "cut off",
-    "slow": "slowed down",
+    "throttle": "slowed down",
 }
 #: The maximum number of nodes in a shape, so that a typo can't overload the machine.
 NODES_MAX: Final = 30
@@ -58,7 +58,7 @@ class NodeThrottle:
     def __init__(self, cluster: LocalCluster, node: Node, ms: int) -> None:
         self._should_stop = threading.Event()
         self._thread = threading.Thread(
-            target=self._run, args=(cluster, node, ms / 1000), name="clustrio-slow", daemon=True
+            target=self._run, args=(cluster, node, ms / 1000), name="clustrio-throttle", daemon=True
         )
         self._thread.start()
 
@@ -170,7 +170,7 @@ class Controller:
 
     def _inject_fault(self, node: Node, action: NodeAction) -> int:
         number, fault = action.node_number, action.kind
-        more = {"ms": action.slow_ms} if fault == "slow" else {}
+        more = {"ms": action.freeze_ms} if fault == "throttle" else {}
         seq = self._publish_events(
             lambda event_log, now: event_log.record_fault(now, number, fault, "you", more)
         )
@@ -183,8 +183,8 @@ class Controller:
             case "isolate":
                 self._cluster.isolate(node)
                 _set_replication_allowed(node, is_allowed=False)
-            case "slow":
-                self._throttles[number] = NodeThrottle(self._cluster, node, action.slow_ms)
+            case "throttle":
+                self._throttles[number] = NodeThrottle(self._cluster, node, action.freeze_ms)
         return seq
 
     def _heal(self, node: Node, number: int, fault: str) -> int:
@@ -208,7 +208,7 @@ class Controller:
                 for other in others:
                     # The link between two isolated nodes belongs to both faults.
                     self._cluster.isolate(other)
-            case "slow":
+            case "throttle":
                 self._throttles.pop(number).stop()
         return seq
 
@@ -216,7 +216,7 @@ class Controller:
         if not self._cluster.is_self_managed:
             raise HttpError(409, "a wiped node cannot rejoin this cluster", _USE_JOIN_HINT)
         number = node.number
-        if fault in ("isolate", "slow"):
+        if fault in ("isolate", "throttle"):
             self._heal(node, number, fault)
         self._fault_by_node.pop(number, None)
         seq = self._publish_events(
@@ -263,7 +263,7 @@ class Controller:
             hint = f"it serves {owned_slots.text() or 'none'}"
             raise HttpError(409, f"node {action.source} does not serve these slots", hint)
         for number in (action.source, action.target):
-            if self._fault_by_node.get(number, "slow") != "slow":
+            if self._fault_by_node.get(number, "throttle") != "throttle":
                 raise HttpError(
                     409, f"node {number} is not responding", f"run 'clustrio heal {number}' first"
                 )

@@ -20,14 +20,14 @@ NODE_ACTIONS: Final[Mapping[str, str]] = {
     "kill": "kill a node to simulate a crash",
     "pause": "freeze a node so that it stops responding",
     "isolate": "partition a node from the other nodes; clients can still reach it",
-    "slow": "slow down a node by freezing it repeatedly",
+    "throttle": "slow down a node by freezing it repeatedly",
     "heal": "remove all injected faults from a node",
     "restart": "kill a node and start it again",
     "wipe": "delete a node's data and restart it empty (requires 'clustrio up --join')",
     "failover": "promote a replica to replace its primary",
 }
-DEFAULT_SLOW_MS: Final = 200
-_SLOW_MS_MAX: Final = 60_000
+DEFAULT_FREEZE_MS: Final = 200
+_FREEZE_MS_MAX: Final = 60_000
 _NODE_ACTION_PATH_PATTERN: Final = re.compile(r"/nodes/(\d{1,5})/([a-z]+)")
 
 
@@ -40,7 +40,7 @@ class NodeAction:
 
     node_number: int
     kind: str
-    slow_ms: int = DEFAULT_SLOW_MS
+    freeze_ms: int = DEFAULT_FREEZE_MS
 
 
 @frozen
@@ -174,11 +174,13 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action:
         hint = f"POST to /nodes/N/VERB ({known}), {others}"
         raise HttpError(404, f"unknown path {path[:100]}", hint)
     number, verb = int(found[1]), found[2]
-    if verb != "slow":
+    if verb != "throttle":
         _reject_unknown_fields(body)
         return NodeAction(number, verb)
     _reject_unknown_fields(body, "ms")
-    return NodeAction(number, verb, _parse_integer_field(body, "ms", _SLOW_MS_MAX, DEFAULT_SLOW_MS))
+    return NodeAction(
+        number, verb, _parse_integer_field(body, "ms", _FREEZE_MS_MAX, DEFAULT_FREEZE_MS)
+    )
 
 
 def _parse_inject_reply(body: Mapping[str, object]) -> InjectReply:

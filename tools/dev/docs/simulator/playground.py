@@ -241,7 +241,7 @@ class Playground:
             return f"unknown action {kind}"
         if fault:
             return f"node {number} is broken already"
-        details = {"ms": _SLOW_NODE_DELAY_MS} if kind == "slow" else {}
+        details = {"ms": _SLOW_NODE_DELAY_MS} if kind == "throttle" else {}
         by = "demo" if options.get("demo") else "you"
         self._add_events(self.event_log.record_fault(self.now, number, kind, by, details))
         self._fault_by_node[number] = kind
@@ -351,5 +351,5 @@ _FAULT_INJECTORS: Final[Mapping[str, Callable[[Playground, Process], None]]] = {
     "kill": Playground._kill,
     "pause": Playground._pause,
     "isolate": Playground._isolate,
-    "slow": Playground._slow_down,
+    "throttle": Playground._slow_down,
 }

@@ -77,7 +77,7 @@ export function headlineFor(state, problem) {
 
 // Return the headline for when nothing is urgent.
 function stableHeadline(state, { nodes, down, repairable, unreplicated, incident }) {
-  const slow = nodes.find(node => node.fault === 'slow');
+  const slow = nodes.find(node => node.fault === 'throttle');
   if (down.length) {
     const redundancy = unreplicated.length ? `${capitalize(formatNodeList(unreplicated))} now ha${unreplicated.length > 1 ? 've' : 's'} no replica. To restore redundancy:` : 'Every key still has a replica.';
     const failoverSummary = incident?.failoverMs ? `Node ${incident.successor} took over from node ${incident.oldPrimary} after ${formatSeconds(incident.failoverMs)}. ` : '';

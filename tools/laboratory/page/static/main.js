@@ -15,7 +15,7 @@ const CATCH_UP_SPEED = 4;
 const STEP_MS = 1700;
 // The repaint interval for text while there are no new events.
 const IDLE_REPAINT_MS = 100;
-const SHORTCUTS = { k: 'kill', p: 'pause', c: 'isolate', s: 'slow', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
+const SHORTCUTS = { k: 'kill', p: 'pause', c: 'isolate', s: 'throttle', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
 
 // The event source's current error or status message, if any.
 let sourceStatus = '';

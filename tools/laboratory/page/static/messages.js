@@ -44,7 +44,7 @@ export const FAULT_LABELS = {
     healedMessage: 'You unfroze node #. It has not noticed yet that it was frozen.',
   },
   isolate: { verb: 'cut off', state: 'cut off', repair: 'Reconnect #', healedMessage: 'You reconnected node #.' },
-  slow: { verb: 'slowed down', state: 'slow', repair: 'Speed # up', healedMessage: 'Node # is back to full speed.' },
+  throttle: { verb: 'slowed down', state: 'slow', repair: 'Speed # up', healedMessage: 'Node # is back to full speed.' },
   // There is no undo, because the cluster repairs this fault automatically.
   wipe: { verb: 'wiped', state: 'wiped' },
 };
@@ -76,7 +76,7 @@ const EVENT_DESCRIPTIONS = {
     const replicas = inSyncReplicasOf(state, event.n).map(node => node.n);
     const node = state.nodes.get(event.n);
     let effect = `It held ${formatShareOfKeys(slots)}, and had no replica.`;
-    if (event.fault === 'slow') effect = `Each of its replies now takes up to ${event.ms}\u00a0ms longer.`;
+    if (event.fault === 'throttle') effect = `Each of its replies now takes up to ${event.ms}\u00a0ms longer.`;
     else if (!slots) effect = node.primary ? `It was a replica of node ${node.primary}, so no requests are affected.` : 'It had no slots, so no requests are affected.';
     else if (replicas.length) effect = `It held ${formatShareOfKeys(slots)}. ${capitalize(formatNodeList(replicas))} ${replicas.length > 1 ? 'are its replicas' : 'is its replica'}.`;
     if (event.fault === 'wipe') return { text: `You wiped node ${event.n} and its disk. ${effect}` };

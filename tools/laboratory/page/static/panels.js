@@ -11,7 +11,7 @@ const FAULT_BUTTONS = [
   ['kill', 'Kill', 'K'],
   ['pause', 'Freeze', 'P'],
   ['isolate', 'Cut off', 'C'],
-  ['slow', 'Slow down', 'S'],
+  ['throttle', 'Slow down', 'S'],
 ];
 
 export function paintHeadline(state, problem) {

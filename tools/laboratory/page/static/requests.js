@@ -61,7 +61,7 @@ function* requestsInFlight(state, view, layout) {
     const owner = state.nodes.get(n);
     const isFailed = isClusterDown(state) || !isServing(owner);
     const replicas = !isFailed && state.durablePrimaries.includes(n) ? inSyncReplicasOf(state, n) : [];
-    const travelMs = owner.fault === 'slow' ? 4 * TRAVEL_MS : TRAVEL_MS;
+    const travelMs = owner.fault === 'throttle' ? 4 * TRAVEL_MS : TRAVEL_MS;
     const first = Math.floor((view.t - (2 + REPLICATION_TIME_FACTOR) * travelMs) / interval);
     for (let k = first; k * interval <= view.t; k++) {
       const progress = (view.t - k * interval - i * 37) / travelMs;

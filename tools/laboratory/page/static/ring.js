@@ -15,7 +15,7 @@ const FAULT_ICONS = {
   kill: 'M-.34-.34L.34 .34M.34-.34L-.34 .34',
   pause: 'M-.2-.36V.36M.2-.36V.36',
   isolate: 'M-.5 0H-.22M.22 0H.5M-.14 .34L.14-.34',
-  slow: 'M0-.4V0H.32',
+  throttle: 'M0-.4V0H.32',
   wipe: 'M-.4-.28H.4M-.28-.28L-.2 .38H.2L.28-.28',
 };
 const LAYERS = ['clients', 'requests', 'arcs', 'packets', 'election', 'nodes', 'middle'];

@@ -96,7 +96,7 @@ const EVENT_HANDLERS = {
     if (event.fault === 'wipe') (incident.wipedNodes ??= new Set()).add(event.n);
   },
   healed(state, event, node) {
-    const isSyncing = event.fault !== 'slow';
+    const isSyncing = event.fault !== 'throttle';
     Object.assign(node, { fault: null, failureReports: [], failedAt: false, hasLostMajority: false, isSyncing });
     for (const other of state.nodes.values()) other.isFailoverBlocked = false;
   },

@@ -6,7 +6,7 @@ import { Lessons } from './lessons.js';
 // Playback needs this lookahead to slow down before an important event.
 const LOOKAHEAD_MS = 1600;
 const STEP_MS = 400;
-const URL_ACTIONS = new Set(['kill', 'pause', 'isolate', 'slow', 'heal', 'failover', 'move']);
+const URL_ACTIONS = new Set(['kill', 'pause', 'isolate', 'throttle', 'heal', 'failover', 'move']);
 
 export class Source {
   isLive = false;
