@@ -155,10 +155,9 @@ def test_embedded_server_rejects_invalid_option_with_one_line_error(
     assert "\n" not in str(caught.value)
 
 
-@pytest.mark.parametrize("name", ["requirepass", "requirepass-file"])
-def test_a_local_cluster_rejects_a_password_immediately(name: str) -> None:
-    with pytest.raises(LocalServerError, match=f"doesn't support {name}"):
-        LocalCluster(options={name: "secret"})
+def test_local_cluster_rejects_password_file_immediately() -> None:
+    with pytest.raises(LocalServerError, match="use requirepass"):
+        LocalCluster(options={"requirepass-file": "secret"})
 
 
 def test_server_and_local_cluster_misuse_errors_suggest_correct_call() -> None:

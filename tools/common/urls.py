@@ -1,7 +1,8 @@
-"""Helpers to detect TLS URLs and to redact credentials in URLs."""
+"""Helpers to build URLs, detect TLS URLs and redact credentials."""
 
 import re
 from typing import Final
+from urllib.parse import quote
 
 #: An address as in CLUSTER NODES, where "@" introduces the bus port.
 _ADDRESS_WITH_BUS_PORT: Final = re.compile(r"[^@/]*:\d+@\d+(,[^@]*)?")
@@ -19,3 +20,8 @@ def redact_credentials(text: str) -> str:
         return text
     scheme = _SCHEME.match(text)
     return f"{scheme[0] if scheme else ''}***@{text.rpartition('@')[2]}"
+
+
+def format_url(address: str, password: str | None) -> str:
+    """Return the `redis://` URL for a `host:port` address."""
+    return f"redis://:{quote(password, safe='')}@{address}" if password else f"redis://{address}"

@@ -68,8 +68,14 @@ class RespConnection:
 class LocalConnection(RespConnection):
     """A request-response connection to a node on localhost."""
 
-    def __init__(self, port: int, timeout_s: float = 30.0) -> None:
+    def __init__(self, port: int, timeout_s: float = 30.0, password: str | None = None) -> None:
         super().__init__(connect("127.0.0.1", port, timeout_s))
+        if password:
+            try:
+                self.call("AUTH", password)
+            except BaseException:
+                self.close()
+                raise
 
     def call(self, *arguments: Argument) -> Reply:
         """Send a command and return its reply. Raise CallError or OSError on failure."""

@@ -16,6 +16,7 @@ from ...node.client.cluster_request import ClusterRequest, Done, Send
 from ...node.client.topology import Topology
 from ...node.runtime.clients.link import Link
 from ...slots.hashing import key_slot
+from ..common.login import open_link
 from ..common.wire import CallError
 from .shape import HOST
 
@@ -33,7 +34,15 @@ _CONNECTION_ERRORS: Final = (
 class TrioClient:
     """A cluster client for trio. Use `async with`, then `await client.call("GET", "key")`."""
 
-    def __init__(self, ports: Sequence[int], timeout_s: float = 30.0, *, host: str = HOST) -> None:
+    def __init__(
+        self,
+        ports: Sequence[int],
+        timeout_s: float = 30.0,
+        *,
+        host: str = HOST,
+        password: str | None = None,
+    ) -> None:
+        self._password = password
         self._host = host
         self._timeout_s = timeout_s
         self._topology = Topology([(host, port) for port in ports])
@@ -87,7 +96,7 @@ class TrioClient:
 
     async def _send_commands(self, port: int, commands: Sequence[Command]) -> list[Reply]:
         if port not in self._links:
-            self._links.setdefault(port, await Link.connect(self._host, port))
+            self._links.setdefault(port, await open_link(self._host, port, self._password))
         link = self._links[port]
         async with link.lock:
             return await link.call(commands)

@@ -166,7 +166,7 @@ class LocalCluster:
         node_timeout_ms: the `cluster-node-timeout`. Like all timeouts, it is increased
             automatically on a heavily loaded machine.
         seed: the random seed for node IDs, gossip and simulated network delays.
-        options: redis.conf directives for all nodes.
+        options: redis.conf directives for all nodes, such as `requirepass` for a password.
         extra_options: a callable that returns additional directives for a node, such as its
             `http-port`. It is called each time the node starts.
         start_timeout_s: how long to wait for the nodes to start.
@@ -197,6 +197,8 @@ class LocalCluster:
         #: Internal to this package.
         self.reports: ReportSocket | None = None
         self._options = _validate_options(options or {})
+        #: The value of the `requirepass` option, or None. `url` and the clients include it.
+        self.password = dict(self._options).get("requirepass") or None
         self._extra_options_for_node = extra_options
         self._start_timeout_s = start_timeout_s
         self._exit_stack = contextlib.ExitStack()
@@ -470,13 +472,16 @@ class LocalCluster:
                 return node
         raise LocalServerError("no node is running")
 
+    def _client_options(self) -> dict[str, object]:
+        return {"host": HOST, "port": self._first_running_node().port, "password": self.password}
+
     def client(self, **options: object) -> "RedisCluster":
         """Return a redis-py cluster client, which is closed together with the cluster.
 
         Keyword arguments are passed to `redis.cluster.RedisCluster`.
         """
         make: Callable[..., RedisCluster] = import_redis_class("redis.cluster", "RedisCluster")
-        client = make(host=HOST, port=self._first_running_node().port, **options)
+        client = make(**self._client_options() | options)
         self._exit_stack.callback(client.close)
         return client
 
@@ -489,13 +494,13 @@ class LocalCluster:
         make: Callable[..., AsyncioRedisCluster] = import_redis_class(
             "redis.asyncio.cluster", "RedisCluster"
         )
-        return make(host=HOST, port=self._first_running_node().port, **options)
+        return make(**self._client_options() | options)
 
     def trio_client(self, timeout_s: float = 30.0) -> "TrioClient":
         """Return a minimal cluster client for trio. Use it with `async with`."""
         from .clients import TrioClient
 
-        return TrioClient([node.port for node in self.nodes], timeout_s)
+        return TrioClient([node.port for node in self.nodes], timeout_s, password=self.password)
 
     @staticmethod
     def attach(name: str | None = None) -> "RemoteCluster":
@@ -1041,7 +1046,7 @@ class LocalCluster:
             source = self.open_slot(slot, target)
             if source is target:
                 continue
-            moved += move_keys(source, target, slot)
+            moved += move_keys(source, target, slot, self.password)
             owner = current_node_id(target)
             # Update the target first, because the other nodes redirect clients to it as soon as
             # they are updated.
@@ -1180,17 +1185,15 @@ def _resolve_mode(requested: str | None, server: object) -> str:
 
 
 def _validate_options(options: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    options = {name.lower(): value for name, value in options.items()}
     if options.get("cluster-enabled", "yes").lower() == "no":
         raise LocalServerError(
             "for a standalone server, use clustrio.Server() or clustrio up --single"
         )
-    for name, value in options.items():
-        if value and name.lower() in ("requirepass", "requirepass-file"):
-            raise LocalServerError(
-                f"a local cluster doesn't support {name}, because it manages its nodes without a "
-                "password: for a server with a password, use clustrio.Server() or "
-                "clustrio up --single"
-            )
+    if options.get("requirepass-file"):
+        raise LocalServerError("a local cluster doesn't support requirepass-file: use requirepass")
+    if password := options.get("requirepass"):
+        options = {"masterauth": password, **options}
     return tuple(with_absolute_extension_paths(options))
 
 

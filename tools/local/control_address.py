@@ -25,6 +25,8 @@ class ControlAddress:
     #: The base URL, with a trailing slash.
     url: str
     token: str
+    #: The password of the nodes.
+    password: str | None = None
 
     @property
     def page_url(self) -> str:

@@ -46,15 +46,20 @@ def migrate_slots_atomically(source: Node, target: Node, slots: SlotSet) -> None
         raise LocalServerError(f"{description}: {job().message}")
 
 
-def move_keys(source: Node, target: Node, slot: int) -> int:
+def move_keys(source: Node, target: Node, slot: int, password: str | None) -> int:
     """Move the keys of a migrating slot with MIGRATE, and return how many were moved."""
     databases = [int(name[2:]) for name in source.info("keyspace")]
-    return sum(_move_keys_in_database(source, target, slot, database) for database in databases)
+    return sum(
+        _move_keys_in_database(source, target, slot, database, password) for database in databases
+    )
 
 
-def _move_keys_in_database(source: Node, target: Node, slot: int, database: int) -> int:
+def _move_keys_in_database(
+    source: Node, target: Node, slot: int, database: int, password: str | None
+) -> int:
     moved = 0
-    options = (database, _MIGRATE_TIMEOUT_MS, "REPLACE", "KEYS")
+    login = ("AUTH", password) if password else ()
+    options = (database, _MIGRATE_TIMEOUT_MS, "REPLACE", *login, "KEYS")
     with closing(source.connect(database)) as connection:
         while True:
             keys = connection.call("CLUSTER", "GETKEYSINSLOT", slot, _MIGRATE_BATCH_KEYS)

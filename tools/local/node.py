@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 
 from ...node.client.nodes import ClusterNodesLine, myself_line, parse_info_fields, parse_nodes
+from ..common.urls import format_url
 from ..common.wire import Argument, LocalConnection, Reply
 from .directories import LOG_FILE
 from .engine import NodeEngine
@@ -28,6 +29,8 @@ _COMMAND_TIMEOUT_S = 30.0
 
 class NodeOperations(Protocol):
     """The operations on nodes that a cluster provides."""
+
+    password: str | None
 
     def kill(self, node: "Node") -> Fault["Node"]: ...
 
@@ -98,8 +101,8 @@ class Node:
 
     @property
     def url(self) -> str:
-        """The node's `redis://` URL."""
-        return f"redis://{self.address}"
+        """The node's `redis://` URL, including the password if `requirepass` is set."""
+        return format_url(self.address, self._cluster.password)
 
     @property
     def pid(self) -> int:
@@ -129,7 +132,9 @@ class Node:
     def client(self, **options: object) -> "Redis":
         """Return a redis-py client for this node only, which doesn't follow redirects."""
         make: Callable[..., Redis] = import_redis_class("redis", "Redis")
-        return make(host=self.host, port=self.port, **options)
+        return make(
+            host=self.host, port=self.port, **{"password": self._cluster.password, **options}
+        )
 
     def kill(self) -> Fault["Node"]:
         """Kill the node to simulate a crash (SIGKILL)."""
@@ -175,12 +180,12 @@ class Node:
                 self._disconnect()
                 raise
 
-    def connect(self, database: int = 0) -> LocalConnection:
+    def connect(self, database: int = 0, timeout_s: float = _COMMAND_TIMEOUT_S) -> LocalConnection:
         """Open a new connection to the node. The caller is responsible for closing it.
 
         Internal to this package.
         """
-        caller = LocalConnection(self.launch_plan.ports.port, _COMMAND_TIMEOUT_S)
+        caller = LocalConnection(self.launch_plan.ports.port, timeout_s, self._cluster.password)
         if database:
             caller.call("SELECT", database)
         return caller

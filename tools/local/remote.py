@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from urllib.parse import urlsplit
 
+from ..common.urls import format_url
 from .control_address import ControlAddress, find_control_address
 from .errors import LocalServerError, WaitTimeoutError
 
@@ -52,7 +53,7 @@ class RemoteCluster:
     @property
     def url(self) -> str:
         """The URL of the first node."""
-        return f"redis://{self.addresses[0]}"
+        return format_url(self.addresses[0], self.address.password)
 
     # --- actions ----------------------------------------------------------------------------------
 

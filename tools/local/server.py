@@ -19,11 +19,11 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
-from urllib.parse import quote
 from weakref import WeakSet
 
 from ...node.platforms import reservations
 from ..common.skipped_time import skip_time
+from ..common.urls import format_url
 from .directories import LOG_FILE, MARKER_FILE, ClusterDirectory, node_directories
 from .errors import LocalServerError, NodeDownError, NodeStartError
 from .faults import Fault
@@ -116,7 +116,7 @@ class Server:
             if name == "connected":
                 raise AttributeError(
                     "Server has no attribute 'connected': to simulate an outage, use "
-                    "`with server.disconnect():`, or call server.disconnect() and later server.heal()"
+                    "`with server.disconnect():`, or call disconnect() and later heal()"
                 )
             if not (name.startswith("_") or hasattr(Server, name) or type(self) is not Server):
                 raise AttributeError(
@@ -255,9 +255,7 @@ class Server:
     @property
     def url(self) -> str:
         """The server's `redis://` URL, including the password if `requirepass` is set."""
-        password = self._options.get("requirepass")
-        login = f":{quote(password, safe='')}@" if password else ""
-        return f"redis://{login}{self.host}:{self.port}"
+        return format_url(f"{self.host}:{self.port}", self._options.get("requirepass"))
 
     @property
     def directory(self) -> Path:

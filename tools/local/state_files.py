@@ -43,6 +43,8 @@ class RunningCluster:
     ports: list[int]
     #: 0 for a standalone server.
     primaries: int
+    #: Lets the owner's other commands log in. Only the owner can read the file.
+    password: str | None = None
 
     @property
     def is_standalone(self) -> bool:

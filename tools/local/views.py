@@ -18,7 +18,7 @@ from ...node.client.nodes import (
 )
 from ...slots.slotset import SlotSet
 from ..common.polling import poll_until
-from ..common.wire import CallError, LocalConnection
+from ..common.wire import CallError
 from .errors import LocalServerError, NodeStartError, WaitTimeoutError
 from .node import Node
 from .shape import NodePlan
@@ -156,9 +156,7 @@ def _cluster_nodes_if_responsive(node: Node) -> list[ClusterNodesLine]:
     with (
         contextlib.suppress(OSError, CallError),
         contextlib.closing(
-            LocalConnection(
-                node.launch_plan.ports.port, _QUICK_QUERY_TIMEOUT_S * timeout_scale_factor()
-            )
+            node.connect(timeout_s=_QUICK_QUERY_TIMEOUT_S * timeout_scale_factor())
         ) as caller,
     ):
         reply = caller.call("CLUSTER", "NODES")

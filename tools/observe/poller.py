@@ -8,15 +8,19 @@ import trio
 from ...node.client.channel import Command, Reply
 from ...node.runtime.clients.link import Link
 from ...slots.address import Address
+from ..common.login import open_link
 
 
 class Poller:
     """Keeps one idle connection per node. Safe to use from concurrent tasks."""
 
-    def __init__(self, timeout_s: float, *, reconnects_silently: bool = True) -> None:
+    def __init__(
+        self, timeout_s: float, *, reconnects_silently: bool = True, password: str | None = None
+    ) -> None:
         """If `reconnects_silently` is false, a connection closed by the node counts as a failed
         poll.
         """
+        self._password = password
         self._timeout_s = timeout_s
         self._reconnects_silently = reconnects_silently
         self._links: dict[Address, Link] = {}
@@ -33,7 +37,7 @@ class Poller:
                 trio.move_on_after(self._timeout_s),
                 contextlib.suppress(OSError, trio.BrokenResourceError),
             ):
-                link = link or await Link.connect(*address)
+                link = link or await open_link(*address, self._password)
                 replies = await link.call(commands)
         finally:
             if replies and link is not None and address not in self._links:

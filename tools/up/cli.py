@@ -114,7 +114,8 @@ def make_parser() -> argparse.ArgumentParser:
         action="append",
         default=[],
         metavar="DIRECTIVE=VALUE",
-        help="set a redis.conf directive on every node; may be repeated",
+        help="set a redis.conf directive on every node, such as requirepass=PASSWORD; may be "
+        "repeated",
     )
     return parser
 
@@ -158,7 +159,7 @@ def _warn_if_exposed(directives: Mapping[str, str]) -> None:
         print(
             f"warning: listening on {directives['bind']} without a password, so anybody who can "
             "reach these ports can read and change the data. Publish them only to 127.0.0.1, or "
-            "use --single --set requirepass=PASSWORD.",
+            "use --set requirepass=PASSWORD.",
             file=sys.stderr,
         )
 
@@ -279,7 +280,9 @@ def _serve_cluster(options: argparse.Namespace, path: Path, on_ready: Callable[[
 
 def _running_cluster_record(cluster: LocalCluster, name: str, owner_pid: int) -> RunningCluster:
     ports = [node.port for node in cluster.nodes]
-    return RunningCluster(name, owner_pid, str(cluster.directory), ports, cluster.primaries)
+    return RunningCluster(
+        name, owner_pid, str(cluster.directory), ports, cluster.primaries, cluster.password
+    )
 
 
 def _print_ready_message(

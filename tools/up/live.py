@@ -7,6 +7,7 @@ from ...slots.address import Address as NodeAddress
 from ..admin.connection import ConnectionOptions
 from ..admin.topology import Cluster
 from ..common.argument_parsing import program_command
+from ..common.urls import redact_credentials
 from ..local.cluster import LocalCluster
 from ..local.control_address import ControlAddress
 from ..local.remote import RemoteCluster
@@ -25,8 +26,13 @@ def show_live_view(cluster: LocalCluster, control: ControlAddress) -> None:
 
     node = cluster.nodes[0]
     with Cluster(
-        NodeAddress(node.host, node.port), ConnectionOptions(timeout_s=_NODE_REPLY_TIMEOUT_S)
+        NodeAddress(node.host, node.port),
+        ConnectionOptions(password=cluster.password, timeout_s=_NODE_REPLY_TIMEOUT_S),
     ) as topology:
         name = program_command()
-        notes = (f"live page: {control.page_url}", f"prompt: {name} cli", cluster.url)
+        notes = (
+            f"live page: {control.page_url}",
+            f"prompt: {name} cli",
+            redact_credentials(cluster.url),
+        )
         LiveView(topology, _REFRESH_INTERVAL_S, RemoteCluster(control), notes).run()

@@ -71,22 +71,24 @@ def main(arguments: Sequence[str]) -> int:
 def _restart_all_nodes(cluster: RemoteCluster) -> int:
     """Restart the replicas, then the primaries, and return the number of nodes."""
     ports = [int(address.rpartition(":")[2]) for address in cluster.addresses]
-    lines = _wait_until_healthy(ports)
+    lines = _wait_until_healthy(cluster, ports)
     indexes = sorted(range(len(ports)), key=lambda index: not lines[index].is_replica)
     for step, index in enumerate(indexes, 1):
         print(f"restarting node {index + 1} ({step} of {len(ports)})", file=sys.stderr, flush=True)
         _fail_over_before_restart(cluster, ports, index)
-        if _wait_until_healthy(ports)[index].is_replica:
+        if _wait_until_healthy(cluster, ports)[index].is_replica:
             cluster.restart(index + 1)
         else:
             _save_and_restart(cluster, ports, index)
-    _wait_until_healthy(ports)
+    _wait_until_healthy(cluster, ports)
     return len(ports)
 
 
 def _save_and_restart(cluster: RemoteCluster, ports: Sequence[int], index: int) -> None:
     """Restart a primary that has the only copy of its keys."""
-    with closing(LocalConnection(ports[index], _WRITE_PAUSE_MS / 2000)) as node:
+    with closing(
+        LocalConnection(ports[index], _WRITE_PAUSE_MS / 2000, cluster.address.password)
+    ) as node:
         # A write that is acknowledged after the snapshot would be lost.
         node.call("CLIENT", "PAUSE", _WRITE_PAUSE_MS, "WRITE")
         try:
@@ -97,8 +99,8 @@ def _save_and_restart(cluster: RemoteCluster, ports: Sequence[int], index: int) 
             with suppress(OSError):
                 node.call("CLIENT", "UNPAUSE")
             raise
-    _wait_until_healthy(ports)
-    with closing(LocalConnection(ports[index])) as node:
+    _wait_until_healthy(cluster, ports)
+    with closing(LocalConnection(ports[index], password=cluster.address.password)) as node:
         loaded = int(_fetch_info_section(node, "persistence")["rdb_last_load_keys_loaded"])
     if loaded < persistent_key_count:
         raise LocalServerError(
@@ -130,7 +132,7 @@ def _fail_over_before_restart(cluster: RemoteCluster, ports: Sequence[int], inde
 
     def missing() -> str:
         nonlocal next_failover_at_s
-        lines = _wait_until_healthy(ports)
+        lines = _wait_until_healthy(cluster, ports)
         replicas = [n for n, line in enumerate(lines, 1) if line.primary_id == lines[index].node_id]
         if replicas and time.monotonic() >= next_failover_at_s:
             next_failover_at_s = time.monotonic() + _FAILOVER_RETRY_INTERVAL_S
@@ -140,7 +142,7 @@ def _fail_over_before_restart(cluster: RemoteCluster, ports: Sequence[int], inde
     wait_until(f"a replica takes over from node {index + 1}", missing, timeout_s=_WAIT_TIMEOUT_S)
 
 
-def _wait_until_healthy(ports: Sequence[int]) -> list[ClusterNodesLine]:
+def _wait_until_healthy(cluster: RemoteCluster, ports: Sequence[int]) -> list[ClusterNodesLine]:
     """Wait until the cluster is healthy and in sync, and return each node's own entry.
 
     The nodes are queried directly, because the control port lags slightly behind them.
@@ -150,7 +152,7 @@ def _wait_until_healthy(ports: Sequence[int]) -> list[ClusterNodesLine]:
     def missing() -> str:
         views.clear()
         for number, port in enumerate(ports, 1):
-            with closing(LocalConnection(port)) as node:
+            with closing(LocalConnection(port, password=cluster.address.password)) as node:
                 if "cluster_state:ok" not in _call_for_text(node, "CLUSTER", "INFO"):
                     return f"node {number} does not report cluster_state:ok"
                 if "master_link_status:down" in _call_for_text(node, "INFO", "replication"):

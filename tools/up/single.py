@@ -33,7 +33,14 @@ def serve(
     with contextlib.closing(_start_server(options, directives)) as server:
         tune_garbage_collector()
         name = state_file.stem
-        state = RunningCluster(name, os.getpid(), str(server.directory), [server.port], 0)
+        state = RunningCluster(
+            name,
+            os.getpid(),
+            str(server.directory),
+            [server.port],
+            0,
+            directives.get("requirepass") or None,
+        )
         write_state(state_file, state)
         # Keep the server running even if the reader has closed the pipe.
         with contextlib.suppress(BrokenPipeError):

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import closing
 
-from attrs import asdict, frozen
+from attrs import asdict, filters, frozen
 
 from ...node.client.nodes import parse_info_fields
 from ..admin.durable import DurableShard, ObservedNode, durable_shards
@@ -47,7 +47,7 @@ class ClusterStatus:
         """Return the status as a JSON-serializable dictionary."""
         shards = [shard.as_json() for shard in self.durable_shards]
         return {
-            **asdict(self.running_cluster),
+            **asdict(self.running_cluster, filter=filters.exclude("password")),
             "nodes": list(map(asdict, self.nodes)),
             "durable": shards,
         }
@@ -57,7 +57,9 @@ def query_cluster_status(state: RunningCluster) -> ClusterStatus:
     """Query all nodes of a cluster, and return its status."""
     if state.is_standalone:
         return ClusterStatus(state, [_query_standalone_status(state.ports[0])], [])
-    nodes, seen = zip(*map(query_node_status, state.ports), strict=True)
+    nodes, seen = zip(
+        *(query_node_status(port, state.password) for port in state.ports), strict=True
+    )
     return ClusterStatus(state, nodes, durable_shards(seen))
 
 
@@ -73,11 +75,11 @@ def _query_standalone_status(port: int) -> NodeStatus:
     return NodeStatus(port, "single", "ok", "")
 
 
-def query_node_status(port: int) -> tuple[NodeStatus, ObservedNode]:
+def query_node_status(port: int, password: str | None) -> tuple[NodeStatus, ObservedNode]:
     """Query a node's status. Its state is `down` if it doesn't respond."""
     name = f"127.0.0.1:{port}"
     try:
-        caller = LocalConnection(port, _QUERY_TIMEOUT_S)
+        caller = LocalConnection(port, _QUERY_TIMEOUT_S, password)
         try:
             info, nodes = (caller.call("CLUSTER", subcommand) for subcommand in ("INFO", "NODES"))
             replication = caller.call("INFO", "replication")
@@ -136,9 +138,8 @@ def _print_statuses(found: Sequence[ClusterStatus]) -> None:
             f"{each.running_cluster.name}: {format_count(len(each.nodes), 'node')} in "
             f"{each.running_cluster.directory}"
         )
-        for node in each.nodes:
-            print(
-                f"  127.0.0.1:{node.port:<6} {node.role:<8} {node.state:<5} {node.slots}".rstrip()
-            )
+        for number, node in enumerate(each.nodes, 1):
+            row = f"127.0.0.1:{node.port:<6} {node.role:<8} {node.state:<5} {node.slots}"
+            print(f"  node {number:<2} {row}".rstrip())
         for shard in each.durable_shards:
             print(f"  {shard.text}")

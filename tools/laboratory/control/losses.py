@@ -11,6 +11,7 @@ import hiredis
 import trio
 
 from ....node.client.nodes import parse_info_fields
+from ...common.wire import encode
 from ...local.shape import HOST
 
 #: Commands in the replication stream that don't modify data.
@@ -19,7 +20,7 @@ _NON_WRITE_COMMANDS: Final = frozenset(
 )
 
 
-async def count_lost_writes(port: int, old_info: str, new_info: str) -> int:
+async def count_lost_writes(port: int, password: str | None, old_info: str, new_info: str) -> int:
     """Count the lost writes, given INFO replication from the old and the new primary."""
     old, new = parse_info_fields(old_info), parse_info_fields(new_info)
     if "durable" in old:
@@ -31,6 +32,9 @@ async def count_lost_writes(port: int, old_info: str, new_info: str) -> int:
         return 0
     stream = await trio.open_tcp_stream(HOST, port)
     try:
+        if password:
+            await stream.send_all(encode(("AUTH", password)))
+            await _receive_chunk(stream)
         await stream.send_all(f"PSYNC {old['master_replid']} {first}\r\n".encode())
         data = b""
         while b"\r\n" not in data.lstrip():

@@ -74,7 +74,7 @@ class ClusterObserver:
         self._hot_keys: list[tuple[str, float]] = []
         #: The primaries of durable shards.
         self._durable_primaries: set[int] = set()
-        self._poller = Poller(_QUERY_TIMEOUT_S)
+        self._poller = Poller(_QUERY_TIMEOUT_S, password=cluster.password)
         self.event_stream = EventStream(lambda: event_log.full_state_event(self.now_ms()))
 
     def now_ms(self) -> float:
@@ -245,7 +245,8 @@ class ClusterObserver:
                     trio.move_on_after(_QUERY_TIMEOUT_S),
                     contextlib.suppress(OSError, trio.BrokenResourceError),
                 ):
-                    count = await count_lost_writes(self._cluster.nodes[number - 1].port, old, new)
+                    port = self._cluster.nodes[number - 1].port
+                    count = await count_lost_writes(port, self._cluster.password, old, new)
                 self.event_stream.add(
                     self._event_log.record_lost_writes(self.now_ms(), number, count)
                 )
@@ -261,7 +262,7 @@ class ClusterObserver:
 
     async def _run_prober(self) -> None:
         """Send probe requests for as long as a page is open."""
-        prober = Prober([node.port for node in self._cluster.nodes])
+        prober = Prober([node.port for node in self._cluster.nodes], self._cluster.password)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(prober.run)
             nursery.start_soon(self._poll_counters)

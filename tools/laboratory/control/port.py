@@ -62,7 +62,7 @@ class ControlPort(WebServer):
             super().__init__(port, host)
         except OSError as failure:
             raise LocalServerError(str(failure)) from None
-        self.address = ControlAddress(self.url, self.access_guard.token)
+        self.address = ControlAddress(self.url, self.access_guard.token, cluster.password)
         self._controller = Controller(cluster, self._event_log, self._publish, on_nodes)
         self._exit_stack = contextlib.ExitStack()
         self._exit_stack.callback(self._controller.close)
@@ -89,7 +89,8 @@ class ControlPort(WebServer):
         from ...browse.view import NODE_TIMEOUT_S, DataView
 
         seeds = [Address(node.host, node.port) for node in self._cluster.nodes]
-        view = DataView(seeds, ConnectionOptions(timeout_s=NODE_TIMEOUT_S), has_ring=True)
+        access = ConnectionOptions(password=self._cluster.password, timeout_s=NODE_TIMEOUT_S)
+        view = DataView(seeds, access, has_ring=True)
         self._exit_stack.callback(view.close)
         return view
 

@@ -25,6 +25,7 @@ from ....node.runtime.clients.link import Link
 from ....slots.address import Address
 from ....slots.hashing import SLOT_COUNT, hash_tag_for_slot, key_slot
 from ...admin.commands.hotkeys import parse_hotkeys_info
+from ...common.login import open_link
 from ...common.wire import INTERNAL_CMDSTAT_FIELDS
 from ...local.shape import HOST
 from ...observe.event_log import Event
@@ -64,7 +65,8 @@ class _ProbeStats:
 class Prober:
     """A set of probe clients and their aggregated results."""
 
-    def __init__(self, ports: Sequence[int]) -> None:
+    def __init__(self, ports: Sequence[int], password: str | None = None) -> None:
+        self._password = password
         self._topology = Topology([(HOST, port) for port in ports])
         self._stats = _ProbeStats()
         self._reply_counts: Counter[str] = Counter()
@@ -133,7 +135,7 @@ class Prober:
             if client.link is None or client.port != send.address.port:
                 await _disconnect(client)
                 client.port = send.address.port
-                client.link = await Link.connect(HOST, client.port)
+                client.link = await open_link(HOST, client.port, self._password)
             exchange.on_replies(await client.link.call(send.commands))
             if isinstance(exchange.next_step, Done):
                 (reply,) = exchange.next_step.replies
