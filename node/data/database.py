@@ -6,10 +6,11 @@ a database, and always through these methods.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from enum import Flag, auto
 from typing import Any, Final
 
 from ...slots.hashing import key_slot
-from ..core import HashValue, MemoryBudget, RemovedKeys, Store
+from ..core import TRACK_FREQUENCY, AdaptivePolicy, HashValue, MemoryBudget, RemovedKeys, Store
 from ..values.memory import DEFAULT_SAMPLE_COUNT, value_size
 from .clock import Clock
 from .collection_limits import DEFAULT_COLLECTION_LIMITS
@@ -29,6 +30,18 @@ Value = Any
 _RANDOM_KEY_ATTEMPTS: Final = 100
 #: Maximum number of fields in a propagated HDEL.
 _FIELDS_PER_HDEL: Final = 512
+#: How many keys a change of settings updates immediately. A chore updates the others.
+_KEYS_REFRESHED_IMMEDIATELY: Final = 4096
+
+
+class StaleFields(Flag):
+    """The parts of existing keys that may have been recorded under earlier settings."""
+
+    NONE = 0
+    SIZES = auto()
+    STAMPS = auto()
+    #: The stamps don't contain use counts that the adaptive policy could keep.
+    USE_COUNTS = auto()
 
 
 def _ignore_count(count: int) -> None:
@@ -39,6 +52,7 @@ class Database(Store):
     """One numbered database."""
 
     __slots__ = (
+        "_refresh_position",
         "collection_packer",
         "expired_field_count",
         "extension_metadata",
@@ -48,6 +62,7 @@ class Database(Store):
         "on_field_ttl_index_growth",
         "on_keys_expired",
         "replica_local_ttl_keys",
+        "stale_fields",
         "volatile_hashes",
     )
 
@@ -87,6 +102,42 @@ class Database(Store):
         self.on_keys_expired: Callable[[int], None] = _ignore_count
         #: Called with the number of bytes by which `volatile_hashes` has grown.
         self.on_field_ttl_index_growth: Callable[[int], None] = _ignore_count
+        #: What `refresh_keys` still has to update, and where it continues.
+        self.stale_fields, self._refresh_position = StaleFields.NONE, 0
+
+    # --- settings that affect every key -----------------------------------------------------------
+
+    def set_collection_accounting(self, is_enabled: bool) -> None:
+        """Enable or disable memory accounting for collections, and start updating their sizes."""
+        if is_enabled != self.tracks_collection_sizes:
+            super().set_collection_accounting(is_enabled)
+            self._mark_stale(StaleFields.SIZES)
+            self.refresh_keys(_KEYS_REFRESHED_IMMEDIATELY)
+
+    def set_access_tracking(self, kind: int, adaptive: AdaptivePolicy | None = None) -> None:
+        """Select the statistic to record. Switching to or from LFU starts resetting it."""
+        if TRACK_FREQUENCY in (self.access_metric, kind):
+            self._mark_stale(StaleFields.STAMPS)
+            if self.adaptive_policy is None:
+                self._mark_stale(StaleFields.USE_COUNTS)
+        super().set_access_tracking(kind, adaptive)
+        self.refresh_keys(_KEYS_REFRESHED_IMMEDIATELY)
+
+    def _mark_stale(self, fields: StaleFields) -> None:
+        self.stale_fields, self._refresh_position = self.stale_fields | fields, 0
+
+    def refresh_keys(self, count: int) -> None:
+        """Update the `stale_fields` of about `count` more keys."""
+        if (stale := self.stale_fields) and self.used_bytes:
+            self._refresh_position = self.refresh_some(
+                self._refresh_position,
+                count,
+                StaleFields.SIZES in stale,
+                StaleFields.STAMPS in stale,
+                StaleFields.USE_COUNTS in stale,
+            )
+        if not (self._refresh_position and self.used_bytes):
+            self.stale_fields = StaleFields.NONE
 
     # --- callbacks from Store ---------------------------------------------------------------------
 
@@ -331,11 +382,15 @@ class Database(Store):
         if other.saver is not None:
             other.saver.on_moving_slot(slot, self)
         super().adopt_slot(slot, other)
+        if isinstance(other, Database) and StaleFields.SIZES in other.stale_fields:
+            self._mark_stale(StaleFields.SIZES)
 
     def swap_keys_with(self, other: Store) -> None:
         """Exchange the keys of two databases."""
         assert isinstance(other, Database)
         super().swap_keys_with(other)
+        self.stale_fields, other.stale_fields = other.stale_fields, self.stale_fields
+        self._refresh_position = other._refresh_position = 0
         self.volatile_hashes, other.volatile_hashes = other.volatile_hashes, self.volatile_hashes
         self.extension_metadata, other.extension_metadata = (
             other.extension_metadata,

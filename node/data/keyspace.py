@@ -206,7 +206,7 @@ class Keyspace:
             database.is_no_touch = is_paused
 
     def set_collection_accounting(self, is_enabled: bool) -> None:
-        """Start or stop measuring the memory of collections. Starting visits every key."""
+        """Start or stop measuring the memory of collections."""
         self._tracks_collection_sizes = is_enabled
         for database in (*self._databases.values(), *self.import_staging_databases):
             database.set_collection_accounting(is_enabled)

@@ -17,6 +17,7 @@ from ..data.defrag import Defrag
 from ..data.keyspace import Keyspace
 from ..data.lazyfree import LazyFree
 from ..data.load_compression import LoadCompressor
+from ..data.refresh import add_refresh_chore
 from ..protocol_events import Observers
 from .request_stats import RequestStats
 
@@ -63,6 +64,7 @@ class NodeContext:
         self.chores = Chores(timer)
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
         self.keyspace.collection_packer.register_chore(self.chores)
+        add_refresh_chore(self.keyspace, self.chores)
         #: Defragments the pages in which keys are stored.
         self.defrag = Defrag(self.keyspace, self.chores, timer)
         self.compression = Compression(self.keyspace, self.chores, self.defrag, timer, log.warning)

@@ -133,19 +133,8 @@ cdef class AccessStats(Table):
         entry.access = stamp << 8 | (entry.access & 255)
 
     def set_access_tracking(self, int kind, AdaptivePolicy adaptive=None):
-        cdef uint32_t number
-        cdef SlotIterator walk
-        cdef Entry *entry
-        cdef bint has_counts = self.adaptive_policy is not None
-        cdef bint keeps_times = self.access_metric != TRACK_FREQUENCY and kind != TRACK_FREQUENCY
         self.pool_count = 0
         self.access_metric, self.adaptive_policy = kind, adaptive
-        if keeps_times:
-            return
-        for number in range(SLOT_COUNT):
-            walk = walk_from(&self.slots[number], 0)
-            while (entry := next_entry(&walk)) != NULL:
-                self.stamp_loaded(entry, has_counts)
 
     def idle_s(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry

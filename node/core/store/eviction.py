@@ -62,16 +62,9 @@ class AccessStats:
     # --- access statistics -----------------------------------------------------------------------
 
     def set_access_tracking(self, kind: int, adaptive: AdaptivePolicy | None = None) -> None:
-        """Select the statistic to record. Switching to or from LFU resets it for all keys."""
+        """Select the statistic to record. Existing stamps remain; see `Store.refresh_some`."""
         self._eviction_candidates.clear()
-        keeps_times, had_counts = (
-            TRACK_FREQUENCY not in (self.access_metric, kind),
-            self.adaptive_policy,
-        )
         self.access_metric, self.adaptive_policy = kind, adaptive
-        if not keeps_times:
-            for key, stamp in self._access_stamps.items():
-                self._access_stamps[key] = self._stamp_for_loaded_key(stamp if had_counts else 0)
 
     def _eviction_bytes_of(self, key: bytes) -> int:
         """Return the memory freed by evicting a key."""

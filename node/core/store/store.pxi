@@ -494,15 +494,32 @@ cdef class Store(SnapshotStore):
         return memory_of(entry) + 10
 
     def set_collection_accounting(self, bint is_enabled):
-        cdef Entry *entry
-        if is_enabled == self.tracks_collection_sizes:
-            return
         self.tracks_collection_sizes = is_enabled
-        for slot in self.non_empty_slots():
-            for key in self.keys_of_slot(slot):
-                entry = self.find_object(key).entry
-                if entry.shape & OBJECT:
-                    self._record_size(key, self.value_object(entry))
+
+    def refresh_some(self, uint64_t position, int64_t count, bint sizes, bint stamps, bint counts):
+        cdef uint32_t number = position % SLOT_COUNT
+        cdef uint64_t start = position // SLOT_COUNT
+        cdef Buffer entries
+        cdef Entry *entry
+        cdef list objects = []
+        memset(&entries, 0, sizeof(entries))
+        try:
+            while count > 0 and number < SLOT_COUNT:
+                entries.size = 0
+                start = self.gather(number, start, count, &entries)
+                for entry in (<Entry **>entries.at)[:entries.size // sizeof(Entry *)]:
+                    count -= 1
+                    if stamps:
+                        self.stamp_loaded(entry, not counts)
+                    if sizes and entry.shape & OBJECT:
+                        objects.append((key_object(entry), self.value_object(entry)))
+                if not start:
+                    number = self.next_non_empty_slot(number + 1)
+        finally:
+            free(entries.at)
+        for key, value in objects:
+            self._record_size(key, value)
+        return start * SLOT_COUNT + number if number < SLOT_COUNT else 0
 
     def update_collection_size(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry

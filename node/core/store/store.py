@@ -443,6 +443,7 @@ class Store(CompressingStore):
             "_collection_sizes",
             "_incompressible_keys",
             "_unsaved",
+            "tracks_collection_sizes",
             "access_metric",
             "adaptive_policy",
             "_eviction_candidates",
@@ -486,17 +487,32 @@ class Store(CompressingStore):
         return size - self._collection_sizes.get(key, 0) + TTL_OVERHEAD_BYTES * has_ttl
 
     def set_collection_accounting(self, is_enabled: bool) -> None:
-        """Enable or disable memory accounting for collections. Enabling it visits every key."""
-        if is_enabled == self.tracks_collection_sizes:
-            return
+        """Enable or disable memory accounting for the collections that are written from now on."""
         self.tracks_collection_sizes = is_enabled
-        self._add_used_bytes(-sum(self._collection_sizes.values()))
-        self._collection_sizes.clear()
-        if is_enabled:
-            for values in self._values:
-                for key, value in values.items():
-                    if type(value) not in INLINE_STORED_TYPES:
-                        self.update_collection_size(key)
+
+    def refresh_some(
+        self, position: int, count: int, sizes: bool, stamps: bool, counts: bool
+    ) -> int:
+        """Measure the `sizes` of about `count` keys, or reset their access `stamps`, or both.
+
+        With `counts`, resetting a stamp also clears the use count of the adaptive policy. Start at
+        position 0, and continue at the returned position until that is 0.
+        """
+        threshold, slot = divmod(position, SLOT_COUNT)
+        while count > 0 and slot < SLOT_COUNT:
+            threshold, keys = (
+                self.scan_slot(slot, threshold, count) if self._values[slot] else (0, [])
+            )
+            for key in keys:
+                if stamps:
+                    old_stamp = 0 if counts else self._access_stamps[key]
+                    self._access_stamps[key] = self._stamp_for_loaded_key(old_stamp)
+                if sizes:
+                    self._add_used_bytes(-self._collection_sizes.pop(key, 0))
+                    self.update_collection_size(key)
+            count -= len(keys)
+            slot += not threshold
+        return threshold * SLOT_COUNT + slot if slot < SLOT_COUNT else 0
 
     def update_collection_size(self, key: bytes) -> None:
         """Update the recorded size of a collection that may have been modified."""

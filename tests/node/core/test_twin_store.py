@@ -22,7 +22,7 @@ _STORE_METHODS = """
     typed_for_write set set set set set_keeping_ttl set_keeping_ttl delete remove_even_if_expired
     record_change expiry set_expiry set_expiry set_expiry persist key_count contains_even_if_expired
     count_keys_in_slot idle_s frequency set_access_stats remove_keys_of_slots
-    set_collection_accounting update_collection_size set_access_tracking
+    set_collection_accounting update_collection_size set_access_tracking refresh_some
 """
 _STRING_VALUES = (b"", b"1", b"12345678", b"x" * 40, b"y" * 300, b"z" * 20_000, b"w" * 70_000)
 
@@ -94,6 +94,8 @@ def random_call(rng: random.Random) -> tuple[str, tuple[object, ...]]:
             arguments = ([key_slot(key)],) if rng.random() < 0.9 else ()
         case "set_collection_accounting":
             arguments = (rng.random() < 0.5,)
+        case "refresh_some":
+            arguments = (0, 1000, *(rng.random() < 0.5 for _ in range(3)))
         case "set_access_tracking":
             # The LFU counter grows probabilistically, so it can't be compared.
             arguments = (rng.choice([0, 1]),)
