@@ -12,6 +12,8 @@ from .kinds import (
     LONG_MAX,
     PORT_MAX,
     ULONG_MAX,
+    AutoComputedSize,
+    MemoryOrAutoKind,
     boolean,
     enum,
     integer,
@@ -81,7 +83,7 @@ def _validate_address(address: str | None) -> str | None:
 
 
 def _clamp_backlog_size(size_bytes: int) -> int:
-    return max(_BACKLOG_MIN_BYTES, size_bytes)
+    return size_bytes if size_bytes >= _BACKLOG_MIN_BYTES else _BACKLOG_MIN_BYTES
 
 
 class ReplicationDirectives(DirectiveSection):
@@ -141,12 +143,14 @@ class ReplicationDirectives(DirectiveSection):
     repl_timeout = integer(
         60, "Seconds without data after which a replication link is considered broken.", minimum=1
     )
-    repl_backlog_size = memory(
-        1024**2,
+    repl_backlog_size: Directive[int] = Directive(
+        MemoryOrAutoKind(1, LONG_MAX),
+        AutoComputedSize(1024**2),
         "Size of the replication backlog, which lets replicas reconnect without a full "
-        "synchronization.",
+        "synchronization. With auto, it is 1% of maxmemory, or of the data if there is no limit. "
+        "Smaller nodes get 10 MB or 2% of maxmemory, whichever is less, but at least 1 MB.",
+        Trait.REAPPLIED_IF_UNCHANGED,
         normalize=_clamp_backlog_size,
-        minimum=1,
     )
     repl_backlog_ttl = integer(
         3600,

@@ -170,6 +170,11 @@ class MemoryOrAutoKind(MemoryKind):
         """Write `auto` rather than the computed size."""
         return "auto" if isinstance(value, AutoComputedSize) else super().format_for_file(value)
 
+    def lines_for_rewrite(self, value: int, default: int) -> list[RewriteLine]:
+        """Return the line for a value. `auto` differs from every number, even the computed one."""
+        text = self.format_for_file(value)
+        return [RewriteLine(text, is_appended_if_missing=text != self.format_for_file(default))]
+
     def _describe_range(self) -> str:
         return "size, or auto"
 

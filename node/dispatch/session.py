@@ -151,6 +151,7 @@ class Session(SessionBase):
         "buffered_output_bytes",
         "context",
         "created_ms",
+        "exempt_replication_bytes",
         "features",
         "held_replication_bytes",
         "id",
@@ -204,6 +205,8 @@ class Session(SessionBase):
         #: For an online replica: the size of the stream that is waiting behind
         #: `buffered_output_bytes`.
         self.spooled_replication_bytes = 0
+        #: The part of a replica's `unsent_bytes` that doesn't count toward its output limit.
+        self.exempt_replication_bytes = 0
         self.authenticated = user.allows_unauthenticated
         #: The user whose permissions apply.
         self.acl_user = user

@@ -47,7 +47,7 @@ class OutputLimits:
         limit = self._context.config.output_buffer_limit(session.kind.value)
         hard_bytes = limit.hard_bytes
         if session.kind is ClientKind.REPLICA:
-            waiting_bytes = session.unsent_bytes
+            waiting_bytes = session.unsent_bytes - session.exempt_replication_bytes
             # A reconnecting replica may get the whole backlog at once.
             hard_bytes = hard_bytes and max(hard_bytes, self._context.config.repl_backlog_size)
         else:

@@ -40,6 +40,12 @@ class Spool:
         self.size_bytes = self.memory_bytes = 0
         self.peak_bytes = 0
 
+    @property
+    def spilled_bytes(self) -> int:
+        """The size of the blocks for which the spool needs no memory of its own."""
+        unjoined_bytes = sum(section.unjoined_bytes for section in self._sections)
+        return self.size_bytes - self.memory_bytes - unjoined_bytes
+
     def add(self, chunk: bytes, section: SpoolSection | None = None) -> None:
         """Append a piece; `take_block` never splits one."""
         section = section or self._sections[-1]
@@ -50,6 +56,15 @@ class Spool:
         self.size_bytes += size
         if section.unjoined_bytes >= _BLOCK_BYTES:
             self._join_chunks_into_block(section)
+
+    def add_shared(self, data: bytes) -> None:
+        """Append data that is in memory anyway. It isn't copied, spilled or in `memory_bytes`."""
+        section, view = self._sections[-1], memoryview(data)
+        self._join_chunks_into_block(section)
+        for start in range(0, len(data), MEMORY_LIMIT_BYTES):
+            section.blocks.append(view[start : start + MEMORY_LIMIT_BYTES].tobytes)
+        section.size_bytes += len(data)
+        self.size_bytes += len(data)
 
     def _join_chunks_into_block(self, section: SpoolSection, *, may_spill: bool = True) -> None:
         block = b"".join(section.unjoined_chunks)

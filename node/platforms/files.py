@@ -14,6 +14,7 @@ import errno
 import glob
 import os
 import re
+import shutil
 import stat
 import sys
 from contextlib import suppress
@@ -177,6 +178,12 @@ def size_of(path: StrPath) -> int:
 def size_of_open_file(descriptor: int) -> int:
     """Return the size of an open file in bytes."""
     return os.fstat(descriptor).st_size
+
+
+def free_and_total_bytes(directory: str) -> tuple[int, int]:
+    """Return the free space and the size of the volume that contains a directory."""
+    usage = shutil.disk_usage(directory)
+    return usage.free, usage.total
 
 
 def absolute_path(path: str) -> str:

@@ -1,11 +1,15 @@
 """The replication backlog: the latest part of the stream, for replicas that reconnect.
 
-It is a queue of the chunks that were written, shared with the output buffers of the replicas, so
-the cost of appending doesn't depend on its size. Only whole chunks are dropped, so the backlog can
-slightly exceed its configured size. As in Redis, offsets count the bytes of the stream from 1.
+Small chunks are joined into blocks. Otherwise, a large backlog of short commands would need several
+times its size in memory, and take seconds to search or free. As in Redis, offsets count the bytes
+of the stream from 1.
 """
 
 from collections import deque
+from itertools import chain
+from typing import Final
+
+_BLOCK_BYTES: Final = 64 * 1024
 
 
 class Backlog:
@@ -13,9 +17,18 @@ class Backlog:
 
     def __init__(self, size_bytes: int, next_offset: int) -> None:
         self.capacity_bytes = size_bytes
-        self.first_offset = next_offset
         self.next_offset = next_offset
-        self._chunks: deque[bytes] = deque()
+        self._blocks: deque[bytes] = deque()
+        #: The offset of the first block, which may start before `first_offset`.
+        self._stored_offset = next_offset
+        #: The chunks after the last block, and the offset at which they fill a block.
+        self._chunks: list[bytes] = []
+        self._block_end_offset = next_offset + _BLOCK_BYTES
+
+    @property
+    def first_offset(self) -> int:
+        """The oldest offset from which a replica can resume."""
+        return max(self._stored_offset, self.next_offset - self.capacity_bytes)
 
     @property
     def used_bytes(self) -> int:
@@ -24,15 +37,18 @@ class Backlog:
 
     def append(self, chunk: bytes) -> None:
         """Add data to the stream."""
-        chunks = self._chunks
-        chunks.append(chunk)
+        self._chunks.append(chunk)
         self.next_offset += len(chunk)
-        size_bytes = self.capacity_bytes
-        if (
-            self.next_offset - self.first_offset - len(chunks[0]) >= size_bytes
-            or len(chunk) > size_bytes
-        ):
-            self._trim()
+        if self.next_offset >= self._block_end_offset:
+            self._finish_block()
+
+    def _finish_block(self) -> None:
+        chunks, self._chunks = self._chunks, []
+        # A large chunk isn't copied, but shared with the output buffers of the replicas.
+        large = [chunks.pop()] if len(chunks[-1]) >= _BLOCK_BYTES else []
+        self._blocks += [b"".join(chunks), *large] if chunks else large
+        self._block_end_offset = self.next_offset + _BLOCK_BYTES
+        self._trim()
 
     def resize(self, size_bytes: int) -> None:
         """Set the maximum size."""
@@ -40,14 +56,13 @@ class Backlog:
         self._trim()
 
     def _trim(self) -> None:
-        chunks = self._chunks
-        end = self.next_offset - self.capacity_bytes
-        while chunks and self.first_offset + len(chunks[0]) <= end:
-            self.first_offset += len(chunks.popleft())
-        if chunks and len(chunks[0]) > self.capacity_bytes and end > self.first_offset:
+        blocks, first_offset = self._blocks, self.first_offset
+        while blocks and self._stored_offset + len(blocks[0]) <= first_offset:
+            self._stored_offset += len(blocks.popleft())
+        if blocks and len(blocks[0]) > self.capacity_bytes:
             # A single transaction or value is larger than the backlog.
-            chunks[0] = chunks[0][end - self.first_offset :]
-            self.first_offset = end
+            blocks[0] = blocks[0][first_offset - self._stored_offset :]
+            self._stored_offset = first_offset
 
     def can_resume_from(self, offset: int) -> bool:
         """Return whether a replica can resume from `offset`."""
@@ -57,7 +72,7 @@ class Backlog:
         """Return all data starting at `offset`, which must be in the backlog."""
         remaining = self.next_offset - offset
         found: list[bytes] = []
-        for chunk in reversed(self._chunks):
+        for chunk in chain(reversed(self._chunks), reversed(self._blocks)):
             if remaining <= 0:
                 break
             found.append(chunk if len(chunk) <= remaining else chunk[len(chunk) - remaining :])

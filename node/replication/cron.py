@@ -7,6 +7,7 @@ from ..dispatch.context import NodeContext
 from ..dispatch.holds import RequestHolds
 from ..features.output_limits import OutputLimits
 from .primary import ConnectedReplica, ReplicaState, ReplicationInterface
+from .sizing import StreamSizing
 
 PING: Final = encode_command((b"PING",))
 _KEEPALIVE_INTERVAL_MS: Final = 1000
@@ -23,11 +24,13 @@ class ReplicationCron:
         context: NodeContext,
         holds: RequestHolds,
         output_limits: OutputLimits,
+        sizing: StreamSizing,
         replication: ReplicationInterface,
     ) -> None:
         self._context = context
         self._request_holds = holds
         self._output_limits = output_limits
+        self._sizing = sizing
         self._replication = replication
         #: These are monotonic times, so that pings continue if the system clock is set back.
         self._last_ping_ms = context.clock.monotonic_ms
@@ -65,6 +68,7 @@ class ReplicationCron:
         """Disconnect a replica that has timed out, or exceeds its output limit."""
         log, silence_ms = self._context.log, replica.idle_ms(now_ms)
         name = self._replication.replica_log_name(replica)
+        replica.exempt_from_output_limit(self._sizing.exempt_bytes(replica.spilled_bytes))
         if replica.is_online and silence_ms > self._context.config.repl_timeout * 1000:
             if not replica.uses_legacy_sync:
                 log.warning(f"Disconnecting timedout replica (streaming sync): {name}")

@@ -155,6 +155,15 @@ class ConnectedReplica(ClientFeature):
         """The memory used by the buffered stream."""
         return 0 if self._stream_spool is None else self._stream_spool.memory_bytes
 
+    @property
+    def spilled_bytes(self) -> int:
+        """The size of the buffered stream that is on disk, or was taken from the backlog."""
+        return 0 if self._stream_spool is None else self._stream_spool.spilled_bytes
+
+    def exempt_from_output_limit(self, size_bytes: int) -> None:
+        """Set how many of the `spilled_bytes` don't count toward the replica's output limit."""
+        self.session.exempt_replication_bytes = size_bytes
+
     def set_durable_member_id(self, member_id: str) -> None:
         """Record the node ID of a replica that has attached to this durable shard."""
         self.durable_member_id = member_id
@@ -165,6 +174,20 @@ class ConnectedReplica(ClientFeature):
         self._snapshot_offset = offset
         self._stream_spool = None if self.is_rdb_only else Spool(spill)
         self.session.held_replication_bytes = 0
+
+    def resume_stream(self, offset: int, missing: list[bytes]) -> None:
+        """Start streaming after `offset`, beginning with the `missing` chunks of the backlog."""
+        self.state, self.stream_start_offset = ReplicaState.ONLINE, offset
+        if sum(map(len, missing)) <= _SPOOL_OUTPUT_ABOVE_BYTES:
+            self.session.outbox += missing
+        else:
+            # The output buffer would copy all of it in one step.
+            self._on_output_backed_up(self)
+            assert self._stream_spool is not None
+            for chunk in missing:
+                self._stream_spool.add_shared(chunk)
+            self.session.spooled_replication_bytes = self._stream_spool.size_bytes
+        self.session.notify_runtime()
 
     def send_stream_chunk(self, chunk: bytes) -> None:
         """Send the next part of the stream."""

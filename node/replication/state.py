@@ -17,6 +17,7 @@ from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.holds import RequestHolds
+from ..dispatch.process import Process
 from ..dispatch.session import ClientKind, Session
 from ..errors import FORCED_UNBLOCK
 from ..features.blocking import BlockedClients
@@ -44,6 +45,7 @@ from .replica import (
     PrimaryLink,
     ReplicaDataState,
 )
+from .sizing import StreamSizing
 from .stats import ReplicationStats
 from .waiting import AckWaits
 
@@ -65,6 +67,7 @@ class Replication:
         output_limits: OutputLimits,
         persistence: Persistence,
         snapshots: SnapshotScheduler,
+        process: Process,
     ) -> None:
         self._context = context
         self._persistence = persistence
@@ -112,8 +115,9 @@ class Replication:
         self.failover = Failover(context, holds, self)
         self.ack_waits = AckWaits(context, clients, persistence, self)
         self.stats = ReplicationStats(self)
-        context.config.on_change("repl-backlog-size", self._on_backlog_size_change)
-        self._cron = ReplicationCron(context, holds, output_limits, self)
+        context.config.on_change("repl-backlog-size", self._resize_backlog)
+        self._sizing = StreamSizing(context, process)
+        self._cron = ReplicationCron(context, holds, output_limits, self._sizing, self)
         self._gate_checks = ReplicationChecks(context, gate, self)
         self._gate_checks.update_gate_checks()
 
@@ -362,7 +366,7 @@ class Replication:
         """Create the backlog if needed and, on a primary, start producing the stream."""
         if self.backlog is None:
             self.add_unstreamed_writes_to_offset()
-            self.backlog = Backlog(self._context.config.repl_backlog_size, self.offset + 1)
+            self.backlog = Backlog(self._sizing.resolve_backlog_bytes(), self.offset + 1)
         self._set_consuming_effects(not self.is_replica)
 
     def start_stream(self) -> None:
@@ -376,9 +380,9 @@ class Replication:
                 self._advance_offset_without_stream(1)
         self.ensure_backlog()
 
-    def _on_backlog_size_change(self) -> None:
+    def _resize_backlog(self) -> None:
         if self.backlog is not None:
-            self.backlog.resize(self._context.config.repl_backlog_size)
+            self.backlog.resize(self._sizing.resolve_backlog_bytes())
 
     def change_replid(self) -> None:
         """Change the replication ID, forcing full syncs on reconnect (DEBUG CHANGE-REPL-ID)."""
@@ -428,10 +432,7 @@ class Replication:
             name = b" " + self.ids.replid if replica.supports_psync2 else b""
             session.outbox.append(b"+CONTINUE%b\r\n" % name)
             missing = backlog.chunks_since(offset)
-            session.outbox += missing
-            session.notify_runtime()
-            replica.state = ReplicaState.ONLINE
-            replica.stream_start_offset = offset - 1
+            replica.resume_stream(offset - 1, missing)
             self.stats.partial_syncs += 1
             self._context.observers.notify(SyncStep.PARTIAL_SYNC_ACCEPTED)
             self._context.log.notice(
@@ -738,6 +739,7 @@ class Replication:
             and now_ms - self._no_replicas_since_ms > config.repl_backlog_ttl * 1000
         ):
             self._free_backlog()
+        self._resize_backlog()
         self.failover.advance()
 
     def _free_backlog(self) -> None:

@@ -157,7 +157,7 @@ def test_primary_disconnects_hung_replica() -> None:
 
 
 def test_replica_over_output_buffer_limit_is_disconnected_and_resyncs() -> None:
-    limit = ("--client-output-buffer-limit", "replica 1mb 0 0")
+    limit = ("--client-output-buffer-limit", "replica 1mb 0 0", "--repl-backlog-size", "1mb")
     with replicated_pair(options=limit) as ((_, replica_server), (primary, replica)):
         with suspended(replica_server):
             for number in range(12):

@@ -2,6 +2,7 @@
 it.
 """
 
+import tracemalloc
 from random import Random
 
 import pytest
@@ -10,7 +11,11 @@ from clustrio.node.replication.backlog import Backlog
 from clustrio.node.replication.psync import NO_REPLID, ReplicationIds, can_partial_resync
 
 
-def test_backlog_returns_exact_stream_from_any_retained_offset() -> None:
+@pytest.mark.parametrize("block_bytes", [30, 250])
+def test_backlog_returns_exact_stream_from_any_retained_offset(
+    block_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("clustrio.node.replication.backlog._BLOCK_BYTES", block_bytes)
     random = Random(1)
     backlog = Backlog(100, 1)
     stream = b""
@@ -18,13 +23,23 @@ def test_backlog_returns_exact_stream_from_any_retained_offset() -> None:
         chunk = random.randbytes(random.randrange(1, 40))
         stream += chunk
         backlog.append(chunk)
-        assert min(100, len(stream)) <= backlog.used_bytes < 140
+        assert min(100, len(stream)) == backlog.used_bytes
         assert backlog.next_offset == len(stream) + 1
         for offset in range(backlog.first_offset, backlog.next_offset + 1):
             assert backlog.can_resume_from(offset)
             assert b"".join(backlog.chunks_since(offset)) == stream[offset - 1 :]
         assert not backlog.can_resume_from(backlog.first_offset - 1)
         assert not backlog.can_resume_from(backlog.next_offset + 1)
+
+
+def test_backlog_of_short_commands_needs_little_more_memory_than_its_size() -> None:
+    backlog = Backlog(1_000_000, 1)
+    tracemalloc.start()
+    for number in range(70_000):
+        backlog.append(b"%30d" % number)
+    used_bytes, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert 1_000_000 < used_bytes < 1_250_000
 
 
 def test_shrinking_backlog_trims_it_immediately() -> None:

@@ -4,6 +4,9 @@ it.
 
 import re
 
+import pytest
+
+from clustrio.node.dispatch.process import StubProcess
 from clustrio.node.replication.replica import FullResync
 
 from ...support.fake_replicas import attach_replica
@@ -85,3 +88,64 @@ def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
         node.call("SET", "key", bytes(1_000_000))
     node.tick()
     assert peer.session.is_closing_now
+
+
+@pytest.mark.parametrize(
+    ("free_mb", "can_spill", "expected_mb"), [(100, True, 24), (5, True, 9), (100, False, 4)]
+)
+def test_stream_on_disk_may_exceed_output_limit_by_data_size_or_free_space(
+    monkeypatch: pytest.MonkeyPatch, free_mb: int, can_spill: bool, expected_mb: int
+) -> None:
+    monkeypatch.setattr(StubProcess, "free_disk_bytes", lambda *_: free_mb << 20)
+    monkeypatch.setattr(StubProcess, "resident_bytes", lambda _: 20 << 20)
+    node = MemoryNode(repl_backlog_size=16384, client_output_buffer_limit="replica 4mb 0 0")
+    _, peer = attach_replica(node, online=False)
+    node.machine.replication.on_full_sync_snapshot_started(
+        [peer], lambda block: (lambda: block) if can_spill else None
+    )
+    for _ in range(expected_mb):
+        assert not peer.session.is_closing_now
+        node.call("SET", "key", bytes(1 << 20))
+        node.tick()
+    assert peer.session.is_closing_now
+
+
+@pytest.mark.parametrize(
+    ("maxmemory_mb", "data_mb", "expected_mb"),
+    [(0, 0, 10), (0, 5000, 50), (32, 0, 1), (200, 0, 4), (800, 0, 10), (64_000, 0, 640)],
+)
+def test_backlog_grows_with_node_unless_its_size_is_set(
+    monkeypatch: pytest.MonkeyPatch, maxmemory_mb: int, data_mb: int, expected_mb: int
+) -> None:
+    monkeypatch.setattr(StubProcess, "resident_bytes", lambda _: data_mb << 20)
+    node = MemoryNode()
+    attach_replica(node)
+    for name, value, size_bytes in (
+        ("maxmemory", f"{maxmemory_mb}mb", expected_mb << 20),
+        ("repl-backlog-size", "16kb", 16384),
+        ("repl-backlog-size", "auto", expected_mb << 20),
+    ):
+        node.call("CONFIG", "SET", name, value)
+        node.tick()
+        backlog = node.machine.replication.backlog
+        assert backlog is not None
+        assert backlog.capacity_bytes == size_bytes
+        assert int(info(node, "replication")["repl_backlog_size"]) == size_bytes
+
+
+def test_replica_that_missed_megabytes_resumes_in_small_steps(node: MemoryNode) -> None:
+    replication = node.machine.replication
+    node.machine.clients.disconnect(attach_replica(node)[0].session)
+    start_offset, client = replication.offset, node.connect()
+    for number in range(40):
+        node.call("SET", "key", f"<{number}>".ljust(100_000 if number else 5_000_000))
+    reply = client.send_undecoded(("PSYNC", replication.ids.replid, start_offset + 1))
+    assert reply + take_outbox_bytes(client) == b"+CONTINUE\r\n"
+    node.call("SET", "key", "<40>")
+    (peer,), steps = replication.replicas, []
+    while peer.has_spooled_stream:
+        peer.send_spooled_chunks()
+        steps.append(take_outbox_bytes(client))
+    assert max(map(len, steps)) < 3_300_000
+    assert sum(map(len, steps)) == replication.offset - start_offset
+    assert [*map(int, re.findall(rb"<(\d+)>", b"".join(steps)))] == [*range(41)]

@@ -12,7 +12,7 @@ from ......node.platforms.files import (
     sync_directory,
     write_bytes,
 )
-from ..system.disk import DATA_DIRECTORY, Directory, Disk, Inode, absolute_path_of
+from ..system.disk import DATA_DIRECTORY, VOLUME_BYTES, Directory, Disk, Inode, absolute_path_of
 from ..system.files import BinaryFileReader, File
 from ..system.world import calling_process
 
@@ -21,6 +21,7 @@ __all__ = [
     "close",
     "duplicate",
     "exists",
+    "free_and_total_bytes",
     "is_same_file",
     "is_valid_file_name",
     "is_valid_windows_file_name",
@@ -135,6 +136,10 @@ def is_same_file(path: StrPath, descriptor: int) -> bool:
 
 def size_of(path: StrPath) -> int:
     return _size(_current_disk().lookup_or_raise(os.fspath(path)))
+
+
+def free_and_total_bytes(directory: str) -> tuple[int, int]:
+    return _current_disk().free_bytes, VOLUME_BYTES
 
 
 def list_directory(path: str = ".") -> list[str]:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 #: The working directory of every process.
 DATA_DIRECTORY: Final = "/data"
+VOLUME_BYTES: Final = 1024**3
 _SECTOR_BYTES: Final = 512
 
 
@@ -54,6 +55,8 @@ class Disk:
         self._directory_undo_log: list[list[_DirectoryEntry]] = []
         #: Files can't grow (ENOSPC). The first write that doesn't fit may be a short one.
         self.is_full = False
+        #: The free space that the volume reports. It doesn't limit writes.
+        self.free_bytes = VOLUME_BYTES
         #: Every change and every sync fails (EIO).
         self.is_failing = False
         #: How long a sync blocks the main thread.
