@@ -69,7 +69,7 @@ PYTEST_COMPRESSED := $(BIN)/python -m pytest -n 2 --dist worksteal --compress-va
 .PHONY: help install core up test test-all test-servers test-slow test-compressed test-pure
 .PHONY: test-sanitized test-portable test-nightly test-shuffled test-langchain test-kubernetes
 .PHONY: test-upgrade test-windows mutants soak coverage check format bench instructions docs lock
-.PHONY: release clean
+.PHONY: check-platforms collect release clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -124,6 +124,11 @@ test: install ## run the tests that aren't marked slow (PYTEST_ARGUMENTS='-k res
 test-all: install ## run all tests
 	$(PYTEST) $(PYTEST_ARGUMENTS)
 
+# In a fresh clone, every pytest worker would otherwise compile the same modules at the same time.
+collect: install
+	$(BIN)/python -m pytest --collect-only --quiet --quiet --no-summary >/dev/null || \
+		$(BIN)/python -m pytest --collect-only --quiet
+
 test-servers: install ## install the newest Redis and Valkey for the tests; needs micromamba
 	$(BIN)/python -m clustrio.tests.support.engines
 
@@ -139,7 +144,7 @@ test-pure: install ## run the command tests on the pure-Python core
 	CLUSTRIO_PURE=1 $(PYTEST) -m 'not slow' tests/node/commands
 
 test-sanitized: install ## test a build of the core that checks every memory access; needs gcc
-	$(BIN)/python -m clustrio.tests.sanitized
+	$(BIN)/python -m clustrio.tests.sanitized -m 'not nightly'
 
 test-portable: install ## test the code that macOS and Windows use in place of Linux's features
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'not slow' \
@@ -147,6 +152,7 @@ test-portable: install ## test the code that macOS and Windows use in place of L
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'slow and not nightly' \
 		$(addprefix tests/,local/test_run.py platforms runtime/test_persistence.py test_smoke.py)
 
+test-nightly: check-platforms test-compressed test-portable
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours
 
 test-shuffled: install ## run all tests with a new seed for their order
@@ -204,13 +210,15 @@ check: $(STAMP) ## check lint, formatting, spelling, terms, types, project rules
 	$(BIN)/codespell
 	$(BIN)/python -m clustrio.tools.dev.check.terminology
 	$(MYPY) --platform linux
-	$(MYPY) --platform darwin --cache-dir .mypy_cache/darwin $(OFF_LINUX)
-	$(MYPY) --platform win32 --cache-dir .mypy_cache/win32 $(OFF_LINUX)
 	$(BIN)/python -m clustrio.tools.dev.check.tidy
 	@set -e; for generator in $(GENERATORS); do \
 		echo "$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check"; \
 		$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check; \
 	done
+
+check-platforms: $(STAMP) ## check the types for macOS and Windows
+	$(MYPY) --platform darwin --cache-dir .mypy_cache/darwin $(OFF_LINUX)
+	$(MYPY) --platform win32 --cache-dir .mypy_cache/win32 $(OFF_LINUX)
 
 format: $(STAMP) ## format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .

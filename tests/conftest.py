@@ -9,7 +9,7 @@ import gc
 import os
 import re
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from random import Random
 
@@ -20,7 +20,9 @@ from clustrio.node.core import IS_COMPILED
 from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, fast_launchers
 
+from .support.ci_cases import select_nightly_cases
 from .support.compressing import ForcedCompressionPatch
+from .support.cpu_times import CpuTimes
 from .support.engines import INSTALL_COMMAND, are_all_installed
 from .support.forked import fork_server
 from .support.platforms import IS_LINUX, IS_WINDOWS
@@ -104,6 +106,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--earlier-server", help="the clustrio-server that test_upgrade.py upgrades from"
     )
+    group.addoption("--cpu-times", metavar="FILE", help="record each test's CPU time; needs Linux")
     group.addoption("--plant", help="a bug of `clustrio sim cluster --bugs` for simulated nodes")
     group.addoption("--shuffle", type=int, metavar="SEED", help="run the tests in a random order")
 
@@ -117,6 +120,8 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if IS_LINUX:
         fast_launchers[CLUSTRIO_SERVER_COMMAND] = fork_server
+    if config.option.cpu_times is not None:
+        config.pluginmanager.register(CpuTimes(config))
     # A node that recovered from internal errors would hide them from the tests.
     os.environ[FATAL_BUGS_ENV_VAR] = "1"
     # There are many tests, and each in-memory node has tens of thousands of dicts. With the default
@@ -156,6 +161,17 @@ def _is_in_posix_directory(path: Path) -> bool:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if _is_in_posix_directory(item.path):
         item.add_marker(pytest.mark.posix)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, object, object]:
+    cases = yield
+    if isinstance(cases, list) and cases and (mark := cases[0].get_closest_marker("ci_cases")):
+        nightly_ids = select_nightly_cases([case.nodeid for case in cases], mark.args)
+        for case in cases:
+            if case.nodeid in nightly_ids:
+                case.add_marker(pytest.mark.nightly)
+    return cases
 
 
 def _shuffle(items: list[pytest.Item], rng: Random) -> None:

@@ -187,6 +187,7 @@ STANDALONE_BLOCKS: Final = [
 ]
 
 
+@pytest.mark.ci_cases("*/first-*")
 @pytest.mark.parametrize("page", PROJECT_PAGES)
 def test_documentation_example_project_runs(page: str, tmp_path: Path) -> None:
     if page in _MODULE_REQUIRED_BY_PAGE and find_spec(_MODULE_REQUIRED_BY_PAGE[page]) is None:

@@ -7,6 +7,7 @@ import pytest
 from .soak import JOBS, arguments_of, soak
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_soak_reports_failed_job_with_command_to_reproduce_it(
     capsys: pytest.CaptureFixture[str],
@@ -25,6 +26,7 @@ def test_soak_reports_failed_job_with_command_to_reproduce_it(
     assert "1 jobs ran, 1 failed" in output
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_soak_fails_if_no_job_finishes_before_deadline() -> None:
     with pytest.raises(SystemExit, match="No job finished"):

@@ -14,6 +14,7 @@ from ..support.admin_commands import CLUSTER_KINDS, run_admin, unconfigured_node
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 
 
+@pytest.mark.ci_cases("clustrio")
 @pytest.mark.parametrize("kind", CLUSTER_KINDS)
 def test_create_forms_cluster_with_replicas_and_rejects_second_run(kind: str) -> None:
     with unconfigured_nodes(kind, 6) as nodes:

@@ -22,6 +22,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
         yield cluster
 
 
+@pytest.mark.ci_cases("clustrio")
 @pytest.mark.slow
 @pytest.mark.redis_server
 def test_sync_fixes_user_setting_and_function_differences_found_by_diff(

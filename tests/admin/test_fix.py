@@ -105,6 +105,7 @@ def assign_slot_to_two_owners(owner: Node, other: Node, third: Node) -> None:
     other.call("EXEC")
 
 
+@pytest.mark.ci_cases("clustrio-*")
 @pytest.mark.parametrize(
     "damage",
     [

@@ -20,7 +20,7 @@ from ..support.admin_commands import (
     write_keys,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
+pytestmark = [pytest.mark.slow, pytest.mark.redis_server, pytest.mark.ci_cases("clustrio")]
 
 
 #: Long enough that no node is suspected during a test, even on a busy machine.
@@ -138,6 +138,7 @@ def test_forget_removes_dead_node_from_all_members(cluster: LocalCluster, new_no
     assert all(len(node.cluster_nodes()) == 3 for node in cluster.nodes)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("mix", ["clustrio", pytest.param("mixed", marks=pytest.mark.nightly)])
 def test_failover_all_primaries_swaps_roles_in_every_shard(mix: str) -> None:
     with new_cluster(mix, 3, 1, node_timeout_ms=_LONG_NODE_TIMEOUT_MS) as cluster:

@@ -19,7 +19,7 @@ from ..support.admin_commands import (
     write_keys,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
+pytestmark = [pytest.mark.slow, pytest.mark.redis_server, pytest.mark.ci_cases("clustrio")]
 
 
 @pytest.fixture(params=CLUSTER_KINDS)

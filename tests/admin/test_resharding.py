@@ -54,6 +54,7 @@ def slot_counts(cluster: LocalCluster) -> list[int]:
     return [found[node.address] for node in cluster.nodes]
 
 
+@pytest.mark.ci_cases("mixed")
 def test_reshard_and_rebalance_move_slots_with_their_keys(cluster: LocalCluster) -> None:
     written = write_keys(cluster, 600)
     first, second, third = (node.address for node in cluster.nodes)
@@ -85,6 +86,7 @@ def test_reshard_and_rebalance_move_slots_with_their_keys(cluster: LocalCluster)
     run_admin("check", second, "--search-multiple-owners").assert_exit_code()
 
 
+@pytest.mark.ci_cases("mixed")
 def test_reshard_with_slot_ranges_or_until_is_idempotent(cluster: LocalCluster) -> None:
     address, target = cluster.nodes[0].address, cluster.nodes[2].address
     args = ("reshard", address, "--to", target, "--yes", "--json")
@@ -209,6 +211,7 @@ def _interrupt_after(
     process.communicate(timeout=120)
 
 
+@pytest.mark.ci_cases("mixed-2")
 @pytest.mark.posix
 @pytest.mark.parametrize(
     ("cluster", "seed"), [("redis", 0), ("clustrio", 1), ("mixed", 2)], indirect=["cluster"]
@@ -242,6 +245,7 @@ def test_killed_key_by_key_reshard_completes_when_rerun(cluster: LocalCluster, s
     assert_keys_intact(cluster, written)
 
 
+@pytest.mark.ci_cases("0")
 @pytest.mark.parametrize("seed", range(2))
 def test_killed_atomic_reshard_completes_when_rerun(seed: int) -> None:
     rng = random.Random(seed)
@@ -258,6 +262,7 @@ def test_killed_atomic_reshard_completes_when_rerun(seed: int) -> None:
         assert_keys_intact(cluster, written)
 
 
+@pytest.mark.ci_cases("clustrio-*")
 @pytest.mark.parametrize("victim", ["source", "target"])
 def test_reshard_resumes_after_source_or_target_crashes_and_restarts(
     aof_cluster: LocalCluster, victim: str

@@ -55,6 +55,7 @@ def test_inspection_commands_work_on_valkey_cluster(cluster: LocalCluster) -> No
     run_admin("set-timeout", address, 9000).assert_exit_code()
 
 
+@pytest.mark.nightly
 def test_reshard_rebalance_and_fix_keep_keys_on_valkey_cluster(cluster: LocalCluster) -> None:
     written = write_keys(cluster, 300)
     first, second, third = cluster.nodes[:3]
@@ -76,6 +77,7 @@ def test_reshard_rebalance_and_fix_keep_keys_on_valkey_cluster(cluster: LocalClu
     assert_keys_intact(cluster, written)
 
 
+@pytest.mark.nightly
 def test_add_node_del_node_and_failover_work_on_valkey_cluster(cluster: LocalCluster) -> None:
     written = write_keys(cluster, 200)
     address = cluster.nodes[0].address
@@ -93,6 +95,7 @@ def test_add_node_del_node_and_failover_work_on_valkey_cluster(cluster: LocalClu
     assert_keys_intact(cluster, written)
 
 
+@pytest.mark.nightly
 def test_backup_restore_and_import_work_on_valkey_cluster(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:

@@ -149,6 +149,7 @@ def test_inline_form_raises_value_error_for_malformed_replies(reply: Any) -> Non
             encode_inline(type_name, reply)
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not IS_COMPILED, reason="the estimate is for the compiled core")
 def test_compression_estimate_matches_actual_saving(capsys: pytest.CaptureFixture[str]) -> None:
     def printed(*args: str) -> str:
@@ -173,6 +174,7 @@ def test_compression_estimate_matches_actual_saving(capsys: pytest.CaptureFixtur
         assert "compression: saves" in printed("--print")
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)")
 @pytest.mark.timeout(300)
 def test_data_browser_reads_values_for_compression_estimate_only_on_click(

@@ -101,6 +101,7 @@ def activate_with_keyboard(browser: Browser, text: str) -> None:
     raise AssertionError(f"Tab does not lead to {text!r}")
 
 
+@pytest.mark.ci_cases("clustrio")
 def test_data_browser_finds_opens_and_edits_keys_by_keyboard(
     page: Browser, client: LocalConnection
 ) -> None:
@@ -133,6 +134,7 @@ def test_data_browser_finds_opens_and_edits_keys_by_keyboard(
     client.call("SET", "text", "hello", "KEEPTTL")
 
 
+@pytest.mark.nightly
 def test_data_browser_console_autocompletes_and_blocks_writes_while_locked(
     page: Browser, client: LocalConnection
 ) -> None:
@@ -158,6 +160,7 @@ def test_data_browser_console_autocompletes_and_blocks_writes_while_locked(
     assert page.evaluate("window.owned") is None
 
 
+@pytest.mark.nightly
 def test_data_browser_abbreviates_long_key_names_and_deletes_by_pattern(browser: Browser) -> None:
     prefix, tile = ":1:django.contrib.sessions.cache", ".tile[title*=django]"
     with Server() as server:
@@ -209,6 +212,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
         yield cluster
 
 
+@pytest.mark.nightly
 def test_data_browser_reports_dead_primary_and_switches_to_promoted_replica(
     browser: Browser, cluster: LocalCluster, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -148,6 +148,7 @@ def test_data_browser_skips_oversized_key_name_or_element_and_shows_rest(
     assert second["rows"][0]["cells"][0] == first["next"]
 
 
+@pytest.mark.nightly
 def test_data_browser_throttles_more_when_node_has_other_traffic(
     view: DataView, client: LocalConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,7 @@ from clustrio.tools.cache.errors import CacheError, LockTimeoutError
 from ..support.servers import start_clustrio
 from ..support.waiting import wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.ci_cases("cluster*", "redis*")]
 
 
 def open_blocking_cache(url: str) -> BlockingCache:

@@ -21,7 +21,7 @@ from clustrio.tools.cache.errors import (
 
 from .polling import identity, wait_for_value, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.ci_cases("cluster*", "redis*")]
 
 
 def source_without_age(explained: tuple[object, str]) -> str:

@@ -29,7 +29,7 @@ from ..support.memory_node import MemoryNode
 from .fake_wire import FakeWire
 from .polling import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.ci_cases("cluster*", "redis*")]
 
 
 async def acquire_and_release(cache: Cache, name: str, **options: Any) -> None:

@@ -143,6 +143,7 @@ def test_throttle_rejects_invalid_arguments_and_unrelated_keys(
     assert node.call(*words) == Failure(error)
 
 
+@pytest.mark.ci_cases("cluster-*", "redis-smooth")
 @for_each_algorithm
 @pytest.mark.slow
 async def test_concurrent_clients_share_one_rate_limit(url: str, kind: Algorithm) -> None:

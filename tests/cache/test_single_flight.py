@@ -17,6 +17,7 @@ CLUSTRIO_LIBRARY = LIBRARIES[0]
 CLIENTS_PER_PROCESS = 500
 
 
+@pytest.mark.ci_cases("cluster")
 def test_thousand_cache_clients_in_two_processes_trigger_one_load(url: str) -> None:
     with running_client_processes(
         *(ClientProcess(CLUSTRIO_LIBRARY, url, "k", CLIENTS_PER_PROCESS) for _ in range(2))
@@ -28,6 +29,7 @@ def test_thousand_cache_clients_in_two_processes_trigger_one_load(url: str) -> N
     assert sum(loads for _, loads in answers) == 1
 
 
+@pytest.mark.ci_cases("cluster")
 def test_waiting_process_takes_over_load_when_loading_process_is_killed(url: str) -> None:
     loader, others = (
         ClientProcess(CLUSTRIO_LIBRARY, url, "killed", 1, hangs=True),
@@ -64,12 +66,14 @@ async def old_values(url: str, name: str, leases: ScriptLeaseCommands, reads: in
         return await count_stale_reads([first, second], name, reads)
 
 
+@pytest.mark.ci_cases("cluster", "redis")
 async def test_cache_read_never_returns_value_invalidated_before_it_started(
     url: str, seed: int
 ) -> None:
     assert await old_values(url, f"careful{seed}", ScriptLeaseCommands(), 2_400) == 0
 
 
+@pytest.mark.nightly
 async def test_race_harness_detects_stale_reads_when_leases_are_not_checked(
     url: str, seed: int
 ) -> None:

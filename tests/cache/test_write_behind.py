@@ -15,7 +15,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from ..support.servers import start_clustrio
 from .polling import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.ci_cases("cluster*", "redis*")]
 
 
 class FakeTable:

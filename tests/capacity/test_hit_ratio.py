@@ -52,6 +52,7 @@ def test_invalid_miss_ratio_curve_parses_as_none(text: str) -> None:
     assert parse_curve({"miss_ratio_curve": text, **others}) is None
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_plan_from_reads_miss_ratio_curve_of_running_nodes(

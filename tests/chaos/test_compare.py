@@ -166,6 +166,7 @@ def test_quick_chaos_plan_is_shorter_but_keeps_fault_durations() -> None:
     assert estimate_comparison_s(plans, ["clustrio", "redis-server"], 1) < 14 * 60
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_chaos_compare_writes_markdown_and_json_tables(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -83,6 +83,7 @@ guarantees = { converge_s = 60 }
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.redis_server
 def test_chaos_compare_table_in_docs_matches_command_output(

@@ -63,6 +63,7 @@ def test_chaos_durability_plans_are_durable_and_round_trip_through_json(name: st
     assert evolve(parsed, faults=plan.faults) == plan
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_chaos_durability_command_passes_on_real_durable_cluster(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

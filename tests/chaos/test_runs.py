@@ -47,6 +47,7 @@ def make_short_plan(plan: Plan, duration_s: float, *faults: FaultPlan) -> Plan:
     )
 
 
+@pytest.mark.ci_cases("None-False")
 @pytest.mark.parametrize(
     ("server", "mix"),
     [
@@ -104,6 +105,7 @@ def test_chaos_run_detects_lost_writes_when_all_nodes_crash() -> None:
     assert verdict.exit_code == 1
 
 
+@pytest.mark.nightly
 def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> None:
     plan = evolve(load_plan("baseline"), duration_s=1.0, workloads=(WorkloadPlan("append"),))
     with LocalCluster(3, 0, node_timeout_ms=2000, seed=1, _internal=NO_RELAY_OPTIONS) as cluster:
@@ -116,6 +118,7 @@ def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> Non
     assert check_history(history).stats.lost_writes == 0
 
 
+@pytest.mark.nightly
 def test_chaos_run_executes_plan_file_and_saves_history(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -131,6 +134,7 @@ def test_chaos_run_executes_plan_file_and_saves_history(
     assert [fault.kind for fault in history.faults] == ["slow"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("server", SERVERS)
 def test_fill_disk_fault_causes_misconf_errors_but_no_lost_writes(server: str | None) -> None:
     plan = make_short_plan(

@@ -66,6 +66,7 @@ def test_chaos_run_passes_only_if_user_program_exits_with_0(tmp_path: Path, code
     assert last_line == f"{failed}{sys.executable} exited with code {code}"
 
 
+@pytest.mark.nightly
 def test_chaos_run_fails_if_user_program_exits_before_last_fault(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -78,6 +79,7 @@ def test_chaos_run_fails_if_user_program_exits_before_last_fault(
     assert "exited with code 0 before the last fault had ended" in capsys.readouterr().err
 
 
+@pytest.mark.nightly
 def test_chaos_run_fails_without_faults_if_user_program_never_connects(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -34,6 +34,7 @@ def assert_cluster_check_passes(nodes: list[Node]) -> None:
         assert "[ERR]" not in checked
 
 
+@pytest.mark.nightly
 def test_redis_cli_creates_checks_and_reshards_six_primaries() -> None:
     with running_node_processes(clustrio=6, formed=False) as nodes:
         assert "All 16384 slots covered" in create_with_redis_cli(nodes, replicas=0)

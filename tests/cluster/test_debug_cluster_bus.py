@@ -43,6 +43,7 @@ def link_create_times(node: Node, node_id: str) -> dict[str, object]:
     return found
 
 
+@pytest.mark.ci_cases("clustrio-all")
 @pytest.mark.parametrize("direction", ["to", "from", "all"])
 def test_links_reconnect_after_debug_clusterlink_kill(nodes: list[Node], direction: str) -> None:
     one, other = nodes[0], nodes[1].node_id
@@ -62,6 +63,7 @@ def test_links_reconnect_after_debug_clusterlink_kill(nodes: list[Node], directi
     wait_until_ready(nodes)
 
 
+@pytest.mark.ci_cases("clustrio")
 def test_node_is_suspected_while_debug_packet_filter_drops_pings(nodes: list[Node]) -> None:
     observer, deaf = nodes[0], nodes[1]
     deaf_id = deaf.node_id
@@ -79,6 +81,7 @@ def test_node_is_suspected_while_debug_packet_filter_drops_pings(nodes: list[Nod
         wait_until_ready(nodes)
 
 
+@pytest.mark.ci_cases("clustrio")
 def test_debug_pause_cron_suspends_failure_detection(nodes: list[Node]) -> None:
     observer, idle, victim = nodes
     victim_id = victim.node_id

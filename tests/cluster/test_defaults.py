@@ -96,6 +96,7 @@ def connect(server: Server, *, is_cluster_aware: bool) -> redis.Redis | redis.Re
     return kind(host=HOST, port=server.port, password=PASSWORD, socket_timeout=60)
 
 
+@pytest.mark.ci_cases("plain", "durable")
 @pytest.mark.parametrize(
     ("directive", "primaries", "replicas"),
     [

@@ -30,6 +30,7 @@ sys.meta_path.insert(0, Finder())
 """
 
 
+@pytest.mark.nightly
 def test_node_keeps_gossiping_during_slow_module_import(tmp_path: Path) -> None:
     began, go_on, extension = (tmp_path / name for name in ("began", "go on", "slow.py"))
     extension.write_text(_SLOW_IMPORT_EXTENSION.format(began=str(began), go_on=str(go_on)))

@@ -45,6 +45,7 @@ def run_job_queues(directory: Path, *args: object) -> Iterator[IO[str]]:
                 process.wait()
 
 
+@pytest.mark.nightly
 def test_job_queue_libraries_survive_failover_behind_one_slot_proxy(tmp_path: Path) -> None:
     with (
         LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY_OPTIONS) as cluster,

@@ -69,6 +69,7 @@ class LargeReplyReaders(WorkerThreads):
         assert not self._failures
 
 
+@pytest.mark.nightly
 def test_no_node_is_suspected_under_saturating_client_load() -> None:
     with running_node_processes(clustrio=3, timeout_ms=TIMEOUT_MS) as nodes:
         tags = [hash_tag_for_slot(next(iter(node.myself().slots))).decode() for node in nodes]

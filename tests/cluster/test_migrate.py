@@ -60,6 +60,7 @@ def test_redis_cli_reshards_to_and_from_redis_node_under_load() -> None:
         assert_settled(nodes, load.verify())
 
 
+@pytest.mark.nightly
 def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
     with (
         running_node_processes(clustrio=3) as nodes,
@@ -114,6 +115,7 @@ def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
         assert_settled(nodes, 40)
 
 
+@pytest.mark.nightly
 def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: Path) -> None:
     with (
         running_node_processes(clustrio=3) as nodes,

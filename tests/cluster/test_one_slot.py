@@ -140,6 +140,7 @@ def test_one_slot_proxy_hides_key_prefix_from_scripts(client: RawClient, plain: 
             assert found == expected, (args, script)
 
 
+@pytest.mark.ci_cases("clustrio")
 def test_one_slot_proxy_drops_blocked_and_subscribed_clients_on_failover(kind: str) -> None:
     """A connection is closed if a request's outcome is unknown or messages may be lost. New
     connections wait for the failover.

@@ -118,6 +118,7 @@ def test_proxy_subscribers_receive_messages_published_on_any_node(cluster: Local
         assert first.read() == array(*map(bulk, ("message", "news", "1")))
 
 
+@pytest.mark.ci_cases("clustrio")
 @pytest.mark.slow
 def test_proxy_requests_wait_for_failover_and_succeed(kind: str) -> None:
     with start_cluster(kind, 1, 1000) as cluster:

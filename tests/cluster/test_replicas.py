@@ -138,6 +138,7 @@ def stalled_writes_reason(counter: IncrementingClient, before: int) -> str:
     return "" if done > 100 else f"only {done} more"
 
 
+@pytest.mark.ci_cases("kinds0")
 @pytest.mark.parametrize(
     "kinds", [("clustrio", "clustrio"), ("clustrio", "redis"), ("redis", "clustrio")]
 )
@@ -181,6 +182,7 @@ def wait_until_replica_online(replica: Node, primary: Node) -> None:
     wait_for(lambda: "state=online" in primary.info("replication").get("slave0", ""))
 
 
+@pytest.mark.ci_cases("kinds0")
 @pytest.mark.parametrize(
     "kinds", [("clustrio", "clustrio"), ("clustrio", "redis"), ("redis", "clustrio")]
 )

@@ -521,6 +521,7 @@ def half_covered(coverage: str) -> Iterator[tuple[ComparedCluster, ComparedClust
         yield ComparedCluster([ours]), ComparedCluster([theirs])
 
 
+@pytest.mark.ci_cases("*-3")
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("pubsub", ["yes", "no"])
 @pytest.mark.parametrize("reads", ["yes", "no"])

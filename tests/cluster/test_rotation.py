@@ -276,6 +276,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield Cluster(stack, tmp_path)
 
 
+@pytest.mark.ci_cases("app-app")
 @pytest.mark.parametrize(("user", "file"), [("default", "password"), ("app", "app")])
 def test_password_rotation_under_load_causes_no_errors(
     cluster: Cluster, user: str, file: str
@@ -289,6 +290,7 @@ def test_password_rotation_under_load_causes_no_errors(
     cluster.assert_rejected(old)
 
 
+@pytest.mark.nightly
 def test_acl_file_reload_under_load_causes_no_errors(cluster: Cluster) -> None:
     tls = cluster.access.tls
     first, second = (f"user {name} on >{name} ~* +@all -@admin\n" for name in ("first", "second"))

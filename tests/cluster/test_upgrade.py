@@ -47,6 +47,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("options", [_CASES[name] for name in names], ids=names)
 
 
+@pytest.mark.nightly
 def test_rolling_upgrade_and_rollback_lose_no_data(
     options: Mapping[str, str], pytestconfig: pytest.Config, tmp_path: Path
 ) -> None:

@@ -94,6 +94,7 @@ def test_set_aside_keys_are_reported_by_check_and_can_be_restored(local: LocalCl
     wait_for(lambda: "set-aside" not in run_admin("check", primary.address).out)
 
 
+@pytest.mark.nightly
 def test_top_check_and_web_ui_report_why_planner_is_waiting(
     local: LocalCluster, remote: RemoteCluster
 ) -> None:
@@ -113,6 +114,7 @@ def test_top_check_and_web_ui_report_why_planner_is_waiting(
     local.wait_for_shape(120)
 
 
+@pytest.mark.nightly
 def test_local_cluster_starts_and_stops_nodes_when_shape_changes() -> None:
     with filled_cluster() as local, ControlPort(local) as control:
         remote = RemoteCluster(control.address)

@@ -85,6 +85,7 @@ def test_control_port_reports_failover_and_rejoin_of_killed_primary(unshared: Lo
     assert cluster.wait_for("ready")["n"] == 1
 
 
+@pytest.mark.nightly
 def test_load_events_report_failed_requests_while_node_is_paused(cluster: RemoteCluster) -> None:
     seq = cluster.pause(2)
     loads = (event for event in cluster.events(seq, 30) if event["what"] == "load")
@@ -172,6 +173,7 @@ def test_control_port_move_emits_slots_event(unshared: LocalCluster) -> None:
     assert (moved["from"], moved["to"], moved["why"]) == (owners[0], owners[1], "moved")
 
 
+@pytest.mark.nightly
 def test_control_port_add_node_moves_share_of_slots_to_new_node(unshared: LocalCluster) -> None:
     cluster = LocalCluster.attach("unshared")
     seq = cluster.add_node()
@@ -248,6 +250,7 @@ def test_control_port_answers_malformed_http_with_4xx_and_keeps_serving(
     assert cluster.describe()["what"] == "hello"
 
 
+@pytest.mark.nightly
 @pytest.mark.redis_server
 def test_control_port_reports_failover_events_for_redis_servers(state: Path) -> None:
     servers = LocalCluster(

@@ -21,6 +21,7 @@ def _assert_count_within_limit(measurement: Measurement) -> None:
     assert measurement.is_time or not measurement.exceeds_limit
 
 
+@pytest.mark.ci_cases("volumes")
 @pytest.mark.parametrize(
     ("setup", "names"),
     [
@@ -47,6 +48,7 @@ def test_self_managed_cluster_passes_deployment_scenarios(
         trial.deployment.uninstall()
 
 
+@pytest.mark.nightly
 def test_cluster_shape_reports_missing_nodes_and_unsafe_removals(tmp_path: Path) -> None:
     deployment = ProcessDeployment(tmp_path)
     admin = deployment.admin

@@ -77,6 +77,7 @@ def compare_command_group(
         pytest.fail(f"seed {seed}, group {group}\n{report}", pytrace=False)
 
 
+@pytest.mark.ci_cases("string", "generic", "list", "hash", "sorted-set", "stream", "users", "mixed")
 @pytest.mark.parametrize("group", GRAMMARS)
 def test_generated_commands_give_same_replies_and_data_as_redis(
     group: str, pair: ServerPair, seed: int, pytestconfig: pytest.Config
@@ -84,6 +85,7 @@ def test_generated_commands_give_same_replies_and_data_as_redis(
     compare_command_group(REDIS_8_8, pair, group, seed, pytestconfig.option.differential_steps)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("group", GRAMMARS)
 def test_generated_commands_give_same_replies_and_data_as_valkey(
     group: str, valkey: ServerPair, seed: int, pytestconfig: pytest.Config

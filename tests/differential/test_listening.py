@@ -50,6 +50,7 @@ def test_pubsub_tracking_and_transactions_of_several_clients_match_redis(
             pytest.fail(f"seed {seed}\n{shrink_moves(pair, moves)}", pytrace=False)
 
 
+@pytest.mark.nightly
 def test_multi_client_comparison_detects_and_shrinks_difference(pair: ServerPair) -> None:
     # A command that only one server supports is a difference, and shrinking removes the move before
     # it.

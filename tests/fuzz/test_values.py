@@ -154,6 +154,7 @@ def _traced() -> Iterator[None]:
     gc.unfreeze()
 
 
+@pytest.mark.ci_cases("json", "bloom")
 @pytest.mark.usefixtures("_traced")
 @pytest.mark.parametrize("family", FAMILIES_WITH_TYPES)
 def test_accounted_memory_of_extension_value_matches_allocation(

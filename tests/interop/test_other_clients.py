@@ -327,6 +327,7 @@ def test_ioredis_loses_no_acknowledged_writes_in_durable_shard_failover(node_mod
         script.expect("DONE")
 
 
+@pytest.mark.nightly
 def test_ioredis_get_of_missing_key_is_filled_by_read_through_source(node_modules: Path) -> None:
     path = node_modules / "get.js"
     path.write_text(IOREDIS_GET_SCRIPT)
@@ -362,6 +363,7 @@ def test_phpredis_example_in_the_guide_reads_its_key(
     assert run_example("php", "php", flushed_nodes[0].port, tmp_path) == b"hello\n"
 
 
+@pytest.mark.nightly
 def test_valkey_glide_runs_commands_and_follows_moved_and_ask(
     flushed_nodes: list[Node], glide_directory: Path
 ) -> None:

@@ -169,6 +169,7 @@ def test_rdb_from_redis_round_trips_through_our_reader_and_writer(redis: RawClie
         assert mine == theirs
 
 
+@pytest.mark.ci_cases("0")
 @pytest.mark.parametrize("seed", range(4))
 def test_redis_loads_our_rdb_with_random_values(redis: RawClient, seed: int) -> None:
     keyspace = new_keyspace()
@@ -205,6 +206,7 @@ def test_redis_loads_our_rdb_with_random_values(redis: RawClient, seed: int) -> 
             assert other.expiry(key) == expire_at_ms
 
 
+@pytest.mark.ci_cases("0")
 @pytest.mark.parametrize("seed", range(3))
 def test_dump_payloads_round_trip_through_redis(redis: RawClient, seed: int) -> None:
     random = Random(100 + seed)

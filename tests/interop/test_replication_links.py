@@ -114,6 +114,7 @@ def test_full_sync_replaces_replicas_function_libraries(upper: str, lower: str, 
         assert replica.call("FCALL", "question", 0).text == b"ERR Function not found"
 
 
+@pytest.mark.ci_cases("clustrio-clustrio")
 @pytest.mark.parametrize(("upper", "lower"), PRIMARY_REPLICA_KINDS)
 def test_empty_replica_syncs_with_diskless_load_on_empty_db(upper: str, lower: str) -> None:
     with clients_of_new_servers(
@@ -133,6 +134,7 @@ SHORT_TIMEOUT_OPTIONS = ("--repl-timeout", "2", "--repl-ping-replica-period", "1
 # --- broken links ---------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases("clustrio-clustrio")
 @pytest.mark.parametrize(("upper", "lower"), PRIMARY_REPLICA_KINDS)
 def test_replica_times_out_on_hung_primary_and_resyncs_partially(upper: str, lower: str) -> None:
     with replicated_pair(upper, lower, SHORT_TIMEOUT_OPTIONS) as (
@@ -195,6 +197,7 @@ def background_incr_load(server: ServerProcess) -> Iterator[list[int]]:
         thread.join()
 
 
+@pytest.mark.ci_cases("disabled-yes-*-clustrio", "swapdb-no-clustrio-*")
 @pytest.mark.parametrize(("upper", "lower"), PRIMARY_REPLICA_KINDS)
 @pytest.mark.parametrize("diskless", ["yes", "no"])
 @pytest.mark.parametrize("load", ["disabled", "swapdb"])
@@ -287,6 +290,7 @@ def test_graceful_shutdown_waits_for_replica_to_catch_up() -> None:
 # --- encrypted -----------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases("yes-clustrio-*", "no-redis-clustrio")
 @pytest.mark.parametrize(("upper", "lower"), PRIMARY_REPLICA_KINDS)
 @pytest.mark.parametrize("diskless", ["yes", "no"])
 def test_replication_works_over_tls_and_tls_port_rejects_plaintext(

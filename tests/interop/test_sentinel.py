@@ -79,6 +79,7 @@ def least_complete_view(sentinel: Any) -> dict[str, object]:
     return min(answers, key=lambda answer: (answer["num-slaves"], answer["num-other-sentinels"]))
 
 
+@pytest.mark.nightly
 def test_redis_sentinel_fails_over_clustrio_automatically_and_on_request(tmp_path: Path) -> None:
     with ExitStack() as stack:
         primary, *replicas = (stack.enter_context(start_clustrio(*OPTIONS)) for _ in range(3))

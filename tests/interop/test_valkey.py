@@ -35,6 +35,7 @@ _VALKEY_SERVER_PATH = shutil.which("valkey-server")
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(_VALKEY_SERVER_PATH is None, reason="no valkey-server on PATH"),
+    pytest.mark.nightly,
 ]
 
 

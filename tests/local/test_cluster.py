@@ -35,7 +35,7 @@ from .clusters import NODE_TIMEOUT_MS, new_cluster
 if TYPE_CHECKING:
     from redis.cluster import RedisCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.ci_cases("threads*")]
 
 
 def is_redis_server(cluster: LocalCluster) -> bool:
@@ -89,6 +89,7 @@ def test_replicas_of_returns_replicas_of_given_primary(cluster: LocalCluster) ->
 # ---- lives ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases("threads", "processes")
 def test_killed_node_refuses_connections_and_restarts_on_same_port(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
@@ -169,6 +170,7 @@ def test_add_node_retries_lost_cluster_meet(
 # ---- failover ------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases("threads", "processes")
 def test_key_of_killed_primary_is_readable_after_failover(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
@@ -350,6 +352,7 @@ time.sleep(60)
 """
 
 
+@pytest.mark.ci_cases("threads", "processes")
 @pytest.mark.parametrize("mode", ["threads", "processes"])
 def test_killing_owner_of_local_cluster_leaves_no_process_port_or_file(mode: str) -> None:
     caller = subprocess.Popen(
@@ -371,6 +374,7 @@ def test_killing_owner_of_local_cluster_leaves_no_process_port_or_file(mode: str
             assert probe.connect_ex(("127.0.0.1", port)) != 0
 
 
+@pytest.mark.ci_cases("threads", "processes")
 @pytest.mark.parametrize("mode", ["threads", "processes"])
 def test_closing_local_cluster_removes_its_processes_and_directory(mode: str) -> None:
     with new_cluster(mode, primaries=1, replicas=0) as cluster:

@@ -69,6 +69,7 @@ def test_local_cluster_repr_shows_role_and_state_of_each_node(cluster: LocalClus
     assert "3 replicates 1, 4 replicates 2" in repr(cluster)
 
 
+@pytest.mark.nightly
 def test_local_cluster_increases_node_timeout_that_is_too_short_to_form(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

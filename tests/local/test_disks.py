@@ -50,6 +50,7 @@ def write_error(node: Node, key: str) -> str:
     return ""
 
 
+@pytest.mark.ci_cases("processes")
 def test_bgsave_on_full_disk_rejects_writes_until_save_succeeds(
     cluster: LocalCluster,
 ) -> None:
@@ -73,6 +74,7 @@ def test_bgsave_on_full_disk_rejects_writes_until_save_succeeds(
     assert write_error(node, key) == ""
 
 
+@pytest.mark.ci_cases("processes")
 def test_aof_on_full_disk_rejects_writes_until_space_is_freed(cluster: LocalCluster) -> None:
     node = cluster.nodes[0]
     key = key_owned_by(node, cluster)
@@ -87,6 +89,7 @@ def test_aof_on_full_disk_rejects_writes_until_space_is_freed(cluster: LocalClus
     assert has_persistence_fields(node, aof_last_write_status="ok")
 
 
+@pytest.mark.ci_cases("processes")
 def test_node_exits_if_it_cannot_save_new_epoch_on_full_disk(cluster: LocalCluster) -> None:
     node = cluster.fill_disk(1).node
     with pytest.raises(CallError, match="error saving the cluster node config"):
@@ -98,6 +101,7 @@ def test_node_exits_if_it_cannot_save_new_epoch_on_full_disk(cluster: LocalClust
     assert [each.index for each in cluster.nodes if each.is_running] == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.ci_cases("processes")
 def test_node_with_appendfsync_always_exits_on_full_disk_without_replying(
     cluster: LocalCluster,
 ) -> None:
@@ -113,6 +117,7 @@ def test_node_with_appendfsync_always_exits_on_full_disk_without_replying(
     cluster.wait_for(lambda: not node.is_running, "node 1 ends")
 
 
+@pytest.mark.ci_cases("processes")
 def test_full_disk_fault_persists_across_node_restart(cluster: LocalCluster) -> None:
     node = cluster.kill(6)
     cluster.fill_disk(node)

@@ -13,7 +13,7 @@ from clustrio.tools.local.node import Node
 
 from .clusters import new_cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.ci_cases("threads*")]
 
 
 @pytest.fixture(params=["threads", "processes"], scope="module")

@@ -19,6 +19,7 @@ from clustrio.tools.local.shape import Ports
 NODE_TIMEOUT_MS = 3000
 
 
+@pytest.mark.ci_cases("processes-None")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "server"),

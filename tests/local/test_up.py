@@ -199,6 +199,7 @@ def test_foreground_cluster_is_found_by_status_and_stopped_by_down(shell: Shell)
     assert "second" in shell.run("status").stdout
 
 
+@pytest.mark.nightly
 def test_up_uses_consecutive_ports_and_can_reuse_them_on_next_run(shell: Shell) -> None:
     small_cluster_args = ("up", "--detach", "--json", "--primaries", "2", "--replicas", "0")
     first = json.loads(shell.run(*small_cluster_args).stdout)["nodes"]
@@ -273,6 +274,7 @@ def test_up_with_dir_resumes_saved_cluster_unless_fresh_is_given(shell: Shell) -
     assert call("DBSIZE") == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.redis_server
 def test_up_mix_forms_one_cluster_of_redis_and_clustrio_nodes(shell: Shell) -> None:
     # Redis doesn't start with an unknown directive, so only the Clustrio nodes may get this one.
@@ -283,6 +285,7 @@ def test_up_mix_forms_one_cluster_of_redis_and_clustrio_nodes(shell: Shell) -> N
     assert {node["state"] for node in state["nodes"]} == {"ok"}
 
 
+@pytest.mark.ci_cases("arguments0-*", "arguments7-*", "arguments11-*")
 @pytest.mark.parametrize(
     ("arguments", "code", "complaint"),
     [

@@ -111,6 +111,7 @@ SLOW_FAILOVER_EVENTS = [
 ]  # fmt: skip
 
 
+@pytest.mark.nightly
 def test_live_page_headline_reflects_client_request_results(browser: Browser) -> None:
     events = [
         {"t": 2000 * number, "seq": number, **e} for number, e in enumerate(SLOW_FAILOVER_EVENTS)
@@ -146,6 +147,7 @@ SHARD_LOSS_EVENTS = [
 ]  # fmt: skip
 
 
+@pytest.mark.nightly
 def test_live_page_reports_blocked_plan_and_lost_keys(browser: Browser) -> None:
     assert browser.evaluate("document.querySelector('#plan').hidden")
     assert not browser.texts("#tools [data-act='wipe'], .zone")
@@ -167,6 +169,7 @@ def test_live_page_reports_blocked_plan_and_lost_keys(browser: Browser) -> None:
     assert lines[-1] == "The cluster is healthy: 1 shard with 0 replicas."
 
 
+@pytest.mark.nightly
 def test_live_page_send_button_starts_and_stops_requests(browser: Browser) -> None:
     browser.wait_until_truthy("!document.querySelector('#send').hidden")
     browser.click("#send")
@@ -184,6 +187,7 @@ def test_live_page_send_button_starts_and_stops_requests(browser: Browser) -> No
     assert browser.page_errors == []
 
 
+@pytest.mark.nightly
 def test_live_page_is_usable_with_keyboard_only(browser: Browser) -> None:
     picked = select_node_with_keyboard(browser)
     browser.press("p")
@@ -199,6 +203,7 @@ def test_live_page_is_usable_with_keyboard_only(browser: Browser) -> None:
     assert browser.page_errors == []
 
 
+@pytest.mark.nightly
 def test_live_page_keeps_replica_label_color_when_selected(browser: Browser) -> None:
     browser.emulate_media(prefers_color_scheme="dark")
     before, after = browser.evaluate(
@@ -211,6 +216,7 @@ def test_live_page_keeps_replica_label_color_when_selected(browser: Browser) -> 
     assert after == before
 
 
+@pytest.mark.nightly
 @for_each_viewport
 def test_live_page_fits_every_viewport(browser: Browser, width: int, scheme: str) -> None:
     check_layout(browser, width, scheme)

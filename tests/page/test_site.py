@@ -41,6 +41,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return site
 
 
+@pytest.mark.nightly
 def test_docs_link_check_reports_only_deliberately_broken_page(site: Path) -> None:
     assert list(dead_links(site)) == [
         "bad.html: there is no anchor #gone",
@@ -67,6 +68,7 @@ def test_docs_browser_check_reports_only_deliberately_broken_page(site: Path) ->
     assert len(where("pixels tall: Tall")) == 4
 
 
+@pytest.mark.nightly
 @requires_browser
 def test_docs_animations_play_next_to_text_before_simulator_loads(site: Path) -> None:
     def says(selector: str, phrase: str) -> str:

@@ -118,6 +118,7 @@ def test_plugin_failover_example_passes_with_sync_asyncio_and_trio(
     pytester.runpytest_subprocess(*PYTEST_OPTIONS).assert_outcomes(passed=3)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "option",
     [
@@ -135,6 +136,7 @@ def test_plugin_failover_example_passes_with_process_and_redis_nodes(
     pytester.runpytest_subprocess(*PYTEST_OPTIONS, *option).assert_outcomes(passed=1)
 
 
+@pytest.mark.nightly
 def test_plugin_failover_example_passes_with_anyio(pytester: pytest.Pytester) -> None:
     skip_unless_installed("anyio")
     pytester.makepyfile(FAILOVER_ANYIO)
@@ -189,6 +191,7 @@ def test_plugin_gives_each_test_empty_and_healthy_cluster(pytester: pytest.Pytes
     pytester.runpytest_subprocess(*PYTEST_OPTIONS).assert_outcomes(passed=8)
 
 
+@pytest.mark.nightly
 def test_plugin_gives_each_xdist_worker_its_own_cluster(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
@@ -341,6 +344,7 @@ def test_pytest_plugin_can_be_disabled(pytester: pytest.Pytester) -> None:
     done.stdout.fnmatch_lines(["*fixture 'redis_cluster' not found*"])
 
 
+@pytest.mark.nightly
 def test_pytest_redis_runs_clustrio_server_alongside_cluster_fixture(
     pytester: pytest.Pytester,
 ) -> None:

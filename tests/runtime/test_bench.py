@@ -65,6 +65,7 @@ def test_benchmark_workload_names_are_unique() -> None:
     assert len(set(COMPARED_CASES)) == len(COMPARED_CASES)
 
 
+@pytest.mark.nightly
 @pytest.mark.redis_server
 @pytest.mark.slow
 def test_workload_alternates_between_servers_that_have_its_command() -> None:

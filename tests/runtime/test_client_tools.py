@@ -73,6 +73,7 @@ def run_cli_in_terminal(server: ServerProcess, seconds: float, *arguments: str) 
         return terminal.read(65536)
 
 
+@pytest.mark.ci_cases("options0")
 @pytest.mark.parametrize("options", [[], ["-P", "16"], ["-c", "1"], ["--threads", "2"], ["-3"]])
 def test_redis_benchmark_runs(
     options: Sequence[str], server_pair: tuple[ServerProcess, ServerProcess]
@@ -170,6 +171,7 @@ def test_redis_cli_pipe_loads_commands(server_pair: tuple[ServerProcess, ServerP
     assert outputs[0] == outputs[1]
 
 
+@pytest.mark.nightly
 def test_redis_cli_measures_latency(server_pair: tuple[ServerProcess, ServerProcess]) -> None:
     for server in server_pair:
         result = run_tool(server, "redis-cli", "--latency", "--raw", "-i", "0.2")
@@ -180,6 +182,7 @@ def test_redis_cli_measures_latency(server_pair: tuple[ServerProcess, ServerProc
         assert int(samples) > 5
 
 
+@pytest.mark.nightly
 def test_redis_cli_stat_reads_info(populated_servers: tuple[ServerProcess, ServerProcess]) -> None:
     for server in populated_servers:
         lines = run_cli_in_terminal(server, 0.6, "--stat", "-i", "0.1").splitlines()

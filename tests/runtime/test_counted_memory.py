@@ -197,6 +197,7 @@ def _expand_template(template: list[list[tuple[bytes, bool]]], number: int) -> l
     ]
 
 
+@pytest.mark.ci_cases("set", "hset", "rpush", "sadd", "zadd", "xadd", "json.set")
 @pytest.mark.parametrize("name", sorted(_REQUEST_TEMPLATES))
 def test_used_memory_tracks_resident_memory_for_each_allocating_command(name: str) -> None:
     with start_clustrio("--maxmemory", "1gb") as server, client_of(server) as client:

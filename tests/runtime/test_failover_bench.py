@@ -48,6 +48,7 @@ def test_lost_writes_are_violations_only_in_planned_events() -> None:
     ]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_simulated_dead_machine_takes_node_timeout_but_crash_does_not() -> None:
     steps = simulate(8, 1, is_cold_start=False)

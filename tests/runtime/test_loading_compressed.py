@@ -116,6 +116,7 @@ def original() -> Iterator[ReferenceNode]:
         yield ReferenceNode(server)
 
 
+@pytest.mark.ci_cases("AOF")
 @pytest.mark.parametrize("way", ["RDB", "AOF", "commands"])
 def test_restart_with_compression_loads_all_keys_within_memory_limit(
     original: ReferenceNode, way: str
@@ -143,6 +144,7 @@ def test_debug_reload_trains_compression_dictionary_without_event_loop(
         original.check(copy)
 
 
+@pytest.mark.ci_cases("swapdb")
 @pytest.mark.parametrize("way", ["disabled", "on-empty-db", "swapdb"])
 def test_replica_compresses_values_during_full_sync(original: ReferenceNode, way: str) -> None:
     with start_clustrio(*_COMPRESSION_OPTIONS, "--repl-diskless-load", way) as copy:
@@ -151,6 +153,7 @@ def test_replica_compresses_values_during_full_sync(original: ReferenceNode, way
         original.check(copy)
 
 
+@pytest.mark.nightly
 def test_compressing_replica_stays_within_memory_limit_during_fast_catch_up(
     original: ReferenceNode,
 ) -> None:

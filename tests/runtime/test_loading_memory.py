@@ -248,6 +248,7 @@ def _check_loading(recipe: Recipe, size_bytes: int, requests: Iterator[Request])
                 assert _debug_digest(server) == digest, load_method
 
 
+@pytest.mark.ci_cases("hash", "stream", "string")
 @pytest.mark.parametrize("name", _declared_types())
 def test_one_large_key_loads_within_memory_limit(name: str, size_bytes: int) -> None:
     assert name in _RECIPES, f"add a recipe for the type {name}"
@@ -283,6 +284,7 @@ def _accept_replica(listener: socket.socket) -> socket.socket:
         link.sendall(b"+PONG\r\n" if request[0] == b"PING" else b"+OK\r\n")
 
 
+@pytest.mark.ci_cases("disconnect-one key", "corruption-many keys")
 @pytest.mark.parametrize("shape", ["one key", "many keys"])
 @pytest.mark.parametrize("fault", ["disconnect", "corruption"])
 def test_failed_full_syncs_do_not_leak_memory(shape: str, fault: str, size_bytes: int) -> None:

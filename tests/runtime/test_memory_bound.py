@@ -28,6 +28,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.ci_cases("A replica*", "*disconnects*", "Values of*")
 @pytest.mark.parametrize("row", overruns.BENCHMARKS, ids=lambda row: row.name)
 def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkCase) -> None:
     with TrialServer(CLUSTRIO_SERVER_COMMAND, BenchmarkScale(maxmemory_bytes=32 * MB)) as trial:
@@ -35,6 +36,7 @@ def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkCase) -
     assert metrics["peak_mb"] <= metrics["bound_mb"]
 
 
+@pytest.mark.ci_cases("SET key $")
 @pytest.mark.parametrize(
     "requests",
     [["SET key $"], ["SET key $ EX 9999"], ["HSET key field $"], ["MULTI", "SET key $", "EXEC"]],

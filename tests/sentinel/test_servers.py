@@ -50,6 +50,7 @@ def test_clustrio_sentinels_fail_over_clustrio_nodes() -> None:
         assert servers.client().get("key") is None
 
 
+@pytest.mark.nightly
 @pytest.mark.redis_server
 @pytest.mark.parametrize(
     "server", [REDIS_SERVER_COMMAND, CLUSTRIO_SERVER_COMMAND], ids=["redis", "clustrio"]

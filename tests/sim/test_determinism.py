@@ -20,11 +20,13 @@ def digest_of(seed: int, **fixed: object) -> str:
     return run.event_fingerprint()
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_different_seed_gives_different_gossip_simulation() -> None:
     assert digest_of(SEED) != digest_of(SEED + 1)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_serializing_bus_messages_does_not_change_gossip_simulation() -> None:
     assert digest_of(SEED, uses_wire_format=True) == digest_of(SEED, uses_wire_format=False)

@@ -29,6 +29,7 @@ def test_same_seed_gives_identical_planner_simulation() -> None:
     assert first.world.log_lines == second.world.log_lines
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_large_cluster_recovers_from_zone_loss_with_little_planner_traffic() -> None:
     """Heartbeats grow with the number of nodes, so the planner's probes are a smaller share of the

@@ -15,6 +15,7 @@ from .seeds import RegressionSeed, read_seeds
 SHORT_RUN_OPTIONS = {"fault_phase_ms": 4_000}
 
 
+@pytest.mark.ci_cases("0", "4")
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 24, 4))
 def test_random_gossip_simulations_violate_no_invariants(first: int) -> None:
@@ -32,6 +33,7 @@ def test_gossip_simulations_with_crashes_and_firewalls_keep_invariants() -> None
         assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
     run = Run(large_cluster_options(1, 60, {"node_timeout_ms": 2_000}))
@@ -73,6 +75,7 @@ def test_cluster_with_high_latency_settles_without_false_failures(latency_ms: in
     assert not [event for event in since if isinstance(event, NodeFailed)]
 
 
+@pytest.mark.ci_cases("1-3", "2-4")
 @pytest.mark.slow
 @pytest.mark.parametrize(("shards", "nodes"), [(1, 3), (1, 4), (1, 5), (2, 4), (2, 6)])
 def test_replica_votes_let_cluster_with_one_or_two_shards_fail_over(

@@ -112,6 +112,7 @@ def test_conformance_server_count_depends_on_group_and_number(unit: str, count: 
     assert multi_server.server_count(unit) == count
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.posix
 def test_conformance_forks_requested_server_and_kills_it_at_the_end(tmp_path: Path) -> None:
@@ -157,6 +158,7 @@ def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "redis"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_conformance_runner_runs_redis_test_units_against_clustrio(
     source: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -186,6 +188,7 @@ def test_conformance_runner_rejects_directory_without_redis_source(
     assert "give the source of Redis" in capsys.readouterr().err
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_redis_py_conformance_presents_one_node_as_standalone_server(tmp_path: Path) -> None:
     (tmp_path / "tests").mkdir()
@@ -212,6 +215,7 @@ def test_deserialization_error_recovery():
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_framework_conformance_replaces_redis_container_with_clustrio_node(tmp_path: Path) -> None:
     (tmp_path / "test_both.py").write_text(FAKE_FRAMEWORK_TESTS)

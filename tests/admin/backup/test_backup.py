@@ -181,6 +181,7 @@ def backup_location(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[
         yield "s3://backups/of/a-cluster"
 
 
+@pytest.mark.ci_cases("directory")
 def test_backup_keep_prunes_oldest_and_restore_picks_latest_complete_backup(
     cluster: LocalCluster, backup_location: str
 ) -> None:
@@ -209,6 +210,7 @@ def test_backup_keep_prunes_oldest_and_restore_picks_latest_complete_backup(
     assert restored.document["backup"] == saved[1]["directory"]
 
 
+@pytest.mark.ci_cases("directory")
 def test_backup_keep_never_prunes_nonempty_backup_for_empty_one(
     cluster: LocalCluster, backup_location: str
 ) -> None:
@@ -261,6 +263,7 @@ def test_backup_records_cluster_id_and_replica_ids(tmp_path: Path) -> None:
         assert row["replicas"] == [replica.node_id]
 
 
+@pytest.mark.ci_cases("clustrio")
 @pytest.mark.parametrize(
     "kind", ["clustrio", pytest.param("redis", marks=pytest.mark.redis_server)]
 )

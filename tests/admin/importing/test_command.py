@@ -418,6 +418,7 @@ def test_import_fails_if_target_evicts_keys_or_rejects_data_type(
     assert error_kind_of(run_import(source, *options)) == "target-full"
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs Linux")
 def test_import_follower_memory_stays_bounded_with_large_values(source: ServerProcess) -> None:
     call(source, "CONFIG", "SET", "rdbcompression", "no")
@@ -433,6 +434,7 @@ def test_import_follower_memory_stays_bounded_with_large_values(source: ServerPr
         assert call(target, "STRLEN", "large:99") == (2 << 20) + 1
 
 
+@pytest.mark.nightly
 def test_import_works_with_tls_source_and_slow_link_to_target(
     target: ServerProcess, tmp_path: Path
 ) -> None:

@@ -40,6 +40,7 @@ def test_story_output_changes_when_its_durable_bug_is_injected(bug: str) -> None
         assert rerun_story(written, Story().perform) != written
 
 
+@pytest.mark.ci_cases("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 20, 10))
 def test_random_durable_simulations_violate_no_guarantees(first: int) -> None:

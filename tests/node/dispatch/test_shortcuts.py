@@ -211,6 +211,7 @@ def test_command_entry_point_applies_every_check_unless_exempt(
     assert _mishandled_obstacles(entry) == []
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", [name for name in vars(checks) if name.endswith("_CHECK")])
 def test_removing_check_from_fast_path_condition_is_detected(
     name: str, monkeypatch: pytest.MonkeyPatch

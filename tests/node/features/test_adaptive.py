@@ -61,6 +61,7 @@ def miss_ratio_curve(node: MemoryNode) -> MissRatioCurve:
 # --- the policy ----------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases("zipf")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["zipf", "loop", "scans", "shifts", "recent"])
 def test_adaptive_eviction_miss_ratio_is_near_or_below_lru(name: str) -> None:
@@ -73,6 +74,7 @@ def test_adaptive_eviction_miss_ratio_is_near_or_below_lru(name: str) -> None:
     assert own <= lru * {"zipf": 0.95, "loop": 0.9, "scans": 0.97}.get(name, 1.04)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("event", ["restart", "failover", "slot move"])
 def test_adaptive_eviction_matches_lru_after_restart_failover_or_migration(event: str) -> None:
@@ -193,6 +195,7 @@ def test_compiled_adaptive_policy_matches_python_implementation() -> None:
 # --- the curve -----------------------------------------------------------------------------------
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["zipf", "shifts"])
 def test_miss_ratio_curve_predicts_misses_at_other_cache_sizes(name: str) -> None:

@@ -328,6 +328,7 @@ def node(kind: str, pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch
     return FilledNode(kind, limit_bytes)
 
 
+@pytest.mark.ci_cases("string", "hash")
 @pytest.mark.parametrize("kind", _VALUE_KINDS)
 def test_command_adding_no_data_keeps_compressed_node_capacity(
     node: FilledNode, kind: str, seed: int

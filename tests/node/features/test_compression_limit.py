@@ -180,6 +180,7 @@ def full_cache_node() -> CompressionNode:
 # --- writers --------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases("set_requests-noeviction", "hset_requests-allkeys-lru")
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("requests", [set_requests, hset_requests])
 def test_fast_writer_loses_no_keys_if_data_fits_when_compressed(
@@ -192,6 +193,7 @@ def test_fast_writer_loses_no_keys_if_data_fits_when_compressed(
     assert node.peak_bytes < 1.01 * LIMIT_BYTES
 
 
+@pytest.mark.ci_cases("allkeys-lru")
 @pytest.mark.parametrize("policy", POLICIES)
 def test_recently_written_json_is_compressed_before_memory_runs_out(policy: str) -> None:
     node = CompressionNode(policy)
@@ -228,6 +230,7 @@ def test_transactions_and_scripts_wait_for_first_dictionary_training() -> None:
         assert (node.call("DBSIZE"), node.dictionary_count) == (UNCOMPRESSED_CAPACITY * 9 // 8, 1)
 
 
+@pytest.mark.ci_cases("allkeys-lru")
 @pytest.mark.parametrize("policy", POLICIES)
 def test_reads_and_deletes_run_while_writers_wait_for_compression(policy: str) -> None:
     node = CompressionNode(policy)
@@ -241,6 +244,7 @@ def test_reads_and_deletes_run_while_writers_wait_for_compression(policy: str) -
     assert (node.resume(), node.budget.evicted_count) == (["OK"], 0)
 
 
+@pytest.mark.ci_cases("allkeys-lru")
 @pytest.mark.parametrize("policy", POLICIES)
 def test_dictionary_is_trained_inline_when_too_many_writers_wait(policy: str) -> None:
     node = CompressionNode(policy)
@@ -375,6 +379,7 @@ def incompressible_writes(number: int) -> list[Request]:
     return [("SET", "junk", shake_128(b"%d" % number).digest(50_000)), ("DEL", "junk")]
 
 
+@pytest.mark.ci_cases("allkeys-lru")
 @pytest.mark.parametrize("policy", POLICIES)
 def test_incompressible_writes_do_not_leave_other_keys_uncompressed(policy: str) -> None:
     key_count = 2 * UNCOMPRESSED_CAPACITY
@@ -438,6 +443,7 @@ def test_collection_that_grows_and_shrinks_is_compressed_again() -> None:
     assert node.budget.evicted_count == 0
 
 
+@pytest.mark.ci_cases("HDEL-noeviction", "RENAME-allkeys-lru")
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize(
     "requests",

@@ -42,6 +42,7 @@ def test_lowest_cgroup_memory_limit_in_hierarchy_applies(
     assert cgroup_limit_under_fs_root(tmp_path) == limit
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can trim")
 def test_server_returns_fragmented_free_heap_memory_to_os() -> None:

@@ -38,6 +38,7 @@ _LOADS = (
 )
 
 
+@pytest.mark.nightly
 def test_rss_stays_near_maxmemory_when_value_sizes_and_types_change() -> None:
     limit_bytes = 100 * MB
     with TrialServer(CLUSTRIO_SERVER_COMMAND, BenchmarkScale(maxmemory_bytes=limit_bytes)) as trial:

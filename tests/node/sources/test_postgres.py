@@ -91,6 +91,7 @@ def sequence_value(database: str, sequence: str) -> int:
     return int(last) if is_called else 0
 
 
+@pytest.mark.nightly
 def test_ten_thousand_reads_of_missing_key_cause_one_postgres_query(
     server: ServerProcess, database: str
 ) -> None:

@@ -19,6 +19,7 @@ def is_plan_done(cluster: Cluster) -> bool:
     return all(node.plan_state_and_reason[0] == "done" for node in cluster.nodes)
 
 
+@pytest.mark.ci_cases("no")
 @pytest.mark.parametrize("durable", ["no", "yes"])
 def test_await_restore_state_survives_restarts_and_scaling(
     simulate: SimulatedClusterFactory, durable: str

@@ -15,6 +15,7 @@ def log_position(node: Node) -> tuple[int, int]:
     return durable_info_field(node, "log_term") or 0, durable_info_field(node, "log_offset") or 0
 
 
+@pytest.mark.ci_cases("1-2-all")
 @pytest.mark.parametrize(
     ("shards", "replicas", "victims"), [(1, 2, "replicas"), (1, 2, "all"), (2, 1, "all")]
 )

@@ -363,6 +363,7 @@ def test_migration_target_crash_without_aof_rdb_preamble_loses_no_keys(
     assert cluster.missing_keys(keys) == []
 
 
+@pytest.mark.ci_cases("no")
 @pytest.mark.parametrize("durable", ["no", "yes"])
 def test_failovers_and_scaling_set_no_data_aside(
     simulate: SimulatedClusterFactory, durable: str

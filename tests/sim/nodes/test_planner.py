@@ -14,6 +14,7 @@ from .conftest import SimulatedClusterFactory
 LIBRARY = "#!lua name=stock\nredis.register_function('count', function() return 7 end)"
 
 
+@pytest.mark.ci_cases("1-2")
 @pytest.mark.parametrize(("shards", "replicas"), [(1, 2), (2, 1)])
 def test_cluster_with_one_or_two_shards_fails_over(
     simulate: SimulatedClusterFactory, shards: int, replicas: int
@@ -125,6 +126,7 @@ def test_unconfigured_node_does_not_join_nodes_outside_its_cluster_join(
     assert (node.plan_state_and_reason[0], node.string_values()) == ("needs-nodes", {})
 
 
+@pytest.mark.ci_cases("no")
 @pytest.mark.parametrize("durable", ["no", "yes"])
 def test_new_shard_receives_function_libraries(
     simulate: SimulatedClusterFactory, durable: str

@@ -27,6 +27,7 @@ def run_clustrio(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environment, capture_output=True, text=True)
 
 
+@pytest.mark.ci_cases("0")
 @pytest.mark.parametrize(
     "first", [0, 8, *(pytest.param(first, marks=pytest.mark.nightly) for first in (2, 4, 6))]
 )
@@ -48,6 +49,7 @@ def test_sim_cluster_seed_gives_same_trace_in_separate_processes() -> None:
     assert second == first
 
 
+@pytest.mark.nightly
 def test_documented_sim_cluster_command_detects_its_injected_bug() -> None:
     page = TESTING_PAGE.read_text(encoding="utf-8")
     (command,) = re.findall(r"^\$ clustrio (sim cluster .*--bug .*)$", page, re.MULTILINE)
@@ -56,6 +58,7 @@ def test_documented_sim_cluster_command_detects_its_injected_bug() -> None:
     assert re.search(r"Replay it with: clustrio sim cluster --seed \d+ .* --trace", run.stdout)
 
 
+@pytest.mark.nightly
 def test_cluster_simulation_without_faults_loses_no_writes() -> None:
     outcome = run_job(SimulationJob(1, None, (("faults", ()), ("kind", "classic"), ("bug", None))))
     assert outcome.verdict is Verdict.OK, outcome.summary_line

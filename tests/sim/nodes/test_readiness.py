@@ -77,6 +77,7 @@ def test_replacing_machines_whenever_all_are_ready_loses_no_keys(
     assert cluster.missing_keys(keys) == []
 
 
+@pytest.mark.ci_cases("primary")
 @pytest.mark.parametrize("role", ["primary", "replica"])
 def test_spare_replicates_degraded_shard_until_failed_node_returns(
     simulate: SimulatedClusterFactory, role: str

@@ -34,6 +34,7 @@ def is_empty_spare(node: Node) -> bool:
     return node.primary is None and not node.replicas and not node.string_values()
 
 
+@pytest.mark.ci_cases("1-no-primary")
 @pytest.mark.parametrize(
     ("replicas", "durable", "role"),
     [

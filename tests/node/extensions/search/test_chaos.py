@@ -127,6 +127,7 @@ def _assert_index_equals_scan(node: Node) -> None:
         assert indexed(query) == {key for key, number in numbers.items() if matches(number)}, query
 
 
+@pytest.mark.nightly
 def test_search_index_matches_scan_after_slot_migrations_and_failovers(seed: int) -> None:
     pytest.importorskip("numpy")
     timeout_ms = int(1000 * GENEROUS_TIMEOUT_S)
