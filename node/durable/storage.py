@@ -1,6 +1,10 @@
-"""The persistent state of durable shard members and witnesses, stored in nodes.conf."""
+"""The persistent state of durable shard members and witnesses, stored in nodes.conf.
 
-from collections.abc import Iterable
+The state has a checksum, because a node with a corrupt term could vote twice in one election.
+"""
+
+import zlib
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from ...gossip.durable.encoding import (
@@ -16,6 +20,8 @@ from ...gossip.durable.records import ConfigEntry, ConfigHistory
 from ...gossip.durable.state import HardState
 from ...gossip.durable.witness import WitnessState
 
+_KEY_PREFIX: Final = "durable-"
+_CHECKSUM_KEY: Final = "durable-checksum"
 _SHARD_ID_KEY: Final = "durable-shard"
 _BOOT_ID_KEY: Final = "durable-boot"
 _MEMBER_KEY_PREFIX: Final = "durable-member/"
@@ -43,6 +49,11 @@ class ShardStorage:
     """The durable state in one node's nodes.conf. Raises ValueError if it is corrupt."""
 
     def __init__(self, conf_vars: dict[str, str], boot_id: str) -> None:
+        if conf_vars.get(_CHECKSUM_KEY) != _checksum_of(conf_vars):
+            raise ValueError(
+                "the votes in durable shards don't match their checksum. Move this file and the "
+                "data files elsewhere, add this node as a new one, and CLUSTER FORGET its old ID."
+            )
         self._nodes_conf_vars = conf_vars
         self._boot_id = boot_id
         fields = _fields_with_prefix(conf_vars, _MEMBER_KEY_PREFIX)
@@ -72,6 +83,7 @@ class ShardStorage:
         self._nodes_conf_vars[_BOOT_ID_KEY] = (
             _EMPTY_VALUE_PLACEHOLDER if is_synced else self._boot_id or _EMPTY_VALUE_PLACEHOLDER
         )
+        self._update_checksum()
 
     def witness_state(self, shard_id: str) -> WitnessState:
         """Return this node's state as the witness of a shard."""
@@ -81,6 +93,7 @@ class ShardStorage:
         """Store this node's state as the witness of a shard."""
         self.witness_states[shard_id] = witness_state
         self._store_fields(f"{_WITNESS_KEY_PREFIX}{shard_id}/", encode_witness_state(witness_state))
+        self._update_checksum()
 
     def clear_membership(self) -> None:
         """Clear the membership state, but keep the terms in which this node may have voted."""
@@ -89,7 +102,7 @@ class ShardStorage:
         )
         shard_id = self._nodes_conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE_PLACEHOLDER)
         self.hard_state = None
-        ours = [name for name in self._nodes_conf_vars if name.startswith("durable-")]
+        ours = [name for name in self._nodes_conf_vars if name.startswith(_KEY_PREFIX)]
         for name in ours:
             if not name.startswith(
                 (_WITNESS_KEY_PREFIX, _SHARD_PROMISED_TERM_KEY_PREFIX, _HAS_FORMER_SHARD_LOG_KEY)
@@ -100,6 +113,7 @@ class ShardStorage:
         if shard_id != _EMPTY_VALUE_PLACEHOLDER:
             self._nodes_conf_vars[_SHARD_PROMISED_TERM_KEY_PREFIX + shard_id] = promised
             self._nodes_conf_vars[_HAS_FORMER_SHARD_LOG_KEY] = "yes"
+        self._update_checksum()
 
     @property
     def has_former_shard_log(self) -> bool:
@@ -122,6 +136,20 @@ class ShardStorage:
         self._nodes_conf_vars.update(
             (prefix + name, value) for name, value in zip(names, names, strict=True)
         )
+
+    def _update_checksum(self) -> None:
+        if (checksum := _checksum_of(self._nodes_conf_vars)) is not None:
+            self._nodes_conf_vars[_CHECKSUM_KEY] = checksum
+
+
+def _checksum_of(conf_vars: Mapping[str, str]) -> str | None:
+    """Return the checksum of the durable state, or None if there is no such state."""
+    text = "".join(
+        f"{name} {value}\n"
+        for name, value in sorted(conf_vars.items())
+        if name.startswith(_KEY_PREFIX) and name != _CHECKSUM_KEY
+    )
+    return f"{zlib.crc32(text.encode()):08x}" if text else None
 
 
 def _fields_with_prefix(conf_vars: dict[str, str], prefix: str) -> list[str]:

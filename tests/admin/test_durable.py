@@ -7,6 +7,8 @@ from collections.abc import Iterator
 import pytest
 from attrs import evolve
 
+from clustrio.gossip.nodes_conf import decode_nodes_conf, encode_nodes_conf
+from clustrio.node.durable.storage import ShardStorage
 from clustrio.tools.admin.dashboard import Dashboard
 from clustrio.tools.admin.durable import DurableShard, ObservedNode, durable_shards
 from clustrio.tools.admin.screen import strip_colors
@@ -190,9 +192,11 @@ def test_check_hint_recovers_durable_shard_after_power_failure_of_all_nodes() ->
             node.kill()
         for node in cluster.nodes:
             path = node.directory / "nodes.conf"
-            text, found = re.subn(r"(durable-boot\W)[\w-]+", r"\1earlier", path.read_text())
-            assert found == 1
-            path.write_text(text)
+            stored = decode_nodes_conf(path.read_bytes())
+            storage = ShardStorage(variables := dict(stored.extra_vars), "an-earlier-boot")
+            assert storage.hard_state is not None
+            storage.store_hard_state(storage.hard_state, storage.shard_id, is_synced=False)
+            path.write_bytes(encode_nodes_conf(evolve(stored, extra_vars=tuple(variables.items()))))
             node.restart()
         wait_for(lambda: "TAKEOVER" in run_admin("check", first.address).assert_exit_code(1).out)
         advice = re.search(
