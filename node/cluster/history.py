@@ -11,8 +11,6 @@ from ..replication.state import Replication
 
 #: A restart doesn't change the config epoch, so this count orders the branches of one primary.
 _START_COUNT_VAR: Final = "history-starts"
-#: Older versions identified a node's data by this note.
-_LEGACY_DATA_ID_VAR: Final = "planner-data-set"
 
 
 class ShardHistory:
@@ -36,7 +34,6 @@ class ShardHistory:
         if state.myself.is_primary and (state.myself.slot_mask or len(state.nodes) > 1):
             self._start_count += 1
             state.extra_vars[_START_COUNT_VAR] = str(self._start_count)
-        state.extra_vars.pop(_LEGACY_DATA_ID_VAR, None)
         replication.shard_and_term_provider = self
         replication.begin_history_branch()
 

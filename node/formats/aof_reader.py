@@ -9,12 +9,15 @@ memory only once.
 
 import re
 from io import BytesIO
+from itertools import filterfalse
 from typing import Final
 
 import hiredis
 
 from ..data.propagation import encode_command
 
+#: See `aof_checksums.py`.
+CHECKSUM_LINE_PREFIX: Final = b"#CRC:"
 _LENGTH_LINE_MAX_BYTES: Final = 128
 _LINE_MAX_BYTES: Final = 1024
 _DECLARED_LENGTH_MAX: Final = 1 << 31
@@ -24,7 +27,7 @@ _LARGE_COMMAND_BYTES: Final = 256 * 1024
 #: The start of an annotation that may follow every command. Hiredis can parse it as a simple
 #: string.
 _PER_COMMAND_ANNOTATION_PATTERN: Final = re.compile(
-    rb"#(?=(?:WRITES|OFFSET|TS):[0-9a-f:]{1,100}\r\n)"
+    rb"#(?=(?:WRITES|CRC|OFFSET|TS):[0-9a-f:]{1,100}\r\n)"
 )
 _CONTROL_CHARACTER_PATTERN: Final = re.compile(rb"[\x00-\x08\x0a-\x1f]")
 
@@ -45,7 +48,7 @@ class AofReader:
         self.last_command_end_offset = offset
         #: Whether to also return `#` annotations, as commands with a single element.
         self._with_annotations = with_annotations
-        #: The last annotation, if no command follows it.
+        #: The last annotation other than a checksum, if no command follows it.
         self.trailing_annotation = b""
         #: The commands and annotations in the latest `feed`.
         self.last_parsed_entries: list[list[bytes]] = []
@@ -83,8 +86,8 @@ class AofReader:
         entries, size = (None, 0) if self._is_at_eof else _parse_fast(buffer)
         if entries is None:
             entries, self._entry_offsets, size = _parse_strict(buffer, self.last_command_end_offset)
-        if entries:
-            self.trailing_annotation = entries[-1][0] if _is_annotation(entries[-1]) else b""
+        if last := next(filterfalse(is_checksum_line, reversed(entries)), None):
+            self.trailing_annotation = last[0] if _is_annotation(last) else b""
         self.last_parsed_entries = entries
         self.last_command_end_offset += size
         self._unparsed_input = buffer[size:] if size else buffer
@@ -184,6 +187,11 @@ class LargeCommandParser:
 
 def _is_annotation(args: list[bytes]) -> bool:
     return len(args) == 1 and args[0][:1] == b"#"
+
+
+def is_checksum_line(args: list[bytes]) -> bool:
+    """Return whether an entry read from the file is a checksum line."""
+    return len(args) == 1 and args[0].startswith(CHECKSUM_LINE_PREFIX)
 
 
 def _parse_fast(buffer: bytes) -> tuple[list[list[bytes]] | None, int]:

@@ -5,6 +5,7 @@ one directory. The manifest lists the files that belong to it. An obsolete file 
 before it is deleted, so a crash never leaves an unlisted file behind. This module does no I/O.
 """
 
+import zlib
 from collections.abc import Callable
 from typing import Final
 
@@ -21,6 +22,7 @@ _LINE_MAX_BYTES: Final = 1024
 _MIN_TOKENS_PER_LINE: Final = 6
 #: Starts a comment line, which other servers ignore.
 _NODE_ID_COMMENT_PREFIX: Final = b"# clustrio-node-id "
+_CHECKSUM_COMMENT_PREFIX: Final = b"# clustrio-crc "
 
 
 class ManifestError(Exception):
@@ -55,6 +57,8 @@ class Manifest:
     #: The cluster node that created the base. A base of commands can't name it, and the snapshot of
     #: a full sync names the primary.
     base_creator_node_id: bytes | None = None
+    #: Whether the file from which this manifest was read is corrupt, or has been edited.
+    has_wrong_checksum: bool = False
 
     @property
     def file_name(self) -> str:
@@ -94,12 +98,12 @@ class Manifest:
     def encode(self) -> bytes:
         """Serialize the manifest."""
         lines = [*([self.base] if self.base else []), *self.history_files, *self.incremental_files]
-        comment = (
-            b""
-            if self.base_creator_node_id is None
-            else b"%b%b\n" % (_NODE_ID_COMMENT_PREFIX, self.base_creator_node_id)
-        )
-        return encode_lossless("".join(each.format_line() for each in lines)) + comment
+        data = encode_lossless("".join(each.format_line() for each in lines))
+        if self.base_creator_node_id is None:
+            return data
+        data += b"%b%b\n" % (_NODE_ID_COMMENT_PREFIX, self.base_creator_node_id)
+        # A single bit distinguishes the type of an incremental file from that of an obsolete one.
+        return data + _checksum_comment(data)
 
     # --- changes --------------------------------------------------------------------------------
 
@@ -137,6 +141,10 @@ class Manifest:
         self.base = ManifestEntry(self.appendfilename, 1, BASE_FILE_TYPE)
 
 
+def _checksum_comment(data: bytes) -> bytes:
+    return b"%b%08x\n" % (_CHECKSUM_COMMENT_PREFIX, zlib.crc32(data))
+
+
 def decode_manifest_untrusted(
     stem: str, data: bytes, is_file_name: Callable[[str], bool] = bool
 ) -> Manifest:
@@ -158,6 +166,8 @@ def decode_manifest_untrusted(
         if len(line) > _LINE_MAX_BYTES:
             raise ManifestError("The AOF manifest file contains too long line")
         _parse_line(manifest, line, number, is_file_name)
+    if (start := data.rfind(_CHECKSUM_COMMENT_PREFIX)) >= 0:
+        manifest.has_wrong_checksum = data[start:] != _checksum_comment(data[:start])
     return manifest
 
 

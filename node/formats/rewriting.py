@@ -17,6 +17,7 @@ from ..data.module_types import Value
 from ..data.propagation import encode_command
 from ..values.chunks import CHUNK_BYTES, chunks_of
 from ..values.numbers import format_double_17g
+from .aof_checksums import RunningChecksum
 from .rdb import encode_value
 from .rdb.layout import encode_dataset
 from .rdb.payload import encode_payload_chunks
@@ -36,6 +37,7 @@ class CommandLayout:
         self, functions: Sequence[bytes] = (), preamble: bytes = b"", trailer: bytes = b""
     ) -> None:
         self._function_libraries, self._preamble, self._trailer = functions, preamble, trailer
+        self._checksum = RunningChecksum()
 
     def version_depends_on_values(self, database: Database) -> bool:
         """Return False, because this format isn't versioned."""
@@ -82,11 +84,13 @@ class CommandLayout:
             yield encode_command((b"PEXPIREAT", key, b"%d" % expire_at_ms))
 
     def update_checksum(self, chunk: bytes) -> None:
-        """Do nothing, because this format has no checksum."""
+        """Add a piece to the checksum."""
+        self._checksum.add(chunk)
 
     def encode_trailer(self) -> bytes:
-        """Return the trailer."""
-        return self._trailer
+        """Return the trailer and the checksum line. An empty file stays empty, as in Redis."""
+        self._checksum.add(self._trailer)
+        return self._trailer + self._checksum.add_line() if self._checksum.size_bytes else b""
 
 
 def _encode_restore_chunks(key: bytes, value: Any, expire_at_ms: int | None) -> Iterator[bytes]:

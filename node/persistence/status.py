@@ -17,6 +17,7 @@ from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import Session
 from ..dispatch.transaction import effective_flags
 from ..errors import CommandError
+from ..formats.aof_checksums import RunningChecksum
 from .aof_positions import (
     PositionReader,
     StreamPosition,
@@ -136,6 +137,8 @@ class Persistence:
         #: The replication stream position of the loaded data, if known.
         self.loaded_stream_position: StreamPosition | None = None
         self.loaded_history_reader = HistoryReader()
+        #: The checksum of the last AOF file that was loaded, to which the node appends.
+        self.loaded_aof_checksum = RunningChecksum()
         # Metadata of the last snapshot that was loaded.
         self.loaded_aux_fields: dict[bytes, bytes] = {}
         #: The expired keys in that snapshot, kept until their deletion has been propagated.
@@ -328,6 +331,16 @@ class Persistence:
     def on_aof_file_loaded(self, last_line: bytes) -> None:
         """Record the final `#` line of an AOF file, or b"" if the file ends with a command."""
         self.loaded_stream_position = parse_position_line(last_line)
+
+    def on_unverified_commands_loaded(self) -> None:
+        """Record that the data may have writes that its position and history don't include."""
+        self.loaded_stream_position = None
+        self.loaded_history_reader.add_unknown_write()
+
+    def on_corrupt_aof_loaded(self) -> None:
+        """Discard the data's position and history, so that it only outranks an empty copy."""
+        self.loaded_history_reader = HistoryReader()
+        self.on_unverified_commands_loaded()
 
     def on_aof_synced(self) -> None:
         """Notify the listeners that more of the AOF is on disk."""

@@ -27,6 +27,10 @@ from ...slots.history import (
 from ..formats.rdb.writer import HISTORY_AUX_FIELD
 from .aof_positions import StreamPosition, parse_position_line, position_from_rdb_aux_fields
 
+KEEP_LOADED_DATA_HINT: Final = (
+    "To make an edited AOF or a restored backup authoritative, stop the nodes of the shard, and "
+    "start its primary once with those files and --cluster-refuse-stale-primary no."
+)
 _HISTORY_LINE_PREFIX: Final = b"#HISTORY:"
 _WRITTEN_OFFSET_LINE_PREFIX: Final = b"#WRITES:"
 WRITTEN_OFFSET_LINE_FORMAT: Final = _WRITTEN_OFFSET_LINE_PREFIX + b"%d\r\n"
@@ -80,7 +84,7 @@ class HistoryReader:
 
     def __init__(self) -> None:
         self.record = HistoryRecord()
-        #: False for the files of Redis and of older versions, which name no shard.
+        #: False for the files of Redis and of standalone servers, which name no shard.
         self.has_stored_history = False
         #: The approximate size of the commands that the record doesn't account for.
         self.command_bytes_after_record = 0
@@ -107,6 +111,10 @@ class HistoryReader:
                     map(len, args)
                 ) + _MIN_FRAMING_BYTES_PER_ARG * len(args)
 
+    def add_unknown_write(self) -> None:
+        """Record that the data may have a write that the record doesn't account for."""
+        self.command_bytes_after_record = max(self.command_bytes_after_record, 1)
+
     def discard_after_last_position(self) -> None:
         """Ignore the commands after the last position, which a durable shard doesn't load."""
         self.command_bytes_after_record = 0
@@ -131,10 +139,10 @@ class HistoryReader:
             self._advance_to_position(position)
 
     def _advance_to_position(self, position: StreamPosition) -> None:
-        """Derive the history from a position, which durable shards and older versions write."""
+        """Derive the history from a position, as written by durable and standalone nodes."""
         lineage, branch = self.record.lineage, branch_id_of(position.replication_id)
         if last_tip(lineage).branch_id != branch:
-            # Older versions may restart their offsets, and an equal offset would hide their writes.
+            # A standalone server may restart its offsets, and an equal one would hide its writes.
             min_offset = self.record.last_write_offset + min(self.command_bytes_after_record, 1)
             is_later = position.offset >= min_offset
             lineage = with_branch(

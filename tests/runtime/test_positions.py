@@ -26,7 +26,7 @@ def aof_ends_with_current_offset(server: ServerProcess, client: RawClient) -> bo
     """Return whether the AOF ends with an annotation of the current replication offset."""
     files = sorted(Path(server.directory, "appendonlydir").glob("*.incr.aof"))
     offset = info_field(client, "master_repl_offset").encode()
-    last = files[-1].read_bytes().splitlines()[-1:]
+    last = files[-1].read_bytes().splitlines()[-2:]  # A checksum follows.
     return bool(last) and last[0].split(b":")[::2] == [b"#OFFSET", offset]
 
 

@@ -4,6 +4,8 @@
   before it is deleted.
 * A client's write is in the file before the reply is sent. With `appendfsync always`, it is also
   synced to disk.
+* A write that records a replication offset or a history ends with a checksum line. On a cluster
+  node, that is every write.
 * If a write fails, the data is kept and written later. Until then, the node rejects writes.
 * Writes may wait for a running fsync, but only up to `AOF_BUFFER_MAX_BYTES`. Beyond that they go to
   the file, and the operating system blocks the node if the disk can't keep up.
@@ -18,6 +20,7 @@ from typing import Final
 
 from ...dispatch.debug_switches import DebugSwitches
 from ...dispatch.request_stats import RequestStats
+from ...formats.aof_checksums import RunningChecksum
 from ...formats.manifest import Manifest, decode_manifest_untrusted
 from ...machine import Machine
 from ...persistence.aof_buffer import AofBuffer
@@ -35,6 +38,10 @@ _SYNC_EVERY_S: Final = 1.0
 _LATENCY_RECORD_MIN_NS: Final = 1_000_000
 #: The same error is logged at most this often.
 _LOG_ERROR_EVERY_S: Final = 30.0
+#: The most data that is left without a checksum line until the file is closed.
+_CHECKSUM_EVERY_BYTES: Final = 64 * 1024
+#: Up to this size, copying a chunk to add a line is cheaper than another system call.
+_COPIED_CHUNK_MAX_BYTES: Final = 64 * 1024
 _APPEND_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND
 
 
@@ -57,6 +64,9 @@ class AofFiles:
         self._unwritten_chunks: list[bytes] = []
         self._unwritten_bytes = 0
         self._incremental_file_bytes = 0
+        #: Covers the current increment, including the unwritten data.
+        self._checksum = RunningChecksum()
+        self._bytes_since_checksum_line = 0
         self._is_synced = True
         self._last_sync_s = clocks.monotonic()
         self._write_postponer = AofWritePostponer(self._persistence_state, machine.log)
@@ -178,15 +188,20 @@ class AofFiles:
             log.notice(f"Creating AOF base file {name} on server start")
             self._write_base(self.path_in_aof_directory(name))
             is_changed = True
+        checksum = self._persistence_state.loaded_aof_checksum
         if not manifest.incremental_files:
-            name = manifest.add_incremental_file()
+            name, checksum = manifest.add_incremental_file(), RunningChecksum()
+            # A file with that name may be left over, if the manifest was lost or edited.
+            while file_size_or_zero(self.path_in_aof_directory(name)):
+                manifest.incremental_files.clear()
+                name = manifest.add_incremental_file()
             log.notice(f"Creating AOF incr file {name} on server start")
             is_changed = True
         path = self.path_in_aof_directory(manifest.incremental_files[-1].name)
         descriptor = self.disk.open(path, _APPEND_FLAGS)
         if is_changed:
             self._save_manifest_or_close(manifest, descriptor)
-        self._switch_to_file(descriptor)
+        self._switch_to_file(descriptor, checksum)
         if self._incremental_file_bytes:
             # The previous process may have been killed before it synced its last writes.
             self.disk.sync(descriptor)
@@ -203,8 +218,10 @@ class AofFiles:
         )
         write_file(self.disk, path, chunks, incremental_fsync=True)
 
-    def _switch_to_file(self, descriptor: int) -> None:
+    def _switch_to_file(self, descriptor: int, checksum: RunningChecksum | None = None) -> None:
+        """Append to another file. `checksum` covers its contents, if it has any."""
         self.retire_incremental_file()
+        self._checksum, self._bytes_since_checksum_line = checksum or RunningChecksum(), 0
         self.incremental_file_descriptor = descriptor
         self._incremental_file_bytes = files.size_of_open_file(descriptor)
         self._last_sync_s = clocks.monotonic()
@@ -270,11 +287,12 @@ class AofFiles:
         increment = self.path_in_aof_directory(manifest.add_incremental_file())
         disk.rename(snapshot, base)
         try:
-            header = self.buffer.encode_shard_header()
+            header, checksum = self.buffer.encode_shard_header(), RunningChecksum()
             if header:
                 # Without the header, a member that crashed now would restart with no log and
                 # couldn't vote.
-                write_file(disk, increment, [header], incremental_fsync=False)
+                checksum.add(header)
+                write_file(disk, increment, [header + checksum.add_line()], incremental_fsync=False)
             descriptor = disk.open(
                 increment, _APPEND_FLAGS if header else _APPEND_FLAGS | os.O_TRUNC
             )
@@ -283,7 +301,7 @@ class AofFiles:
             disk.rename(base, snapshot)
             raise
         log.notice(f"Started a new AOF with base file {base}")
-        self._switch_to_file(descriptor)
+        self._switch_to_file(descriptor, checksum)
         self._update_total_size()
         self._persistence_state.aof_base_bytes = self._persistence_state.aof_bytes
         self._persistence_state.aof_state = AofState.ON
@@ -395,12 +413,39 @@ class AofFiles:
             if policy != "no":
                 self._apply_fsync_policy(descriptor, policy, in_thread)
 
+    def _drain_buffer(self) -> None:
+        """Move the contents of the buffer to the unwritten data, with a checksum if one is due."""
+        buffer = self.buffer
+        taken_before = buffer.total_drained_bytes
+        for chunk in buffer.drain():
+            self._checksum.add(chunk)
+            self._unwritten_chunks.append(chunk)
+        size_bytes = buffer.total_drained_bytes - taken_before
+        self._unwritten_bytes += size_bytes
+        self._bytes_since_checksum_line += size_bytes
+        if (
+            buffer.last_progress_line_end > taken_before
+            or self._bytes_since_checksum_line >= _CHECKSUM_EVERY_BYTES
+        ):
+            self.add_checksum_line()
+
+    def add_checksum_line(self) -> None:
+        """Make the next flush write a checksum of the data that has left the buffer."""
+        if not self._bytes_since_checksum_line:
+            return
+        chunks, line = self._unwritten_chunks, self._checksum.add_line()
+        if chunks and len(chunks[-1]) <= _COPIED_CHUNK_MAX_BYTES:
+            chunks[-1] += line
+        else:
+            chunks.append(line)
+        self._unwritten_bytes += len(line)
+        self._bytes_since_checksum_line = 0
+
     def _write(self, descriptor: int, policy: str) -> bool:
         """Write all pending data. Return False if some of it couldn't be written."""
         buffer, timer = self.buffer, self._machine.timer
-        chunks, taken_before = self._unwritten_chunks, buffer.total_drained_bytes
-        chunks += buffer.drain()
-        self._unwritten_bytes += buffer.total_drained_bytes - taken_before
+        self._drain_buffer()
+        chunks = self._unwritten_chunks
         if delay_us := self._debug_switches.aof_write_delay_us:
             self._machine.process.sleep(delay_us / 1e6)
         started_ns = timer()

@@ -9,6 +9,7 @@ import trio
 from ...dispatch.context import NodeContext
 from ...formats.manifest import Manifest, ManifestError
 from ...machine import Machine
+from ...persistence.stored_history import KEEP_LOADED_DATA_HINT
 from ...platforms import clocks, files
 from ...protocol_events import PersistenceStep
 from ..system.disk import file_size_or_zero
@@ -80,13 +81,13 @@ class DataLoader:
         return True
 
     async def _wait_for_own_demotion(self, on_slow_or_done: Callable[[], None]) -> None:
-        """Give a primary with `cluster-join` time to detect that it has been replaced.
+        """Give a cluster primary time to detect that it has been replaced.
 
         If it exited immediately, its nodes.conf would still list it as a primary, so it would fail
         in the same way after every restart.
         """
         machine, cluster = self._machine, self._machine.cluster
-        if cluster is None or cluster.data_guard is None or cluster.my_primary_id is not None:
+        if cluster is None or cluster.my_primary_id is not None:
             return
         if not cluster.core.state.replicas_of(cluster.core.state.myself):
             return
@@ -103,14 +104,14 @@ class DataLoader:
             )
 
     def _try_set_aside_corrupt_files(self) -> bool:
-        """On a replica with `cluster-join`, move unreadable files aside. May raise OSError.
+        """On a cluster replica, move unreadable files aside. May raise OSError.
 
         Return False on other nodes, whose files may be worth repairing before the node starts
         serving.
         """
         machine, config = self._machine, self._machine.config
         cluster = machine.cluster
-        if cluster is None or cluster.data_guard is None or cluster.my_primary_id is None:
+        if cluster is None or cluster.my_primary_id is None:
             return False
         cluster.durable_shard.on_log_discarded()
         snapshot = self._set_aside_files.save_keys(None)
@@ -140,7 +141,9 @@ class DataLoader:
             )
             if not aof.manifest.is_empty:
                 machine.loading.begin(total_bytes, config.appenddirname)
-                yield from load_aof(machine, aof.manifest, config.appenddirname, aof.disk)
+                corrupt = yield from load_aof(machine, aof.manifest, config.appenddirname, aof.disk)
+                if corrupt:
+                    self._on_checksum_mismatch(corrupt)
                 self._log.notice(
                     f"DB loaded from append only file: {self._elapsed_s():.3f} seconds"
                 )
@@ -150,6 +153,24 @@ class DataLoader:
             is_standalone_primary = config.replicaof is None and machine.cluster is None
             yield from load_snapshot(machine, path, drop_expired=is_standalone_primary)
             self._log.notice(f"DB loaded from disk: {self._elapsed_s():.3f} seconds")
+
+    def _on_checksum_mismatch(self, names: list[str]) -> None:
+        """Handle an AOF that could be parsed, but is corrupt or was edited. May raise LoadError."""
+        machine = self._machine
+        text = f"Wrong checksum in {', '.join(names)}: the AOF is corrupt, or has been edited."
+        if machine.config.cluster_durable:
+            raise LoadError(
+                f"{text} A durable shard never serves such data. To use it anyway, load the AOF in "
+                "a standalone server, run SAVE, and pass that file to 'clustrio cluster restore'."
+            )
+        advice = (
+            "Replication restarts with a full sync."
+            if machine.cluster is None
+            else f"Any intact copy in the shard will replace this data. {KEEP_LOADED_DATA_HINT}"
+        )
+        self._log.warning(f"{text} It was loaded anyway, so some values may be wrong. {advice}")
+        # Otherwise, the corrupt file would also discredit all future writes at the next start.
+        machine.persistence.rewrite_stats.schedule()
 
     def _elapsed_s(self) -> float:
         return self._machine.clock.unix_time_us() / 1e6 - self._machine.loading.started_ms / 1e3

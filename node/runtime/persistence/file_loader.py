@@ -6,11 +6,12 @@ between: nothing (DEBUG RELOAD), or serving clients and the bus (at startup). Un
 """
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import IO, Final
 
 from ...dispatch.session import ClientKind
 from ...extensions.declaring import declared_flags
+from ...formats.aof_checksums import Integrity, Verification, verify_file
 from ...formats.aof_reader import AofFormatError, AofReader
 from ...formats.manifest import Manifest
 from ...formats.rdb import (
@@ -77,7 +78,7 @@ def _read_snapshot(
     )
     options = ReadOptions(
         collection_limits=machine.keyspace.encoding_limits,
-        check_checksum=machine.config.rdbchecksum,
+        check_checksum=machine.config.rdbchecksum or machine.config.cluster_durable,
         database_count=machine.keyspace.database_count,
         snapshot_size_bytes=total_bytes,
         skips_unsupported_values=machine.config.rdb_skip_refused_keys,
@@ -118,16 +119,23 @@ def _read_snapshot(
     yield reader.trailing_data
 
 
-def load_aof(machine: Machine, manifest: Manifest, directory: str, disk: Disk) -> Iterator[None]:
-    """Load all files of an AOF in order. Raises LoadError."""
+def load_aof(
+    machine: Machine, manifest: Manifest, directory: str, disk: Disk
+) -> Generator[None, None, list[str]]:
+    """Load all files of an AOF in order. Raises LoadError.
+
+    Return the names of the files that were loaded although they don't match their checksums.
+    """
     entries = manifest.files()
+    corrupt_names = [manifest.file_name] if manifest.has_wrong_checksum else []
     for number, each in enumerate(entries):
         path = os.path.join(directory, each.name)
         is_last = number == len(entries) - 1
         started_ms = machine.clock.unix_time_us() // 1000
         try:
             with _open(path) as file:
-                yield from _load_aof_file(machine, file, path, disk, can_truncate=is_last)
+                if not (yield from _load_aof_file(machine, file, path, disk, can_truncate=is_last)):
+                    corrupt_names.append(each.name)
         except FileNotFoundError as failure:
             raise LoadError(
                 f"The append log file {each.name} doesn't exist: {failure.strerror}"
@@ -137,22 +145,43 @@ def load_aof(machine: Machine, manifest: Manifest, directory: str, disk: Disk) -
         machine.log.notice(f"DB loaded from {kind} file {each.name}: {seconds:.3f} seconds")
     if manifest.base_creator_node_id is not None:
         machine.persistence.loaded_aux_fields[NODE_ID_AUX_FIELD] = manifest.base_creator_node_id
+    if corrupt_names:
+        machine.persistence.on_corrupt_aof_loaded()
+    return corrupt_names
+
+
+def _verify_checksums(file: IO[bytes]) -> Generator[None, None, Verification]:
+    def read(offset: int, size_bytes: int) -> bytes:
+        file.seek(offset)
+        return file.read(size_bytes)
+
+    return verify_file(read, files.size_of_open_file(file.fileno()))
 
 
 def _load_aof_file(
     machine: Machine, file: IO[bytes], path: str, disk: Disk, *, can_truncate: bool
-) -> Iterator[None]:
-    head = file.read(_RDB_SIGNATURE_BYTES)
-    file.seek(0)
-    rest = b""
-    offset = 0
-    if has_rdb_signature(head):
+) -> Generator[None, None, bool]:
+    """Load one file, and return False if it doesn't match its checksum lines."""
+    state, replayer = machine.persistence, _AofReplayer(machine, file, path, disk, can_truncate)
+    if has_rdb_signature(file.read(_RDB_SIGNATURE_BYTES)):
         machine.log.notice("Reading RDB base file on AOF loading...")
+        file.seek(0)
+        rest = b""
         for remainder in _read_snapshot(machine, file, path, drop_expired=False, replaces=False):
             rest = remainder
             yield
-        offset = file.tell() - len(rest)
-    yield from _AofReplayer(machine, file, path, disk, can_truncate).replay_all(rest, offset)
+        yield from replayer.replay_all(rest, file.tell() - len(rest))
+        return True
+    integrity, checksum = yield from _verify_checksums(file)
+    is_corrupt = integrity is Integrity.MISMATCH
+    file.seek(0)
+    yield from replayer.replay_all(b"", 0, is_corrupt=is_corrupt)
+    if files.size_of_open_file(file.fileno()) != checksum.size_bytes:  # It was truncated.
+        integrity, checksum = yield from _verify_checksums(file)
+    state.loaded_aof_checksum = checksum
+    if integrity is Integrity.UNVERIFIED_TAIL and state.aof_position_reader is None:
+        state.on_unverified_commands_loaded()
+    return not is_corrupt
 
 
 class _AofReplayer:
@@ -174,7 +203,7 @@ class _AofReplayer:
         #: here.
         self._last_position_annotation_end = 0
 
-    def replay_all(self, chunk: bytes, offset: int) -> Iterator[None]:
+    def replay_all(self, chunk: bytes, offset: int, *, is_corrupt: bool = False) -> Iterator[None]:
         """Run all commands; `chunk` has already been read, and starts at `offset`."""
         reader = AofReader(offset, with_annotations=self._position_annotation_reader is not None)
         self._last_position_annotation_end = offset
@@ -200,7 +229,14 @@ class _AofReplayer:
         if reader.last_command_end_offset != offset:
             self._machine.persistence.on_aof_file_loaded(reader.trailing_annotation)
         positions = self._position_annotation_reader
-        if positions is not None and positions.last_stream_position is not None:
+        if is_corrupt and (
+            reader.incomplete_command_bytes
+            or self._command_replayer.in_transaction
+            or (positions is not None and positions.has_pending_commands)
+        ):
+            # A corrupt length or position makes acknowledged writes look like a torn write.
+            self._truncate_corrupt_tail(reader.last_command_end_offset)
+        elif positions is not None and positions.last_stream_position is not None:
             if positions.has_pending_commands or reader.incomplete_command_bytes:
                 if not self._can_truncate:
                     # Truncating any file but the last would leave a gap in the log.

@@ -524,8 +524,7 @@ class ServerPersistence:
             self.background_saver.cancel_run()
         if self.aof_files.incremental_file_descriptor is not None:
             log.notice("Calling fsync() on the AOF file.")
-            self._flush_aof(True)
-            self._syncer.record_replication_offset(is_last=True)
+            self._write_end_of_aof()
             try:
                 for descriptor in (
                     *self.aof_files.old_descriptors_to_sync,
@@ -543,13 +542,19 @@ class ServerPersistence:
                 return False
         return True
 
+    def _write_end_of_aof(self) -> None:
+        """Write the pending commands, the replication offset and a checksum."""
+        self._flush_aof(True)
+        self._syncer.record_replication_offset(is_last=True)
+        self.aof_files.add_checksum_line()
+        self._flush_aof(True)
+
     def close(self, *, flushes: bool = True) -> None:
         """Stop saving and close all files. Pass `flushes=False` to simulate a crash."""
         self.background_saver.close()
         self._syncer.close()
         if flushes and self.aof_files.incremental_file_descriptor is not None:
-            self._flush_aof(True)
-            self._syncer.record_replication_offset(is_last=True)
+            self._write_end_of_aof()
         self.aof_files.close()
         self.aof_files.file_lock.release()
         self._snapshot_file_lock.release()

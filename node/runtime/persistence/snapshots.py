@@ -63,7 +63,7 @@ def rdb_layout(
         evolve(metadata, replication_id=None, data_history=None) if is_partial else metadata,
         dialect=dialect or RdbDialect(config.rdb_dialect),
         compress=config.rdbcompression,
-        checksum=config.rdbchecksum,
+        checksum=config.rdbchecksum or config.cluster_durable,
         functions=machine.functions.library_sources() if has_functions else (),
     )
 

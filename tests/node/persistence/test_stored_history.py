@@ -134,7 +134,7 @@ def test_extra_aof_write_bytes_never_exceed_their_replication_size() -> None:
     )
 
 
-def test_legacy_aof_offset_annotations_are_converted_to_history() -> None:
+def test_standalone_aof_offset_annotations_are_converted_to_history() -> None:
     old = (
         ENCODED_SET_COMMAND,
         offset_line(BRANCH_X, 33),
@@ -162,13 +162,13 @@ def test_aof_offset_advanced_only_by_pings_keeps_stored_history() -> None:
     )
 
 
-def test_aof_writes_by_older_version_extend_stored_history() -> None:
+def test_aof_writes_by_standalone_server_extend_stored_history() -> None:
     found = read_history(RECORD.encode_aof_line(), ENCODED_SET_COMMAND, offset_line(BRANCH_Y, 133))
     assert found == ((*RECORD.history_to_last_write, BranchTip(3, 1, 133, BRANCH_Y)), False)
 
 
 @pytest.mark.parametrize("offset", [33, 100])
-def test_aof_offset_reset_by_older_version_starts_new_history(offset: int) -> None:
+def test_aof_offset_reset_by_standalone_server_starts_new_history(offset: int) -> None:
     assert read_history(
         RECORD.encode_aof_line(), ENCODED_SET_COMMAND, offset_line(BRANCH_Y, offset)
     ) == (

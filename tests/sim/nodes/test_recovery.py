@@ -92,7 +92,7 @@ def test_aof_rewrite_without_rdb_preamble_writes_history_annotation(
         primary.call("BGREWRITEAOF")
         assert cluster.run_until_logged("rewrite finished successfully")
         *_, base = [data for path, data in primary.disk.files.items() if "base.aof" in path]
-        assert base.splitlines()[-1].startswith(b"#HISTORY:")
+        assert base.splitlines()[-2].startswith(b"#HISTORY:")
 
 
 def test_new_replicas_are_in_primarys_nodes_conf_after_power_failure(

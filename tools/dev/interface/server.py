@@ -11,6 +11,7 @@ from ....gossip import limits, signing
 from ....node.commands import load_families
 from ....node.config.declarations import AllDirectives
 from ....node.dispatch.registry import declared_commands
+from ....node.formats import aof_reader
 from ....node.formats.rdb import metadata, opcodes, writer
 from ....node.http import metrics
 from ....node.persistence import aof_positions, stored_history
@@ -81,6 +82,7 @@ def format_entries() -> Iterator[Entry]:
             metadata.METADATA_AUX_FIELD,
         ],
         "AOF": [
+            aof_reader.CHECKSUM_LINE_PREFIX,
             aof_positions._OFFSET_LINE_PREFIX,
             stored_history._HISTORY_LINE_PREFIX,
             stored_history._WRITTEN_OFFSET_LINE_PREFIX,

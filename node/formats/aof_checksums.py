@@ -1,0 +1,122 @@
+"""Checksums for the files of an AOF that consist of commands.
+
+A line `#CRC:<offset>:<CRC-32>` has its own offset in the file, and the checksum of all bytes before
+it. The last such line therefore covers the whole file, including the replication offsets and
+histories in it, and can be verified without parsing any command. The offset distinguishes the line
+from a value that looks like one. Redis and Valkey skip these lines.
+
+The bytes after the last line can't be verified. They come from a torn write, for example, or from
+another server.
+"""
+
+import re
+import zlib
+from collections.abc import Callable, Generator, Iterator
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from attrs import define
+
+from .aof_reader import CHECKSUM_LINE_PREFIX, AofFormatError, AofReader, is_checksum_line
+
+_LINE_FORMAT: Final = CHECKSUM_LINE_PREFIX + b"%d:%08x\r\n"
+_LINE_PATTERN: Final = re.compile(CHECKSUM_LINE_PREFIX + rb"([0-9]{1,19}):[0-9a-f]{8}\r\n")
+_LINE_MAX_BYTES: Final = 64
+_CHUNK_BYTES: Final = 64 * 1024
+
+#: Takes an offset and a size, and returns that part of a file.
+ReadFunction = Callable[[int, int], bytes]
+
+
+@define
+class RunningChecksum:
+    """The size and the checksum of a file so far."""
+
+    size_bytes: int = 0
+    value: int = 0
+
+    def add(self, data: bytes) -> None:
+        """Account for the next bytes of the file."""
+        self.size_bytes += len(data)
+        self.value = zlib.crc32(data, self.value)
+
+    def add_line(self) -> bytes:
+        """Return a checksum line, which must be the next bytes of the file."""
+        line = _LINE_FORMAT % (self.size_bytes, self.value)
+        self.add(line)
+        return line
+
+
+class Integrity(Enum):
+    """What the checksums reveal about a file."""
+
+    #: Checksums cover all commands.
+    VERIFIED = auto()
+    #: There are commands that no checksum covers.
+    UNVERIFIED_TAIL = auto()
+    #: The file is corrupt, or has been edited.
+    MISMATCH = auto()
+
+
+class Verification(NamedTuple):
+    """The result of `verify_file`."""
+
+    integrity: Integrity
+    #: The actual checksum of the whole file, with which a writer continues.
+    checksum: RunningChecksum
+
+
+def verify_file(read: ReadFunction, size_bytes: int) -> Generator[None, None, Verification]:
+    """Compare a file with its last checksum line, and yield after each chunk."""
+    offset, line, has_misplaced_lines = yield from _find_last_line(read, size_bytes)
+    checksum, integrity = RunningChecksum(), Integrity.VERIFIED
+    for chunk in _chunks(read, 0, offset):
+        checksum.add(chunk)
+        yield
+    is_mismatch = bool(line) and line != _LINE_FORMAT % (offset, checksum.value)
+    checksum.add(line)
+    tail_offset = checksum.size_bytes
+    for chunk in _chunks(read, tail_offset, size_bytes):
+        checksum.add(chunk)
+        if b"*" in chunk:  # The start of a command.
+            integrity = Integrity.UNVERIFIED_TAIL
+        yield
+    if has_misplaced_lines and not is_mismatch:
+        # Either an edit has moved those lines, or they are inside values.
+        is_mismatch = yield from _has_line_between_commands(_chunks(read, tail_offset, size_bytes))
+    return Verification(Integrity.MISMATCH if is_mismatch else integrity, checksum)
+
+
+def _chunks(read: ReadFunction, start: int, end: int) -> Iterator[bytes]:
+    for offset in range(start, end, _CHUNK_BYTES):
+        yield read(offset, min(_CHUNK_BYTES, end - offset))
+
+
+def _find_last_line(
+    read: ReadFunction, size_bytes: int
+) -> Generator[None, None, tuple[int, bytes, bool]]:
+    """Find the last checksum line that is at its own offset.
+
+    Return that offset, the line (or b""), and whether misplaced lines follow it.
+    """
+    has_misplaced_lines = False
+    for start in reversed(range(0, size_bytes, _CHUNK_BYTES)):
+        chunk = read(start, _CHUNK_BYTES + _LINE_MAX_BYTES)
+        for found in reversed([*_LINE_PATTERN.finditer(chunk)]):
+            if int(found[1]) == start + found.start():
+                return int(found[1]), found[0], has_misplaced_lines
+            has_misplaced_lines = True
+        yield
+    return 0, b"", has_misplaced_lines
+
+
+def _has_line_between_commands(chunks: Iterator[bytes]) -> Generator[None, None, bool]:
+    reader = AofReader(with_annotations=True)
+    try:
+        for chunk in chunks:
+            if any(map(is_checksum_line, reader.feed(chunk))):
+                return True
+            yield
+        return any(map(is_checksum_line, reader.finish()))
+    except AofFormatError:
+        return True

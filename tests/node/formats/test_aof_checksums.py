@@ -1,0 +1,57 @@
+"""Checksum lines distinguish corrupt and edited files from torn ones."""
+
+import pytest
+
+from clustrio.node.formats import aof_checksums
+from clustrio.node.formats.aof_checksums import Integrity, RunningChecksum, verify_file
+
+from ...support.raw import encode_command
+
+SET = encode_command([b"SET", b"key", b"value"])
+
+
+@pytest.fixture(autouse=True, params=[16, 4096])
+def chunk_size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(aof_checksums, "_CHUNK_BYTES", request.param)
+
+
+def file_of(*writes: bytes) -> bytes:
+    checksum, data = RunningChecksum(), b""
+    for write in writes:
+        checksum.add(write)
+        data += write + checksum.add_line()
+    return data
+
+
+def verify(data: bytes) -> aof_checksums.Verification:
+    steps = verify_file(lambda offset, size: data[offset : offset + size], len(data))
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return aof_checksums.Verification(*end.value)
+
+
+def test_every_flipped_bit_before_the_last_line_is_a_mismatch() -> None:
+    data = file_of(SET, SET + b"#WRITES:66\r\n")
+    assert verify(data).integrity is Integrity.VERIFIED
+    for bit in range(8 * data.rindex(b"#CRC")):
+        flipped = bytearray(data)
+        flipped[bit // 8] ^= 1 << bit % 8
+        assert verify(bytes(flipped)).integrity is Integrity.MISMATCH, bit
+
+
+def test_removed_or_inserted_command_is_a_mismatch() -> None:
+    other = encode_command([b"FLUSHALL"])
+    for data in (file_of(other, SET), file_of(SET, other), file_of(SET, other, SET) + SET):
+        for replacement in (b"", other * 2):
+            assert verify(data.replace(other, replacement)).integrity is Integrity.MISMATCH
+
+
+def test_torn_file_is_no_mismatch_even_if_a_value_contains_checksum_lines() -> None:
+    data = file_of(SET, encode_command([b"SET", b"backup", file_of(SET, SET)]))
+    for size in range(len(data)):
+        integrity, checksum = verify(data[:size])
+        is_whole = size in (0, len(file_of(SET)))
+        assert integrity is (Integrity.VERIFIED if is_whole else Integrity.UNVERIFIED_TAIL), size
+        assert verify(data[:size] + checksum.add_line()).integrity is Integrity.VERIFIED

@@ -1,0 +1,222 @@
+"""A copy whose files are corrupt, edited or restored never silently replaces an intact one."""
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_CLUSTER_DIRECTIVES, Cluster, Node
+
+from .conftest import SimulatedClusterFactory
+from .durable import durable
+
+FLUSHALL = b"*1\r\n$8\r\nFLUSHALL\r\n"
+AUTHORITATIVE_STEP = "--cluster-refuse-stale-primary no"
+FAST: dict[str, Any] = {"cluster_node_timeout": 1000, "repl_diskless_sync_delay": 0}
+STANDALONE: dict[str, Any] = CLASSIC_CLUSTER_DIRECTIVES | FAST | {"cluster_enabled": None}
+
+both_kinds = pytest.mark.parametrize(
+    "kind", ["classic", pytest.param("managed", marks=pytest.mark.nightly)]
+)
+
+
+def start_pair(
+    simulate: SimulatedClusterFactory, kind: str, **options: Any
+) -> tuple[Cluster, Node, Node]:
+    """Return a cluster with one shard, its primary and its replica."""
+    if kind == "classic":
+        cluster = simulate.classic(1, **FAST | options)
+    else:
+        cluster = simulate(shards=1, replicas=1, **FAST | options)
+    primary = cluster.owner_of_key("key")
+    return cluster, primary, primary.replicas[0]
+
+
+def stop(cluster: Cluster, *nodes: Node) -> None:
+    cluster.run(0.1)
+    for node in nodes:
+        node.call("SHUTDOWN", "NOW")
+    assert cluster.run_until(lambda: not any(node.is_up for node in nodes), 5)
+
+
+def aof_files(node: Node) -> dict[str, bytearray]:
+    files = node.disk.files.items()
+    return {path: data for path, data in files if data and path.startswith("/data/appendonlydir/")}
+
+
+def edit_aof(node: Node, old: bytes, new: bytes) -> None:
+    (data,) = [data for data in aof_files(node).values() if old in data]
+    data[:] = data.replace(old, new)
+
+
+def set_aside_data(node: Node) -> bytes:
+    return b"".join(data for path, data in node.disk.files.items() if "/set-aside/" in path)
+
+
+def recover(cluster: Cluster) -> None:
+    """Restart nodes as a supervisor would, until the cluster is healthy."""
+
+    def is_recovered() -> bool:
+        for node in cluster.nodes:
+            if not node.is_up:
+                node.start()
+        return cluster.is_settled_and_healthy()
+
+    assert cluster.run_until(is_recovered, 15), cluster.unsettled_reason()
+
+
+@both_kinds
+@pytest.mark.parametrize("role", ["primary", "replica"])
+@pytest.mark.parametrize("damage", [b"balance=900", b"balance=9000"], ids=["value", "syntax"])
+def test_corrupt_copy_is_set_aside_and_repaired(
+    simulate: SimulatedClusterFactory, kind: str, role: str, damage: bytes
+) -> None:
+    cluster, primary, replica = start_pair(simulate, kind, cluster_replicas_vote="yes")
+    cluster.call("SET", "key", "balance=100")
+    victim = primary if role == "primary" else replica
+    stop(cluster, victim)
+    edit_aof(victim, b"balance=100", damage)
+    recover(cluster)
+    assert primary.string_values() == replica.string_values() == {"key": b"balance=100"}
+    assert damage in set_aside_data(victim)
+
+
+@pytest.mark.parametrize("is_in_base", [False, True])
+def test_only_copy_loads_with_one_warning_and_outranks_empty_replica(
+    simulate: SimulatedClusterFactory, is_in_base: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic", aof_use_rdb_preamble="no")
+    cluster.call("SET", "key", "balance=100")
+    if is_in_base:
+        primary.call("BGREWRITEAOF")
+        assert cluster.run_until_logged("rewrite finished successfully")
+    stop(cluster, replica, primary)
+    replica.rename_aof_directory()
+    edit_aof(primary, b"balance=100", b"balance=900")
+    for _ in range(2):
+        recover(cluster)
+        assert primary.string_values() == replica.string_values() == {"key": b"balance=900"}
+        assert len(cluster.log_lines_containing("Wrong checksum")) == 1
+        stop(cluster, replica, primary)
+
+
+@both_kinds
+@pytest.mark.parametrize("is_authoritative", [False, True])
+def test_undone_flushall_only_counts_after_the_documented_step(
+    simulate: SimulatedClusterFactory, kind: str, is_authoritative: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, kind)
+    cluster.call("SET", "key", "precious")
+    primary.call("FLUSHALL")
+    stop(cluster, replica, primary)
+    edit_aof(primary, FLUSHALL, b"")
+    primary.start(cluster_refuse_stale_primary="no" if is_authoritative else "yes")
+    recover(cluster)
+    expected = {"key": b"precious"} if is_authoritative else {}
+    assert primary.string_values() == replica.string_values() == expected
+    assert cluster.log_lines_containing(AUTHORITATIVE_STEP)
+    assert is_authoritative or b"precious" in set_aside_data(primary)
+
+
+@pytest.mark.parametrize("keeps_checksums", [True, False])
+def test_undone_flushall_reaches_replica_of_standalone_primary(
+    simulate: SimulatedClusterFactory, keeps_checksums: bool
+) -> None:
+    cluster = simulate(formed=False, shards=1, replicas=1, **STANDALONE)
+    primary, replica = cluster.nodes
+    cluster.run(0.5)
+    replica.call("REPLICAOF", primary.ip, 6379)
+    cluster.run(1)
+    primary.call("SET", "key", "precious")
+    primary.call("FLUSHALL")
+    stop(cluster, primary)
+    edit_aof(primary, FLUSHALL, b"")
+    for data in () if keeps_checksums else aof_files(primary).values():
+        data[:] = b"".join(line for line in data.splitlines(True) if not line.startswith(b"#CRC"))
+    primary.start()
+    assert cluster.run_until(lambda: replica.string_values() == {"key": b"precious"}, 5)
+
+
+def test_durable_member_with_inflated_offset_is_not_elected(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 1, 2, appendfsync="always", **FAST)
+    primary = cluster.owner_of_key("key")
+    victim, other = primary.replicas
+    victim.kill()
+    keys = cluster.write_keys(5)
+    primary.kill()
+    other.kill()
+    offset = victim.server_state_machine.replication.offset
+    edit_aof(victim, b":%d:0\r\n" % offset, b":9%d:0\r\n" % offset)
+    victim.start()
+    other.start()
+    cluster.run(3)
+    recover(cluster)
+    assert cluster.missing_keys(keys) == []
+
+
+def test_durable_member_with_corrupt_vote_refuses_to_start(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 1, 0)
+    (node,) = cluster.nodes
+    node.kill()
+    data = node.disk.files["/data/nodes.conf"]
+    data[data.index(b"\n", data.index(b"durable-member/promised")) - 1] ^= 1
+    node.start()
+    assert cluster.run_until(lambda: node.process.exit_code == 1, 2)
+    assert cluster.log_lines_containing("don't match their checksum")
+
+
+@pytest.mark.parametrize(
+    ("batch", "count"),
+    [(0, 4), *(pytest.param(batch, 50, marks=pytest.mark.nightly) for batch in range(1, 21))],
+)
+def test_flipped_bit_on_durable_member_loses_and_changes_nothing(
+    simulate: SimulatedClusterFactory, seed: int, batch: int, count: int
+) -> None:
+    """Only two members have the last writes, and the intact one of those returns last."""
+    cluster = durable(
+        simulate,
+        1,
+        2,
+        appendfsync="always",
+        aof_use_rdb_preamble="no" if batch % 4 == 1 else "yes",
+        **FAST | {"cluster_node_timeout": 500},
+    )
+    rng, expected = Random(f"{seed} {batch}"), dict[str, bytes]()
+
+    def write() -> None:
+        for _ in range(3):
+            key, value = f"key:{rng.randrange(10)}", b"%d," % rng.randrange(1000)
+            expected[key] = expected.get(key, b"") + value
+            assert cluster.call("APPEND", key, value) == len(expected[key])
+
+    for number in range(count):
+        write()
+        (primary,) = [node for node in cluster.nodes if node.is_primary]
+        stale, current = rng.sample(primary.replicas, 2)
+        victim, intact = rng.sample([primary, current], 2)
+        victim.call("BGREWRITEAOF")
+        assert cluster.run_until_logged("rewrite finished successfully")
+        stale.kill()
+        write()
+        victim.power_off()
+        intact.kill()
+        # The position file isn't synced, so it may not reveal that records are missing.
+        victim.disk.files["/data/nodes.conf.position"].clear()
+        suffix = ("incr", "incr", "base", "incr", "incr", "base", "manifest")[number % 7]
+        manifest = aof_files(victim)["/data/appendonlydir/appendonly.aof.manifest"].decode()
+        names = [line.split()[1] for line in manifest.splitlines() if line.endswith((" b", " i"))]
+        (name,) = [each for each in (*names, "appendonly.aof.manifest") if suffix in each]
+        data = victim.disk.files[f"/data/appendonlydir/{name}"]
+        # Every other flip hits the last records.
+        offset = rng.randrange(max(0, len(data) - 150) if number % 2 else 0, len(data))
+        data[offset] ^= 1 << rng.randrange(8)
+        victim.log_action(f"a bit is flipped at offset {offset} of {name}")
+        victim.start()
+        stale.start()
+        cluster.run(1)
+        recover(cluster)
+        assert [node.string_values() for node in cluster.nodes] == [expected] * 3
