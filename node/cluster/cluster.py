@@ -61,11 +61,12 @@ from ..features.maintenance import MaintenanceNotifier
 from ..formats.rdb.writer import NODE_ID_AUX_FIELD
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
+from ..persistence.stored_history import HistoryRecord
 from ..replication.replica import PrimaryAddress, ReplicaDataState
 from ..replication.state import Replication
 from . import log as cluster_log
 from .clients import ClusterClients
-from .history import ShardHistory
+from .history import SAVED_HISTORY_VAR, ShardHistory
 from .interfaces import ClusterListener, ClusterRuntime, DataGuard, Planning
 from .open_slots import OpenSlotSender
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
@@ -376,6 +377,11 @@ class Cluster:
         Unlike `save_extra_vars`, this doesn't stop a node whose disk is full.
         """
         self.core.state.extra_vars[_BACKUP_TIME_KEY] = str(now_s)
+        self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=False)
+
+    def record_saved_history(self, record: HistoryRecord) -> None:
+        """Record the history in the data files, to detect at startup that they were replaced."""
+        self.core.state.extra_vars[SAVED_HISTORY_VAR] = record.encode().decode()
         self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=False)
 
     def publish(self, channel: bytes, message: bytes) -> None:

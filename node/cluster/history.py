@@ -4,13 +4,24 @@ from typing import Final
 
 from ...gossip.messages import NodeId
 from ...gossip.state import ALL_SLOTS, ClusterState
-from ...slots.history import NO_TERM, PRIMARY_START_COUNT_MAX, History, Term, branch_id_of
+from ...slots.history import (
+    NO_TERM,
+    PRIMARY_START_COUNT_MAX,
+    History,
+    Term,
+    branch_id_of,
+    is_ahead,
+    last_tip,
+)
 from ..dispatch.context import NodeContext
 from ..persistence.status import Persistence
+from ..persistence.stored_history import KEEP_LOADED_DATA_HINT, parse_history_record
 from ..replication.state import Replication
 
 #: A restart doesn't change the config epoch, so this count orders the branches of one primary.
 _START_COUNT_VAR: Final = "history-starts"
+#: The history of the last snapshot, or of the AOF at the last shutdown.
+SAVED_HISTORY_VAR: Final = "history-saved"
 
 
 class ShardHistory:
@@ -74,6 +85,13 @@ class ShardHistory:
         ):
             branch, position = branch_id_of(replication.new_replid()), None
             lineage.add_writes_of_unknown_origin(max(loaded.command_bytes_after_record, 1), branch)
+        if loaded.has_stored_history and self._is_restored_backup():
+            self._context.log.warning(
+                "This primary has loaded older data than it had saved. If a replica with newer "
+                f"data takes over, the loaded keys are set aside. {KEEP_LOADED_DATA_HINT}"
+            )
+            position = None
+            lineage.detach_from_origin(branch_id_of(replication.new_replid()))
         # A durable shard restores its own position.
         if position is None or self._context.config.cluster_durable:
             replication.offset = max(replication.offset, lineage.last_write_offset)
@@ -83,6 +101,15 @@ class ShardHistory:
             replication.begin_history_branch()
             if self._state.replicas_of(self._state.myself):
                 replication.ensure_backlog()
+
+    def _is_restored_backup(self) -> bool:
+        """Return whether this primary has loaded older data than it is known to have saved."""
+        saved = parse_history_record(self._state.extra_vars.get(SAVED_HISTORY_VAR, "").encode())
+        history = self._replication.lineage.history
+        if saved is None or not history or self._context.keyspace.is_replica:
+            return False
+        is_older = is_ahead(last_tip(saved.history_to_last_write), last_tip(history))
+        return is_older and saved.shard_id == self.shard_id()
 
     def _has_shard_keys(self) -> bool:
         """Return whether data without a stored history appears to belong to this node's shard."""

@@ -22,6 +22,7 @@ from ...gossip.reasons import (
     ManualFailoverEndReason,
 )
 from ..dispatch.context import Log
+from ..persistence.stored_history import KEEP_LOADED_DATA_HINT
 
 _CAMEL_CASE_BOUNDARY: Final = re.compile(r"(?<!^)(?=[A-Z])")
 #: Events logged at the notice level. The others are too frequent and are logged as verbose.
@@ -132,7 +133,7 @@ def _format_election_event(event: Event, core: GossipCore) -> str | None:
         case events.DataMissed(node_id):
             return (
                 f"Node {_format_node(core, node_id)} has restarted with less data than one of its "
-                "replicas, which should take over."
+                f"replicas, which should take over. {KEEP_LOADED_DATA_HINT}"
             )
         case events.WaitExpired(missing_ids):
             names = ", ".join(_format_node(core, node_id) for node_id in missing_ids)

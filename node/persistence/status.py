@@ -62,6 +62,9 @@ class AofState(Enum):
     ON = "on"
     #: Enabled at runtime: the AOF is valid once the first rewrite has finished.
     WAITS_FOR_REWRITE = "wait"
+    #: A full sync has dropped the data in memory. The files may be its last copy, so they stay
+    #: unchanged until a full sync installs a new base, or until the node is promoted.
+    WAITS_FOR_FULL_SYNC = "full sync"
 
 
 @define
@@ -351,7 +354,7 @@ class Persistence:
 
     def on_tick(self) -> None:
         """Start a save or rewrite that is scheduled, or due to a save point or AOF growth."""
-        if not self.can_start_background_save:
+        if not self.can_start_background_save or self.aof_state is AofState.WAITS_FOR_FULL_SYNC:
             return
         if self.rewrite_stats.is_scheduled and not self._should_delay_rewrite():
             self.rewrite_stats.is_scheduled = False

@@ -69,6 +69,10 @@ class Lineage:
         self.continue_on_branch(NO_TERM, branch)
         self.last_write_offset += size_bytes
 
+    def detach_from_origin(self, branch: str) -> None:
+        """Keep the data's rank, but share no write with any other copy. `branch` must be random."""
+        self.branch_tips = (last_tip(self.history)._replace(branch_id=branch),)
+
 
 class PrimaryHistoryReply(NamedTuple):
     """A primary's reply to REPLCONF history."""

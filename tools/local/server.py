@@ -152,10 +152,6 @@ class Server:
             self._data_directory = ClusterDirectory(self._directory)
             self._exit_stack.callback(self._data_directory.close)
             self._exit_stack.enter_context(_lock_directory(self._data_directory.path))
-            if not any(name.startswith("append") for name in self._options):
-                _use_snapshot_as_aof_base(
-                    self._data_directory.path, self._options.get("dbfilename", "dump.rdb")
-                )
             self._launch()
         except BaseException:
             self.close()
@@ -570,18 +566,6 @@ def _lock_directory(directory: Path) -> Iterator[None]:
                 f"another server uses {directory}: close it first, or choose another directory"
             ) from None
         yield
-
-
-def _use_snapshot_as_aof_base(directory: Path, name: str) -> None:
-    """Use an existing snapshot as the base of the first AOF, or the server would ignore it."""
-    aof, draft = directory / "appendonlydir", directory / "appendonlydir.new"
-    if (directory / name).is_file() and not (
-        aof.exists() or (directory / "appendonly.aof").exists()
-    ):
-        draft.mkdir(exist_ok=True)
-        base = Path(shutil.copyfile(directory / name, draft / "appendonly.aof.1.base.rdb"))
-        (draft / "appendonly.aof.manifest").write_bytes(f"file {base.name} seq 1 type b\n".encode())
-        draft.rename(aof)
 
 
 @contextlib.contextmanager

@@ -16,6 +16,7 @@ import errno
 import math
 import os
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from ...dispatch.debug_switches import DebugSwitches
@@ -138,6 +139,20 @@ class AofFiles:
             f"Successfully migrated an old-style AOF configuration ({stem}) into the AOF directory "
             f"({directory})."
         )
+
+    def adopt_snapshot(self, path: str) -> None:
+        """Create an AOF whose base is a copy of a snapshot file. Raises OSError."""
+        self.disk.make_directory(self._machine.config.appenddirname)
+        adopted = self.manifest.copy()
+        base = self.path_in_aof_directory(adopted.add_base_file(is_snapshot=True))
+        # If only the manifest was lost, an older base may still have that name.
+        while files.exists(base):
+            adopted.base = None
+            base = self.path_in_aof_directory(adopted.add_base_file(is_snapshot=True))
+        with files.open_for_reading(path) as file:
+            chunks = iter(partial(file.read, _COPIED_CHUNK_MAX_BYTES), b"")
+            write_file(self.disk, base, chunks, incremental_fsync=True)
+        self.save_manifest(adopted)
 
     def save_manifest(self, manifest: Manifest, *, has_new_files: bool = True) -> None:
         """Save a manifest and switch to it. On OSError, the old manifest stays in use."""

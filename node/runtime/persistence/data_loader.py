@@ -6,8 +6,11 @@ from typing import Final
 
 import trio
 
+from ....gossip.messages import NodeFlag
+from ...cluster.cluster import Cluster
 from ...dispatch.context import NodeContext
 from ...formats.manifest import Manifest, ManifestError
+from ...formats.rdb.writer import SHARD_RECORDS_AUX_FIELD
 from ...machine import Machine
 from ...persistence.stored_history import KEEP_LOADED_DATA_HINT
 from ...platforms import clocks, files
@@ -28,6 +31,8 @@ _LOAD_BEFORE_SERVING_MAX_S: Final = 0.03
 #: enough to connect to the other nodes, but doesn't delay a failover much.
 _OWN_DEMOTION_WAIT_S: Final = 2.0
 _DEMOTION_POLL_INTERVAL_S: Final = 0.05
+#: The names of all metadata fields are within this many bytes of the start of a snapshot.
+_METADATA_MAX_BYTES: Final = 4096
 
 
 class DataLoader:
@@ -61,15 +66,16 @@ class DataLoader:
             try:
                 if config.appendonly:
                     self.aof_files.load_manifest()
+                    self._adopt_snapshot_if_aof_is_missing()
                 await self._load_in_time_slices(
                     self._iter_load_steps(config.dbfilename), on_slow_or_done
                 )
             except (LoadError, ManifestError) as failure:
                 # Operators and tools look for the cause at the end of the log.
                 self._log.warning(str(failure))
-                await self._wait_for_own_demotion(on_slow_or_done)
-                if not self._try_set_aside_corrupt_files():
+                if not await self._wait_for_other_copy(on_slow_or_done):
                     return False
+                self._set_aside_corrupt_files()
             if config.appendonly:
                 self.aof_files.open_at_start()
         except OSError as failure:
@@ -80,39 +86,52 @@ class DataLoader:
                 machine.loading.end()
         return True
 
-    async def _wait_for_own_demotion(self, on_slow_or_done: Callable[[], None]) -> None:
-        """Give a cluster primary time to detect that it has been replaced.
+    def _adopt_snapshot_if_aof_is_missing(self) -> None:
+        """Start a new AOF from the snapshot, which a later save would overwrite. Raises OSError."""
+        path, cluster = self._machine.config.dbfilename, self._machine.cluster
+        if not self.aof_files.manifest.is_empty or not files.exists(path):
+            return
+        if cluster is not None and self._machine.config.cluster_durable:
+            # Only the AOF is a durable shard's log. A member's snapshot is an outdated copy.
+            with files.open_for_reading(path) as file:
+                is_from_member = SHARD_RECORDS_AUX_FIELD in file.read(_METADATA_MAX_BYTES)
+            if is_from_member or cluster.durable_shard.shard_id:
+                return
+        self._log.notice(f"There is no AOF yet, so it starts with the data in {path}")
+        self.aof_files.adopt_snapshot(path)
 
-        If it exited immediately, its nodes.conf would still list it as a primary, so it would fail
-        in the same way after every restart.
+    async def _wait_for_other_copy(self, on_slow_or_done: Callable[[], None]) -> bool:
+        """Return whether another node of the shard can serve instead of this one.
+
+        Otherwise, this node's files may be worth repairing. A primary first has to hear from the
+        other nodes. If it exited immediately, its nodes.conf would still list it as a primary, so
+        it would fail in the same way after every restart.
         """
         machine, cluster = self._machine, self._machine.cluster
-        if cluster is None or cluster.my_primary_id is not None:
-            return
+        if cluster is None:
+            return False
+        if cluster.my_primary_id is not None:
+            return True
         if not cluster.core.state.replicas_of(cluster.core.state.myself):
-            return
+            return False
         # Clients and replicas must not see the incomplete data.
         machine.loading.begin(0, "corrupt files")
         on_slow_or_done()
         with trio.move_on_after(_OWN_DEMOTION_WAIT_S):
-            while cluster.my_primary_id is None:  # noqa: ASYNC110
+            while cluster.my_primary_id is None and not _would_yield_if_empty(cluster):  # noqa: ASYNC110
                 await trio.sleep(_DEMOTION_POLL_INTERVAL_S)
-        if cluster.my_primary_id is None:
-            self._log.warning(
-                "This primary cannot load its files (see above) and is exiting. Repair the files, "
-                "or restart the node after a replica has taken over."
-            )
+            return True
+        self._log.warning(
+            "This primary cannot load its files (see above) and is exiting. Repair the files, "
+            "or restart the node after a replica has taken over."
+        )
+        return False
 
-    def _try_set_aside_corrupt_files(self) -> bool:
-        """On a cluster replica, move unreadable files aside. May raise OSError.
-
-        Return False on other nodes, whose files may be worth repairing before the node starts
-        serving.
-        """
+    def _set_aside_corrupt_files(self) -> None:
+        """Move the unreadable files of a cluster node aside. May raise OSError."""
         machine, config = self._machine, self._machine.config
         cluster = machine.cluster
-        if cluster is None or cluster.my_primary_id is None:
-            return False
+        assert cluster is not None
         cluster.durable_shard.on_log_discarded()
         snapshot = self._set_aside_files.save_keys(None)
         corrupt = config.appenddirname if config.appendonly else config.dbfilename
@@ -125,11 +144,10 @@ class DataLoader:
         self.aof_files.manifest = Manifest(config.appendfilename)
         machine.persistence.on_snapshot_loaded(0, (), {})
         self._log.warning(
-            "This replica cannot load its files, so it starts empty and syncs with its primary. "
+            "This node cannot load its files, so it starts empty and syncs with its shard. "
             f"It has moved {corrupt} to {moved}, and set aside the readable keys in "
-            f"{snapshot}. Delete both once the replica is in sync."
+            f"{snapshot}. Delete both once the node is in sync."
         )
-        return True
 
     def _iter_load_steps(self, path: str) -> Iterator[None]:
         """Load all data from the files that the configuration specifies."""
@@ -169,6 +187,7 @@ class DataLoader:
             else f"Any intact copy in the shard will replace this data. {KEEP_LOADED_DATA_HINT}"
         )
         self._log.warning(f"{text} It was loaded anyway, so some values may be wrong. {advice}")
+        self._set_aside_files.link_aof("corrupt")
         # Otherwise, the corrupt file would also discredit all future writes at the next start.
         machine.persistence.rewrite_stats.schedule()
 
@@ -226,3 +245,17 @@ class DataLoader:
             # memory.
             database.clear()
         self._machine.parts[NodeContext].compression.discard_dictionary()
+
+
+def _would_yield_if_empty(cluster: Cluster) -> bool:
+    """Return whether a replica that was following this primary would take over from it.
+
+    A primary that keeps restarting answers pings, so it might never be replaced otherwise.
+    """
+    state = cluster.core.state
+    return cluster.core.config.compares_data_after_restart and any(
+        node.data_report is not None
+        and node.data_report.was_following_primary
+        and not node.flags & NodeFlag.NOFAILOVER
+        for node in state.replicas_of(state.myself)
+    )

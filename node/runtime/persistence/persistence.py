@@ -16,6 +16,7 @@ from ...formats.manifest import ManifestError
 from ...machine import Machine
 from ...persistence.aof_positions import DurableShardLog
 from ...persistence.status import AofState, BackgroundSaveKind
+from ...persistence.stored_history import HistoryRecord
 from ...platforms import clocks, process
 from ...platforms import files as file_system
 from ...protocol_events import PersistenceStep
@@ -156,7 +157,14 @@ class ServerPersistence:
         self._log.notice("DB saved on disk")
         self._persistence_state.rdb_save_stats.count += 1
         self._persistence_state.on_foreground_saved()
+        self._record_saved_history(self._machine.replication.history_record(), is_in_aof=False)
         return True
+
+    def _record_saved_history(self, record: HistoryRecord | None, *, is_in_aof: bool) -> None:
+        """Record the history of a synced file, if the next start is going to load that file."""
+        cluster = self._machine.cluster
+        if cluster and record and is_in_aof == self._machine.config.appendonly:
+            cluster.record_saved_history(record)
 
     def start_background_save(self) -> bool:
         """Start a BGSAVE. Return False if a snapshot or rewrite is already running."""
@@ -168,9 +176,9 @@ class ServerPersistence:
 
     def save_in_background(self, on_end: Callable[[bool], object] = bool) -> None:
         """Start writing a snapshot file. `on_end` is called with whether it succeeded."""
-        config = self._machine.config
+        config, history = self._machine.config, self._machine.replication.history_record()
         self.background_saver.start_run(
-            BackgroundSaveKind.SNAPSHOT, partial(self._on_background_save_ended, on_end)
+            BackgroundSaveKind.SNAPSHOT, partial(self._on_background_save_ended, on_end, history)
         )
         self._log.notice("Background saving started")
         self.background_saver.write_snapshot_file(
@@ -181,12 +189,16 @@ class ServerPersistence:
         )
 
     def _on_background_save_ended(
-        self, on_end: Callable[[bool], object], failure: BaseException | None
+        self,
+        on_end: Callable[[bool], object],
+        history: HistoryRecord | None,
+        failure: BaseException | None,
     ) -> None:
         if failure is None:
             self._log.notice("DB saved on disk")
             self._log.notice("Background saving terminated with success")
             self._persistence_state.on_background_saved()
+            self._record_saved_history(history, is_in_aof=False)
         elif isinstance(failure, SnapshotCanceledError):
             self._log.notice("Background saving stopped")
             self._persistence_state.on_background_save_failed(was_cancelled=True)
@@ -202,6 +214,9 @@ class ServerPersistence:
         """Start rewriting the AOF in the background. Return False if it can't be started."""
         state = self._persistence_state
         if state.background_save is not None:
+            return False
+        if state.aof_state is AofState.WAITS_FOR_FULL_SYNC:
+            self._log.warning("Can't rewrite the AOF until the full sync has finished.")
             return False
         try:
             self.aof_files.acquire_lock()
@@ -426,6 +441,18 @@ class ServerPersistence:
         self.aof_files.close()
         state.on_aof_synced()
 
+    def suspend_aof_for_full_sync(self) -> None:
+        """Keep the AOF as it is until `restart_aof`, because the data is about to be dropped."""
+        self.stop_aof()
+        if self._machine.config.appendonly:
+            self._persistence_state.aof_state = AofState.WAITS_FOR_FULL_SYNC
+
+    def restart_aof_after_promotion(self) -> None:
+        """Start a new AOF if this primary was waiting for a full sync that will never finish."""
+        if self._persistence_state.aof_state is AofState.WAITS_FOR_FULL_SYNC:
+            self.set_aside_files.link_aof("replaced")
+            self.restart_aof(None)
+
     def restart_aof(self, snapshot: str | None) -> str | None:
         """Start a new AOF from a synced snapshot, after the data has been replaced.
 
@@ -433,7 +460,8 @@ class ServerPersistence:
         with the next successful rewrite. Until then, the old AOF stays intact on disk.
         """
         state = self._persistence_state
-        if not self._machine.config.appendonly or state.aof_state is not AofState.OFF:
+        is_stopped = state.aof_state in (AofState.OFF, AofState.WAITS_FOR_FULL_SYNC)
+        if not (self._machine.config.appendonly and is_stopped):
             return snapshot
         if snapshot is not None:
             try:
@@ -535,6 +563,8 @@ class ServerPersistence:
                 log.warning(f"Fail to fsync the AOF file: {failure.strerror}.")
             else:
                 self._syncer.release_all_replies()
+                if state.aof_state is AofState.ON and not self.aof_files.pending_bytes:
+                    self._record_saved_history(machine.replication.history_record(), is_in_aof=True)
         if wants_save and not machine.loading.is_active:
             log.notice("Saving the final RDB snapshot before exiting.")
             if not self._save_in_foreground() and not force:

@@ -95,6 +95,23 @@ class SetAsideFiles:
         self._disk.sync_directory(os.path.dirname(path))
         return new_path
 
+    def link_aof(self, label: str) -> None:
+        """Preserve the AOF's files before a rewrite deletes them, and log the result."""
+        aof, log, manifest = self._aof, self._machine.log, self._aof.manifest
+        directory = f"{_path_prefix(self._machine.clock.now_ms)}-{label}"
+        names = [each.name for each in (*manifest.files(), *manifest.history_files)]
+        try:
+            self._disk.make_directory(_DIRECTORY)
+            self._disk.make_directory(directory)
+            for name in (manifest.file_name, *names):
+                if files.exists(path := aof.path_in_aof_directory(name)):
+                    self._disk.link(path, os.path.join(directory, name))
+            self._disk.sync_directory(directory)
+        except OSError as failure:
+            log.warning(f"Cannot set aside the {label} AOF: {failure.strerror}")
+        else:
+            log.warning(f"The {label} AOF was set aside in {directory}.")
+
     def paths(self) -> list[str]:
         """Return the paths of the snapshots that still exist, oldest first."""
         if not self._files_may_exist:
@@ -140,6 +157,10 @@ def _count_keys(
 
 
 def _set_aside_path(unix_ms: int, key_count: int) -> str:
+    return f"{_path_prefix(unix_ms)}-{key_count}-{'key' if key_count == 1 else 'keys'}.rdb"
+
+
+def _path_prefix(unix_ms: int) -> str:
     seconds, milliseconds = divmod(unix_ms, 1000)
     time = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H-%M-%S}.{milliseconds:03}Z"
-    return os.path.join(_DIRECTORY, f"{time}-{key_count}-{'key' if key_count == 1 else 'keys'}.rdb")
+    return os.path.join(_DIRECTORY, time)

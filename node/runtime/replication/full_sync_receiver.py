@@ -56,17 +56,6 @@ class FullSyncReceiver:
         self._log = log
         #: Whether a complete snapshot is on disk, so that loading no longer depends on the primary.
         self.is_snapshot_on_disk = False
-        #: Whether a full sync has stopped the AOF, and none has finished since.
-        self._has_stopped_aof = False
-
-    def restart_aof_after_promotion(self) -> None:
-        """Start the AOF again if an unfinished full sync has stopped it.
-
-        A replica keeps the old AOF until its next sync, because it may be the last copy.
-        """
-        if self._has_stopped_aof:
-            self._has_stopped_aof = False
-            self._persistence.restart_aof(None)
 
     async def load(
         self, transfer: SnapshotFraming, receive: Callable[[], Awaitable[bytes]], resync: FullResync
@@ -449,7 +438,6 @@ class FullSyncReceiver:
             sink.loaded_count, sink.expired_keys, sink.aux_fields
         )
         machine.replication.on_full_sync_loaded(resync, int(database) if database.isdigit() else 0)
-        self._has_stopped_aof = False
         # Do this before clients can write, because the old AOF is older than the snapshot.
         return self._persistence.restart_aof(file)
 
@@ -470,8 +458,7 @@ class FullSyncReceiver:
         if state.is_saving:
             self._log.notice("Stopping the snapshot: the replica is about to load a new data set.")
             state.files.stop_saving()
-        self._persistence.stop_aof()
-        self._has_stopped_aof = True
+        self._persistence.suspend_aof_for_full_sync()
 
     def _clear_data(self) -> None:
         self._machine.functions.clear()

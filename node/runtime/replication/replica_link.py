@@ -159,6 +159,7 @@ class ReplicaLink:
         self._replication = plane.machine.replication
         self._log = log
         self._tls_contexts = tls_contexts
+        self._persistence = persistence
         self._full_sync_receiver = FullSyncReceiver(plane, persistence, log)
         self._primary_changed_event = trio.Event()
         self._connect_cancel_scope: trio.CancelScope | None = None
@@ -208,7 +209,7 @@ class ReplicaLink:
             primary = self._replication.primary
             self._log.role = "M" if primary is None else "S"
             if primary is None:
-                self._full_sync_receiver.restart_aof_after_promotion()
+                self._persistence.restart_aof_after_promotion()
             if primary is None or not primary.port:
                 await self._primary_changed_event.wait()
                 continue

@@ -71,7 +71,7 @@ def recover(cluster: Cluster) -> None:
 def test_corrupt_copy_is_set_aside_and_repaired(
     simulate: SimulatedClusterFactory, kind: str, role: str, damage: bytes
 ) -> None:
-    cluster, primary, replica = start_pair(simulate, kind, cluster_replicas_vote="yes")
+    cluster, primary, replica = start_pair(simulate, kind)
     cluster.call("SET", "key", "balance=100")
     victim = primary if role == "primary" else replica
     stop(cluster, victim)
@@ -137,6 +137,65 @@ def test_undone_flushall_reaches_replica_of_standalone_primary(
     assert cluster.run_until(lambda: replica.string_values() == {"key": b"precious"}, 5)
 
 
+@pytest.mark.parametrize("kind", ["managed"])
+@pytest.mark.parametrize("appendonly", ["no", "yes"])
+@pytest.mark.parametrize("is_authoritative", [False, True])
+def test_restored_backup_is_set_aside_unless_it_is_made_authoritative(
+    simulate: SimulatedClusterFactory, kind: str, appendonly: str, is_authoritative: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, kind, appendonly=appendonly, save="3600 1")
+    cluster.call("SET", "key", "precious")
+    primary.call("SAVE")
+    backup = primary.disk.copy_data_files()
+    cluster.call("SET", "key", "mistake")
+    stop(cluster, replica, primary)
+    primary.disk.restore_data_files(backup)
+    primary.start(cluster_refuse_stale_primary="no" if is_authoritative else "yes")
+    recover(cluster)
+    expected = {"key": b"precious" if is_authoritative else b"mistake"}
+    assert primary.string_values() == replica.string_values() == expected
+    loser, value = (replica, b"mistake") if is_authoritative else (primary, b"precious")
+    assert value in set_aside_data(loser)
+    assert cluster.log_lines_containing(AUTHORITATIVE_STEP)
+
+
+def test_first_start_with_appendonly_loads_the_snapshot(simulate: SimulatedClusterFactory) -> None:
+    cluster = simulate.classic(0, appendonly="no", save="3600 1", **FAST)
+    (node,) = cluster.nodes
+    for count in (1, 2, 3):
+        assert cluster.call("INCR", "key") == count
+        stop(cluster, node)
+        node.start(appendonly="yes")
+        recover(cluster)
+
+
+@pytest.mark.parametrize("is_promoted", [False, True])
+def test_old_aof_survives_an_unfinished_full_sync(
+    simulate: SimulatedClusterFactory, is_promoted: bool
+) -> None:
+    cluster = simulate(formed=False, shards=1, replicas=1, **STANDALONE)
+    primary, replica = cluster.nodes
+    cluster.run(0.5)
+    replica.call("SET", "key", "precious")
+    primary.call("SET", "key", "other")
+    # The snapshot can't be loaded, because the replica doesn't have all of its databases.
+    primary.restart(databases=32)
+    cluster.run(0.5)
+    primary.call("PING")
+    assert primary.call("MOVE", "key", 20) == 1
+    primary.call("SET", "large", Random(1).randbytes(100_000))
+    replica.call("REPLICAOF", primary.ip, 6379)
+    assert cluster.run_until_logged("Failed trying to load", 5)
+    primary.kill()
+    assert replica.string_values() == {}
+    replica.call(*("REPLICAOF", "NO", "ONE") if is_promoted else ("BGREWRITEAOF",))
+    cluster.run(1)
+    replica.restart()
+    cluster.run(0.5)
+    assert replica.string_values() == ({} if is_promoted else {"key": b"precious"})
+    assert (b"precious" in set_aside_data(replica)) == is_promoted
+
+
 def test_durable_member_with_inflated_offset_is_not_elected(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -182,6 +241,7 @@ def test_flipped_bit_on_durable_member_loses_and_changes_nothing(
         1,
         2,
         appendfsync="always",
+        hz=4,
         aof_use_rdb_preamble="no" if batch % 4 == 1 else "yes",
         **FAST | {"cluster_node_timeout": 500},
     )

@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Callable, Iterator
+from copy import deepcopy
 from random import Random
 from typing import Final, NamedTuple
 
@@ -10,6 +11,7 @@ from typing import Final, NamedTuple
 DATA_DIRECTORY: Final = "/data"
 VOLUME_BYTES: Final = 1024**3
 _SECTOR_BYTES: Final = 512
+_DATA_FILE_NAMES: Final = ("dump.rdb", "appendonlydir")
 
 
 def _os_error(number: int, path: str | None = None) -> OSError:
@@ -80,6 +82,24 @@ class Disk:
         data = self.files[os.path.join(DATA_DIRECTORY, path)]
         start = len(data) // 2
         data[start : start + _SECTOR_BYTES] = bytes(min(_SECTOR_BYTES, len(data) - start))
+
+    def copy_data_files(self) -> Directory:
+        """Return a backup of the snapshot and the AOF."""
+        backup, entries = Directory(), self._require_directory(DATA_DIRECTORY).entries
+        backup.entries = {
+            name: deepcopy(entries[name]) for name in _DATA_FILE_NAMES if name in entries
+        }
+        return backup
+
+    def restore_data_files(self, backup: Directory) -> None:
+        """Replace the snapshot and the AOF with a backup, and sync the whole disk."""
+        entries = self._require_directory(DATA_DIRECTORY).entries
+        for name in _DATA_FILE_NAMES:
+            entries.pop(name, None)
+        entries |= backup.entries
+        self._directory_undo_log.clear()
+        for _, inode in self._walk(self._root, ""):
+            inode.unsynced_undo_log.clear()
 
     def lose_power(self) -> None:
         """Undo a random suffix of the unsynced changes of each file, and of the directories."""
