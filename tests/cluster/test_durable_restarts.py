@@ -73,7 +73,7 @@ def test_durable_member_with_repaired_aof_starts_as_incomplete(
     if not has_position:
         (directory / "nodes.conf.position").unlink(missing_ok=True)
     corrupt_file(latest_incr_aof(directory))
-    with pytest.raises(StartError, match="Bad file format"):
+    with pytest.raises(StartError, match=r"Bad file format|Wrong checksum"):
         start_member(directory)
     truncate_to_half(latest_incr_aof(directory))
     with start_member(directory) as server, client_of(server) as client:

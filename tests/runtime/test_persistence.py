@@ -116,7 +116,11 @@ def _write_aof_ending_in_transaction(tmp_path: Path) -> Path:
         client.call("SET", "both", "1")
         client.call("SET", "of", "2")
         client.call("EXEC")
-    return tmp_path / "appendonlydir" / "appendonly.aof.1.incr.aof"
+    path = tmp_path / "appendonlydir" / "appendonly.aof.1.incr.aof"
+    # After a crash, the checksum that a shutdown adds would be missing.
+    data = path.read_bytes()
+    path.write_bytes(data[: data.rindex(b"#CRC:")])
+    return path
 
 
 def test_truncated_aof_is_trimmed_unless_aof_load_truncated_is_no(tmp_path: Path) -> None:

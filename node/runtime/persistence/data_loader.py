@@ -118,7 +118,7 @@ class DataLoader:
         machine.loading.begin(0, "corrupt files")
         on_slow_or_done()
         with trio.move_on_after(_OWN_DEMOTION_WAIT_S):
-            while cluster.my_primary_id is None and not _would_yield_if_empty(cluster):  # noqa: ASYNC110
+            while not (cluster.my_primary_id or _would_yield_if_empty(cluster)):  # noqa: ASYNC110
                 await trio.sleep(_DEMOTION_POLL_INTERVAL_S)
             return True
         self._log.warning(
