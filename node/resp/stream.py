@@ -10,7 +10,9 @@ A stream is in one of two states:
 * Between requests (`exact_parser` is None): new input goes to hiredis if it looks like the start of
   a request and contains no large array header (`FIND_LARGE_ARRAY_HEADER`).
 * Inside a request (`exact_parser` is set): the exact parser holds all input since the last
-  boundary. Once it completes the current request, the stream is between requests again.
+  boundary. Once it completes the current request, the stream is between requests again, and holds
+  the remaining input for the core. Otherwise, Python would run all of a long pipeline, since nearly
+  every read ends inside a request.
 
 If hiredis encounters an incomplete, unusual or invalid request, that request's offset is computed
 from the lengths of the preceding ones. The exact parser takes over at that offset, and hiredis is
@@ -96,7 +98,7 @@ class RequestStream:
         #: The parser for input after the last boundary; None between requests, when there is no
         #: error and no unread input.
         self.exact_parser: ExactParser | None = None
-        #: Input that hasn't been parsed yet because the client must read its replies first.
+        #: Input that is parsed after the earlier requests have run, and their replies have room.
         self.held_input: deque[bytes] = deque()
         #: The combined size of the held input and any incomplete request.
         self.pending_bytes = 0
@@ -231,11 +233,10 @@ class RequestStream:
                     self.has_unparsed_input = True
                     break
                 if parser.next_is_array:
-                    # The next request looks regular, so switch back to the fast parser.
                     self.exact_parser = None
                     self.pending_bytes = sum(map(len, self.held_input))
-                    rest = parser.take_unparsed()
-                    return [*requests, *self.parse_requests(rest)]
+                    self.hold_at_front(parser.take_unparsed())
+                    return requests
         except ProtocolError as failure:
             self.protocol_error = failure
         self._update_pending_state(parser)

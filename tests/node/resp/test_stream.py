@@ -39,7 +39,9 @@ def parse_chunks_with_stream(chunks: list[bytes]) -> ParseResult:
     stream = RequestStream(LIMIT)
     requests: list[list[bytes]] = []
     for chunk in chunks:
-        for request in stream.parse_requests(chunk):
+        stream.hold(chunk)
+    while stream.held_input:
+        for request in stream.parse_requests(stream.take_held()):
             assert type(request) is list
             assert all(type(arg) is bytes for arg in request)
             if request:
