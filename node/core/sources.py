@@ -24,7 +24,10 @@ TRANSLATION_OUTPUT_PATH: Final = DIRECTORY / "commands.pxi"
 #: Modules whose classes are translated.
 TRANSLATED_CLASS_MODULE_PATHS: Final = tuple(
     DIRECTORY / name
-    for name in ("loop/frames.py", "loop/messages.py", "store/adaptive.py", "store/reuse.py")
+    for name in (
+        *("loop/frames.py", "loop/messages.py", "loop/tls_codec.py"),
+        *("store/adaptive.py", "store/reuse.py"),
+    )
 )
 _TRANSLATOR_PATH: Final = DIRECTORY / "translation.py"
 #: Translating takes half a second, which is too slow for every import, so the result is cached.

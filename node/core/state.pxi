@@ -134,6 +134,7 @@ cdef class DataPlaneBase:
 
 cdef class SessionBase:
     cdef public Store db
+    cdef public TlsCodec tls_codec
     cdef public object encoder, push_encoder, request_stream
     cdef public object current_wait, last_command, non_resp_handler
     cdef public tuple non_resp_read_fast_path

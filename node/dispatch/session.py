@@ -215,6 +215,7 @@ class Session(SessionBase):
         #: The socket's file descriptor, set by the runtime, and whether the core may currently use
         #: it.
         self.descriptor, self.core_may_use_socket = -1, False
+        self.tls_codec = None
         self.name = self.library_name = self.library_version = b""
         self.address = self.local_address = ""
         self.kind = ClientKind.NORMAL

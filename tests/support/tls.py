@@ -4,6 +4,7 @@ import datetime
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import cache
 from pathlib import Path
 
 import trio
@@ -11,8 +12,10 @@ import trio.testing
 import trustme
 
 from clustrio.node.config import Config
+from clustrio.node.platforms import sockets
 from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.log import RedisLog
+from clustrio.node.runtime.system.tls import TlsSocket, continue_handshake
 
 from .trio_server import open_server
 
@@ -80,3 +83,29 @@ async def connect(port: int, context: ssl.SSLContext) -> Stream:
         await transport.aclose()
         raise
     return stream
+
+
+@cache
+def _pair_contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    server, client = (
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+    )
+    trustme.CA().issue_cert("localhost").configure_cert(server)
+    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    return server, client
+
+
+def open_tls_pair() -> tuple[TlsSocket, TlsSocket]:
+    """Return the server's and the client's end of a connection whose handshake is complete."""
+    server_in, server_out, client_in, client_out = (ssl.MemoryBIO() for _ in range(4))
+    server = _pair_contexts()[0].wrap_bio(server_in, server_out, server_side=True)
+    client = _pair_contexts()[1].wrap_bio(client_in, client_out)
+    while not all([continue_handshake(client), continue_handshake(server)]):
+        server_in.write(client_out.read())
+        client_in.write(server_out.read())
+    one, other = sockets.open_pair()
+    return (
+        TlsSocket(one.detach(), server, server_in, server_out),
+        TlsSocket(other.detach(), client, client_in, client_out),
+    )

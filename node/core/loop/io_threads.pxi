@@ -215,7 +215,7 @@ cdef class IoThreads:
             start = loop.ends[index - 1] if index else loop.sent
             client = <SessionBase>PyList_GetItem(loop.clients_with_replies, index)
             client.has_buffered_reply = False
-            if not client.core_may_use_socket:
+            if not client.core_may_use_socket or client.tls_codec is not None:
                 loop._send_one(
                     client, loop.replies.at + start, loop.ends[index] - start, loop.unsent)
                 continue
@@ -330,7 +330,9 @@ cdef class IoThreads:
                 self.processed_count += 1
                 if (loop._was_suspended() or not loop._may_serve(client)
                         or len(loop.clients_with_replies) == REPLY_BATCH_MAX):
-                    loop._hand_to_python(client, None, each.at, each.done)
+                    self._hand_over(loop, client, each)
+                elif client.tls_codec is not None:
+                    serve_encrypted(loop, client, each.at, each.done)
                 else:
                     loop._serve_one(client, each.at, each.done)
             loop._propagate_changes()
@@ -357,8 +359,17 @@ cdef class IoThreads:
                 self.arrived[kept], self.clients[kept] = each[0], client
                 kept += 1
             else:
-                loop._hand_to_python(client, None, each.at, each.done)
+                self._hand_over(loop, client, each)
         self.arrived_count = kept
+        return 0
+
+    cdef int _hand_over(self, Loop loop, SessionBase client, Transfer *received) except -1:
+        cdef bytes text
+        if client.tls_codec is None:
+            return loop._hand_to_python(client, None, received.at, received.done)
+        text = decrypt_input(loop, client, received.at, received.done)
+        if text:
+            loop._hand_to_python(client, None, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         return 0
 
     cdef int send(self, Loop loop) except -1:

@@ -667,6 +667,10 @@ cdef class Loop(Requests):
         """Read and serve one client. Return False on EOF or an error, for Python to handle."""
         cdef ssize_t size = socket_receive(client.descriptor, self.arrived, READ_BYTES)
         cdef const char *at = self.arrived
+        if client.tls_codec is not None:
+            if size > 0:
+                serve_encrypted(self, client, self.arrived, size)
+            return size > 0  # Python also reads the input that arrived with the handshake.
         if size <= 0:
             return size < 0 and would_block()
         if size == READ_BYTES and not self._parse(&at, at + size):
@@ -894,7 +898,10 @@ cdef class Loop(Requests):
         cdef size_t sent = 0
         # A client with too many held replies is paused, and only Python can resume it.
         if client.core_may_use_socket and client.held_reply_bytes <= HELD_REPLY_MAX_BYTES:
-            sent = max(0, socket_send(client.descriptor, reply, size))
+            if client.tls_codec is None:
+                sent = max(0, socket_send(client.descriptor, reply, size))
+            else:
+                sent = send_encrypted(client, reply, size)
             self.write_count += 1
             self.output_bytes += sent
             client.sent_bytes += sent

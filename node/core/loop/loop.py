@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from ..call.call import CoreCommand
 from ..state import ClockBase, CommandStats, EffectsBase, MemoryBudget
 from .held_replies import HeldReplies
+from .tls_codec import TlsCodec
 
 
 class CommandBase:
@@ -109,6 +110,7 @@ class SessionBase:
         "request_stream",
         "script_clock_us",
         "sent_bytes",
+        "tls_codec",
         "was_asking",
         "watches_remote_keys",
     )
@@ -124,6 +126,8 @@ class SessionBase:
     request_count: int
     #: Whether the next input continues a partial request, or needs the full parser anyway.
     has_partial_request: bool
+    #: Set if the data on the client's socket is encrypted.
+    tls_codec: TlsCodec | None
     #: For a member of a durable shard: the handler for `ACK term offset`, which bypasses the gate.
     #: It must not write anything, and must notify the scheduler if it wakes a task.
     on_durable_ack: Callable[[int, int], None] | None

@@ -9,6 +9,7 @@ from ...dispatch.session import BROKEN, CLOSED, DRAINING, OPEN, PEER_CLOSED, Ses
 from ...machine import Machine
 from ...platforms import polling, sockets
 from ...platforms.polling import READABLE, WRITABLE
+from ..system.tls import TlsSocket
 from .listeners import unmap_ipv4
 
 #: Python allocates objects up to this size from its own pools, and larger ones with malloc.
@@ -43,6 +44,7 @@ class Connection:
     __slots__ = (
         "_allows_direct_io",
         "_poller",
+        "_tls_codec",
         "descriptor",
         "protocol_handler",
         "read_size",
@@ -65,8 +67,11 @@ class Connection:
         self.socket = client
         self.descriptor = client.fileno()
         self.protocol_handler = handler or machine
-        #: Whether the core may read and write the descriptor directly. False with TLS, for example.
-        self._allows_direct_io = sockets.allows_direct_descriptor_io(client)
+        self._tls_codec = client.codec if isinstance(client, TlsSocket) else None
+        #: Whether the core may read and write the descriptor directly.
+        self._allows_direct_io = bool(self._tls_codec) or sockets.allows_direct_descriptor_io(
+            client
+        )
         self.receive = client.recv
         self.send = client.send
         #: Output that the kernel has not accepted yet.
@@ -88,6 +93,7 @@ class Connection:
     def set_session_attached(self, is_attached: bool) -> None:
         """Become the session's transport and start being polled, or undo both."""
         self.session.transport = self if is_attached else None
+        self.session.tls_codec = self._tls_codec if is_attached else None
         self.update_watched_events()
 
     def update_watched_events(self) -> None:

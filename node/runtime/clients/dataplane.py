@@ -3,7 +3,7 @@
 The loop runs in *passes*. Each pass polls the client sockets, reads the ready ones, executes their
 requests and sends the replies, using only plain function calls. The core
 (`Loop.serve_until_python_needed`) handles the common cases. It hands everything else back to
-`DataPlane._finish_pass_in_python`: listeners, TLS, partial requests, blocked clients and full
+`DataPlane._finish_pass_in_python`: listeners, logins, partial requests, blocked clients and full
 socket buffers. The pure-Python core hands back all events.
 
 The loop has two entry points:

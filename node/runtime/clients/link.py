@@ -1,6 +1,6 @@
 """An outgoing client connection to another node."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
@@ -27,21 +27,30 @@ async def authenticate_with_cluster_secret(
     Raises NodeAuthError or trio.BrokenResourceError.
     """
     try:
-        request = introduction.first_request()
-        while request:
-            await stream.send_all(request)
-            line = b""
-            while not line.endswith(b"\n"):
-                if len(line) >= HANDSHAKE_LINE_BYTES_MAX:
-                    raise introduction.make_error("its reply is too long")
-                received = await stream.receive_some(HANDSHAKE_LINE_BYTES_MAX)
-                if not received:
-                    raise trio.BrokenResourceError("the node closed the connection")
-                line += received
-            request = introduction.on_line(line.rstrip())
+        await exchange_proofs(stream.send_all, stream.receive_some, introduction)
     except BaseException:
         await trio.aclose_forcefully(stream)
         raise
+
+
+async def exchange_proofs(
+    send: Callable[[bytes], Awaitable[None]],
+    receive: Callable[[int], Awaitable[bytes | bytearray]],
+    introduction: OutboundHandshake,
+) -> None:
+    """Like `authenticate_with_cluster_secret`, but for any kind of connection, which stays open."""
+    request = introduction.first_request()
+    while request:
+        await send(request)
+        line = b""
+        while not line.endswith(b"\n"):
+            if len(line) >= HANDSHAKE_LINE_BYTES_MAX:
+                raise introduction.make_error("its reply is too long")
+            received = await receive(HANDSHAKE_LINE_BYTES_MAX)
+            if not received:
+                raise trio.BrokenResourceError("the node closed the connection")
+            line += received
+        request = introduction.on_line(line.rstrip())
 
 
 class Link:

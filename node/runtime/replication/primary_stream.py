@@ -1,8 +1,8 @@
 """Apply a primary's replication stream to the replica's data.
 
-On an unencrypted link, the data plane reads the stream along with client requests. Without this, a
-replica that is busy with reads would only receive writes when the trio tasks get to run. The stream
-is applied immediately, but never in the middle of a long command that is letting other events run.
+The data plane reads the stream along with client requests. Without this, a replica that is busy
+with reads would only receive writes when the trio tasks get to run. The stream is applied
+immediately, but never in the middle of a long command that is letting other events run.
 
 A write to a large value that a snapshot hasn't saved yet waits until the value is saved, so that
 the replica's clients aren't blocked. The stream is still read in the meantime, to keep the link
@@ -27,7 +27,6 @@ from ...dispatch.session import ClientKind, Session
 from ...formats.aof_reader import LargeCommandParser, parse_command_at
 from ...machine import Machine
 from ...persistence.replay import CommandReplayer, ReplayError
-from ...platforms import sockets
 from ...replication.replica import LinkError
 from ..clients.dataplane import DataPlane
 from ..persistence.compression_pacing import compress_loaded_values
@@ -273,11 +272,13 @@ class DirectStreamReader:
         self,
         plane: DataPlane,
         descriptor: int,
+        read: Callable[[int], bytes],
         applier: StreamApplier,
         acknowledge: Callable[[], None],
     ) -> None:
         self._plane = plane
         self._descriptor = descriptor
+        self._read = read
         self._applier = applier
         self._send_ack = acknowledge
         #: Set when the link has failed or the stream has to pause.
@@ -302,9 +303,7 @@ class DirectStreamReader:
         if self._plane.is_in_long_command or self._failure_or_pause_event.is_set():
             return
         try:
-            data = sockets.read(self._descriptor, _READ_BYTES)
-            if not data:
-                raise LinkError("Connection with master lost.")
+            data = self._read(_READ_BYTES)
             if self._applier.apply(data):
                 self._send_ack()
             self._compression_pause_ms = self._applier.compression_pause_ms(len(data))

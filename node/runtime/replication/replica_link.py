@@ -17,6 +17,7 @@ import trio
 from ....slots.address import Address
 from ...cluster.authentication import LOGIN_AS_NODE, NodeAuthError, node_auth_if_required
 from ...cluster.cluster import Cluster
+from ...core import TlsCodec
 from ...data.propagation import encode_command
 from ...dispatch.session import ClientKind
 from ...persistence.replay import ReplayError
@@ -34,12 +35,12 @@ from ...replication.replica import (
     parse_snapshot_header,
 )
 from ..clients.dataplane import DataPlane
-from ..clients.link import authenticate_with_cluster_secret
+from ..clients.link import exchange_proofs
 from ..persistence.persistence import ServerPersistence
 from ..system.clock import update_clock
 from ..system.garbage import collect_young_garbage
 from ..system.log import RedisLog
-from ..system.tls import TlsContexts, dial
+from ..system.tls import TlsContexts, negotiate_codec
 from .full_sync_receiver import FullSyncReceiver
 from .primary_stream import DirectStreamReader, StreamApplier, is_blocked_by_full_aof_buffer
 
@@ -68,8 +69,9 @@ _TIMEOUT_MESSAGES: Final = {
 class _PrimaryConnection:
     """A connection to a primary, read by lines and by chunks."""
 
-    def __init__(self, stream: trio.abc.Stream, timeout_s: float) -> None:
+    def __init__(self, stream: trio.SocketStream, codec: TlsCodec | None, timeout_s: float) -> None:
         self._stream = stream
+        self._tls_codec = codec
         self._timeout_s = timeout_s
         #: The cancel scope of the current read, and when that read started.
         self._read_cancel_scope = trio.CancelScope()
@@ -78,13 +80,27 @@ class _PrimaryConnection:
         self._send_lock = trio.Lock()
         #: Output that must be sent before everything else.
         self._unsent = b""
-        #: The socket, if it can be read and written directly (without TLS).
-        self.descriptor = stream.socket.fileno() if isinstance(stream, trio.SocketStream) else None
+
+    @property
+    def descriptor(self) -> int:
+        """The descriptor of the socket."""
+        return self._stream.socket.fileno()
+
+    def _encrypt(self, data: bytes) -> bytes:
+        return data if self._tls_codec is None else self._tls_codec.encrypt(data)
+
+    def _decrypt(self, received: bytes) -> bytes:
+        """Return the plaintext of a read, which may be empty. Raise LinkError on EOF."""
+        codec = self._tls_codec
+        data = received if codec is None else codec.decrypt(received)
+        if not data and (codec is None or codec.is_at_eof or not received):
+            raise LinkError("Connection with master lost.")
+        return data
 
     async def send(self, data: bytes) -> None:
         """Send bytes. Safe to call from several tasks concurrently."""
         async with self._send_lock:
-            self._unsent += data
+            self._unsent += self._encrypt(data)
             with trio.fail_after(self._timeout_s):
                 # Other tasks may add more data while this one is sending.
                 while self._unsent:
@@ -93,11 +109,10 @@ class _PrimaryConnection:
 
     def send_nowait(self, data: bytes) -> None:
         """Send bytes without blocking. If a task is sending, queue them behind its data."""
-        self._unsent += data
-        if self.descriptor is None or self._send_lock.locked():
-            return
         try:
-            self._unsent = self._unsent[sockets.write(self.descriptor, self._unsent) :]
+            self._unsent += self._encrypt(data)
+            if not self._send_lock.locked():
+                self._unsent = self._unsent[sockets.write(self.descriptor, self._unsent) :]
         except OSError:
             return  # The next read or blocking send will report the error.
 
@@ -111,22 +126,27 @@ class _PrimaryConnection:
         """Whether there is input that was read ahead."""
         return bool(self._read_ahead)
 
-    async def read_chunk(self) -> bytes:
+    def read_nowait(self, size: int) -> bytes:
+        """Return about `size` bytes at most. Raise BlockingIOError, or LinkError on EOF."""
+        if data := self._decrypt(sockets.read(self.descriptor, size)):
+            return data
+        raise BlockingIOError
+
+    async def read_chunk(self, size: int = _RECEIVE_BYTES) -> bytes:
         """Return the next chunk. Raise LinkError on EOF, or TooSlowError on timeout."""
         if self._read_ahead:
             held, self._read_ahead = self._read_ahead, b""
             return held
         self._read_started_s = trio.current_time()
-        data: bytes | bytearray | None = None
+        data = b""
         with trio.CancelScope(
             deadline=self._read_started_s + self._timeout_s
         ) as self._read_cancel_scope:
-            data = await self._stream.receive_some(_RECEIVE_BYTES)
-        if data is None:
-            raise trio.TooSlowError
+            while not data:
+                data = self._decrypt(bytes(await self._stream.receive_some(size)))
         if not data:
-            raise LinkError("Connection with master lost.")
-        return bytes(data)
+            raise trio.TooSlowError
+        return data
 
     def push_back_input(self, data: bytes) -> None:
         """Push back input that was read ahead."""
@@ -164,8 +184,7 @@ class ReplicaLink:
         self._primary_changed_event = trio.Event()
         self._connect_cancel_scope: trio.CancelScope | None = None
         self._connection: _PrimaryConnection | None = None
-        #: The nursery that is open while the stream is being applied.
-        self._stream_nursery: trio.Nursery | None = None
+        self._is_applying_stream = False
         #: Whether the latest link was opened without the handshake for `cluster-secret`.
         self._skipped_secret_handshake = False
         #: The displaced primary that has been reported in the log.
@@ -185,13 +204,8 @@ class ReplicaLink:
 
     def send_request(self, request: bytes) -> None:
         """Send a request to the primary immediately, if its stream is being applied."""
-        connection = self._connection
-        if connection is None or self._stream_nursery is None or not request:
-            return
-        if connection.descriptor is None:
-            self._stream_nursery.start_soon(connection.send, request)
-        else:
-            connection.send_nowait(request)
+        if self._connection is not None and self._is_applying_stream and request:
+            self._connection.send_nowait(request)
 
     def _on_cluster_secret_change(self) -> None:
         """Reconnect when a secret is introduced, because the current peer has proved nothing."""
@@ -261,17 +275,17 @@ class ReplicaLink:
         self._log.notice(f"Connecting to MASTER {primary.host}:{primary.port}")
         self._replication.on_link_state(LinkState.CONNECTING)
         try:
-            stream = await self._connect(primary)
+            stream, codec = await self._connect(primary)
         except (OSError, trio.TooSlowError, trio.BrokenResourceError) as failure:
             self._log.warning(f"Error condition on socket for SYNC: {failure}")
             self._replication.failover.on_rejected(str(failure))
             return
         connection = self._connection = _PrimaryConnection(
-            stream, self._machine.config.repl_timeout
+            stream, codec, self._machine.config.repl_timeout
         )
         try:
             self._replication.on_link_state(LinkState.HANDSHAKE)
-            await self._authenticate(stream, primary)
+            await self._authenticate(connection, primary)
             await self._sync_and_apply_stream(connection)
         except (LinkError, NodeAuthError, ReplayError) as failure:
             self._log.warning(str(failure))
@@ -296,14 +310,13 @@ class ReplicaLink:
                 quick.cancel()
                 await stream.aclose()
 
-    async def _connect(self, primary: PrimaryAddress) -> trio.abc.Stream:
-        config = self._machine.config
+    async def _connect(self, primary: PrimaryAddress) -> tuple[trio.SocketStream, TlsCodec | None]:
+        config, contexts = self._machine.config, self._tls_contexts()
         with trio.fail_after(config.repl_timeout):
-            return await dial(
-                primary.host, primary.port, self._tls_contexts(), source=config.bind_source_addr
-            )
+            stream = await sockets.connect(primary.host, primary.port, config.bind_source_addr)
+            return stream, None if contexts is None else await negotiate_codec(stream, contexts)
 
-    async def _authenticate(self, stream: trio.abc.Stream, primary: PrimaryAddress) -> None:
+    async def _authenticate(self, connection: _PrimaryConnection, primary: PrimaryAddress) -> None:
         """With `cluster-secret`, exchange proofs with the primary before anything else is sent."""
         nodes = node_auth_if_required(self._machine.parts)
         self._skipped_secret_handshake = nodes is None
@@ -317,8 +330,10 @@ class ReplicaLink:
             raise LinkError("The shard has no primary")
         address = Address(primary.host, primary.port)
         with trio.fail_after(self._machine.config.repl_timeout):
-            await authenticate_with_cluster_secret(
-                stream, nodes.start_handshake(primary_id, address, LOGIN_AS_NODE)
+            await exchange_proofs(
+                connection.send,
+                connection.read_chunk,
+                nodes.start_handshake(primary_id, address, LOGIN_AS_NODE),
             )
 
     async def _sync_and_apply_stream(self, connection: _PrimaryConnection) -> None:
@@ -455,7 +470,7 @@ class ReplicaLink:
         applier = StreamApplier(self._plane, session)
         try:
             async with trio.open_nursery() as nursery:
-                self._stream_nursery = nursery
+                self._is_applying_stream = True
                 nursery.start_soon(
                     _repeat_every_second,
                     lambda: self._check_timeout_and_send_ack(connection, applier),
@@ -464,7 +479,7 @@ class ReplicaLink:
                     applier.run_resume_after_snapshot_loop,
                     lambda: connection.send(self._encode_ack()),
                 )
-                while connection.has_read_ahead or connection.descriptor is None:
+                if connection.has_read_ahead:
                     data = await connection.read_chunk()
                     update_clock(machine.clock)
                     wants_ack = applier.apply(data)
@@ -476,6 +491,7 @@ class ReplicaLink:
                 await DirectStreamReader(
                     self._plane,
                     connection.descriptor,
+                    connection.read_nowait,
                     applier,
                     lambda: connection.send_nowait(self._encode_ack()),
                 ).run()
@@ -485,7 +501,7 @@ class ReplicaLink:
                 applier.apply_remaining_input()
             raise failure from None
         finally:
-            self._stream_nursery = None
+            self._is_applying_stream = False
             replication.unapplied_bytes = 0
             machine.clients.disconnect(session)
 

@@ -2,7 +2,8 @@
 
 A `TlsSocket` behaves like a socket: it sends and receives plaintext, and raises `BlockingIOError`
 if none is available. It never buffers decrypted data, because the poller only reports data in the
-kernel. The data plane doesn't handle handshakes; see `tls_handshakes.py`.
+kernel. The compiled core bypasses the socket object, and uses its `codec` directly. For the
+handshakes of clients, see `tls_handshakes.py`.
 """
 
 import contextlib
@@ -14,17 +15,17 @@ import trio
 from attrs import frozen
 
 from ...config import Config
+from ...core import TlsCodec
 from ...platforms import files, sockets
 
 _Stream = TypeVar("_Stream", bound=trio.abc.Stream)
 
 #: The timeout of a handshake between nodes.
 _HANDSHAKE_TIMEOUT_S: Final = 10.0
-_CHUNK_BYTES: Final = 64 * 1024
 #: The size of the longest TLS record with its header; smaller reads have no advantage.
 _RECORD_BYTES: Final = 16 * 1024 + 512
 #: The maximum amount encrypted per call. The rest waits until the kernel has accepted it.
-_ENCRYPT_MAX_BYTES: Final = 256 * 1024
+_ENCRYPT_MAX_BYTES: Final = 64 * 1024
 
 #: In ascending order.
 _VERSIONS: Final = {
@@ -221,6 +222,35 @@ async def dial(
     return stream if contexts is None else await wrap_outgoing(stream, contexts, host)
 
 
+async def negotiate_codec(stream: trio.SocketStream, contexts: TlsContexts) -> TlsCodec:
+    """Like `wrap_outgoing`, but for a caller that reads and writes the socket itself.
+
+    Also raises OSError.
+    """
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    try:
+        tls = contexts.outgoing.wrap_bio(incoming, outgoing)
+        with trio.fail_after(_HANDSHAKE_TIMEOUT_S):
+            while not continue_handshake(tls):
+                await stream.send_all(outgoing.read())
+                if not incoming.write(await stream.receive_some()):
+                    raise trio.BrokenResourceError("the peer closed the connection")
+            await stream.send_all(outgoing.read())
+    except BaseException:
+        await trio.aclose_forcefully(stream)
+        raise
+    return make_codec(tls, incoming, outgoing)
+
+
+def continue_handshake(tls: ssl.SSLObject) -> bool:
+    """Process a handshake's input, and return whether it is complete. Raises SSLError."""
+    try:
+        tls.do_handshake()
+    except ssl.SSLWantReadError:
+        return False
+    return True
+
+
 async def _handshake_or_close(stream: "trio.SSLStream[_Stream]") -> "trio.SSLStream[_Stream]":
     """Perform a handshake; if it fails, close the connection."""
     try:
@@ -247,6 +277,13 @@ def _break_stream_reference_cycle(stream: "trio.SSLStream[_Stream]") -> None:
 # --- after the handshake ---------------------------------------------------------------------
 
 
+def make_codec(tls: ssl.SSLObject, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> TlsCodec:
+    """Return the codec for a connection whose handshake is complete."""
+    # PERFORMANCE: `read` and `write` of an SSLObject are Python functions that only call the
+    # methods of the same name on this private attribute.
+    return TlsCodec(getattr(tls, "_sslobj", tls), incoming, outgoing, ssl.SSLWantReadError)
+
+
 class TlsSocket(sockets.Socket):
     """A non-blocking socket with encryption."""
 
@@ -260,48 +297,22 @@ class TlsSocket(sockets.Socket):
         super().__init__(fileno=descriptor)
         self.setblocking(False)
         self._tls = tls
-        self._incoming_bio = incoming
-        self._outgoing_bio = outgoing
-        #: Encrypted bytes that the kernel has not accepted yet.
-        self._unsent = memoryview(b"")
-        #: The number of plaintext bytes that are already encrypted in `_unsent`, but were reported
-        #: as unsent. This makes the caller retry; otherwise, nothing would wait for the socket to
-        #: become writable.
-        self._already_encrypted_bytes = 0
-        self._is_at_eof = False
-
-    @property
-    def has_data_after_handshake(self) -> bool:
-        """Whether data arrived together with the end of the handshake."""
-        return bool(self._incoming_bio.pending or self._tls.pending())
+        self.codec = make_codec(tls, incoming, outgoing)
+        #: Whether data arrived together with the end of the handshake.
+        self.has_data_after_handshake = bool(incoming.pending)
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         """Return all available plaintext, which may be more than `size` bytes."""
         try:
-            data = super().recv(max(size, _RECORD_BYTES), flags)
+            ciphertext = super().recv(max(size, _RECORD_BYTES), flags)
+            is_closed = not ciphertext
         except (BlockingIOError, InterruptedError):
-            pass
-        else:
-            self._is_at_eof = self._is_at_eof or not data
-            self._incoming_bio.write(data)
-        chunks: list[bytes] = []
-        try:
-            while self._incoming_bio.pending or self._tls.pending():
-                chunk = self._tls.read(_CHUNK_BYTES)
-                if not chunk:
-                    self._is_at_eof = True
-                    break
-                chunks.append(chunk)
-        except ssl.SSLWantReadError:
-            pass
-        if self._outgoing_bio.pending:
-            # Send a TLS protocol message, such as a key update.
-            with contextlib.suppress(BlockingIOError, InterruptedError):
-                self._flush()
-        if chunks:
-            return chunks[0] if len(chunks) == 1 else b"".join(chunks)
-        if self._is_at_eof:
-            return b""
+            ciphertext, is_closed = b"", False
+        plaintext = self.codec.decrypt(ciphertext)
+        if plaintext or is_closed or self.codec.is_at_eof:
+            return plaintext
+        # The input may have been a protocol message that needs an answer.
+        self._flush()
         raise BlockingIOError
 
     def send(self, data: bytes | memoryview, flags: int = 0) -> int:  # type: ignore[override]
@@ -309,27 +320,29 @@ class TlsSocket(sockets.Socket):
 
         If some are left, the next call must start with exactly those bytes.
         """
-        already_encrypted_bytes = self._already_encrypted_bytes
-        self._flush()
-        self._already_encrypted_bytes = 0
-        if already_encrypted_bytes == len(data):
-            return already_encrypted_bytes
-        taken = already_encrypted_bytes + self._tls.write(
-            memoryview(data)[already_encrypted_bytes : already_encrypted_bytes + _ENCRYPT_MAX_BYTES]
-        )
-        try:
-            self._flush()
-        except (BlockingIOError, InterruptedError):
-            self._already_encrypted_bytes = 1
-            return taken - 1
-        return taken
+        codec = self.codec
+        self._send_ciphertext()
+        done, codec.already_encrypted_bytes = codec.already_encrypted_bytes, 0
+        while chunk := data[done : done + _ENCRYPT_MAX_BYTES]:
+            codec.unsent_ciphertext = codec.encrypt(chunk)
+            done += len(chunk)
+            try:
+                self._send_ciphertext()
+            except (BlockingIOError, InterruptedError):
+                codec.already_encrypted_bytes = 1
+                return done - 1
+        return done
+
+    def _send_ciphertext(self) -> None:
+        """Send all encrypted bytes, or raise BlockingIOError and keep the rest."""
+        while unsent := self.codec.unsent_ciphertext:
+            self.codec.unsent_ciphertext = unsent[super().send(unsent) :]
 
     def _flush(self) -> None:
-        """Send all encrypted bytes, or raise BlockingIOError and keep the rest."""
-        if self._outgoing_bio.pending:
-            self._unsent = memoryview(bytes(self._unsent) + self._outgoing_bio.read())
-        while self._unsent:
-            self._unsent = self._unsent[super().send(self._unsent) :]
+        """Like `_send_ciphertext`, but also send the protocol messages that OpenSSL has queued."""
+        self._send_ciphertext()
+        self.codec.unsent_ciphertext = self.codec.encrypt(b"")
+        self._send_ciphertext()
 
     def close(self) -> None:
         """Send close_notify if possible without blocking, then close the socket."""

@@ -41,9 +41,15 @@ class ReplicaWithLink:
         self.reader = DirectStreamReader(
             self.plane,
             self.link.fileno(),
+            self.read,
             StreamApplier(self.plane, self.session),
             lambda: self.acks.append(replication.offset),
         )
+
+    def read(self, size: int) -> bytes:
+        if data := self.link.recv(size):
+            return data
+        raise LinkError("Connection with master lost.")
 
     def send(self, *args: str) -> int:
         data = encode_command([arg.encode() for arg in args])
@@ -152,6 +158,7 @@ async def test_replication_link_ends_on_malformed_stream_or_closed_session(
         replica.reader = DirectStreamReader(
             replica.plane,
             replica.link.fileno(),
+            replica.read,
             StreamApplier(replica.plane, replica.session),
             lambda: None,
         )

@@ -8,6 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from typing import cast
 
 import pytest
 import trio
@@ -293,7 +294,7 @@ async def test_replica_connects_from_configured_source_address(tmp_path: Path) -
 
 async def test_lowering_replica_link_timeout_applies_to_pending_read() -> None:
     ours, _theirs = trio.testing.memory_stream_pair()
-    wire = replica_link._PrimaryConnection(ours, 3600)
+    wire = replica_link._PrimaryConnection(cast("trio.SocketStream", ours), None, 3600)
 
     async def read_until_timeout() -> None:
         with pytest.raises(trio.TooSlowError):
@@ -316,9 +317,7 @@ async def test_replica_link_sends_data_queued_during_send_right_after_it() -> No
             wire.send_nowait(answers.pop())
 
     ours = trio.testing.MemorySendStream(interrupt)
-    wire = replica_link._PrimaryConnection(
-        trio.StapledStream(ours, trio.testing.MemoryReceiveStream()), 9
-    )
+    wire = replica_link._PrimaryConnection(cast("trio.SocketStream", ours), None, 9)
     await wire.send(b"regular")
     assert ours.get_data_nowait() == b"regular answer"
 

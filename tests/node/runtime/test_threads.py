@@ -16,6 +16,7 @@ from clustrio.node.runtime.clients.dataplane import DataPlane
 
 from ...support.memory_node import node_without_effect_recording
 from ...support.raw import encode_command
+from ...support.tls import open_tls_pair
 
 _CLIENT_COUNT = 20
 _ROUNDS = 500
@@ -28,7 +29,9 @@ class CheckingClient:
     """
 
     def __init__(self, plane: DataPlane, name: bytes) -> None:
-        ours, self.socket = socket.socketpair()
+        # Every fifth client uses TLS, including the one that unblocks the others.
+        uses_tls = name.endswith((b"0:", b"5:"))
+        ours, self.socket = open_tls_pair() if uses_tls else socket.socketpair()
         self.session = plane.add_client(ours)
         self.socket.setblocking(False)
         self.name = name
@@ -43,7 +46,7 @@ class CheckingClient:
 
     def send(self, size: int) -> None:
         try:
-            sent = self.socket.send(self.unsent[:size]) if self.unsent else 0
+            sent = self.socket.send(self.unsent[:size]) if self.unsent and size else 0
         except BlockingIOError:
             return
         self.unsent = self.unsent[sent:]

@@ -1,0 +1,67 @@
+"""Pass a connection's data through the `ssl` module. Both cores share this, like `frames.py`."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+__all__ = ["TlsCodec"]
+
+#: A read of this size returns a whole record, so that no plaintext stays behind in OpenSSL.
+_TLS_RECORD_PLAINTEXT_MAX_BYTES: Final = 16384
+#: The limit on the alerts and other protocol messages that a peer provokes, but doesn't read.
+_TLS_PROTOCOL_OUTPUT_MAX_BYTES: Final = 65536
+
+
+class TlsCodec:
+    """Encrypts and decrypts the data of one connection after its handshake, without any I/O."""
+
+    #: Encrypted bytes that the kernel has not accepted yet.
+    unsent_ciphertext: bytes
+    #: The number of plaintext bytes that are already encrypted in `unsent_ciphertext`, but were
+    #: reported as unsent. This makes the sender retry; otherwise, nothing would wait for the socket
+    #: to become writable.
+    already_encrypted_bytes: int
+    #: Whether the peer has ended the TLS session or has violated the protocol.
+    is_at_eof: bool
+    _incoming: Any
+    _outgoing: Any
+    _incomplete_record_error: type[Exception]
+    _write_ciphertext: Callable[[bytes], int]
+    _read_plaintext: Callable[[int], bytes]
+    _write_plaintext: Callable[[bytes | memoryview], int]
+    _read_ciphertext: Callable[[], bytes]
+
+    def __init__(
+        self, tls: Any, incoming: Any, outgoing: Any, incomplete_record_error: type[Exception]
+    ) -> None:
+        """Wrap an `SSLObject` and its two `MemoryBIO`s. The error class is `SSLWantReadError`."""
+        self.unsent_ciphertext, self.already_encrypted_bytes, self.is_at_eof = b"", 0, False
+        self._incoming, self._outgoing = incoming, outgoing
+        self._incomplete_record_error = incomplete_record_error
+        self._write_ciphertext, self._read_plaintext = incoming.write, tls.read
+        self._write_plaintext, self._read_ciphertext = tls.write, outgoing.read
+
+    def decrypt(self, ciphertext: bytes) -> bytes:
+        """Add input, and return the plaintext of all complete records, which may be empty.
+
+        Invalid input sets `is_at_eof`, and nothing that arrived together with it is returned.
+        """
+        chunks: list[bytes] = []
+        if self.is_at_eof:
+            return b""
+        self._write_ciphertext(ciphertext)
+        try:
+            while self._incoming.pending and not self.is_at_eof:
+                chunks.append(self._read_plaintext(_TLS_RECORD_PLAINTEXT_MAX_BYTES))
+                self.is_at_eof = not chunks[-1]
+        except OSError as failure:
+            if not isinstance(failure, self._incomplete_record_error):
+                self.is_at_eof, chunks = True, []
+        if self._outgoing.pending > _TLS_PROTOCOL_OUTPUT_MAX_BYTES:
+            self.is_at_eof, chunks = True, []
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
+
+    def encrypt(self, plaintext: bytes | memoryview) -> bytes:
+        """Return any pending protocol messages, then the encrypted data. May raise OSError."""
+        if plaintext:
+            self._write_plaintext(plaintext)
+        return self._read_ciphertext()
