@@ -302,7 +302,7 @@ async def test_stalled_tls_handshake_does_not_keep_later_connections_in_memory(
     with ExitStack() as stack:
         stack.callback(reserved.release)
         async with running_tls_server(tmp_path, certificates, reserved.port) as server:
-            stack.enter_context(socket.create_connection((_HOST, reserved.port)))
+            stack.enter_context(socket.create_connection((_HOST, reserved.port))).send(b"\x16")
             for _ in range(10):
                 async with await connect(reserved.port, context) as stream:
                     assert await send_and_receive(stream, b"PING\r\n", 7) == b"+PONG\r\n"

@@ -27,7 +27,7 @@ _CPU_ALLOWANCE_NS: Final = 5_000_000
 #: The share of a busy node's time for clients that wait for their turn.
 _WAITING_CLIENTS_CPU_SHARE: Final = 0.1
 #: This is far above `maxclients`, because more attackers must not earn a larger share.
-_CHORE_HIGH_BACKLOG_DISABLED: Final = 1_000_000
+CHORE_HIGH_BACKLOG_DISABLED: Final = 1_000_000
 _READ_BYTES: Final = 16 * 1024
 #: A client counts as new until it has sent this much, because a login may take several round trips.
 _NEW_CLIENT_MAX_INPUT_BYTES: Final = 256
@@ -83,7 +83,7 @@ class LoginQueue:
             name,
             self._serve_waiting_clients,
             self._waiting_clients.__len__,
-            high_backlog=_CHORE_HIGH_BACKLOG_DISABLED,
+            high_backlog=CHORE_HIGH_BACKLOG_DISABLED,
             share=_WAITING_CLIENTS_CPU_SHARE,
         )
         self._allowance_period_ends_ns = self._spent_cpu_ns = 0
@@ -126,7 +126,7 @@ class LoginQueue:
             throttle.take_turn(is_time_up)
             if is_time_up():
                 break
-        # Yield to trio after each step. A TLS handshake needs many turns of its scheduler, and
+        # Yield to trio after each step. Opening a link needs many turns of its scheduler, and
         # would be slow if junk filled a whole time slice between any two.
         self._scheduler.call_soon()
         return bool(self._waiting_clients)

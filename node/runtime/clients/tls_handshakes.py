@@ -1,43 +1,48 @@
 """Perform thousands of concurrent TLS handshakes without delaying connected clients.
 
-* Sockets with an unfinished handshake have their own poller. Only a few are processed before
-  yielding to clients, no matter how many send data or disconnect simultaneously.
-* The cryptography runs in a worker thread, where OpenSSL releases the GIL. Handshakes are processed
-  one at a time in order of arrival, but those already in progress have priority.
+* Handshakes take turns in a chore, in order of arrival, but those already in progress have
+  priority. Until its turn, a peer's input stays in the kernel's buffer.
+* The cryptography runs in a worker thread, where OpenSSL releases the GIL. With P-384 or 4096-bit
+  RSA, a single step would otherwise block all clients for 5 ms or more.
 * OpenSSL allocates up to 200 KB per handshake in progress, even if the peer has merely announced a
-  large message. Their number is therefore limited, and the oldest are dropped.
-* A peer is disconnected if it hasn't finished after ten seconds, sends too much, or doesn't read.
+  large message. Their number is therefore limited. At the limit, a new peer waits until a handshake
+  finishes, or until the oldest has had a second and can be dropped.
+* A peer is disconnected if it keeps the node waiting for ten seconds in total, sends too much, or
+  doesn't read. Waiting for its turn doesn't count, or a large burst would connect nobody.
 """
 
 import contextlib
 import ssl
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
-from functools import partial
-from itertools import islice
+from functools import cached_property, partial
+from math import inf
 from typing import Final
 
 import trio
 
-from ...dispatch.context import Log
 from ...features.pending_logins import (
     IDLE_TLS_CONNECTION_BYTES,
     REPLACEABLE_AFTER_MS,
     TLS_HANDSHAKE_BYTES,
 )
-from ...platforms import clocks, polling, sockets, threads
-from ..system.tls import TlsSocket
+from ...platforms import clocks, sockets
+from ..system.threads import WorkerThreadPool
+from ..system.tls import TlsSocket, continue_handshake
 from .containment import BugContainment
+from .dataplane import DataPlane
+from .login_queue import CHORE_HIGH_BACKLOG_DISABLED
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: The input limit of a handshake; valid messages and certificate chains are shorter.
 _HANDSHAKE_INPUT_MAX_BYTES: Final = 128 * 1024
 #: The input buffer of a connection never shrinks below this.
 _CHUNK_BYTES: Final = 16 * 1024
-#: A regular handshake takes at most this many steps. Further ones don't get priority.
-_STEPS_WITH_PRIORITY_MAX: Final = 3
-#: The number of peers that are processed per turn.
-_PEERS_PER_TURN: Final = 16
+#: A regular handshake takes at most this many steps, even if its packets arrive one at a time.
+#: Further steps don't get priority, and the wait for them counts toward the timeout.
+_REGULAR_STEPS_MAX: Final = 8
+#: The share of a busy node's time for the handshakes of one port, apart from the worker thread.
+_CPU_SHARE: Final = 0.2
 _TIMEOUT_CHECK_INTERVAL_S: Final = 0.5
 
 
@@ -48,80 +53,120 @@ class _Handshake:
         self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
     ) -> None:
         self.peer_socket = peer
+        self.descriptor = peer.fileno()
         self.on_done = on_done
-        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.ssl_object = context.wrap_bio(self.incoming, self.outgoing, server_side=True)
-        self.received_bytes = 0
+        self._context = context
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._received_bytes = 0
         self.step_count = 0
-        self.started_s = clocks.monotonic()
-        self.deadline_s = self.started_s + HANDSHAKE_TIMEOUT_S
-        self.is_over = False
-        self.is_polled = True
+        self.deadline_s = clocks.monotonic() + HANDSHAKE_TIMEOUT_S
+        #: When the timeout was paused because the peer has to wait, or infinity while it runs.
+        self.paused_at_s = inf
 
-    def read(self) -> None:
-        """Read input from the peer; raises OSError if it is invalid."""
-        data = self.peer_socket.recv(_CHUNK_BYTES)
-        self.received_bytes += len(data)
-        if not data or self.received_bytes > _HANDSHAKE_INPUT_MAX_BYTES:
+    def has_timed_out(self, now_s: float) -> bool:
+        """Return whether the peer has kept the node waiting for too long."""
+        return self.deadline_s <= min(now_s, self.paused_at_s)
+
+    def read_input(self) -> None:
+        """Start a step. Raises OSError."""
+        if self.has_timed_out(clocks.monotonic()):
+            raise TimeoutError("the handshake took too long")
+        self._read(_CHUNK_BYTES)
+        if not self.step_count:
+            # Check for EOF, so that no time is spent on a peer that has given up waiting.
+            self._read(1)
+        self.step_count += 1
+
+    def process_input(self) -> bool | str:
+        """Return whether the handshake is complete, or an error message. This runs in the thread.
+
+        An exception that leaves a worker thread becomes part of a reference cycle, and its
+        traceback would keep OpenSSL's buffers alive.
+        """
+        try:
+            return continue_handshake(self._ssl_object)
+        except ssl.SSLError as failure:
+            return str(failure)
+
+    def finish_step(self, outcome: bool | str) -> TlsSocket | None:
+        """Send the output, and return the socket if the handshake is complete. Raises OSError."""
+        self.deadline_s += max(0, clocks.monotonic() - self.paused_at_s)
+        self.paused_at_s = inf
+        if isinstance(outcome, str):
+            # The remaining output is the alert with the reason.
+            with contextlib.suppress(OSError):
+                self._send_output()
+            raise ConnectionAbortedError(outcome)
+        self._send_output()
+        if not outcome:
+            return None
+        return TlsSocket(
+            self.peer_socket.detach(), self._ssl_object, self._incoming, self._outgoing
+        )
+
+    @cached_property
+    def _ssl_object(self) -> ssl.SSLObject:
+        return self._context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+
+    def _read(self, size: int) -> None:
+        try:
+            data = self.peer_socket.recv(size)
+        except (BlockingIOError, InterruptedError):
+            return
+        self._received_bytes += len(data)
+        if not data or self._received_bytes > _HANDSHAKE_INPUT_MAX_BYTES:
             raise ConnectionAbortedError("the peer closed the connection or sent too much data")
-        self.incoming.write(data)
+        self._incoming.write(data)
 
-    def send_output(self) -> None:
+    def _send_output(self) -> None:
         """Send pending handshake output, which is small enough to fit the socket buffer."""
-        while data := self.outgoing.read():
-            if self.peer_socket.send(data) != len(data):
-                raise ConnectionAbortedError("the peer is not reading")
-
-
-def _try_handshake(tls: ssl.SSLObject) -> ssl.SSLError | None:
-    """Continue a handshake. Return None if it is complete, and otherwise the reason why not.
-
-    An exception that leaves a worker thread becomes part of a reference cycle, and its traceback
-    would keep OpenSSL's buffers alive.
-    """
-    try:
-        tls.do_handshake()
-    except ssl.SSLError as failure:
-        return failure.with_traceback(None)
-    return None
+        data = self._outgoing.read()
+        if data and self.peer_socket.send(data) != len(data):
+            raise ConnectionAbortedError("the peer is not reading")
 
 
 class TlsHandshakeQueue:
     """The handshakes of the clients of one port."""
 
     def __init__(
-        self, log: Log, on_failure: Callable[[OSError], None], limit: Callable[[], int]
+        self,
+        name: str,
+        plane: DataPlane,
+        on_failure: Callable[[OSError], None],
+        limit: Callable[[], int],
     ) -> None:
-        """`limit` returns how many handshakes may be in progress."""
-        self._get_concurrency_limit = limit
-        #: The handshakes that OpenSSL has started to process, oldest first.
-        self._in_progress: dict[_Handshake, None] = {}
-        self._log = log
+        """`name` is the chore's name. `limit` returns how many handshakes may be in progress."""
+        self._plane = plane
         self._on_failure = on_failure
-        self._poller = polling.Poller()
-        #: By descriptor. Ordered by start time, and therefore by deadline.
-        self._by_descriptor: dict[int, _Handshake] = {}
-        #: Handshakes with unprocessed input.
-        self._handshakes_with_input: deque[_Handshake] = deque()
-        self._ready_event = trio.Event()
+        self._get_concurrency_limit = limit
+        #: All handshakes with the time of their connection, oldest first.
+        self._handshakes: OrderedDict[_Handshake, float] = OrderedDict()
+        #: Those that OpenSSL has started to process, with the time of their first step.
+        self._in_progress: OrderedDict[_Handshake, float] = OrderedDict()
+        #: Those that are waiting for their turn, next first.
+        self._waiting: OrderedDict[_Handshake, None] = OrderedDict()
+        self._thread = WorkerThreadPool(plane, name, 1)
+        #: The handshake whose turn it is, and the result or exception once the thread is done.
+        self._current: _Handshake | None = None
+        self._outcome: bool | str | BaseException | None = None
+        self._chore = plane.machine.chores.add(
+            name,
+            self._serve_waiting_peers,
+            self._waiting.__len__,
+            high_backlog=CHORE_HIGH_BACKLOG_DISABLED,
+            share=_CPU_SHARE,
+        )
 
     def __len__(self) -> int:
-        return len(self._by_descriptor)
+        return len(self._handshakes)
 
     def used_bytes(self) -> int:
         """Return an upper bound on the memory of all handshakes."""
-        return (
-            len(self._by_descriptor) * IDLE_TLS_CONNECTION_BYTES
-            + len(self._in_progress) * TLS_HANDSHAKE_BYTES
-        )
+        return len(self) * IDLE_TLS_CONNECTION_BYTES + len(self._in_progress) * TLS_HANDSHAKE_BYTES
 
     def drop_stalled(self) -> bool:
         """Disconnect the oldest peer if it has had enough time, and return whether it had."""
-        oldest = next(iter(self._by_descriptor.values()), None)
-        if oldest is None or clocks.monotonic() - oldest.started_s < REPLACEABLE_AFTER_MS / 1000:
-            return False
-        self._fail(oldest, ConnectionAbortedError("another client needs the connection"))
-        return True
+        return self._drop_oldest(self._handshakes, "another client needs the connection")
 
     def start_handshake(
         self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
@@ -129,134 +174,113 @@ class TlsHandshakeQueue:
         """Start a handshake with a new peer, as the server."""
         peer.setblocking(False)
         handshake = _Handshake(peer, context, on_done)
-        self._by_descriptor[peer.fileno()] = handshake
-        self._poller.watch(peer.fileno(), writable=False)
+        self._handshakes[handshake] = clocks.monotonic()
+        self._wait_for_input(handshake)
 
     async def run(self) -> None:
-        """Process handshakes until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._poll_sockets)
-            nursery.start_soon(self._process_ready_handshakes)
-            nursery.start_soon(self._drop_expired)
+        """Enforce the timeouts until cancelled. Unlike ticks, this continues while data loads."""
+        while True:
+            await trio.sleep(_TIMEOUT_CHECK_INTERVAL_S)
+            self._enqueue_timed_out()
 
     def close(self) -> None:
         """Close all connections when the node stops."""
-        for handshake in list(self._by_descriptor.values()):
+        for handshake in list(self._handshakes):
             self._drop(handshake)
-        self._poller.close()
+        self._thread.close(wait=True)
 
-    async def _poll_sockets(self) -> None:
-        while True:
-            await self._poller.wait()
-            events = self._poller.poll(0)
-            for start in range(0, len(events), _PEERS_PER_TURN):
-                for ready, _ in events[start : start + _PEERS_PER_TURN]:
-                    handshake = self._by_descriptor.get(ready)
-                    if handshake is not None:
-                        with self._drop_on_unexpected_error(handshake):
-                            self._receive(handshake)
-                await trio.lowlevel.checkpoint()
+    def _enqueue_timed_out(self) -> None:
+        now_s = clocks.monotonic()
+        for handshake in self._handshakes:
+            if handshake.has_timed_out(now_s) and handshake is not self._current:
+                self._enqueue(handshake, has_priority=True)
+        if self._waiting:
+            self._chore.wake()  # The oldest handshake in progress may be replaceable by now.
 
-    def _drop_on_unexpected_error(self, handshake: _Handshake) -> BugContainment:
-        return BugContainment(self._log, partial(self._drop, handshake))
+    def _wait_for_input(self, handshake: _Handshake) -> None:
+        self._plane.add_reader(handshake.descriptor, partial(self._on_readable, handshake))
 
-    def _receive(self, handshake: _Handshake) -> None:
-        try:
-            handshake.read()
-        except (BlockingIOError, InterruptedError):
-            return
-        except OSError as failure:
-            self._fail(handshake, failure)
-            return
-        # Ignore all events until the input is processed, even the end of the connection, because
-        # the worker thread is using the buffers.
-        self._poller.forget(handshake.peer_socket.fileno())
-        handshake.is_polled = False
-        if 0 < handshake.step_count < _STEPS_WITH_PRIORITY_MAX:
-            # Otherwise, a burst of new clients would displace handshakes that are almost done.
-            self._handshakes_with_input.appendleft(handshake)
+    def _on_readable(self, handshake: _Handshake) -> None:
+        is_regular = handshake.step_count < _REGULAR_STEPS_MAX
+        if is_regular:
+            handshake.paused_at_s = clocks.monotonic()
+        # Without priority, a burst of new clients would displace handshakes that are almost done.
+        self._enqueue(handshake, has_priority=is_regular and handshake.step_count > 0)
+
+    def _enqueue(self, handshake: _Handshake, *, has_priority: bool) -> None:
+        self._plane.remove_reader(handshake.descriptor)
+        self._waiting[handshake] = None
+        self._waiting.move_to_end(handshake, last=not has_priority)
+        self._chore.wake()
+
+    def _serve_waiting_peers(self, is_time_up: Callable[[], bool]) -> bool:
+        if self._current is not None and self._outcome is not None:
+            handshake, outcome = self._current, self._outcome
+            self._current = self._outcome = None
+            if handshake in self._handshakes:
+                self._run_step(handshake, partial(self._finish_step, handshake, outcome))
+        while self._waiting and self._current is None:
+            handshake = next(iter(self._waiting))
+            if not self._admit(handshake):
+                return False
+            del self._waiting[handshake]
+            self._run_step(handshake, partial(self._start_step, handshake))
+            if is_time_up():
+                break
+        return bool(self._waiting) and self._current is None
+
+    def _admit(self, handshake: _Handshake) -> bool:
+        """Count a handshake as in progress, or return False if it has to wait for room."""
+        now_s = clocks.monotonic()
+        if handshake in self._in_progress or handshake.has_timed_out(now_s):
+            return True
+        if len(self._in_progress) >= self._get_concurrency_limit() and not self._drop_oldest(
+            self._in_progress, "too many handshakes are in progress"
+        ):
+            return False
+        self._in_progress[handshake] = now_s
+        return True
+
+    def _run_step(self, handshake: _Handshake, step: Callable[[], None]) -> None:
+        """Run one half of a step, and drop the handshake if that fails."""
+        with BugContainment(self._plane.machine.log, partial(self._drop, handshake)):
+            try:
+                step()
+            except OSError as failure:
+                self._drop(handshake)
+                self._on_failure(failure)
+
+    def _start_step(self, handshake: _Handshake) -> None:
+        handshake.read_input()
+        self._thread.submit(handshake.process_input, self._on_processed)
+        self._current = handshake
+
+    def _on_processed(self, result: bool | str, failure: BaseException | None) -> None:
+        self._outcome = failure or result
+        self._chore.wake()
+
+    def _finish_step(self, handshake: _Handshake, outcome: bool | str | BaseException) -> None:
+        if isinstance(outcome, BaseException):
+            raise outcome
+        client = handshake.finish_step(outcome)
+        if client is None:
+            self._wait_for_input(handshake)
         else:
-            self._handshakes_with_input.append(handshake)
-        self._ready_event.set()
-
-    async def _process_ready_handshakes(self) -> None:
-        while True:
-            while not self._handshakes_with_input:
-                self._ready_event = trio.Event()
-                await self._ready_event.wait()
-            handshake = self._handshakes_with_input.popleft()
-            if not handshake.is_over:
-                with self._drop_on_unexpected_error(handshake):
-                    await self._run_handshake_step(handshake)
-
-    async def _run_handshake_step(self, handshake: _Handshake) -> None:
-        handshake.step_count += 1
-        self._in_progress[handshake] = None
-        if len(self._in_progress) > self._get_concurrency_limit():
-            oldest = next(each for each in self._in_progress if each is not handshake)
-            self._fail(oldest, ConnectionAbortedError("too many handshakes are in progress"))
-        failure = await threads.run_in_thread(_try_handshake, handshake.ssl_object)
-        if failure is None or isinstance(failure, ssl.SSLWantReadError):
-            self._send_output_and_continue(handshake, is_done=failure is None)
-            return
-        # The remaining output is the alert with the reason.
-        with contextlib.suppress(OSError):
-            handshake.send_output()
-        self._fail(handshake, failure)
-
-    def _send_output_and_continue(self, handshake: _Handshake, is_done: bool) -> None:
-        if handshake.is_over:
-            return
-        try:
-            handshake.send_output()
-        except OSError as failure:
-            self._fail(handshake, failure)
-            return
-        if not is_done:
-            self._poller.watch(handshake.peer_socket.fileno(), writable=False)
-            handshake.is_polled = True
-            return
-        self._unregister(handshake)
-        handshake.on_done(
-            TlsSocket(
-                handshake.peer_socket.detach(),
-                handshake.ssl_object,
-                handshake.incoming,
-                handshake.outgoing,
-            )
-        )
-
-    async def _drop_expired(self) -> None:
-        """Disconnect peers that have timed out, a few at a time."""
-        while True:
-            await trio.sleep(_TIMEOUT_CHECK_INTERVAL_S)
-            now_s = clocks.monotonic()
-            while expired := [
-                each
-                for each in islice(self._by_descriptor.values(), _PEERS_PER_TURN)
-                if each.deadline_s <= now_s
-            ]:
-                for handshake in expired:
-                    self._fail(handshake, TimeoutError("the handshake took too long"))
-                await trio.lowlevel.checkpoint()
-
-    def _fail(self, handshake: _Handshake, failure: OSError) -> None:
-        if not handshake.is_over:
             self._drop(handshake)
-            self._on_failure(failure)
+            handshake.on_done(client)
+
+    def _drop_oldest(self, started_s: OrderedDict[_Handshake, float], reason: str) -> bool:
+        oldest = next(iter(started_s), None)
+        if oldest is None or clocks.monotonic() - started_s[oldest] < REPLACEABLE_AFTER_MS / 1000:
+            return False
+        self._drop(oldest)
+        self._on_failure(ConnectionAbortedError(reason))
+        return True
 
     def _drop(self, handshake: _Handshake) -> None:
-        if not handshake.is_over:
-            self._unregister(handshake)
-            # `_handshakes_with_input` may refer to the handshake for a while longer, so free
-            # OpenSSL's memory now.
-            del handshake.ssl_object, handshake.incoming
-        handshake.peer_socket.close()
-
-    def _unregister(self, handshake: _Handshake) -> None:
-        descriptor = handshake.peer_socket.fileno()
-        handshake.is_over = True
-        if handshake.is_polled:
-            self._poller.forget(descriptor)
-        del self._by_descriptor[descriptor]
-        self._in_progress.pop(handshake, None)
+        """Remove a handshake, and close its socket unless a `TlsSocket` has taken it over."""
+        if self._handshakes.pop(handshake, None) is not None:
+            self._plane.remove_reader(handshake.descriptor)
+            self._in_progress.pop(handshake, None)
+            self._waiting.pop(handshake, None)
+            handshake.peer_socket.close()

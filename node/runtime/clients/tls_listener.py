@@ -17,12 +17,11 @@ from ...features.pending_logins import PendingLogins, pending_tls_limit
 from ...platforms import sockets
 from ...platforms.polling import READABLE
 from ..system.certificates import TlsFiles
-from ..system.clock import update_clock
 from ..system.log import RedisLog
 from ..system.reloading import CredentialError, CredentialReloader
 from ..system.tls import TlsContexts, TlsSocket
 from .dataplane import DataPlane
-from .listeners import AcceptErrorLogger, CannotListenError, open_tcp_listeners
+from .listeners import CannotListenError, open_tcp_listeners
 from .login_queue import drop_stalled_login
 from .tls_handshakes import TlsHandshakeQueue
 
@@ -34,11 +33,6 @@ _TLS_CONTEXT_DIRECTIVES: Final = (
     *("tls-replication", "tls-cluster", "tls-http", "tls-protocols", "tls-ciphers"),
     *("tls-prefer-server-ciphers", "tls-session-caching"),
 )
-#: The number of connections to accept in one batch. A higher value would delay connected clients; a
-#: lower value would delay new connections.
-_ACCEPT_BATCH_SIZE: Final = 8
-#: How long to pause after running out of file descriptors.
-_ACCEPT_ERROR_PAUSE_S: Final = 0.1
 
 
 class TlsServer:
@@ -58,15 +52,17 @@ class TlsServer:
         self._bound_hosts_and_port: tuple[tuple[str, ...], int] = ((), 0)
         self._nursery: trio.Nursery | None = None
         self._handshake_queues: list[TlsHandshakeQueue] = []
-        self.handshake_queue = self.add_handshake_queue(partial(pending_tls_limit, self._config))
+        self.handshake_queue = self.add_handshake_queue(
+            "tls_handshakes", partial(pending_tls_limit, self._config)
+        )
         for name in _TLS_CONTEXT_DIRECTIVES:
             self._config.on_change(name, self._reload_contexts)
         for name in ("tls-port", "bind"):
             self._config.on_change(name, self._rebind)
 
-    def add_handshake_queue(self, limit: Callable[[], int]) -> TlsHandshakeQueue:
+    def add_handshake_queue(self, name: str, limit: Callable[[], int]) -> TlsHandshakeQueue:
         """Return a separate queue of handshakes for a port, which the caller must run."""
-        handshakes = TlsHandshakeQueue(self._log, self._log_handshake_failure, limit)
+        handshakes = TlsHandshakeQueue(name, self._plane, self._log_handshake_failure, limit)
         self._handshake_queues.append(handshakes)
         self._machine.parts[PendingLogins].memory_usage_callbacks.append(handshakes.used_bytes)
         return handshakes
@@ -142,17 +138,14 @@ class TlsServer:
         config = self._config
         if not config.tls_port:
             return
-        for listener in open_tcp_listeners(config, config.tls_port, self._log):
-            listener.setblocking(False)
-            self._listeners.append(listener)
+        self._listeners = open_tcp_listeners(config, config.tls_port, self._log)
         self._bound_hosts_and_port = (config.bind, config.tls_port)
         if self._nursery is not None:
-            self._start_accepting(self._nursery)
+            self._start_accepting()
 
     def _close_listeners(self) -> None:
         for listener in self._listeners:
-            if self._nursery is not None:
-                trio.lowlevel.notify_closing(listener)
+            self._plane.stop_listening(listener)
             listener.close()
         self._listeners.clear()
         self._bound_hosts_and_port = ((), 0)
@@ -163,7 +156,7 @@ class TlsServer:
         """Accept connections until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self._start_accepting(nursery)
+            self._start_accepting()
             self._watch_files()
             nursery.start_soon(self.handshake_queue.run)
 
@@ -173,26 +166,13 @@ class TlsServer:
         for handshakes in self._handshake_queues:
             handshakes.close()
 
-    def _start_accepting(self, nursery: trio.Nursery) -> None:
+    def _start_accepting(self) -> None:
         for listener in self._listeners:
-            nursery.start_soon(self._accept, listener)
+            # A client can only be sent the reason for a rejection after its handshake.
+            self._plane.listen(listener, lambda _: None, self._accept)
 
-    async def _accept(self, listener: sockets.Socket) -> None:
-        failures = AcceptErrorLogger(self._log, "client")
-        while True:
-            try:
-                await trio.lowlevel.wait_readable(listener)
-                for _ in range(_ACCEPT_BATCH_SIZE):
-                    self.start_handshake(
-                        self.handshake_queue, listener.accept()[0], self._register_client
-                    )
-            except trio.ClosedResourceError:
-                return
-            except (BlockingIOError, ConnectionError):
-                continue
-            except OSError as failure:
-                failures.report(failure)
-                await trio.sleep(_ACCEPT_ERROR_PAUSE_S)
+    def _accept(self, peer: sockets.Socket) -> None:
+        self.start_handshake(self.handshake_queue, peer, self._register_client)
 
     def start_handshake(
         self,
@@ -209,20 +189,13 @@ class TlsServer:
             machine.parts[RequestStats].connections_rejected += 1
             peer.close()
             return
-        handshakes.start_handshake(
-            peer, self.contexts.incoming_clients, partial(self._finish_handshake, on_done)
-        )
+        handshakes.start_handshake(peer, self.contexts.incoming_clients, on_done)
 
     def _drop_stalled_peer(self) -> bool:
         """Disconnect a peer that is slow to authenticate, and return whether there was one."""
         if any(handshakes.drop_stalled() for handshakes in self._handshake_queues):
             return True
         return drop_stalled_login(self._machine, self._plane.close_connection)
-
-    def _finish_handshake(self, on_done: Callable[[TlsSocket], None], client: TlsSocket) -> None:
-        # A new client's deadlines start now, but handshakes end outside the data plane's passes.
-        update_clock(self._machine.clock)
-        on_done(client)
 
     def _log_handshake_failure(self, failure: OSError) -> None:
         self._log.verbose(f"Error accepting a client connection: {failure}")
@@ -235,7 +208,6 @@ class TlsServer:
             with client, contextlib.suppress(OSError):
                 client.send(rejection.encode())
             return
-        sockets.set_tcp_options(client, self._config.tcp_keepalive)
         session = self._plane.add_client(client)
         session.uses_tls = True
         self._machine.parts[PendingLogins].resp_port_logins.add_tls_client(session)

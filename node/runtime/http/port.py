@@ -44,7 +44,9 @@ class HttpPort:
         self._log = log
         self._admission_check = admit
         self._tls = tls
-        self._tls_handshake_queue = tls.add_handshake_queue(lambda: _HANDSHAKES_MAX)
+        self._tls_handshake_queue = tls.add_handshake_queue(
+            "http_tls_handshakes", lambda: _HANDSHAKES_MAX
+        )
         self._listeners: list[sockets.Socket] = []
         self._connections: dict[Session, HttpConnection] = {}
         self._tasks = ClientTasks(plane.flush_woken_clients)

@@ -3,7 +3,6 @@
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
-from unittest.mock import Mock
 
 import pytest
 
@@ -51,9 +50,8 @@ def client(request: pytest.FixtureRequest) -> Iterator[TlsClient]:
 
 @pytest.mark.skipif(not IS_COMPILED, reason="there is no compiled core")
 def test_core_reads_and_answers_tls_requests_itself(client: TlsClient) -> None:
-    in_python = client.session.transport.receive = client.session.transport.send = Mock()
+    del client.session.transport.receive, client.session.transport.send  # Python needs these.
     assert client.exchange(client.encrypt(_SET) + client.encrypt(_GET)) == OK + bulk(b"value")
-    assert not in_python.called
 
 
 def test_tls_records_may_be_split_anywhere(client: TlsClient) -> None:

@@ -164,7 +164,11 @@ async def assert_bug_closes_only_connection(
 
 @pytest.mark.parametrize(
     ("place", "name"),
-    [(HttpConnection, "_answer"), (TlsHandshakeQueue, "_receive"), (ssl.SSLObject, "do_handshake")],
+    [
+        (HttpConnection, "_answer"),
+        (TlsHandshakeQueue, "_start_step"),
+        (ssl.SSLObject, "do_handshake"),
+    ],
 )
 def test_bug_on_http_or_tls_port_closes_only_that_connection(
     tmp_path: Path, place: type, name: str

@@ -4,7 +4,6 @@ import socket
 import sys
 from collections.abc import Callable, Iterator
 from typing import Final
-from unittest.mock import Mock
 
 import pytest
 
@@ -123,14 +122,20 @@ def test_python_only_runs_requests_of_long_pipeline_that_span_two_reads(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
     command = plane.machine.gate.commands_by_original_name[b"INCR"]
-    in_python = command.function = Mock(wraps=command.function)
+    original, python_calls = command.function, []
+
+    def incr(session: Session, args: list[bytes]) -> bytes:
+        python_calls.append(args)
+        return original(session, args)
+
+    command.function = incr
     pipeline, output = _request("INCR", "counter") * 2000, b""
     starts = range(0, len(pipeline), 10_000)
     for start in starts:
         _serve(plane, (clients[0], pipeline[start : start + 10_000]))
         output += clients[0].read_available()
     assert output == b"".join(b":%d\r\n" % (number + 1) for number in range(2000))
-    assert in_python.call_count < len(starts)
+    assert len(python_calls) < len(starts)
 
 
 def test_large_request_with_malformed_last_arg_is_protocol_error(

@@ -10,6 +10,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import redis
@@ -19,7 +20,7 @@ import trio.testing
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigError
 from clustrio.node.dispatch.request_stats import RequestStats
-from clustrio.node.runtime.clients import tls_handshakes
+from clustrio.node.runtime.clients import tls_handshakes, tls_listener
 from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.clock import update_clock
 from clustrio.node.runtime.system.log import RedisLog
@@ -354,6 +355,34 @@ async def test_stalled_tls_handshake_is_evicted_for_new_client_at_maxclients(
         with socket.create_connection(("127.0.0.1", port)):
             await wait_until(lambda: len(server.tls.handshake_queue) == 1)
             assert await can_ping(port, certificates.client_context(certificates.client))
+
+
+async def test_tls_handshake_above_limit_waits_for_its_turn_without_timing_out(
+    tmp_path: Path, certificates: Certificates, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_s = 0.0
+    monkeypatch.setattr(tls_handshakes, "clocks", SimpleNamespace(monotonic=lambda: now_s))
+    monkeypatch.setattr(tls_listener, "pending_tls_limit", lambda _: 1)
+    monkeypatch.setattr(tls_handshakes, "REPLACEABLE_AFTER_MS", 600_000)
+    context = certificates.client_context(certificates.client)
+
+    async def ping() -> None:
+        assert await can_ping(port, context)
+
+    async with (
+        running_tls_server(tmp_path, certificates, port) as server,
+        await trio.open_tcp_stream("127.0.0.1", port) as silent,
+        await trio.open_tcp_stream("127.0.0.1", port) as stalled,
+    ):
+        assert await send_and_receive(stalled, make_client_hello(context), 1)
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(ping)
+            await wait_until(lambda: server.machine.chores["tls_handshakes"].measure_backlog() == 3)
+            assert len(server.tls.handshake_queue) == 5
+            now_s = 2 * tls_handshakes.HANDSHAKE_TIMEOUT_S
+        assert await silent.receive_some() == b""
+        assert len(server.tls.handshake_queue) == 0
 
 
 async def test_tls_client_connected_before_first_tick_has_time_to_authenticate(

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 import trustme
 
+from clustrio.node.platforms import sockets
+from clustrio.node.runtime.system.tls import continue_handshake
 from clustrio.tools.local.ports import BUS_PORT_OFFSET, ReservedPort, reserve_port
 
 from ...support.raw import RawClient
@@ -53,11 +55,16 @@ def link_states(client: RawClient) -> list[str]:
     return [line.split()[7] for line in lines if "myself" not in line]
 
 
-def request_over_tls(options: list[str], port: ReservedPort, request: bytes) -> bytes:
-    """Send a request over TLS, and return the first line of the reply."""
+def client_context(options: list[str]) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=options[5])
     context.check_hostname = False
     context.load_cert_chain(options[1])
+    return context
+
+
+def request_over_tls(options: list[str], port: ReservedPort, request: bytes) -> bytes:
+    """Send a request over TLS, and return the first line of the reply."""
+    context = client_context(options)
     with (
         socket.create_connection(("127.0.0.1", port.port), timeout=120) as plain,
         context.wrap_socket(plain) as encrypted,
@@ -148,3 +155,57 @@ def test_cluster_bus_requires_certificate_regardless_of_tls_auth_clients(
             shake_hands(reserved.port + BUS_PORT_OFFSET)
         context.load_cert_chain(options[1])
         shake_hands(reserved.port + BUS_PORT_OFFSET)
+
+
+def log_in_concurrently(count: int, port: int, context: ssl.SSLContext) -> None:
+    """Start all handshakes, then finish them and log in. Nothing is retried."""
+    # One process can only outpace the server if it skips verification and prepares its hellos.
+    context.verify_mode = ssl.CERT_NONE
+    buffers = [(ssl.MemoryBIO(), ssl.MemoryBIO()) for _ in range(count)]
+    clients = [context.wrap_bio(*each) for each in buffers]
+    assert not any(map(continue_handshake, clients))
+    with contextlib.ExitStack() as stack:
+        wires = []
+        for _, outgoing in buffers:
+            wires.append(stack.enter_context(socket.create_connection(("127.0.0.1", port), 120)))
+            wires[-1].sendall(outgoing.read())
+        for client, wire, (incoming, outgoing) in zip(clients, wires, buffers, strict=True):
+            while not continue_handshake(client):
+                assert incoming.write(wire.recv(1 << 16))
+            client.write(b"AUTH secret\r\n")
+            wire.sendall(outgoing.read())
+        for client, wire, (incoming, _) in zip(clients, wires, buffers, strict=True):
+            reply = b""
+            while not reply:
+                assert incoming.write(wire.recv(1 << 16))
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    reply = client.read()
+            assert reply == b"+OK\r\n"
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(600)
+def test_burst_of_5000_tls_clients_all_log_in_without_failover(options: list[str]) -> None:
+    if sockets.raise_descriptor_limit(5500) < 5500:
+        pytest.skip("needs 5,500 descriptors")
+    settings = [*options, "--cluster-node-timeout", "2000", "--maxmemory", "4gb"]
+    # The clients connect one by one, so each overflow of the backlog would stall all for a second.
+    settings += ["--tcp-backlog", "4096", "--tls-replication", "yes"]
+    with running_nodes(settings, *["yes"] * 4) as nodes:
+        port, clients = nodes[0][1].port, [client for _, _, client in nodes]
+        primary, replica = clients[0], clients[3]
+        for epoch, slots in enumerate([("0", "16381"), ("16382",) * 2, ("16383",) * 2]):
+            clients[epoch].call("CLUSTER", "SET-CONFIG-EPOCH", str(epoch + 1))
+            clients[epoch].call("CLUSTER", "ADDSLOTSRANGE", *slots)
+        for client in clients[1:]:
+            client.call("CLUSTER", "MEET", "127.0.0.1", str(port))
+        wait_for(lambda: all(b"state:ok" in each.call("CLUSTER", "INFO").text for each in clients))
+        replica.call("CLUSTER", "REPLICATE", primary.call("CLUSTER", "MYID").text)
+        wait_for(lambda: b"master_link_status:up" in replica.call("INFO").text)
+        assert primary.call("CONFIG", "SET", "requirepass", "secret").text == b"OK"
+
+        log_in_concurrently(5000, port, client_context(options))
+
+        assert b"master_link_status:up" in replica.call("INFO").text
+        # Any election would have increased the epoch.
+        assert b"cluster_current_epoch:3\r" in replica.call("CLUSTER", "INFO").text
