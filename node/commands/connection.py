@@ -22,8 +22,8 @@ from ..errors import (
     as_c_string,
     wrong_arity,
 )
-from ..extensions.declaring import module_list_entries
-from ..resp.encoder import OK, bulk, simple_string
+from ..extensions.declaring import encode_module_list
+from ..resp.encoder import OK, bulk, integer, simple_string
 from ..values.numbers import parse_integer
 from .client import set_client_name
 
@@ -151,23 +151,21 @@ def hello(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
             session.start_feature(ScriptErrorMarkingFeature())
     session.use_protocol(version)
     config, is_replica = session.context.config, session.context.keyspace.is_replica
-    role = {} if config.is_sentinel else {"role": "replica" if is_replica else "master"}
-    return session.encoder.encode(
-        {
-            "server": "redis",
-            "version": config.reported_redis_version,
-            "proto": version,
-            "id": session.id,
-            "mode": config.server_mode,
-            **role,
-            "modules": module_list_entries(),
-            **(
-                {SCRIPT_ERROR_MARK_HELLO_FIELD: 1}
-                if ScriptErrorMarkingFeature in session.features
-                else {}
-            ),
-        }
-    )
+    fields = {
+        b"server": bulk(b"redis"),
+        b"version": bulk(config.reported_redis_version.encode()),
+        b"proto": integer(version),
+        b"id": integer(session.id),
+        b"mode": bulk(config.server_mode.encode()),
+        b"role": bulk(b"replica" if is_replica else b"master"),
+        b"modules": encode_module_list(session.encoder),
+    }
+    if config.is_sentinel:
+        del fields[b"role"]
+    if ScriptErrorMarkingFeature in session.features:
+        fields[SCRIPT_ERROR_MARK_HELLO_FIELD.encode()] = integer(1)
+    pairs = [bulk(name) + value for name, value in fields.items()]
+    return session.encoder.map_header(len(pairs)) + b"".join(pairs)
 
 
 def _parse_hello_options(args: list[bytes]) -> tuple[tuple[bytes, bytes] | None, bytes | None]:

@@ -5,7 +5,7 @@ from typing import Final
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import Session
 from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
-from ..extensions.declaring import module_list_entries
+from ..extensions.declaring import encode_module_list
 from ..replication.shutdown import Shutdown, ShutdownOptions
 from ..resp.encoder import OK
 from ..scripting.scripts import ScriptCache
@@ -72,7 +72,7 @@ declare_container_command(
 @since("4.0.0", "O(N) in the number of modules", tips="nondeterministic_output_order")
 def module_list(session: Session, args: list[bytes]) -> bytes:
     """Lists the modules of Redis that are replaced by built-in commands."""
-    return session.encoder.encode(module_list_entries())
+    return encode_module_list(session.encoder)
 
 
 # --- LOLWUT ---------------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ of one of its types is first read.
 """
 
 from collections.abc import Callable, Sequence
+from functools import cache
 from pkgutil import get_data
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import CommandFunction
 from ..dispatch.session import Session
+from ..resp.encoder import Resp2
 from ..version import REDIS_VERSION_NUMBER
 from .running import THREAD_STATE
 from .watching import MODULE_IMPORTERS, KeyChangeWatchers
@@ -96,6 +98,7 @@ LOADED_EXTENSION_COMMANDS: Final[dict[str, tuple[CommandDeclaration, CommandFunc
 #: The module that provides each command and each type in `commands.tsv`.
 _MODULE_BY_COMMAND: Final[dict[str, str]] = {}
 _MODULE_BY_TYPE: Final[dict[str, str]] = {}
+_COMMANDS_BY_MODULE: Final[dict[str, set[str]]] = {}
 
 
 def declare_command(declaration: CommandDeclaration, run: CommandFunction) -> None:
@@ -158,6 +161,7 @@ def _declare_builtin_modules() -> None:
         syntax, flags, arity, keys, complexity, summary = rest
         declaration = CommandDeclaration(syntax, flags, int(arity), keys, complexity, summary)
         _MODULE_BY_COMMAND[declaration.name] = module
+        _COMMANDS_BY_MODULE.setdefault(module, set()).add(declaration.name)
         _register_command(declaration, _make_importing_stub(module, declaration.name))
         MODULE_IMPORTERS[declaration.name.encode()] = _make_module_importer(module)
 
@@ -182,20 +186,36 @@ def _make_importing_stub(module: str, name: str) -> CommandFunction:
     return run
 
 
-def module_list_entries() -> list[dict[str, Any]]:
-    """Return the MODULE LIST entries of the Redis modules that this node replaces."""
-    present = {owner for name, owner in _MODULE_BY_COMMAND.items() if registry.is_declared(name)}
+def encode_module_list(encoder: Resp2) -> bytes:
+    """Return the reply to MODULE LIST. It is cached, because most clients start with HELLO."""
+    return _encode_entries(encoder, _present_modules())
+
+
+def _present_modules() -> tuple[str, ...]:
+    return tuple(
+        module
+        for module in _REDIS_MODULE_NAME_AND_VERSION
+        if any(map(registry.is_declared, _COMMANDS_BY_MODULE.get(module, ())))
+    )
+
+
+def _entries_of(modules: tuple[str, ...]) -> list[dict[str, Any]]:
     return [
         {"name": redis_name, "ver": version, "path": "", "args": []}
-        for module, (redis_name, version) in _REDIS_MODULE_NAME_AND_VERSION.items()
-        if module in present
+        for redis_name, version in map(_REDIS_MODULE_NAME_AND_VERSION.__getitem__, modules)
     ]
+
+
+@cache
+def _encode_entries(encoder: Resp2, modules: tuple[str, ...]) -> bytes:
+    return encoder.encode(_entries_of(modules))
 
 
 def modules_info_section() -> list[tuple[str, str]]:
     """Return the module list for INFO, where every line has the same field name."""
     lines = [
-        f"name={each['name']},ver={each['ver']},api=1,filters=0" for each in module_list_entries()
+        f"name={each['name']},ver={each['ver']},api=1,filters=0"
+        for each in _entries_of(_present_modules())
     ]
     lists = ",usedby=[],using=[],options=[]"
     return [("module", f"{lists}\r\nmodule:".join(lines) + lists)] if lines else []
