@@ -92,8 +92,19 @@ def test_every_fault_of_a_server_has_the_same_name_in_a_cluster() -> None:
             and "Fault" in str(getattr(method, "__annotations__", {}).get("return"))
         }
 
-    assert faults_of(Server) == {"disconnect", "kill", "pause", "inject_error", "slow"}
-    assert faults_of(Server) < faults_of(LocalCluster) == {*FAULTS, "fill_disk"} - {"firewall"}
+    assert faults_of(Server) == {
+        "disconnect",
+        "kill",
+        "pause",
+        "inject_error",
+        "lose_reply",
+        "slow",
+    }
+    assert (
+        faults_of(Server)
+        < faults_of(LocalCluster)
+        == {*FAULTS, "fill_disk", "lose_reply"} - {"firewall"}
+    )
 
 
 def test_disconnect_fault_closes_connections_and_keeps_data(shared: LocalCluster) -> None:

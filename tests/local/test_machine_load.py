@@ -56,3 +56,13 @@ def test_wait_until_extends_timeout_on_busy_machine(
     monkeypatch.setattr("clustrio.tools.common.polling.monotonic", lambda: next(clock))
     answers = iter(["not yet"] * 10)
     assert wait_until("the late", lambda: next(answers, ""), timeout_s=10) > 10
+
+
+@pytest.mark.parametrize(("requested_ms", "expected_ms"), [(None, 4000), (1000, 1000)])
+def test_only_default_node_timeout_is_scaled(
+    load: list[float], requested_ms: int | None, expected_ms: int
+) -> None:
+    load[0] = 40
+    with LocalCluster(1, 0, mode="threads", node_timeout_ms=requested_ms) as cluster:
+        reply = cluster.node(1).call_list("CONFIG", "GET", "cluster-node-timeout")
+        assert (cluster.node_timeout_ms, reply[1]) == (expected_ms, b"%d" % expected_ms)

@@ -81,8 +81,9 @@ def test_network_fault_stays_active_after_nested_fault_is_undone(
     server: Server, outer: str, inner: str
 ) -> None:
     with FAULTS[outer](server):
-        with FAULTS[inner](server):
-            assert_request_fails(server)
+        fault = FAULTS[inner](server)
+        assert_request_fails(server)
+        fault.undo()
         assert_request_fails(server)
     assert long_timeout_client(server).get("key") is None
 
@@ -227,7 +228,11 @@ def test_scripted_replies_match_by_key_and_by_command(server: Server) -> None:
         with pytest.raises(redis.ReadOnlyError):
             client.set("{a}1", 1)
     assert client.set("{a}1", 1, nx=True)
-    with server.inject_error("LOADING", command="get"), server.pause():
+    with (
+        pytest.raises(LocalServerError, match="never fired"),
+        server.inject_error("LOADING", command="get"),
+        server.pause(),
+    ):
         pass
     with pytest.raises(redis.ResponseError, match=r"^no$"):
         client.ping()

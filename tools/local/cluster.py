@@ -56,7 +56,7 @@ from .saved_cluster import (
     restore_node_plans,
     save_shape,
 )
-from .scripted import ScriptedReply, scripted_error_message
+from .scripted import RuleFactory, ScriptedReply, scripted_error_message
 from .shape import (
     HOST,
     NodePlan,
@@ -139,7 +139,7 @@ class LocalCluster:
         port: int | None = None,
         directory: str | os.PathLike[str] | None = None,
         fresh: bool = False,
-        node_timeout_ms: int = 1000,
+        node_timeout_ms: int | None = None,
         seed: int | None = None,
         options: Mapping[str, str] | None = None,
         extra_options: Callable[[Node], Mapping[str, str]] = lambda node: {},
@@ -163,8 +163,8 @@ class LocalCluster:
         directory: where to keep the nodes' data. If it already contains a cluster, that cluster is
             resumed. By default, a temporary directory is used.
         fresh: delete any existing cluster in `directory` instead of resuming it.
-        node_timeout_ms: the `cluster-node-timeout`. Like all timeouts, it is increased
-            automatically on a heavily loaded machine.
+        node_timeout_ms: the `cluster-node-timeout`. The default is 1000, and is increased on a
+            heavily loaded machine. An explicit value is never changed.
         seed: the random seed for node IDs, gossip and simulated network delays.
         options: redis.conf directives for all nodes, such as `requirepass` for a password.
         extra_options: a callable that returns additional directives for a node, such as its
@@ -184,8 +184,10 @@ class LocalCluster:
         #: The seed that reproduces this cluster's random choices.
         self.seed = random.SystemRandom().getrandbits(32) if seed is None else seed
         self._requested_node_timeout_ms = node_timeout_ms
-        #: The `cluster-node-timeout` in effect, which is higher on a heavily loaded machine.
-        self.node_timeout_ms = node_timeout_ms
+        #: The `cluster-node-timeout` in effect.
+        self.node_timeout_ms = (
+            _internal.default_node_timeout_ms if node_timeout_ms is None else node_timeout_ms
+        )
         #: All nodes, in the order of their numbers.
         self.nodes: list[Node] = []
         self._starts_formed, self._first_port = formed, port
@@ -202,6 +204,7 @@ class LocalCluster:
         self._extra_options_for_node = extra_options
         self._start_timeout_s = start_timeout_s
         self._exit_stack = contextlib.ExitStack()
+        self._rules = RuleFactory(self._exit_stack, self._command_names)
         self._node_plans: list[NodePlan] = []
         self._engine: NodeEngine | None = None
         self._relay: Relay | None = None
@@ -303,8 +306,9 @@ class LocalCluster:
         if is_fresh:
             write_nodes_conf(self._node_plans, is_formed=self._starts_formed)
         save_shape(self._cluster_directory.path, self._shape)
-        scaled_timeout_ms = round(self._requested_node_timeout_ms * timeout_scale_factor())
-        self.node_timeout_ms = max(self.node_timeout_ms, scaled_timeout_ms)
+        if self._requested_node_timeout_ms is None:
+            scaled_ms = self._internal_options.default_node_timeout_ms * timeout_scale_factor()
+            self.node_timeout_ms = max(self.node_timeout_ms, round(scaled_ms))
         self._launch_nodes(self.nodes, is_fresh=is_fresh)
         self._wait_for_start(is_fresh=is_fresh)
         if self.is_self_managed and is_fresh:
@@ -367,7 +371,7 @@ class LocalCluster:
                 views.append(fetch_node_view(node))
                 if self._internal_options.on_startup_poll is not None:
                     self._internal_options.on_startup_poll(views[-1], len(self.nodes))
-            if monotonic() > ends_at_s:
+            if self._requested_node_timeout_ms is None and monotonic() > ends_at_s:
                 if any(line.failure_flag for view in views for line in view.cluster_nodes.values()):
                     self._double_node_timeout()
                 # With a higher timeout, nodes take longer to clear a failure flag.
@@ -1087,36 +1091,69 @@ class LocalCluster:
         reply: ASK, MOVED, TRYAGAIN, CLUSTERDOWN, LOADING, MASTERDOWN, READONLY, or a complete error
             message.
         command: only match requests for this command.
-        key: match requests for any key in the same slot as this key.
+        key: match requests for this key.
         slot: match requests for keys in this slot.
         node: the node that sends the reply. Defaults to the owner of the slot.
         target: the node that ASK or MOVED redirects to.
         times: the number of requests to answer this way. Unused replies are discarded at the end of
             the `with` block, or by `clear_injected_errors()`.
+
+        The `with` block raises LocalServerError at its end if no request matched.
         """
         if key is not None:
-            slot = key_slot(key if isinstance(key, bytes) else key.encode())
+            slot = _slot_of(key)
         if node is None and slot is None:
             raise LocalServerError("inject_error() needs a key, a slot or a node")
         responder = self.primary_of_slot(slot or 0) if node is None else self.node(node)
         address = (responder if target is None else self.node(target)).address
-        rule = ScriptedReply(
-            scripted_error_message(reply, slot, address), command and command.lower(), slot, times
-        )
-        self.engine.set_scripted_reply(responder.index, rule)
-        self.history.append(
-            (monotonic(), f"node {responder.number} was scripted to reply with {reply}")
-        )
+        text = scripted_error_message(reply, slot, address)
+        rule = self._rules.create(text, command, key, times, slot)
+        change = f"node {responder.number} was scripted to reply with {reply}"
+        return Fault(responder, self._add_rule(rule, [responder], change), rule.check_fired)
+
+    def lose_reply(
+        self, *, command: str | None = None, key: str | bytes | None = None, times: int = 1
+    ) -> Fault[None]:
+        """Execute the next matching request, but close its connection instead of replying.
+
+        command: only match requests for this command. By default, all commands with keys match. A
+            command in a transaction loses the reply to EXEC. Error replies are never lost.
+        key: only match requests for this key.
+        times: the number of replies to lose, on all running Clustrio nodes together.
+
+        The `with` block raises LocalServerError at its end if no request matched.
+        """
+        nodes = [n for n in self.nodes if n.is_running and n.launch_plan.server_command is None]
+        # Without a Clustrio node, this leads to the appropriate error.
+        nodes = nodes or [self._first_running_node()]
+        rule = self._rules.create(None, command, key, times)
+        change = "the nodes were scripted to lose a reply"
+        return Fault(None, self._add_rule(rule, nodes, change), rule.check_fired)
+
+    def _command_names(self) -> list[str]:
+        names = self._first_running_node().call_list("COMMAND", "LIST")
+        return [name.decode().lower() for name in names if isinstance(name, bytes)]
+
+    def _add_rule(self, rule: ScriptedReply, nodes: list[Node], change: str) -> Callable[[], None]:
+        """Add a rule to nodes, and return the function that discards it."""
         self._has_scripted_replies = True
-        discard = partial(self.engine.discard_scripted_reply, responder.index, rule)
-        return self._make_undoable_fault(responder, lambda: responder.is_running and discard())
+        for node in nodes:
+            self.engine.set_scripted_reply(node.index, rule)
+        self.history.append((monotonic(), change))
+
+        def discard() -> None:
+            for node in nodes:
+                if node.is_running:
+                    self.engine.discard_scripted_reply(node.index, rule)
+
+        return discard
 
     def clear_injected_errors(self) -> None:
-        """Discard all injected errors that haven't been sent yet."""
+        """Discard the faults of `inject_error()` and `lose_reply()` that haven't fired yet."""
         if not self._has_scripted_replies:
             return
         for node in self.nodes:
-            if node.is_up:
+            if node.is_running:
                 self.engine.set_scripted_reply(node.index, None)
         self._has_scripted_replies = False
 

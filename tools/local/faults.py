@@ -19,10 +19,16 @@ class Fault(Generic[NodeT_co]):
     The methods of `LocalCluster` accept a fault in place of the node that it affects.
     """
 
-    def __init__(self, node: NodeT_co, undo: Callable[[], object]) -> None:
-        #: The affected `Node` or `Server`, or None for a partition.
+    def __init__(
+        self,
+        node: NodeT_co,
+        undo: Callable[[], object],
+        check_fired: Callable[[], None] = lambda: None,
+    ) -> None:
+        #: The affected `Node` or `Server`, or None for a partition or a cluster's lost reply.
         self.node = node
         self._undo: Callable[[], object] | None = undo
+        self._check_fired = check_fired
 
     def __repr__(self) -> str:
         return f"<fault of {self.node}>"
@@ -36,5 +42,8 @@ class Fault(Generic[NodeT_co]):
     def __enter__(self) -> NodeT_co:
         return self.node
 
-    def __exit__(self, *exc_info: object) -> None:
+    def __exit__(self, error_type: object, *exc_info: object) -> None:
         self.undo()
+        # An exception may have ended the block early, and must not be hidden.
+        if error_type is None:
+            self._check_fired()

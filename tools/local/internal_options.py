@@ -20,6 +20,8 @@ class InternalOptions:
     reports_gossip_events: bool = False
     #: Use settings for tests: no snapshots, no sync delay, DEBUG enabled, no fast failover.
     uses_test_presets: bool = True
+    #: The node timeout if none is requested. It is increased on a busy machine.
+    default_node_timeout_ms: int = 1000
     #: Called during startup with the view of each polled node and the total number of nodes.
     on_startup_poll: Callable[[NodeView, int], None] | None = None
 

@@ -20,6 +20,7 @@ from ...gossip.availability import skip_startup_delay
 from ...node.config import Config
 from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag
+from ...node.dispatch.session import Session
 from ...node.errors import CommandError
 from ...node.observe.traffic import all_commands_and_subcommands
 from ...node.platforms import users
@@ -35,7 +36,7 @@ from ...node.runtime.system.log import RedisLog
 from ...node.scripting.running import RunningScript
 from ..observe.reports import EventReporter
 from .errors import LocalServerError
-from .scripted import ScriptedReplies
+from .interception import ScriptedReplies
 
 _COMMANDS_RUN_ON_RESET: Final = (
     b"FLUSHALL SYNC",
@@ -98,6 +99,13 @@ def _shut_down_socket(each: socket.socket) -> None:
     # The socket may already be disconnected.
     with contextlib.suppress(OSError):
         socket.socket.shutdown(each, socket.SHUT_RDWR)
+
+
+def _disconnect(session: Session) -> None:
+    """Close a client's connection without sending its pending replies."""
+    session.close(after_reply=False)
+    if session.transport is not None:
+        _shut_down_socket(session.transport.socket)
 
 
 def _is_from_listener(connection: Connection) -> bool:
@@ -194,7 +202,7 @@ class EmbeddableServer(Server):
     def listen_and_load_config(self, *, is_fresh: bool, reports: str = "") -> None:
         """Open the listeners and load nodes.conf. Gossip events are sent to `reports`."""
         self.open_listeners()
-        self.script = ScriptedReplies(self.machine)
+        self.script = ScriptedReplies(self.machine, _disconnect)
         cluster = self.machine.cluster
         if is_fresh and cluster is not None:
             skip_startup_delay(cluster.core.state, int(monotonic() * 1000))

@@ -1,24 +1,21 @@
-"""Scripted replies: answer the next commands for a key or slot with an error chosen by a test.
+"""Scripted replies: the rules behind `inject_error()` and `lose_reply()`.
 
-The rules are checked before the node's normal routing. Each rule is removed after it has answered a
-given number of requests.
+Each node applies its own copy of a rule (see `interception.py`). The copies record what happened as
+empty files in a shared directory. That way, `times=1` means once in the whole cluster even if the
+nodes are processes, and the record is still available after a node has been paused or killed.
 """
 
-import itertools
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+import contextlib
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
 
 from attrs import Factory, define
 
-from ...node.errors import CommandError
 from ...slots.hashing import key_slot
+from .directories import ClusterDirectory
 from .errors import LocalServerError
-
-if TYPE_CHECKING:
-    # Not imported at runtime, because callers that run nodes as processes don't need these.
-    from ...node.dispatch.registry import Command
-    from ...node.dispatch.session import Session
-    from ...node.machine import Machine
 
 _ERROR_MESSAGES: Final = {
     "TRYAGAIN": "TRYAGAIN Multiple keys request during rehashing of slot",
@@ -27,7 +24,8 @@ _ERROR_MESSAGES: Final = {
     "MASTERDOWN": "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is no.",
     "READONLY": "READONLY You can't write against a read only replica.",
 }
-_rule_ids: Final = itertools.count()
+#: Keeps the names of the files short enough for Windows.
+_ARRIVAL_BYTES_MAX: Final = 50
 
 
 def scripted_error_message(kind: str, slot: int | None, address: str) -> str:
@@ -52,73 +50,124 @@ def scripted_error_message(kind: str, slot: int | None, address: str) -> str:
 
 @define(eq=False)
 class ScriptedReply:
-    """A rule for choosing a reply."""
+    """A rule that replaces replies. It is sent to the process of a node as JSON."""
 
-    error_text: str
+    #: The error to send instead of running the command, or None to run it and lose its reply.
+    error_text: str | None
     #: The command name in lowercase, or None to match any command.
     command: str | None
+    #: The key, decoded as Latin-1, or None to match any key.
+    key: str | None
     #: The slot, or None to match any slot.
     slot: int | None
+    #: The number of uses that this copy hasn't tried to claim yet.
     remaining_count: int
-    #: The key, or None to match any key.
-    key: bytes | None = None
-    #: Identifies the rule, and its copy in the process of a node.
-    rule_id: int = Factory(_rule_ids.__next__)
+    #: The directory that all copies share, which also identifies the rule.
+    directory: str
+    recorded_commands: list[str] = Factory(list)
 
     def matches(self, command: str, keys: Sequence[bytes]) -> bool:
         """Return whether this rule applies to a request."""
         if self.command not in (None, command, command.partition("|")[0]):
             return False
         if self.key is not None:
-            return self.key in keys
+            return self.key.encode("latin-1") in keys
         if self.slot is not None:
             return self.slot in map(key_slot, keys)
         # Commands without keys must be named, or a client's handshake would use up the rule.
         return bool(keys) or self.command is not None
 
+    def claim(self) -> bool:
+        """Use the rule once. Return False if other nodes have used it up."""
+        while self.remaining_count:
+            self.remaining_count -= 1
+            if self._create_file(f"{self.remaining_count}.fired"):
+                return True
+        return False
 
-class ScriptedReplies:
-    """The scripted replies of one node."""
+    def record_arrival(self, command: str, keys: Sequence[bytes]) -> None:
+        """Record the first request for each command, for the message of `check_fired`."""
+        if command not in self.recorded_commands:
+            self.recorded_commands.append(command)
+            text = b" ".join([display_name(command).encode(), *keys[:1]])
+            self._create_file(f"{text[:_ARRIVAL_BYTES_MAX].hex()}.arrived")
 
-    def __init__(self, machine: "Machine") -> None:
-        self.rules: list[ScriptedReply] = []
-        self._command_gate = machine.gate
-        self._original_routing_check, self._original_served_slots = (
-            machine.gate.routing_check,
-            machine.gate.served_slots,
+    def _create_file(self, name: str) -> bool:
+        """Return whether a file was created, rather than existing or having lost its directory."""
+        try:
+            Path(self.directory, name).touch(exist_ok=False)
+        except (FileExistsError, FileNotFoundError):
+            return False
+        return True
+
+    def check_fired(self) -> None:
+        """Raise LocalServerError if the rule was never used, unless its server has been closed."""
+        directory = Path(self.directory)
+        if not directory.exists() or any(directory.glob("*.fired")):
+            return
+        arrived = sorted(printable(bytes.fromhex(each.stem)) for each in directory.iterdir())
+        wanted = display_name(self.command) if self.command else "command"
+        if self.key is not None:
+            wanted += f" for the key '{printable(self.key.encode('latin-1'))}'"
+        elif self.slot is not None:
+            wanted += f" for slot {self.slot}"
+        elif self.command is None:
+            wanted += " with a key"
+        method, verb = (
+            ("lose_reply", "succeeded") if self.error_text is None else ("inject_error", "arrived")
+        )
+        raise LocalServerError(
+            f"{method}() never fired, so nothing was tested: no {wanted} {verb}. "
+            + (
+                f"These commands arrived: {', '.join(arrived)}"
+                if arrived
+                else "No commands arrived at all: check which server the client connects to"
+            )
         )
 
-    def add(self, rule: ScriptedReply) -> None:
-        """Add a rule. If several rules match a request, the oldest wins."""
-        self.rules.append(rule)
-        self._command_gate.set_routing_check(self._intercept_command, None)
-        self._command_gate.require_gate_for_all_clients("script", True)
 
-    def discard(self, rule: ScriptedReply) -> None:
-        """Remove a rule, unless it has already been used up."""
-        self.rules = [each for each in self.rules if each.rule_id != rule.rule_id]
-        if not self.rules:
-            self.clear()
+class RuleFactory:
+    """Creates the rules of a server or a cluster. Their files last until `exit_stack` closes."""
 
-    def clear(self) -> None:
-        """Remove all rules, which re-enables the core's fast path."""
-        self.rules.clear()
-        self._command_gate.set_routing_check(
-            self._original_routing_check, self._original_served_slots
-        )
-        self._command_gate.require_gate_for_all_clients("script", False)
+    def __init__(
+        self, exit_stack: contextlib.ExitStack, command_names: Callable[[], list[str]]
+    ) -> None:
+        self._exit_stack, self._command_names = exit_stack, command_names
+        self._directory: Path | None = None
 
-    def _intercept_command(self, session: "Session", command: "Command", args: list[bytes]) -> None:
-        if self.rules:
-            self._raise_if_matched(command, args)
-        if self._original_routing_check is not None:
-            self._original_routing_check(session, command, args)
+    def create(
+        self,
+        error_text: str | None,
+        command: str | None,
+        key: str | bytes | None,
+        times: int,
+        slot: int | None = None,
+    ) -> ScriptedReply:
+        """Return a rule, or raise LocalServerError if it could never fire."""
+        if times < 1:
+            raise LocalServerError(f"times must be at least 1, not {times!r}")
+        if command is not None:
+            command = command.lower().replace(" ", "|")
+            if command not in (known := self._command_names()):
+                from ..common.argument_parsing import did_you_mean
 
-    def _raise_if_matched(self, command: "Command", args: Sequence[bytes]) -> None:
-        keys = command.key_finder(list(args)) if command.key_finder is not None else []
-        for rule in self.rules:
-            if rule.matches(command.full_name, keys):
-                rule.remaining_count -= 1
-                if rule.remaining_count <= 0:
-                    self.rules.remove(rule)
-                raise CommandError(rule.error_text.encode())
+                raise LocalServerError(
+                    f"unknown command {command!r}.{did_you_mean(command, known)}"
+                )
+        if key is not None:
+            key = (key.encode() if isinstance(key, str) else key).decode("latin-1")
+        if self._directory is None or not self._directory.exists():
+            temporary = self._exit_stack.enter_context(contextlib.closing(ClusterDirectory(None)))
+            self._directory = temporary.path
+        directory = tempfile.mkdtemp(dir=self._directory)
+        return ScriptedReply(error_text, command, key, slot, times, directory)
+
+
+def display_name(command: str) -> str:
+    """Return a name such as `config|get` as users write it."""
+    return command.upper().replace("|", " ")
+
+
+def printable(data: bytes) -> str:
+    """Decode bytes for a message, and escape control characters."""
+    return repr(data)[2:-1]

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, Self
 from weakref import WeakSet
 
 from ...node.platforms import reservations
+from ...slots.hashing import key_slot
 from ..common.skipped_time import skip_time
 from ..common.urls import format_url
 from .directories import LOG_FILE, MARKER_FILE, ClusterDirectory, node_directories
@@ -30,15 +31,16 @@ from .faults import Fault
 from .off_loop import run_in_worker_thread
 from .ports import HOST, ReservedPort, reserve_port
 from .redis_py import import_redis_class
+from .scripted import RuleFactory, ScriptedReply, scripted_error_message
 
 if TYPE_CHECKING:
     from redis import Redis
     from redis.asyncio import Redis as AsyncioRedis
 
+    from .interception import ScriptedReplies
     from .links import LinkDelay
     from .node_server import EmbeddableServer
     from .relay import Relay
-    from .scripted import ScriptedReplies
     from .threads import NodeThread
 
 #: Directives that `options` cannot set, and what to use instead.
@@ -98,6 +100,7 @@ class Server:
         if self._options.get("cluster-enabled", "no").lower() != "no":
             raise LocalServerError("a Server is not a cluster: use clustrio.LocalCluster()")
         self._exit_stack = contextlib.ExitStack()
+        self._rules = RuleFactory(self._exit_stack, self._command_names)
         self._clients: WeakSet[Redis] = WeakSet()
         self._node_thread: NodeThread | None = None
         self._browser_url: str | None = None
@@ -122,7 +125,7 @@ class Server:
                 raise AttributeError(
                     f"Server has no attribute {name!r}: to configure the server, use "
                     "Server(options={...}); to inject a fault, call disconnect(), pause(), kill(), "
-                    "slow() or inject_error()"
+                    "slow(), lose_reply() or inject_error()"
                 )
             super().__setattr__(name, value)
 
@@ -435,32 +438,38 @@ class Server:
         key: only match requests for this key.
         times: the number of requests to answer this way. Unused replies are discarded at the end of
             the `with` block, or by `clear_injected_errors()`.
+
+        The `with` block raises LocalServerError at its end if no request matched.
         """
-        from ...slots.hashing import key_slot
-        from .scripted import ScriptedReply, scripted_error_message
+        slot = key_slot(key.encode() if isinstance(key, str) else key or b"")
+        text = scripted_error_message(reply, slot, f"{self.host}:{self.port}")
+        return self._add_rule(self._rules.create(text, command, key, times))
 
-        node = self._require_responsive()
-        if times < 1:
-            raise LocalServerError(f"times must be at least 1, not {times!r}")
-        name = key.encode() if isinstance(key, str) else key
-        text = scripted_error_message(reply, key_slot(name or b""), f"{self.host}:{self.port}")
-        if command is not None:
-            command = command.lower().replace(" ", "|")
-            known = node.run_in_thread(lambda server: server.command_names())
-            if command not in known:
-                from ..common.argument_parsing import did_you_mean
+    def lose_reply(
+        self, *, command: str | None = None, key: str | bytes | None = None, times: int = 1
+    ) -> Fault[Self]:
+        """Execute the next matching request, but close its connection instead of replying.
 
-                raise LocalServerError(
-                    f"unknown command {command!r}.{did_you_mean(command, known)}"
-                )
-        rule = ScriptedReply(text, command, None, times, name)
-        node.run_in_thread(lambda server: server.script.add(rule))
-        return Fault(
-            self, partial(self._change_scripted_replies, lambda scripts: scripts.discard(rule))
-        )
+        command: only match requests for this command. By default, all commands with keys match. A
+            command in a transaction loses the reply to EXEC. Error replies are never lost.
+        key: only match requests for this key.
+        times: the number of replies to lose.
+
+        The `with` block raises LocalServerError at its end if no request matched.
+        """
+        self._require_started()
+        return self._add_rule(self._rules.create(None, command, key, times))
+
+    def _command_names(self) -> list[str]:
+        return self._require_responsive().run_in_thread(lambda server: server.command_names())
+
+    def _add_rule(self, rule: ScriptedReply) -> Fault[Self]:
+        self._require_responsive().set_scripted_reply(rule)
+        discard = partial(self._change_scripted_replies, lambda scripts: scripts.discard(rule))
+        return Fault(self, discard, rule.check_fired)
 
     def clear_injected_errors(self) -> None:
-        """Discard all injected errors that haven't been sent yet."""
+        """Discard the faults of `inject_error()` and `lose_reply()` that haven't fired yet."""
         self._change_scripted_replies(lambda scripts: scripts.clear())
 
     def _change_scripted_replies(self, change: Callable[["ScriptedReplies"], None]) -> None:

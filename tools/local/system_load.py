@@ -1,7 +1,7 @@
 """Measure the system load, to scale timeouts on a busy machine.
 
 Under heavy load, processes spend much of their time waiting for a CPU. Nodes then reply late and
-mark healthy peers as failed. To avoid this, node timeouts are multiplied by
+mark healthy peers as failed. To avoid this, default node timeouts are multiplied by
 `timeout_scale_factor()`, and so are other timeouts when they expire.
 """
 

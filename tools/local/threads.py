@@ -10,6 +10,7 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from copy import deepcopy
 from pathlib import Path
 from typing import TypeVar
 
@@ -22,8 +23,9 @@ from .background_gc import collecting_in_background
 from .engine import LaunchSpec
 from .errors import NodeDownError, NodeStartError
 from .full_disk import FillableDisk
+from .interception import ScriptedReplies
 from .node_server import EmbeddableServer
-from .scripted import ScriptedReplies, ScriptedReply
+from .scripted import ScriptedReply
 from .system_load import busy_machine_hint, timeout_scale_factor
 
 _START_TIMEOUT_S = 30.0
@@ -227,11 +229,10 @@ class NodeThread:
 
     def set_scripted_reply(self, rule: ScriptedReply | None) -> None:
         """Add a scripted reply, or remove all if `rule` is None."""
-        script = self._server.script
         if rule is None:
-            script.clear()
+            self.change_scripted_replies(ScriptedReplies.clear)
         else:
-            script.add(rule)
+            self.change_scripted_replies(lambda scripts: scripts.add(deepcopy(rule)))
 
     def change_scripted_replies(self, change: Callable[[ScriptedReplies], None]) -> None:
         """Call `change` with the scripted replies, while the node isn't serving a request."""

@@ -22,7 +22,7 @@ SETTING_DEFINITIONS: Final = (
     ("exec", "", "run this server instead of Clustrio, such as redis-server"),
     ("mix", "no", "yes: run the external server on every other node only"),
     ("port", "", "the first port (default: free ports)"),
-    ("node_timeout", "1000", "cluster-node-timeout in milliseconds"),
+    ("node_timeout", "", "cluster-node-timeout in ms (default: 1000, or more on a busy machine)"),
     ("start_timeout", "60", "cluster startup timeout in seconds"),
     ("options", "", "directives for every node, such as 'maxmemory=10mb appendonly=no'"),
     ("seed", "", "random seed for node IDs, elections and faults; printed when a test fails"),
@@ -97,20 +97,18 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalClu
     def choose(own: int | None, name: str) -> int:
         return get_int_setting(config, name) if own is None else own
 
-    seed, port = arguments.seed, arguments.port
-    if seed is None and get_setting(config, "seed"):
-        seed = get_int_setting(config, "seed")
-    if port is None and get_setting(config, "port"):
-        port = get_int_setting(config, "port")
+    def choose_optional(own: int | None, name: str) -> int | None:
+        return choose(own, name) if get_setting(config, name) else own
+
     return LocalCluster(
         choose(arguments.primaries, "primaries"),
         choose(arguments.replicas, "replicas"),
         mode=arguments.mode or get_setting(config, "mode") or None,
         server=arguments.executable or get_setting(config, "exec") or None,
         mix=get_bool_setting(config, "mix") if arguments.mix is None else arguments.mix,
-        port=port,
-        node_timeout_ms=choose(arguments.node_timeout_ms, "node_timeout"),
-        seed=seed,
+        port=choose_optional(arguments.port, "port"),
+        node_timeout_ms=choose_optional(arguments.node_timeout_ms, "node_timeout"),
+        seed=choose_optional(arguments.seed, "seed"),
         options=_directives_from_settings(config)
         if arguments.options is None
         else arguments.options,

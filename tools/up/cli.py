@@ -185,6 +185,7 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
                 _internal=InternalOptions(
                     clients_bypass_relay=True,
                     reports_gossip_events=True,
+                    default_node_timeout_ms=options.default_node_timeout,
                     on_startup_poll=progress.update_node,
                 ),
             )
@@ -216,9 +217,8 @@ def main(arguments: Sequence[str]) -> int:
         options.replicas = 2
     replicas = 1 if options.replicas is None else options.replicas
     count = 1 if options.single else (options.primaries or 3) * (1 + replicas)
-    if options.node_timeout is None:
-        options.node_timeout = node_timeout_for(count)
-    for line in resource_warnings(count, options.node_timeout):
+    options.default_node_timeout = node_timeout_for(count)
+    for line in resource_warnings(count, options.node_timeout or options.default_node_timeout):
         print(line, file=sys.stderr)
     if not options.detach:
         return _run(options, lambda: None)

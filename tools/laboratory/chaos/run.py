@@ -64,10 +64,11 @@ def run_plan(
         mode=mode,
         server=server,
         mix=mix,
-        node_timeout_ms=plan.node_timeout_ms,
         seed=plan.seed,
         options=plan.options,
-        _internal=InternalOptions(uses_test_presets=presets),
+        _internal=InternalOptions(
+            uses_test_presets=presets, default_node_timeout_ms=plan.node_timeout_ms
+        ),
     )
     with cluster:
         if cluster.node_timeout_ms != plan.node_timeout_ms:
