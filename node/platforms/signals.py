@@ -7,6 +7,7 @@ is SIGINT.
 import _thread
 import signal
 import sys
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import FrameType
@@ -21,6 +22,11 @@ if sys.platform == "win32":
     #: Of the few signals that exist, this is the only one where a handler does no harm: `abort`
     #: ends the process regardless.
     _ALARM_SIGNAL: Final = signal.SIGABRT
+    _THREAD_INTERRUPT_SIGNAL: Final = signal.SIGABRT
+
+    def interrupt_main_thread() -> None:
+        """Trigger `handling_thread_interrupts`, once the main thread runs Python code again."""
+        _thread.interrupt_main(_THREAD_INTERRUPT_SIGNAL)
 
     def block_all_signals() -> AbstractContextManager[None]:
         """Block all signals, so that threads started in this context never receive any."""
@@ -29,6 +35,14 @@ if sys.platform == "win32":
 else:
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
     _ALARM_SIGNAL: Final = signal.SIGALRM
+    #: Unlike SIGALRM, applications rarely use this signal, and it is ignored by default.
+    _THREAD_INTERRUPT_SIGNAL: Final = signal.SIGURG
+
+    def interrupt_main_thread() -> None:
+        """Trigger `handling_thread_interrupts`, even during a blocking call."""
+        main_thread_id = threading.main_thread().ident
+        assert main_thread_id is not None
+        signal.pthread_kill(main_thread_id, _THREAD_INTERRUPT_SIGNAL)
 
     @contextmanager
     def block_all_signals() -> Iterator[None]:
@@ -59,6 +73,16 @@ def handling_interrupts(action: Callable[[], None]) -> Iterator[None]:
         yield
     finally:
         signal.signal(signal.SIGINT, before)
+
+
+@contextmanager
+def handling_thread_interrupts(handler: Callable[[FrameType | None], None]) -> Iterator[None]:
+    """Call `handler` with the main thread's current frame after each `interrupt_main_thread`."""
+    before = signal.signal(_THREAD_INTERRUPT_SIGNAL, lambda _, frame: handler(frame))
+    try:
+        yield
+    finally:
+        signal.signal(_THREAD_INTERRUPT_SIGNAL, before)
 
 
 def set_alarm_handler(handler: Callable[[FrameType | None], None]) -> None:

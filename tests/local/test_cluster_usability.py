@@ -9,6 +9,7 @@ import pytest
 import clustrio
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.internal_options import InternalOptions
 
 from .clusters import new_cluster
 
@@ -70,14 +71,14 @@ def test_local_cluster_repr_shows_role_and_state_of_each_node(cluster: LocalClus
 
 
 @pytest.mark.nightly
-def test_local_cluster_increases_node_timeout_that_is_too_short_to_form(
+def test_local_cluster_increases_default_node_timeout_that_is_too_short_to_form(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """No node can answer within a millisecond, so the cluster would never form with that
     timeout.
     """
     monkeypatch.setattr("clustrio.tools.local.cluster._STARTUP_STALL_TIMEOUT_S", 0.3)
-    with LocalCluster(3, 0, node_timeout_ms=1) as cluster:
+    with LocalCluster(3, 0, _internal=InternalOptions(default_node_timeout_ms=1)) as cluster:
         assert cluster.node_timeout_ms > 1
         reply = cluster.nodes[2].call("CONFIG", "GET", "cluster-node-timeout")
         assert reply == [b"cluster-node-timeout", b"%d" % cluster.node_timeout_ms]

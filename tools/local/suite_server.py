@@ -18,25 +18,29 @@ _CONNECT_TIMEOUT_S: Final = 1.0
 
 @contextlib.contextmanager
 def suite_server(
-    port: int, *, is_cluster: bool, directives: Mapping[str, str]
+    port: int, *, is_cluster: bool, directives: Mapping[str, str], uses_threads: bool = False
 ) -> Iterator[dict[str, str]]:
     """Run a server or a cluster, and yield the environment variables that point to it.
 
     Port 0 picks a free port. Raises PortInUseError if anything else listens on the port, because
-    test suites usually flush the server that they find there.
+    test suites usually flush the server that they find there. `uses_threads` runs the nodes of a
+    cluster in this process.
     """
     if any(_is_listening(host, port) for host in _LOCALHOST_ADDRESSES):
         raise PortInUseError(port, f"port {port} is already in use")
+    from .threads import running_nodes
+
+    other_nodes = set(running_nodes)
     options = {"bind": f"{HOST} -::1", **directives}
     with contextlib.ExitStack() as stack:
         if is_cluster:
-            from .cluster import PROCESSES_MODE, LocalCluster
+            from .cluster import PROCESSES_MODE, THREADS_MODE, LocalCluster
             from .internal_options import InternalOptions
 
-            # Replicas would be of no use, because nothing injects faults into this cluster.
+            # Replicas would be of no use, because no node of this cluster ever fails.
             cluster = LocalCluster(
                 replicas=0,
-                mode=PROCESSES_MODE,
+                mode=THREADS_MODE if uses_threads else PROCESSES_MODE,
                 port=port or None,
                 node_timeout_ms=15_000,
                 options=options,
@@ -46,10 +50,10 @@ def suite_server(
         else:
             from .server import Server
 
-            server = stack.enter_context(Server(port=port, options=options))
-            # The suite was written for a Redis server, which doesn't notice a frozen clock.
-            server._require_started().run_in_thread(lambda node: node.ignore_frozen_time())
-            url = server.url
+            url = stack.enter_context(Server(port=port, options=options)).url
+        # The suite was written for a Redis server, which doesn't notice a frozen clock.
+        for node in running_nodes - other_nodes:
+            node.run_in_thread(lambda server: server.ignore_frozen_time())
         yield {"REDIS_URL": url, RUN_URL_ENV_VAR: url}
 
 

@@ -34,6 +34,11 @@ _POLL_INTERVAL_S = 0.001
 
 T = TypeVar("T")
 
+#: All nodes that run in this process, for `pytest --redis-faults`.
+running_nodes: set["NodeThread"] = set()
+#: Called in the thread of every new node, before it serves clients.
+startup_callbacks: list[Callable[[EmbeddableServer], None]] = []
+
 
 def _format_config_error(failure: ConfigError) -> str:
     """Format a configuration error without its line number, since there is no file."""
@@ -108,7 +113,8 @@ class NodeThread:
                     is_fresh=launch is not None and launch.is_first_start,
                     reports=launch.event_report_address if launch else "",
                 )
-                self._before_data_load_callback(self._server)
+                for callback in (self._before_data_load_callback, *startup_callbacks):
+                    callback(self._server)
             except BaseException:
                 # Close its sockets, so that another attempt can use the ports.
                 self._server.crash()
@@ -121,6 +127,7 @@ class NodeThread:
             self._thread_exception = failure
             self._listening_or_failed_event.set()
             return
+        running_nodes.add(self)
         try:
             trio.run(self._serve, clock=ServeWhileIdleClock(self._server.plane))
         except BaseException as failure:
@@ -128,6 +135,8 @@ class NodeThread:
             self._server.log.exception("The node failed", failure)
             self._listening_or_failed_event.set()
             trio.run(self._crash)
+        finally:
+            running_nodes.discard(self)
 
     async def _crash(self) -> None:
         """Simulate a crash. This is async because closing bus links requires a running

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from . import factories, sentinels, session_server, standalone
+from .lost_replies import options as lost_replies
 from .rewriting import NoRewriteFinder
 from .settings import TEST_CLUSTER_STASH_KEY, TEST_START_TIME_STASH_KEY, add_settings
 from .stash import ALREADY_RESET_CLUSTERS_KEY, CLUSTERS_KEY, TIMELINES_KEY
@@ -35,6 +36,7 @@ redis_sentinel = sentinels.redis_sentinel()
 def pytest_addoption(parser: pytest.Parser) -> None:
     add_settings(parser)
     session_server.add_options(parser)
+    lost_replies.add_options(parser)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -47,6 +49,15 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    lost_replies.add_marker(config)
+    if lost_replies.is_enabled(config):
+        from .lost_replies.runner import FaultRunner
+
+        config.pluginmanager.register(FaultRunner(config))
+    register_async_fixtures(config)
+
+
+def register_async_fixtures(config: pytest.Config) -> None:
     """Register the async fixtures with the plugin that runs them."""
     has_plugin = config.pluginmanager.hasplugin
     # pytest looks for fixtures in modules.

@@ -6,6 +6,8 @@ from typing import Final
 
 import pytest
 
+from .lost_replies import options as lost_replies
+
 _DEFAULT_PORT: Final = 6379
 
 
@@ -40,7 +42,10 @@ def start_if_requested(config: pytest.Config) -> None:
     stack = contextlib.ExitStack()
     config.add_cleanup(stack.close)
     server = suite_server(
-        _DEFAULT_PORT if port is None else port, is_cluster=is_cluster, directives={}
+        _DEFAULT_PORT if port is None else port,
+        is_cluster=is_cluster,
+        directives={},
+        uses_threads=lost_replies.is_enabled(config),
     )
     try:
         variables = stack.enter_context(server)

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Final
 import pytest
 from attrs import frozen
 
+from .lost_replies import options as lost_replies
+
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
 
@@ -91,7 +93,7 @@ def get_bool_setting(config: pytest.Config, name: str) -> bool:
 
 def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalCluster":
     """Create a cluster from the settings and the arguments of a factory, without starting it."""
-    from ..local.cluster import LocalCluster
+    from ..local.cluster import THREADS_MODE, LocalCluster
     from ..local.internal_options import InternalOptions
 
     def choose(own: int | None, name: str) -> int:
@@ -100,11 +102,13 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalClu
     def choose_optional(own: int | None, name: str) -> int | None:
         return choose(own, name) if get_setting(config, name) else own
 
+    server = arguments.executable or get_setting(config, "exec") or None
+    default_mode = THREADS_MODE if server is None and lost_replies.is_enabled(config) else None
     return LocalCluster(
         choose(arguments.primaries, "primaries"),
         choose(arguments.replicas, "replicas"),
-        mode=arguments.mode or get_setting(config, "mode") or None,
-        server=arguments.executable or get_setting(config, "exec") or None,
+        mode=arguments.mode or get_setting(config, "mode") or default_mode,
+        server=server,
         mix=get_bool_setting(config, "mix") if arguments.mix is None else arguments.mix,
         port=choose_optional(arguments.port, "port"),
         node_timeout_ms=choose_optional(arguments.node_timeout_ms, "node_timeout"),

@@ -107,8 +107,13 @@ BANNED_IMPORTS: Final[Mapping[str, str]] = {
     "unittest.mock": "a fake that keeps the promises of what it stands for",
     "mock": "a fake that keeps the promises of what it stands for",
 }
-#: The cache runs in its user's event loop, and anyio can't start a task without a task group.
-_BANNED_IMPORT_EXEMPTION: Final = ("tools/cache/event_loops.py", "asyncio")
+_BANNED_IMPORT_EXEMPTIONS: Final = (
+    # The cache runs in its user's event loop, and anyio can't start a task without a task group.
+    ("tools/cache/event_loops.py", "asyncio"),
+    # These inspect the tasks of a user's tests.
+    ("tools/pytest_cluster/lost_replies/hangs.py", "asyncio"),
+    ("tools/pytest_cluster/lost_replies/origins.py", "asyncio"),
+)
 
 
 def layer_of(parts: Sequence[str]) -> int | None:
@@ -262,7 +267,7 @@ def check_banned_imports(source: SourceFile) -> Iterator[Violation]:
         for banned, instead in BANNED_IMPORTS.items():
             if (
                 is_module_or_submodule(name, banned)
-                and (source.path, banned) != _BANNED_IMPORT_EXEMPTION
+                and (source.path, banned) not in _BANNED_IMPORT_EXEMPTIONS
             ):
                 yield Violation(source.path, line, f"imports {banned}: use {instead}")
 

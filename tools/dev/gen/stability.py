@@ -19,6 +19,7 @@ PAGE_PATH: Final = REPOSITORY_ROOT / "docs" / "pages" / "reference" / "stability
 _EXPERIMENTAL_TITLE_BY_KIND: Final = {
     "python": "Python",
     "object": "Returned objects",
+    "pytest-option": "pytest options",
     "shell": "Shell commands",
     "directive": "Directives",
     "command": "Server commands",

@@ -136,12 +136,13 @@ def pytest_entries() -> Iterator[Entry]:
     parser = pytest.Parser(_ispytest=True)
     config: Any = SimpleNamespace(pluginmanager=pytest.PytestPluginManager())
     plugin.pytest_addoption(parser)
-    plugin.pytest_configure(config)
+    plugin.register_async_fixtures(config)
     for module in (plugin, *config.pluginmanager.get_plugins()):
         for name, value in vars(module).items():
             if not name.startswith("_") and (marker := getfixturemarker(value)):
                 yield Entry("pytest-fixture", name, "", f"scope={marker.scope}")
     for option in parser.getgroup("clustrio").options:
-        yield from (Entry("pytest-option", name) for name in option.names())
+        status = status_of(option.attrs().get("help"))
+        yield from (Entry("pytest-option", name, status=status) for name in option.names())
     for name, (_, _, default) in parser._inidict.items():
         yield Entry("pytest-ini", name, "", f"default={default!r}")

@@ -1,0 +1,1 @@
+"""`pytest --redis-faults`: rerun each passing test with one lost reply at a time."""

@@ -1,0 +1,170 @@
+"""Find the source line that sent a request.
+
+This watches the sockets of the process, so it works with any Python client. A request is recognized
+by its first two arguments, because the relay of a cluster hides the client's address.
+"""
+
+import asyncio
+import os
+import re
+import socket
+import sys
+import sysconfig
+import threading
+import traceback
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+import pytest
+
+#: Clients and test runners, which only pass on the commands of the code under test.
+_IGNORED_MODULES: Final = re.compile(
+    r"(redis|valkey|coredis|anyio|trio|outcome|pluggy|_pytest|pytest\w*|__main__"
+    r"|clustrio\.(node|tools\.(common|local|pytest_cluster)))\b"
+)
+#: The parts of the clients that have logic of their own.
+_CLIENT_RECIPES: Final = re.compile(r"(redis|valkey)\.(.*lock:.*|.*:transaction)")
+_TEST_PATHS: Final = re.compile(r"(^|/)(tests?/|(test_[^/]*|[^/]*_test|tests|conftest)\.py$)")
+#: unittest runs its fixtures as part of the test.
+_UNITTEST_FIXTURES: Final = ("setUp", "tearDown", "asyncSetUp", "asyncTearDown", "doCleanups")
+_REQUEST_START: Final = re.compile(rb"\*\d+\r\n\$\d+\r\n([\w.]+)\r\n(?:\$\d+\r\n([^\r]{0,64}))?")
+_STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
+
+#: Frames with their line numbers, starting with the innermost frame.
+Stack = list[tuple[FrameType, int]]
+
+
+class _Role(Enum):
+    LIBRARY = auto()
+    APPLICATION = auto()
+    TEST = auto()
+
+
+class Line(NamedTuple):
+    """A line of source code."""
+
+    filename: str
+    short_path: str
+    number: int
+    function: str
+
+    def __str__(self) -> str:
+        return f"{self.short_path}:{self.number} in {self.function}"
+
+
+class Origin(NamedTuple):
+    """The innermost lines of a stack. All are None for a request from another process."""
+
+    #: Only set if the library sent the command, and not if it merely called the application.
+    library: Line | None = None
+    application: Line | None = None
+    test: Line | None = None
+    #: Identifies the test's call of the code under test, to distinguish a retry from the next call.
+    call_id: int = 0
+    #: Whether the test itself sent the command, usually to prepare its data.
+    is_test_code: bool = False
+
+    @property
+    def line(self) -> Line | None:
+        """The most relevant line for the user."""
+        return self.application or self.library or self.test
+
+
+class Origins:
+    """The origins of the requests that this process has sent, and no node has received yet."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = f"{root}{os.sep}"
+        self._sent = defaultdict[tuple[bytes, bytes], deque[Origin]](deque)
+        self._creators = WeakKeyDictionary[asyncio.Task[Any], Stack]()
+        self._kept_stacks: list[Stack] | None = None
+
+    def watch(self, patch: pytest.MonkeyPatch, *, identifies_calls: bool) -> None:
+        """Record origins until `patch` is undone.
+
+        `identifies_calls` keeps frames alive, so that their IDs are unique. It delays finalizers.
+        """
+        self._sent.clear()
+        patch.setattr(self, "_kept_stacks", [] if identifies_calls else None)
+        for name in {"send", "sendall", "sendmsg"}.intersection(dir(socket.socket)):
+            patch.setattr(socket.socket, name, self._wrap_send(name))
+        create_task = asyncio.BaseEventLoop.create_task
+
+        def create_and_record(*args: Any, **options: Any) -> asyncio.Task[Any]:
+            # Clients send from tasks of their own, whose stacks don't include the caller.
+            task = create_task(*args, **options)
+            self._creators[task] = self._current_stack()
+            task.add_done_callback(self._creators.pop)
+            return task
+
+        patch.setattr(asyncio.BaseEventLoop, "create_task", create_and_record)
+
+    def _wrap_send(self, name: str) -> Callable[..., object]:
+        send = getattr(socket.socket, name)
+
+        def record_and_send(sock: socket.socket, data: Any, *args: Any) -> object:
+            if name == "sendmsg":
+                data = list(data)
+            if not threading.current_thread().name.startswith("clustrio"):
+                self._record(b"".join(data) if name == "sendmsg" else bytes(data))
+            return send(sock, data, *args)
+
+        return record_and_send
+
+    def _record(self, data: bytes) -> None:
+        if starts := _REQUEST_START.findall(data):
+            stack = self._current_stack()
+            if (kept := self._kept_stacks) is not None:
+                kept.append(stack)
+            origin = self.summarize(stack)
+            for start in starts:
+                self._sent[start].append(origin)
+
+    def _current_stack(self) -> Stack:
+        stack = list(traceback.walk_stack(sys._getframe(2)))
+        task = asyncio.current_task() if asyncio._get_running_loop() else None
+        if task is None or task not in self._creators:
+            return stack
+        # Replace the frames of the event loop with those that created the task.
+        frames, outermost = [frame for frame, _ in stack], getattr(task.get_coro(), "cr_frame", 0)
+        end = next((at + 1 for at, frame in enumerate(frames) if frame is outermost), None)
+        return stack[:end] + self._creators[task]
+
+    def take(self, args: list[bytes]) -> Origin:
+        """Return the origin of a request that has arrived."""
+        waiting = self._sent.get((args[0], b"".join(args[1:2])[:64].partition(b"\r")[0]))
+        return waiting.popleft() if waiting else Origin()
+
+    def summarize(self, stack: Iterable[tuple[FrameType, int]]) -> Origin:
+        """Return the relevant lines of a stack."""
+        lines: dict[_Role, Line] = {}
+        call_id, is_fixture = 0, False
+        for frame, number in stack:
+            code = frame.f_code
+            is_fixture |= code.co_name in _UNITTEST_FIXTURES
+            role, path = self._classify(frame)
+            if role is None or _Role.TEST in lines:
+                continue
+            if role is not _Role.TEST:
+                call_id = id(frame)
+            if role is not _Role.LIBRARY or not lines:
+                lines.setdefault(role, Line(code.co_filename, path, number, code.co_name))
+        library, application, test = map(lines.get, _Role)
+        return Origin(library, application, test, call_id, is_fixture or not call_id)
+
+    def _classify(self, frame: FrameType) -> tuple[_Role | None, str]:
+        filename, module = frame.f_code.co_filename, str(frame.f_globals.get("__name__"))
+        is_recipe = _CLIENT_RECIPES.fullmatch(f"{module}:{frame.f_code.co_name}")
+        path = filename.removeprefix(self._root).replace(os.sep, "/")
+        if _IGNORED_MODULES.match(module) and not is_recipe:
+            return None, path
+        if "-packages/" in path:
+            return _Role.LIBRARY, path.rpartition("-packages/")[2]
+        if filename.startswith((_STANDARD_LIBRARY, "<")):
+            return None, path
+        return _Role.TEST if _TEST_PATHS.search(path) else _Role.APPLICATION, path
