@@ -181,14 +181,13 @@ def plan_fix(
     search_several_owners: bool = True,
 ) -> FixPlan:
     """Diagnose a cluster and return a repair plan, which is empty if it is healthy."""
-    all_primaries = [view for view in views if not view.is_replica]
-    primaries = [view for view in all_primaries if view.is_reachable]
+    primaries = [view for view in views if view.is_reachable and not view.is_replica]
     if not primaries:
         return FixPlan(no_repair_reason=NoRepairReason.NO_PRIMARY)
     diagnosis = _Diagnosis.of(primaries, search_several_owners)
     if not diagnosis.all_slots_to_repair():
         return FixPlan()
-    if len(primaries) < len(all_primaries) and not with_unreachable_primaries:
+    if unreachable_key_holders(views) and not with_unreachable_primaries:
         return FixPlan(no_repair_reason=NoRepairReason.UNREACHABLE_PRIMARIES)
     slot_counts = {view.node_id: len(view.claimed_slots) for view in primaries}
     repairs = []
@@ -198,6 +197,35 @@ def plan_fix(
     for slot in diagnosis.multi_owner_slots:
         repairs.append(_SlotRepairBuilder.of(slot, primaries).repair_multi_owner_slot())
     return FixPlan(tuple(repairs))
+
+
+def unreachable_key_holders(views: Sequence[NodeView]) -> list[str]:
+    """Return the IDs of the unreachable primaries that may have the only copy of some keys.
+
+    A primary without slots has usually been replaced by its replica. But it could also be a new
+    node that was importing its first slot, if no other node has taken over that import, or it could
+    have the keys of a slot that now has no owner.
+    """
+    primaries = [view for view in views if not view.is_replica]
+    covered = SlotSet()
+    for view in primaries:
+        covered |= view.claimed_slots
+    abandoned_targets = {
+        target_id
+        for source in primaries
+        for slot, target_id in source.migrating.items()
+        if not any(
+            slot in other.importing or other.key_count_by_slot.get(slot)
+            for other in primaries
+            if other.is_reachable and other is not source
+        )
+    }
+    return [
+        view.node_id
+        for view in primaries
+        if not view.is_reachable
+        and (view.claimed_slots or covered.complement() or view.node_id in abandoned_targets)
+    ]
 
 
 def _cover_unassigned_slots(

@@ -40,11 +40,17 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "status": Subcommand(".up.status", "list the local clusters and their nodes"),
         "logs": Subcommand(".up.logs", "print the logs of a local cluster"),
         "page": Subcommand(".laboratory.page.cli", "open the live page of the local cluster"),
-        "add": Subcommand(".laboratory.control.cli", "add a node to the local cluster", ("add",)),
         "reload": Subcommand(".up.reload", "restart the nodes to reload an extension"),
-        "move": Subcommand(".laboratory.control.cli", "move slots between nodes", ("move",)),
     },
-    "Inject faults": {
+    "Change the local cluster, or any other if you give its address": {
+        "meet": Subcommand(".admin.cli", "add a node, as a primary or a replica", ("meet",)),
+        "reshard": Subcommand(".admin.cli", "move slots to a primary", ("reshard",)),
+        "failover": Subcommand(".admin.cli", "promote a replica to primary", ("failover",)),
+        "cluster": Subcommand(
+            ".admin.cli", "all admin commands: create, check, nodes, rebalance, del-node and more"
+        ),
+    },
+    "Inject faults into the local cluster": {
         "kill": Subcommand(".laboratory.control.cli", "crash a node", ("kill",)),
         "pause": Subcommand(".laboratory.control.cli", "freeze a node", ("pause",)),
         "isolate": Subcommand(
@@ -62,9 +68,6 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "wipe": Subcommand(
             ".laboratory.control.cli", "delete a node's data and restart it empty", ("wipe",)
         ),
-        "failover": Subcommand(
-            ".laboratory.control.cli", "promote a replica to primary", ("failover",)
-        ),
         "inject-error": Subcommand(
             ".laboratory.control.cli",
             "make a node answer the next requests for a key with an error",
@@ -77,9 +80,6 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Work with any cluster": {
         "cli": Subcommand(".cli.cli", "run commands interactively or from a script"),
         "browse": Subcommand(".browse.cli", "explore keys, memory usage and slow commands"),
-        "cluster": Subcommand(
-            ".admin.cli", "manage a cluster: create, check, reshard, fix and more"
-        ),
         "cache": Subcommand(
             ".admin.cache_cli", "compare cached keys with the source database (experimental)"
         ),
@@ -145,6 +145,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
 
 
+def _suggest_subcommand(typed: str) -> str:
+    from .admin import cli as admin
+    from .common.argument_parsing import did_you_mean
+
+    name = {**admin.ALIASES, **admin.SYNONYMS, **_SYNONYMS}.get(typed, typed)
+    if name in admin.SUBCOMMANDS and name not in SUBCOMMANDS:
+        return f" Did you mean 'cluster {name}'?"
+    return did_you_mean(name, SUBCOMMANDS)
+
+
 def _dispatch(args: Sequence[str]) -> int:
     if not args:
         print(help_text(), file=sys.stderr)
@@ -160,9 +170,7 @@ def _dispatch(args: Sequence[str]) -> int:
         return 0
     subcommand = SUBCOMMANDS.get(first)
     if subcommand is None:
-        from .common.argument_parsing import did_you_mean
-
-        hint = did_you_mean(_SYNONYMS.get(first, first), SUBCOMMANDS) or "\n\n" + help_text()
+        hint = _suggest_subcommand(first) or "\n\n" + help_text()
         print(f"clustrio: unknown subcommand {first!r}.{hint}", file=sys.stderr)
         return EXIT_USAGE
     module = import_module(subcommand.module, __package__)

@@ -62,9 +62,15 @@ def all_parsers() -> Iterator[tuple[str, str, argparse.ArgumentParser]]:
     """Yield the full name (such as `cluster check`), summary and parser of each subcommand."""
     for name, each in SUBCOMMANDS.items():
         module = import_module(each.module, "clustrio.tools")
-        if module is admin:
-            for inner, subcommand in admin.SUBCOMMANDS.items():
-                yield f"{name} {inner}", subcommand.summary, admin.make_subcommand_parser(inner)
+        if module is admin and each.prefix_args:
+            yield name, each.summary, admin.make_subcommand_parser(name)
+        elif module is admin:
+            summaries = {inner: entry.summary for inner, entry in admin.SUBCOMMANDS.items()}
+            summaries |= {
+                alias: f"redis-cli's name for {to}" for alias, to in admin.ALIASES.items()
+            }
+            for inner, summary in summaries.items():
+                yield f"{name} {inner}", summary, admin.make_subcommand_parser(inner)
         else:
             yield from _walk_parsers(name, each.summary, module.make_parser(*each.prefix_args))
 

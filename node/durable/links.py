@@ -222,6 +222,8 @@ class ShardLinks:
             ("durable_witness", int(config is not None and config.witness is not None)),
             ("durable_incomplete", int(not state.has_complete_data)),
         ]
+        if config is not None and config.witness is not None:
+            fields.append(("durable_witness_id", config.witness.node_id))
         if primary_state is None or config is None:
             return fields
         return [

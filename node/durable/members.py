@@ -421,7 +421,7 @@ class ShardMembers:
             return Refused(
                 f"Slot {next(iter(slots_in(foreign)))} is already busy, and its shard may be "
                 "durable. If the shard is down, restart its nodes. If they are permanently lost, "
-                "remove each one with CLUSTER FORGET ('clustrio cluster forget'), and try again"
+                "remove each one with CLUSTER FORGET ('clustrio cluster del-node'), and try again"
             )
         if is_added and shard.is_primary:
             self._pending_added_slots |= slots & ~state.assigned_slots

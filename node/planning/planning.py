@@ -259,6 +259,7 @@ class NodePlanning:
         restore = "awaited" if self.awaits_restore else "none"
         set_aside_sizes = self._host.data_guard.set_aside_files.file_sizes()
         return [
+            ("cluster_node_name", node_name(self._context.config)),
             ("cluster_shape", self._shape_text()),
             ("cluster_plan_state", plan.state.value),
             ("cluster_plan_reason", plan.reason),

@@ -111,7 +111,7 @@ def plan_succession(layout: Layout, shard: Shard) -> Plan:
     lost = shard.primary
     if not shard.members:
         text = f"{lost.display_name} is gone, and no other node of its durable shard is known"
-        advice = "start one, or accept the loss with 'clustrio cluster forget' and 'fix'"
+        advice = "start one, or accept the loss with 'clustrio cluster del-node' and 'fix'"
         return Plan(PlanState.BLOCKED, f"{text}; {advice}")
     can_elect = not all(_has_shard_lost_quorum(layout, node) for node in shard.members)
     if can_elect and lost.availability is NodeAvailability.UNRESPONSIVE:

@@ -51,7 +51,7 @@ def maybe_blocked_by_missing_nodes(layout: Layout, shard: Shard) -> Plan | None:
     # A former primary that hasn't returned yet appears to belong to no shard.
     missing = missing or [node for node in silent if node.is_primary and not node.slots]
     if primary.is_up:
-        best, remedy = primary, "'clustrio cluster forget' for each"
+        best, remedy = primary, "'clustrio cluster del-node' for each"
     elif best is not None and is_unresponsive(primary):
         remedy = f"CLUSTER FAILOVER TAKEOVER on {best.display_name}"
     else:

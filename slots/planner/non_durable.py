@@ -88,7 +88,9 @@ def _plan_reassigning_lost_slots(layout: Layout, shard: Shard) -> Plan:
     if holders := silent_nodes_that_may_have_data(layout):
         text = f"{format_node_names(holders)} may have the data of {lost.display_name}"
         if all(node.availability is NodeAvailability.DUE_FOR_REPLACEMENT for node in holders):
-            return Plan(PlanState.BLOCKED, f"{text}; start them, or use 'clustrio cluster forget'")
+            return Plan(
+                PlanState.BLOCKED, f"{text}; start them, or use 'clustrio cluster del-node'"
+            )
         return Plan(PlanState.WAITING, text)
     idle = [node for node in layout.nodes_not_gone if not layout.is_in_shard_with_slots(node)]
     if idle_nodes_with_keys := [node for node in idle if node.self_report.has_keys]:

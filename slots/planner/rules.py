@@ -376,7 +376,7 @@ def _maybe_no_majority_plan(layout: Layout) -> Plan | None:
     if any(node.slots for node in lost):
         advice = "run CLUSTER FAILOVER TAKEOVER on a replica of each lost primary"
     else:
-        advice = "remove them with 'clustrio cluster forget'"
+        advice = "remove them with 'clustrio cluster del-node'"
     return Plan(
         PlanState.BLOCKED, f"{text}; restart the missing nodes or, if they are gone, {advice}"
     )

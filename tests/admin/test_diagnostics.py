@@ -1,6 +1,4 @@
-"""Tests that `check` reports root causes and fixes, and that `forget` asks before removing a live
-node.
-"""
+"""Tests that `check` reports root causes and fixes."""
 
 from collections.abc import Iterator
 
@@ -37,11 +35,11 @@ def test_cluster_info_falls_back_to_next_address_if_first_is_down(cluster: Local
     assert alive in run_admin("info", lost, alive).assert_exit_code(1).out
 
 
-def test_forget_refuses_live_node_without_confirmation(cluster: LocalCluster) -> None:
-    replica, primary = cluster.nodes[4], cluster.nodes[1]
-    refused = run_admin("forget", primary.address, replica.address).assert_exit_code(1)
-    assert f"{replica.address} is alive, and a replica of {primary.address}" in refused.err
-    assert replica.node_id in primary.cluster_nodes()
+def test_replaced_dead_primary_blocks_neither_rebalance_nor_fix(cluster: LocalCluster) -> None:
+    seed = cluster.node(2).address
+    run_admin("rebalance", seed, "--use-empty-primaries", "--dry-run").assert_exit_code()
+    cluster.open_slot(0, to=2)
+    assert "1 slot repaired" in run_admin("fix", seed, "--yes").out
 
 
 def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: LocalCluster) -> None:
@@ -50,9 +48,9 @@ def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: Local
     for node in nodes:
         # On a busy machine, LocalCluster may have chosen a longer timeout.
         node.call("CONFIG", "SET", "cluster-node-timeout", 5000)
-    assert run_admin("check", seed_address, "--json").assert_exit_code(1).document["advice"] == []
+    assert run_admin("check", seed_address, "--json").assert_exit_code(1).document["warnings"] == []
     nodes[0].call("CONFIG", "SET", "cluster-node-timeout", 7000)
-    (found,) = run_admin("check", seed_address, "--json").assert_exit_code(1).document["advice"]
+    (found,) = run_admin("check", seed_address, "--json").assert_exit_code(1).document["warnings"]
     assert (found["kind"], found["nodes"]) == ("slow-failover", [seed_address])
     nodes[0].call("CONFIG", "SET", "cluster-node-timeout", 15_000)
     for node in nodes:
@@ -77,3 +75,5 @@ def test_check_suggests_takeover_only_if_automatic_failover_is_impossible() -> N
         second.kill()
         shown = run_admin("check", third.address).assert_exit_code(1).out
         assert "--takeover" in shown, shown
+        assert "no-majority" in shown
+        assert "has taken over" not in shown

@@ -22,7 +22,7 @@ MAJORITY_VIEW: TopologySignature = ((PRIMARY_ID, None, "0-99"), (REPLICA_ID, PRI
 
 
 def fake_node_with_view(name: str, shape: TopologySignature) -> SimpleNamespace:
-    return SimpleNamespace(name=name, topology_signature=lambda: shape)
+    return SimpleNamespace(name=name, topology_signature=lambda dead_ids: shape)
 
 
 def disagreement_message(minority_view: TopologySignature) -> str:
@@ -32,10 +32,10 @@ def disagreement_message(minority_view: TopologySignature) -> str:
         fake_node_with_view("three", minority_view),
     ]
     members = [
-        SimpleNamespace(node_id=PRIMARY_ID, name="one"),
-        SimpleNamespace(node_id=REPLICA_ID, name="two"),
+        SimpleNamespace(node_id=PRIMARY_ID, name="one", is_reachable=True),
+        SimpleNamespace(node_id=REPLICA_ID, name="two", is_reachable=True),
     ]
-    cluster: Any = SimpleNamespace(reachable_nodes=nodes, nodes=members)
+    cluster: Any = SimpleNamespace(reachable_nodes=nodes, nodes=members, unlisted_members=[])
     return Cluster.describe_disagreement(cluster)
 
 

@@ -223,7 +223,7 @@ def test_check_and_status_explain_why_durable_shard_refuses_writes(cluster: Loca
     shown = run_admin("check", first.address).assert_exit_code(1).out
     assert "--takeover" not in shown
     wait_for(lambda: first.info("replication")["role"] == "slave")
-    assert "CLUSTERDOWN" in run_admin("info", first.address).assert_exit_code(1).out
+    assert "down" in run_admin("nodes", first.address).assert_exit_code(1).out
     assert (
         expected_text
         in run_admin("check", first.address, "--search-multiple-owners").assert_exit_code(1).out

@@ -1,10 +1,7 @@
 """The commands in the admin CLI's hints are run as printed, and must solve the problem."""
 
 import ast
-import getpass
-import io
 import re
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +11,6 @@ from attrs import evolve
 from clustrio.node.platforms import shell
 from clustrio.slots.address import Address
 from clustrio.tools import admin as admin_package
-from clustrio.tools.__main__ import main
 from clustrio.tools.admin import cli
 from clustrio.tools.admin.connection import Connection, ConnectionOptions
 from clustrio.tools.admin.failures import AdminError
@@ -23,70 +19,11 @@ from clustrio.tools.admin.options import command_line_with_overrides, parse_conn
 from clustrio.tools.cli.cli import make_parser
 from clustrio.tools.common.tls import TlsSettings
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 
-from ..support.admin_commands import Result, assert_keys_intact, new_cluster, slot_of, write_keys
+from ..support.admin_commands import assert_keys_intact, new_cluster, slot_of, write_keys
 from ..support.waiting import wait_for
-
-_HINT_COMMAND_PATTERN = re.compile(r": clustrio ((?:cluster|cli) .*)")
-#: Long enough that no node is suspected, and short enough that `check` gives no advice on it.
-_NODE_TIMEOUT_MS = 9000
-
-
-class AlwaysYesStdin(io.StringIO):
-    """A terminal at which the user confirms everything."""
-
-    def isatty(self) -> bool:
-        return True
-
-    def readline(self, size: int = -1, /) -> str:  # type: ignore[override]
-        return "yes\n"
-
-
-class HintRunner:
-    """Runs commands in this process, and follows their hints."""
-
-    def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
-        self._capsys = capsys
-
-    def run(self, *args: object) -> Result:
-        return self._main(["cluster", *map(str, args)])
-
-    def follow(self, result: Result, new: Node | None = None) -> Result:
-        """Run the last command that a result suggests, which must succeed."""
-        return self.run_line(
-            _HINT_COMMAND_PATTERN.findall(result.out + result.err)[-1], new
-        ).assert_exit_code()
-
-    def run_line(self, line: str, new: Node | None = None) -> Result:
-        return self._main(shell.split(line.replace("NEW_HOST:PORT", new.address) if new else line))
-
-    def _main(self, args: list[str]) -> Result:
-        return Result(main(args), *self._capsys.readouterr())
-
-
-@pytest.fixture
-def operator(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> HintRunner:
-    monkeypatch.delenv("REDIS_URL", raising=False)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr(sys, "argv", ["clustrio"])
-    monkeypatch.setattr(sys, "stdin", AlwaysYesStdin())
-    monkeypatch.setattr(getpass, "getpass", lambda *prompt: "secret")
-    return HintRunner(capsys)
-
-
-def make_cluster(primaries: int, replicas: int = 0, *, formed: bool = True) -> LocalCluster:
-    return LocalCluster(
-        primaries,
-        replicas,
-        mode="processes",
-        formed=formed,
-        node_timeout_ms=_NODE_TIMEOUT_MS,
-        _internal=NO_RELAY_OPTIONS,
-    )
+from .hints import HINT_COMMAND_PATTERN, HintRunner, make_cluster
 
 
 @pytest.fixture(scope="module")
@@ -142,8 +79,7 @@ def test_hint_commands_keep_host_and_options_but_omit_password(options: list[str
         assert (parsed.address, parse_connection_options(parsed)) == (["[::2]:7000"], access)
     line = Connection(Address("::2", 7000), access).hint_cli_command_line("PING")
     parsed = make_parser().parse_args(shell.split(line)[2:])
-    parsed.address = []
-    assert (parsed.host, parsed.port, parsed.command) == ("::2", 7000, ["PING"])
+    assert (parsed.seed_host, parsed.seed_port, parsed.command) == ("::2", 7000, ["PING"])
     assert parse_connection_options(parsed) == access
 
 
@@ -157,11 +93,13 @@ def test_hint_command_for_ip_address_passes_seed_hostname_as_sni() -> None:
 
 
 def test_missing_or_ambiguous_node_argument_is_usage_error(operator: HintRunner) -> None:
-    for name in ("del-node", "forget"):
+    for name in ("del-node", "meet"):
         assert "an argument is missing" in operator.run(name, "127.0.0.1:1").assert_exit_code(2).err
     assert (
         "ambiguous"
-        in operator.run("failover", "127.0.0.1:1", "127.0.0.1:2").assert_exit_code(2).err
+        in operator.run("failover", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3")
+        .assert_exit_code(2)
+        .err
     )
 
 
@@ -204,7 +142,7 @@ def test_command_suggested_by_check_forgets_dead_replica(operator: HintRunner) -
         found = operator.run("check", seed).assert_exit_code(1)
         assert f"start {lost.address} again; if it is permanently lost" in found.out
         forgotten = (
-            operator.run_line(_HINT_COMMAND_PATTERN.findall(found.out)[0]).assert_exit_code().out
+            operator.run_line(HINT_COMMAND_PATTERN.findall(found.out)[0]).assert_exit_code().out
         )
         assert forgotten.endswith(f"{lost.address} was forgotten by 1 node\n")
         operator.run("check", seed).assert_exit_code()
@@ -247,20 +185,22 @@ def test_cli_hints_reset_node_of_other_cluster_and_add_missing_replica(
         foreign = operator.run("create", replica.address).assert_exit_code(1)
         assert (
             primary.address
-            in operator.run_line(_HINT_COMMAND_PATTERN.findall(foreign.err)[0])
+            in operator.run_line(HINT_COMMAND_PATTERN.findall(foreign.err)[0])
             .assert_exit_code()
             .out
         )
-        operator.follow(foreign)
+        leave = HINT_COMMAND_PATTERN.findall(foreign.err)[-1]
+        assert "--allow-no-replica" in operator.run_line(leave).assert_exit_code(1).err
+        operator.run_line(f"{leave} --allow-no-replica").assert_exit_code()
         assert len(replica.cluster_nodes()) == 1
 
         advised = operator.run("check", seed.address).assert_exit_code()
-        assert "no problems found, but here is some advice:\n" in advised.out
+        assert "no problems found, but " in advised.out
         assert f"no-replica: {primary.address} has no replica" in advised.out
         refused = operator.run("failover", primary.address).assert_exit_code(1)
-        assert "--primary-id" in refused.err
+        assert "--replica-of" in refused.err
         line = next(
-            line for line in _HINT_COMMAND_PATTERN.findall(advised.out) if "--replica" in line
+            line for line in HINT_COMMAND_PATTERN.findall(advised.out) if "--replica" in line
         )
         operator.run_line(line, new_node).assert_exit_code()
         assert new_node.myself().primary_id == primary.node_id
@@ -279,11 +219,15 @@ def test_check_hint_promotes_replica_of_wiped_primary_without_losing_keys(
         seed = next(node for node in cluster.current_primaries() if node is not primary)
         primary.call("SET", "key", "value")
         wait_for(lambda: replica.call("DBSIZE"))
+        old_id = primary.node_id
         cluster.wipe(primary)
         wait_for(lambda: "orphan" in operator.run("check", seed.address).out)
         hint = operator.run("check", seed.address).assert_exit_code(1).out.partition("next:")[2]
         assert "cluster fix" not in hint
-        operator.run_line(_HINT_COMMAND_PATTERN.findall(hint)[0]).assert_exit_code()
+        for args in (("fix",), ("del-node", replica.address), ("del-node", old_id)):
+            refused = operator.run(args[0], seed.address, *args[1:], "--yes").assert_exit_code(1)
+            assert "--allow-data-loss" in refused.err
+        operator.run_line(HINT_COMMAND_PATTERN.findall(hint)[0]).assert_exit_code()
         wait_for(lambda: replica.myself().slots)
         assert replica.call("DBSIZE") == 1
 
@@ -337,7 +281,7 @@ def test_command_suggested_by_check_closes_open_slot(
         node.call("ACL", "SETUSER", "admin", "on", ">secret", "~*", "+@all")
     login = ("--user", "admin", "-a", "secret")
     found = operator.run("check", shared_cluster.node(1).address, *login).assert_exit_code(1)
-    hint = _HINT_COMMAND_PATTERN.findall(found.out.partition("next:")[2])[0]
+    hint = HINT_COMMAND_PATTERN.findall(found.out.partition("next:")[2])[0]
     assert hint == f"cluster fix {shared_cluster.node(1).address} --user admin --askpass", found.out
     operator.run_line(hint).assert_exit_code()
     operator.run("check", shared_cluster.node(1).address).assert_exit_code()
@@ -355,16 +299,14 @@ def test_check_hints_for_settings_leave_unrelated_settings_unchanged(
 
     for node in (replica, other):
         node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
-    lines = _HINT_COMMAND_PATTERN.findall(
-        operator.run("check", seed.address).assert_exit_code().out
-    )
+    lines = HINT_COMMAND_PATTERN.findall(operator.run("check", seed.address).assert_exit_code().out)
     (line,) = (line for line in lines if f" -p {replica.port} " in line)
     operator.run_line(line).assert_exit_code()
     assert [setting(n, "cluster-replica-no-failover") for n in (replica, other)] == [b"no", b"yes"]
 
     other.call("ACL", "SETUSER", "extra")
     compared = operator.run_line(
-        _HINT_COMMAND_PATTERN.findall(operator.run("check", seed.address).out)[0]
+        HINT_COMMAND_PATTERN.findall(operator.run("check", seed.address).out)[0]
     )
     operator.follow(compared.assert_exit_code(1))
     assert b"extra" not in other.call_list("ACL", "USERS")
@@ -381,8 +323,8 @@ def test_failover_and_reshard_hints_target_intended_node(
     operator: HintRunner, shared_cluster: LocalCluster
 ) -> None:
     seed, primary, replica = (shared_cluster.node(number).address for number in (1, 2, 5))
-    ambiguous = operator.run("failover", seed, replica, "--dry-run").assert_exit_code(2)
-    assert f"{replica} takes over from {primary}" in operator.follow(ambiguous).out
+    forced = operator.run("failover", seed, replica, "--force", "--dry-run").assert_exit_code(1)
+    assert f"{replica} takes over from {primary}" in operator.follow(forced).out
     refused = operator.run(
         "reshard", seed, "--to", replica, "--slots", 1, "--dry-run"
     ).assert_exit_code(1)
@@ -397,35 +339,33 @@ def test_cli_hints_replace_dead_primaries_with_and_without_replica(operator: Hin
         lost = cluster.kill(2).node
         refused = operator.run("del-node", seed, lost.address).assert_exit_code(1)
         assert (
-            _HINT_COMMAND_PATTERN.findall(refused.err)[0]
+            HINT_COMMAND_PATTERN.findall(refused.err)[0]
             in operator.run("check", seed).assert_exit_code(1).out
         )
         operator.follow(refused)
         assert cluster.node(5).myself().slots
         # Following the hint a second time must not start another failover.
-        operator.run_line(_HINT_COMMAND_PATTERN.findall(refused.err)[0]).assert_exit_code(1)
-        operator.run("forget", seed, lost.address).assert_exit_code()
+        operator.run_line(HINT_COMMAND_PATTERN.findall(refused.err)[0]).assert_exit_code(1)
+        operator.run("del-node", seed, lost.address).assert_exit_code()
 
         cluster.kill(6)
         lost = cluster.kill(3).node
-        refused = operator.run("forget", seed, lost.address).assert_exit_code(1)
+        refused = operator.run("del-node", seed, lost.address).assert_exit_code(1)
+        assert "--allow-data-loss" in refused.err
+        refused = operator.run("failover", seed, lost.address).assert_exit_code(1)
         # The exit code is 1, because the lost nodes are still members.
         assert (
-            "slots repaired" in operator.run_line(_HINT_COMMAND_PATTERN.findall(refused.err)[0]).out
+            "slots repaired" in operator.run_line(HINT_COMMAND_PATTERN.findall(refused.err)[0]).out
         )
-        operator.run("forget", seed, lost.address).assert_exit_code()
+        operator.run("del-node", seed, lost.address).assert_exit_code()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["forget", "replicate"])
-def test_forget_and_replicate_hints_drain_primary_without_losing_keys(
-    operator: HintRunner, name: str
-) -> None:
+def test_replicate_hint_drains_primary_without_losing_keys(operator: HintRunner) -> None:
     with make_cluster(2) as cluster:
         written = write_keys(cluster, 20)
         seed, owner = cluster.addresses
-        args = (seed, owner) if name == "forget" else (owner, seed)
-        operator.follow(operator.run(name, *args).assert_exit_code(1))
+        operator.follow(operator.run("replicate", seed, owner, seed).assert_exit_code(1))
         assert len(cluster.node(1).myself().slots) == 16_384
         assert cluster.node(1).call("DBSIZE") == len(written)
 

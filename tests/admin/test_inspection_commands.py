@@ -29,7 +29,12 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
 
 def test_check_reports_no_problems_for_healthy_cluster(cluster: LocalCluster) -> None:
     host, port = cluster.addresses[0].split(":")
-    for args in ((f"{host}:{port}",), (host, port), (f"redis://{host}:{port}",)):
+    for args in (
+        (f"{host}:{port}",),
+        (host, port),
+        ("-h", host, "-p", port),
+        (f"redis://{host}:{port}",),
+    ):
         assert "no problems found" in run_admin("check", *args).assert_exit_code().out
     document = run_admin("check", f"{host}:{port}", "--json", "--cluster-search-multiple-owners")
     assert document.assert_exit_code().document == {
@@ -41,7 +46,15 @@ def test_check_reports_no_problems_for_healthy_cluster(cluster: LocalCluster) ->
         "covered_slots": 16_384,
         "durable": [],
         "problems": [],
-        "advice": [],
+        "warnings": [
+            {
+                "kind": "one-machine",
+                "text": f"all nodes are on machine {host}",
+                "nodes": [],
+                "slots": "",
+            }
+        ],
+        "single_points_of_failure": [],
         "migrations": [],
     }
 
@@ -56,15 +69,12 @@ def test_check_reports_announced_addresses_instead_of_seed_hostname(cluster: Loc
     assert document["primaries"] == [node.address for node in cluster.nodes[:3]]
 
 
-def test_cluster_info_command_counts_keys_slots_and_replicas(cluster: LocalCluster) -> None:
+def test_cluster_info_command_counts_keys_and_slots(cluster: LocalCluster) -> None:
     address = cluster.nodes[5].address
     document = run_admin("info", address, "--json").assert_exit_code().document
-    primaries = document["primaries"]
-    assert isinstance(primaries, list)
+    primaries = [row for row in document["nodes"] if row["role"] == "primary"]
     assert document["keys"] == 100 == sum(row["keys"] for row in primaries)
     assert sum(row["slots"] for row in primaries) == 16384
-    assert [row["replicas"] for row in primaries] == [1, 1, 1]
-    assert set(primaries[0]) == {"address", "id", "keys", "slots", "slot_ranges", "replicas"}
     assert "100 keys in 3 primaries" in run_admin("info", address).assert_exit_code().out
 
 
@@ -116,7 +126,7 @@ def test_piped_output_has_no_color_unless_force_color_is_set(cluster: LocalClust
     address = cluster.nodes[0].address
     assert "\033" not in run_admin("check", address).assert_exit_code().out
     assert (
-        "\033[32m" in run_admin("check", address, extra={"FORCE_COLOR": "1"}).assert_exit_code().out
+        "\033[33m" in run_admin("check", address, extra={"FORCE_COLOR": "1"}).assert_exit_code().out
     )
     both = {"FORCE_COLOR": "1", "NO_COLOR": "1"}
     assert "\033" not in run_admin("check", address, extra=both).assert_exit_code().out
@@ -151,6 +161,7 @@ def test_admin_cli_reads_password_from_environment_or_arguments(kind: str) -> No
         run_admin("check", node.address, extra={"REDISCLI_AUTH": "secret"}).assert_exit_code()
         run_admin("check", node.address, "-a", "secret").assert_exit_code()
         run_admin("check", node.address, "--user", "boss", "--pass", "word").assert_exit_code()
+        run_admin("check", f"redis://boss:word@{node.address}/0").assert_exit_code()
         wrong = run_admin("check", node.address, "--pass", "wrong").assert_exit_code(1)
         assert "next: check --user and the password" in wrong.err
         node.call("AUTH", "secret")

@@ -20,11 +20,7 @@ pytestmark = pytest.mark.slow
 
 def test_json_field_table_in_cli_reference_is_parsed() -> None:
     schemas = documented_admin_schemas()
-    assert schemas["info"] == {
-        "primaries": {"address", "id", "keys", "slots", "slot_ranges", "replicas"},
-        "keys": set(),
-        "keys_per_slot": set(),
-    }
+    assert schemas["hotkeys"] == {"keys": set(), "hottest": {"key", "share", "counter", "node"}}
     assert schemas.keys() == SUBCOMMANDS.keys()
 
 
@@ -43,12 +39,12 @@ def test_admin_cli_json_output_matches_documented_fields(tmp_path: Path) -> None
                 assert printed[field] == inner, (name, field)
         unchecked.discard(name)
 
-    with unconfigured_nodes("clustrio", 5) as nodes, clustrio.Server() as source:
-        first, second, third, replica, spare = (node.address for node in nodes)
+    with unconfigured_nodes("clustrio", 4) as nodes, clustrio.Server() as source:
+        first, second, third, replica = (node.address for node in nodes)
         source.client().mset({f"key:{number}": "value" for number in range(100)})
         check("create", first, second, third, "--yes")
         check("import", first, "--from", f"{source.host}:{source.port}", "--copy", "--yes")
-        for name in ("check", "info", "nodes", "slots", "bigkeys", "diff"):
+        for name in ("check", "nodes", "slots", "bigkeys", "diff"):
             check(name, first)
         check("top", first, "--count", 1)
         check("fix", first, "--dry-run")
@@ -61,12 +57,10 @@ def test_admin_cli_json_output_matches_documented_fields(tmp_path: Path) -> None
         check("sync", first, "--yes")
         check("backup", first, tmp_path)
         check("restore", first, tmp_path, "--replace", "--yes")
-        check("add-node", replica, first, "--yes")
-        check("replicate", replica, second, first, "--yes")
-        check("failover", first, "--node", replica, "--yes")
-        check("meet", spare, first)
-        check("forget", first, spare, "--dry-run")
-        check("del-node", first, third, "--drain", "--dry-run")
+        check("meet", first, replica, "--yes")
+        check("replicate", first, replica, second, "--yes")
+        check("failover", first, replica, "--yes")
+        check("del-node", first, third, "--dry-run")
         assert unchecked == set()
         refused = run_admin(
             "reshard", first, "--to", "nobody", "--slots", 1, "--json"

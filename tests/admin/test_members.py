@@ -81,7 +81,7 @@ def test_add_node_reshard_and_del_node_keep_all_keys(cluster: LocalCluster, new_
     run_admin("reshard", address, "--to", new, "--slots", 300, "--yes").assert_exit_code()
     assert new_node.call_int("DBSIZE") > 0
     unconfirmed = run_admin("del-node", address, new).assert_exit_code(1)
-    assert "owns 300 slots: move them to the other primaries?" in unconfirmed.err
+    assert "a primary with 300 slots?" in unconfirmed.err
     left = (
         run_admin("del-node", address, new_node.node_id, "--yes", "--json")
         .assert_exit_code()
@@ -103,15 +103,16 @@ def test_replica_can_be_added_moved_to_another_primary_and_deleted(
     joined = run_admin("add-node", new, address, *args, "--json").assert_exit_code().document
     assert joined["primary"] == cluster.nodes[1].address
     assert new_node.call_int("DBSIZE") == cluster.nodes[1].call("DBSIZE")
+    confirmed = "--yes", "--allow-no-replica"
     moved = (
-        run_admin("replicate", new, cluster.nodes[2].address, "--json").assert_exit_code().document
+        run_admin("replicate", address, new, cluster.nodes[2].address, "--json", *confirmed)
+        .assert_exit_code()
+        .document
     )
     assert moved["primary_id"] == cluster.nodes[2].node_id
-    busy = run_admin(
-        "replicate", cluster.nodes[0].address, cluster.nodes[1].address
-    ).assert_exit_code(1)
+    busy = run_admin("replicate", address, address, cluster.nodes[1].address).assert_exit_code(1)
     assert "owns 5,46" in busy.err
-    run_admin("del-node", address, new, "--yes").assert_exit_code()
+    run_admin("del-node", address, new, *confirmed).assert_exit_code()
     assert "0 replicas" in run_admin("check", address).assert_exit_code().out
 
 
@@ -125,16 +126,11 @@ def test_add_node_rejects_node_that_already_owns_slots(flushed_cluster: LocalClu
     assert len(flushed_cluster.nodes[0].cluster_nodes()) == 3
 
 
-def test_forget_removes_dead_node_from_all_members(cluster: LocalCluster, new_node: Node) -> None:
+def test_del_node_removes_dead_node_from_all_members(cluster: LocalCluster, new_node: Node) -> None:
     address = cluster.nodes[0].address
-    met = run_admin("meet", new_node.address, address, "--json").assert_exit_code().document
+    met = run_admin("meet", address, new_node.address, "--json").assert_exit_code().document
     new_node.kill()
-    owner = run_admin("forget", address, cluster.nodes[1].node_id).assert_exit_code(1)
-    assert "del-node" in owner.err
-    notified = (
-        run_admin("forget", address, met["id"], "--json").assert_exit_code().document["notified"]
-    )
-    assert sorted(notified) == sorted(node.address for node in cluster.nodes)
+    run_admin("del-node", address, met["id"], "--yes").assert_exit_code()
     assert all(len(node.cluster_nodes()) == 3 for node in cluster.nodes)
 
 
@@ -156,9 +152,7 @@ def test_failover_all_primaries_swaps_roles_in_every_shard(mix: str) -> None:
         # A replica's address selects that replica. A primary's address selects its best replica.
         run_admin("failover", address, "--yes").assert_exit_code()
         assert cluster.nodes[0].info("replication")["role"] == "master"
-        run_admin(
-            "failover", address, "--node", cluster.nodes[4].node_id, "--yes"
-        ).assert_exit_code()
+        run_admin("failover", address, cluster.nodes[4].node_id, "--yes").assert_exit_code()
         assert cluster.nodes[1].info("replication")["role"] == "master"
         assert_keys_intact(cluster, written)
 
@@ -168,7 +162,7 @@ def test_failover_without_replica_fails_and_suggests_add_node(
 ) -> None:
     refused = run_admin("failover", flushed_cluster.nodes[0].address, "--yes").assert_exit_code(1)
     assert "has no replica" in refused.err
-    assert re.search(r"add-node NEW_HOST:PORT \S+ --replica", refused.err)
+    assert re.search(r"meet \S+ NEW_HOST:PORT --replica", refused.err)
 
 
 def test_set_timeout_changes_node_timeout_on_all_nodes(cluster: LocalCluster) -> None:

@@ -45,9 +45,7 @@ def redis_cluster() -> Iterator[LocalCluster]:
 def slot_counts(cluster: LocalCluster) -> list[int]:
     """Return each node's slot count, in the order of `cluster.nodes`."""
     rows = (
-        run_admin("info", cluster.nodes[0].address, "--json")
-        .assert_exit_code()
-        .document["primaries"]
+        run_admin("nodes", cluster.nodes[0].address, "--json").assert_exit_code().document["nodes"]
     )
     assert isinstance(rows, list)
     found = {row["address"]: row["slots"] for row in rows}
@@ -148,7 +146,7 @@ def test_reshard_rejects_invalid_or_conflicting_options(redis_cluster: LocalClus
     unknown_node = run_admin(
         "reshard", first, "--to", "nobody", "--slots", 1, "--yes"
     ).assert_exit_code(1)
-    assert "no node matches 'nobody' in this cluster; the nodes are" in unknown_node.err
+    assert f"no node matches 'nobody' in the cluster of {first}; the nodes are" in unknown_node.err
     own = run_admin(
         "reshard", first, "--to", first, "--from", first, "--slots", 1
     ).assert_exit_code(1)

@@ -2,13 +2,12 @@
 servers.
 """
 
-from argparse import ArgumentParser
 from itertools import chain, repeat
 
 import pytest
 
+from clustrio.tools.admin.cli import make_subcommand_parser
 from clustrio.tools.admin.commands import shape
-from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.admin.screen import CommandOutput
 from clustrio.tools.observe.plans import ClusterPlanReply
 
@@ -20,11 +19,9 @@ def test_shape_wait_keeps_waiting_through_temporary_needs_nodes_state(
     monkeypatch.setattr(
         shape, "maybe_read_cluster_plan", lambda _: ClusterPlanReply(next(states), "why", 3, 1)
     )
-    monkeypatch.setattr(shape, "parse_connection_options", lambda _: ConnectionOptions())
     monkeypatch.setattr(shape, "_POLL_INTERVAL_S", 0)
     monkeypatch.setattr(shape, "_STUCK_TIMEOUT_S", 600)
-    parser = ArgumentParser()
-    shape.add_arguments(parser)
+    parser = make_subcommand_parser("shape")
     report = shape.run(parser.parse_args(["127.0.0.1:1", "--wait"]), CommandOutput(is_json=True))
     assert report.json_fields["state"] == "done"
 
@@ -35,8 +32,6 @@ def test_shape_wait_fails_if_nodes_are_still_missing_at_timeout(
     monkeypatch.setattr(
         shape, "maybe_read_cluster_plan", lambda _: ClusterPlanReply("needs-nodes", "why", 4, 1)
     )
-    monkeypatch.setattr(shape, "parse_connection_options", lambda _: ConnectionOptions())
-    parser = ArgumentParser()
-    shape.add_arguments(parser)
+    parser = make_subcommand_parser("shape")
     options = parser.parse_args(["127.0.0.1:1", "--wait", "--timeout=0.01"])
     assert not shape.run(options, CommandOutput(is_json=True)).is_ok

@@ -41,7 +41,7 @@ def test_inspection_commands_work_on_valkey_cluster(cluster: LocalCluster) -> No
     address = cluster.nodes[0].address
     assert "3 primaries and 3 replicas" in run_admin("check", address).assert_exit_code().out
     info = run_admin("info", address, "--json").assert_exit_code().document
-    assert sum(row["keys"] for row in info["primaries"]) == 200
+    assert info["keys"] == 200
     rows = run_admin("nodes", address, "--json").assert_exit_code().document["nodes"]
     assert {row["health"] for row in rows} == {"ok"}
     assert run_admin("slots", address).assert_exit_code().out.count("slots  ") == 3

@@ -56,9 +56,10 @@ def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) 
             with pytest.raises(CallError, match="durable shard that has slots"):
                 replica.call("CLUSTER", "RESET")
             for node in (replica, third):
-                run_admin("del-node", second.address, node.address, "--yes").assert_exit_code()
+                run_admin(
+                    "del-node", second.address, node.address, "--yes", "--allow-no-replica"
+                ).assert_exit_code()
                 assert node.cluster_info()["cluster_known_nodes"] == "1"
-            third.call("CLUSTER", "RESET", "HARD")  # Its old ID is banned for a minute.
             args = ("--cluster-slave", "--cluster-master-id", first.node_id)
             run_admin("add-node", third.address, second.address, *args).assert_exit_code()
 

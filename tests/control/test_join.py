@@ -81,7 +81,7 @@ def test_set_aside_keys_are_reported_by_check_and_can_be_restored(local: LocalCl
     node.restart()
     local.wait_for_shape(120)
     (path,) = node.directory.glob("set-aside/*.rdb")
-    wait_for(lambda: f"set-aside/{path.name}" in run_admin("check", primary.address).out)
+    wait_for(lambda: "in its set-aside directory" in run_admin("check", primary.address).out)
     assert "FILE --skip-existing" in run_admin("check", primary.address).out
     assert path.name.endswith(f"Z-{primary.call_int('DBSIZE')}-keys.rdb")
     updated = next(key for key in KEYS if key != "key:0" and local.primary_of(key) is primary)

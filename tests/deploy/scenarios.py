@@ -128,7 +128,7 @@ def _accept_shard_loss_manually(trial: ClusterUnderTest, lost_id: str, survivor:
     wait_for(is_blocked, POLL_INTERVAL_S)
     assert trial.lines(survivor.address)[lost_id].slots
     assert "accept the loss" in trial.deployment.admin("check").assert_exit_code(1).out
-    trial.deployment.admin("forget", lost_id, "--yes").assert_exit_code()
+    trial.deployment.admin("del-node", lost_id, "--yes", "--allow-data-loss").assert_exit_code()
     assert "repaired" in trial.deployment.admin("fix", "--yes").out
     trial.deployment.admin("shape", f"--shards={trial.deployment.setup.shards}").assert_exit_code()
 

@@ -106,8 +106,11 @@ def test_retire_reports_when_a_node_is_safe_to_stop(deployment: ConfigurableDepl
         "cache-0 is not safe to stop"
         in admin("retire", "cache-0", "--timeout=1").assert_exit_code(1).out
     )
-    admin("shape", "--replicas=0").assert_exit_code()
-    assert "cache-0 holds no data" in admin("retire", "cache-0").assert_exit_code().out
+    assert "--allow-no-replica" in admin("shape", "--replicas=0").assert_exit_code(1).err
+    admin("shape", "--replicas=0", "--allow-no-replica").assert_exit_code()
+    replies = admin("call", "INFO", "cluster", "--json").document["replies"]
+    (address,) = (each["address"] for each in replies if "node_name:cache-0" in each["reply"])
+    assert "cache-0 holds no data" in admin("retire", address).assert_exit_code().out
     assert (
         admin("retire", "cache-0", "--undo", "--json").assert_exit_code().document["retired"] == []
     )

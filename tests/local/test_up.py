@@ -18,6 +18,8 @@ from clustrio.node.platforms.shell import quote
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.server import Server
 
+from ..support.admin_commands import Result
+from ..support.forked import run_command
 from ..support.platforms import IS_WINDOWS, kill_process
 from ..support.waiting import wait_for
 
@@ -193,7 +195,8 @@ def test_foreground_cluster_is_found_by_status_and_stopped_by_down(shell: Shell)
         small_cluster_args = ("--primaries", "1", "--replicas", "0", "--name", "second")
         second = json.loads(shell.run("up", "--detach", "--json", *small_cluster_args).stdout)
         assert second["nodes"][0]["port"] != node["port"]
-        assert "which cluster?" in shell.run("cluster", "info").stderr
+        named = shell.run("cluster", "nodes", "--name", "second")
+        assert f"127.0.0.1:{second['nodes'][0]['port']}" in named.stdout
         assert shell.run("down").returncode == 0
         assert process.wait(30) == 0
     assert "second" in shell.run("status").stdout
@@ -311,3 +314,24 @@ def test_up_rejects_invalid_arguments_without_traceback(
     assert complaint in up.stderr
     assert "Traceback" not in up.stderr
     assert shell.run("status").returncode == 1
+
+
+def test_main_verbs_work_on_local_cluster_with_password_without_address(shell: Shell) -> None:
+    def run(line: str) -> str:
+        done = Result(*run_command(line.split(), shell.environment, "", 240))
+        print(f"$ clustrio {line}\n{done.out}{done.err}")
+        return done.assert_exit_code().out
+
+    settings = "--primaries=1", "--replicas=0", "--node-timeout=9000", "--set=requirepass=hidden"
+    up = json.loads(shell.run("up", "--detach", "--json", *settings).stdout)
+    run(f"cli {up['url']} --raw SET key value")
+    assert "started node 2" in run("meet")
+    assert "100 slots moved" in run("reshard --from 1 --to 2 --slots 100 --yes")
+    run("cluster del-node 1 --yes")
+    assert "started node 3" in run("meet --replica-of 2")
+    run("meet 1 --replica")
+    assert "is primary" in run("failover 3 --yes")
+    assert run("cli GET key") == "value\n"
+    assert run("cluster nodes").splitlines()[1].split()[0] == "3"
+    assert "hidden" not in run("status --json") + run("cluster check")
+    assert "killed node 1" in run(f"kill localhost:{up['nodes'][0]['port']}")

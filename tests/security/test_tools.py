@@ -117,20 +117,17 @@ def test_tools_never_use_plaintext_for_tls_url(
             "import": _run(f"cluster import {seed} --from rediss://{address} --from-pass x"),
         }
         assert [name for name, each in results.items() if "mismatch" not in each.err] == []
-        for command in ("add-node", "meet"):
-            assert (
-                "--tls"
-                in _run(f"cluster {command} rediss://{address} {seed}").assert_exit_code(2).err
-            )
+        assert "--tls" in _run(f"meet {seed} rediss://{address}").assert_exit_code(2).err
 
 
 @pytest.mark.parametrize(
     "command",
     [
-        f"cluster check redis://:{_PASSWORD}@host:1",
-        f"cluster check user:{_PASSWORD}@host:1",
-        f"cluster check redis://:{_PASSWORD}@host:1 surplus",
-        f"proxy redis://user:{_PASSWORD}@host:1",
+        f"cluster check redis://:{_PASSWORD}@host:1x",
+        f"cluster check user:{_PASSWORD}@host:1x",
+        f"cluster backup redis://:{_PASSWORD}@host:1",
+        f"cluster set-timeout redis://:{_PASSWORD}@host:1",
+        f"proxy redis://user:{_PASSWORD}@host:1x",
     ],
 )
 def test_tool_errors_redact_password_in_url(command: str) -> None:

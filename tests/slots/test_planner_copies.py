@@ -117,7 +117,7 @@ def test_blocked_plan_names_unreachable_nodes_and_best_takeover_candidate() -> N
 def test_plan_is_blocked_while_replica_of_restarted_primary_is_unreachable() -> None:
     text = blocked_reason(primary(), silent(replica("a", ())))
     assert text.startswith("a may have newer data than primary,")
-    assert "clustrio cluster forget" in text
+    assert "clustrio cluster del-node" in text
 
 
 def test_plan_is_blocked_while_former_primary_is_unreachable() -> None:

@@ -27,6 +27,9 @@ def test_python_m_clustrio_prints_version() -> None:
     ("words", "meant"),
     [
         (["upp"], "'up'"),
+        (["check"], "'cluster check'"),
+        (["move"], "'reshard'"),
+        (["cluster", "forget"], "'del-node'"),
         (["cluster", "nodez"], "'nodes'"),
         (["chaos", "run", "smokee"], "'smoke'"),
         (["chaos", "rnu"], "'run'"),
@@ -59,7 +62,7 @@ def test_cli_reports_missing_file_as_error_message_with_exit_code_2(
 def test_shell_completion_covers_subcommands_and_options() -> None:
     completions = build_completion_table()
     assert set(completions[""]) == set(SUBCOMMANDS)
-    assert set(completions[" cluster"]) == set(admin.SUBCOMMANDS)
+    assert set(completions[" cluster"]) == {*admin.SUBCOMMANDS, *admin.ALIASES}
     assert "--detach" in completions[" up"]
     assert "--dry-run" in completions[" cluster reshard"]
     assert "--seed" in completions[" chaos run"]
@@ -97,7 +100,7 @@ def test_clustrio_help_shows_usage_of_nested_subcommand(capsys: pytest.CaptureFi
         main(["help", "cluster", "check"])
     assert not exit_info.value.code
     shown = capsys.readouterr().out
-    assert shown.startswith("usage: clustrio cluster check [options] [HOST:PORT ...]\n")
+    assert shown.startswith("usage: clustrio cluster check [options] [CLUSTER]\n")
     assert "--cluster-search" not in shown  # the names that redis-cli has are accepted, not shown
 
 
@@ -105,5 +108,5 @@ def test_clustrio_help_shows_usage_of_nested_subcommand(capsys: pytest.CaptureFi
 def test_man_page_renders_without_warnings() -> None:
     command = ["man", "--warnings=w", "--local-file", "-"]
     shown = subprocess.run(command, input=page_text(), capture_output=True, text=True, check=True)
-    assert "clustrio cluster reshard [options] [HOST:PORT ...]" in " ".join(shown.stdout.split())
+    assert "clustrio cluster reshard [options] [CLUSTER]" in " ".join(shown.stdout.split())
     assert not shown.stderr

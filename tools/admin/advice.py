@@ -1,7 +1,7 @@
-"""Detect settings that make failovers slow or impossible.
+"""Describe the layouts and settings that make a failover slow or impossible, and how to fix them.
 
-A cluster with these settings works normally until a primary fails, so `check` reports them as
-advice rather than as problems.
+Such a cluster works normally until something fails. `check` reports a weak point as a warning if it
+may be deliberate, and as a problem if the existing nodes only need time or a failover to remove it.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -9,95 +9,139 @@ from typing import Final
 
 from ...slots.planner.shape import MIN_VOTERS
 from .connection import Connection
-from .diagnosis import Problem, maybe_read_cluster_plan
+from .diagnosis import Problem, is_in_sync
+from .failures import join_hint_lines
+from .survival import Domain, Layout, read_settings
 from .topology import Cluster
 
-_FAILOVER_SETTING_NAMES: Final = (
-    "cluster-node-timeout",
-    "cluster-replica-no-failover",
-    "cluster-replicas-vote",
-    "cluster-durable",
-)
 #: With either setting enabled, a shard elects its primary without the other primaries' votes.
 _IN_SHARD_ELECTION_SETTINGS: Final = ("cluster-replicas-vote", "cluster-durable")
 #: A cluster-node-timeout of at least this value is reported, because it delays failure detection.
 _SLOW_NODE_TIMEOUT_MS: Final = 10_000
 _SUGGESTED_NODE_TIMEOUT_MS: Final = 5_000
-
-
-def failover_advice(cluster: Cluster) -> list[Problem]:
-    """Return advice on settings that would delay or prevent a failover, most serious first."""
-    settings = {node.name: read_settings(node.connection) for node in cluster.reachable_nodes}
-    return [
-        *_find_primaries_without_replica(cluster),
-        *_find_failover_blockers(cluster, settings),
-        *_find_slow_failover_settings(cluster, settings),
-    ]
+_MAX_DOMAINS_SHOWN: Final = 3
 
 
 def elects_within_shard(connection: Connection) -> bool:
     """Return whether the node's shard elects its primary without other primaries' votes."""
-    return _elects_within_shard(read_settings(connection))
+    return "yes" in read_settings(connection, _IN_SHARD_ELECTION_SETTINGS).values()
 
 
-def _elects_within_shard(settings: Mapping[str, str]) -> bool:
-    return any(settings.get(name) == "yes" for name in _IN_SHARD_ELECTION_SETTINGS)
+def find_unsynced_replicas(cluster: Cluster) -> Iterator[Problem]:
+    for node in cluster.replicas:
+        primary = cluster.primary_of(node)
+        if node.is_reachable and primary and primary.is_reachable and not is_in_sync(node):
+            text = f"{node.name} is not in sync with {primary.name}, so it cannot take over"
+            hint = (
+                f"wait for its full sync; if that doesn't finish, read the log of {node.name}, and "
+                "check masterauth"
+            )
+            yield Problem("unsynced", text, (node.name,), hint=hint)
 
 
-def read_settings(
-    connection: Connection, names: Sequence[str] = _FAILOVER_SETTING_NAMES
-) -> Mapping[str, str]:
-    """Return a node's settings, omitting any that are unsupported or that the user can't read."""
-    replies = connection.call_pipeline([("CONFIG", "GET", name) for name in names])
-    found = {}
-    for name, reply in zip(names, replies, strict=True):
-        if isinstance(reply, list | tuple) and len(reply) == 2 and isinstance(reply[1], bytes):
-            found[name] = reply[1].decode()
-    return found
+def find_crowded_primaries(cluster: Cluster, layout: Layout) -> Iterator[Problem]:
+    """Find a machine or zone that has half of the primaries, if failovers can spread them."""
+    if replicas := layout.plan_primary_spread():
+        steps = [
+            f"promote {node.name}: {cluster.hint_command_line('failover', node.name)}"
+            for node in replicas
+        ]
+        yield Problem("majority", _describe_majority_risk(layout), hint=join_hint_lines(*steps))
 
 
-def _find_primaries_without_replica(cluster: Cluster) -> Iterator[Problem]:
-    """Find primaries without a replica in a cluster that uses replicas and doesn't add its own."""
+def _describe_majority_risk(layout: Layout) -> str:
+    weak = [each for each in layout.domains if not layout.has_majority(each)]
+    if layout.is_durable:
+        return f"without {format_domains(weak)}, a durable shard has no majority of its voters"
+    voters = layout.voters
+    left = max(sum(node.survives(each) for node in voters) for each in weak)
+    kind = "primaries" if len(voters) == len(layout.shards) else "voting nodes"
+    return (
+        f"losing {format_domains(weak)} would leave {left} of {len(voters)} {kind}, which is not a "
+        "majority, so there would be no failover"
+    )
+
+
+def format_domains(domains: Sequence[Domain]) -> str:
+    """Format alternatives, such as "zone a or zone b", truncating a long list."""
+    shown, hidden = domains[:_MAX_DOMAINS_SHOWN], domains[_MAX_DOMAINS_SHOWN:]
+    return " or ".join(map(str, shown)) + (f" (or {len(hidden)} more)" if hidden else "")
+
+
+def layout_warnings(cluster: Cluster, layout: Layout) -> Iterator[Problem]:
+    """Find the weak points that only more nodes, or nodes in other places, can remove."""
     # An unreachable node is reported as a problem, and may come back as the missing replica.
-    if not cluster.replicas or cluster.reachable_nodes != cluster.nodes:
+    if not layout.has_all_primaries or cluster.reachable_nodes != cluster.nodes:
         return
-    if maybe_read_cluster_plan(cluster.reachable_nodes[0].connection) is not None:
-        return
-    for primary in cluster.primaries:
-        if primary.nodes_line.slots and not cluster.replicas_of(primary):
-            text = f"{primary.name} has no replica, so no node can take over its slots if it fails"
-            hint = f"start a new node, and add it: {cluster.add_node_command_line(primary)}"
-            yield Problem("no-replica", text, (primary.name,), hint=hint)
-
-
-def _find_failover_blockers(
-    cluster: Cluster, settings: Mapping[str, Mapping[str, str]]
-) -> Iterator[Problem]:
-    primaries = [node for node in cluster.primaries if node.nodes_line.slots]
-    elect_within_shard = any(map(_elects_within_shard, settings.values()))
-    if cluster.replicas and len(primaries) < MIN_VOTERS and not elect_within_shard:
-        text = f"with fewer than {MIN_VOTERS} primaries, a failure leaves no majority, so a "
-        text += "replica cannot fail over automatically"
-        hint = (
-            f"use at least {MIN_VOTERS} primaries; add each with: {cluster.add_node_command_line()}"
+    first = layout.shards[0][0].member
+    if not cluster.replicas:
+        text = "there are no replicas, so each node has the only copy of its keys"
+        add = cluster.hint_command_line("meet", "NEW_HOST:PORT", "--replica")
+        yield Problem(
+            "no-replica", text, hint=f"start a new node for each primary, and add it: {add}"
         )
-        yield Problem("no-failover", text, hint=hint)
-    elif cluster.replicas and len(cluster.nodes) < MIN_VOTERS:
-        text = "there is no automatic failover, because one of two nodes is not a majority"
-        yield Problem("no-failover", text, hint="add a second replica")
-    for primary in primaries:
-        replicas = [node.name for node in cluster.replicas_of(primary) if node.name in settings]
+        return
+    yield from _find_exposed_shards(cluster, layout)
+    if not all(map(layout.has_majority, layout.domains)) and not layout.plan_primary_spread():
+        if elects_within_shard(first.connection):
+            hint = "spread each shard over three machines or zones; add each replica with: "
+            hint += cluster.add_node_command_line(first)
+        else:
+            hint = f"spread at least {MIN_VOTERS} primaries over three machines or zones; add each "
+            hint += f"with: {cluster.add_node_command_line()}"
+        yield Problem("majority", _describe_majority_risk(layout), hint=hint)
+    machine, *others = layout.domains_of_kind("machine")
+    if not others:
+        hint = "for production, run the nodes on at least three machines"
+        yield Problem("one-machine", f"all nodes are on {machine}", hint=hint)
+
+
+def _find_exposed_shards(cluster: Cluster, layout: Layout) -> Iterator[Problem]:
+    """Find shards that have no replica, or whose usable nodes can all fail together."""
+    spares, domains = list(layout.spare_replicas()), set(layout.domains)
+    for primary, *replicas in layout.shards:
+        name, usable = primary.member.name, [node for node in replicas if node.can_serve]
+        shared = domains.intersection(primary.domains, *(node.domains for node in usable))
+        # Replicas that aren't in sync or may not fail over are reported separately.
+        if not shared or (replicas and not usable):
+            continue
+        if spare := next((node for node in spares if shared.isdisjoint(node.domains)), None):
+            # Its shard may not be able to give up a second replica.
+            source_id = spare.member.nodes_line.primary_id
+            spares = [each for each in spares if each.member.nodes_line.primary_id != source_id]
+            hint = (
+                f"move a replica: {cluster.hint_command_line('replicate', spare.member.name, name)}"
+            )
+        else:
+            add = cluster.add_node_command_line(primary.member)
+            hint = f"start a new node elsewhere, and add it: {add}"
+        if replicas:
+            text = f"{name} and the replicas that could take over all depend on {max(shared)}"
+            yield Problem("shared-location", text, (name,), hint=hint)
+        else:
+            text = f"{name} has no replica, so no node can take over its slots if it fails"
+            yield Problem("no-replica", text, (name,), hint=hint)
+
+
+def settings_warnings(cluster: Cluster) -> Iterator[Problem]:
+    """Find the settings that would delay or prevent a failover, most serious first."""
+    names = "cluster-node-timeout", "cluster-replica-no-failover"
+    settings = {
+        node.name: read_settings(node.connection, names) for node in cluster.reachable_nodes
+    }
+    for primary in cluster.primaries:
+        replicas = [node for node in cluster.replicas_of(primary) if node.is_reachable]
         if replicas and all(
-            settings[name].get("cluster-replica-no-failover") == "yes" for name in replicas
+            settings[node.name].get("cluster-replica-no-failover") == "yes" for node in replicas
         ):
             text = f"no replica of {primary.name} can fail over automatically: "
             text += "cluster-replica-no-failover is yes"
             # Change only this replica. Others may have the setting for a good reason.
-            replica = cluster.find(replicas[0]).connection
-            hint = replica.hint_cli_command_line(
+            hint = replicas[0].connection.hint_cli_command_line(
                 "CONFIG", "SET", "cluster-replica-no-failover", "no"
             )
-            yield Problem("no-failover", text, tuple(replicas), hint=hint)
+            yield Problem("no-failover", text, tuple(node.name for node in replicas), hint=hint)
+    yield from _find_slow_failover_settings(cluster, settings)
 
 
 def _find_slow_failover_settings(

@@ -16,9 +16,11 @@ from attrs import frozen
 from ...node.platforms import terminal
 from ...slots.plan_moves import PlanError
 from ..common.argument_parsing import Parser, did_you_mean
+from ..local.node_names import NODE_FORMS
+from ..local.state_files import StateFileError
 from .connection import command_line
 from .failures import AdminError, UsageError
-from .options import add_connection_options, add_output_options
+from .options import add_connection_options, add_output_options, add_redis_cli_address_options
 from .screen import CommandOutput, CommandResult, escape_control_characters
 
 EXIT_USAGE: Final = 2
@@ -39,10 +41,12 @@ class Subcommand:
 
 
 SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
+    "meet": Subcommand("meet", "add a node, as a primary or a replica"),
+    "reshard": Subcommand("reshard", "move slots to a primary"),
+    "failover": Subcommand("failover", "promote a replica, or fail over every primary in turn"),
     "create": Subcommand("create", "create a cluster from empty nodes"),
-    "check": Subcommand("check", "check the cluster for problems and suggest fixes"),
-    "info": Subcommand("info", "list the primaries with their keys, slots and replicas"),
-    "nodes": Subcommand("nodes", "list all nodes: role, health, slots, epoch, lag"),
+    "check": Subcommand("check", "find problems and single points of failure, and suggest fixes"),
+    "nodes": Subcommand("nodes", "list all nodes: role, health, slots, keys, lag"),
     "slots": Subcommand("slots", "draw a map of which node owns which slots"),
     "top": Subcommand("top", "monitor the load, hit rate, memory and lag of each node"),
     "watch": Subcommand("watch", "report failures, promotions and slot migrations as they happen"),
@@ -53,14 +57,11 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
         "retire", "move all data off a node of a self-managing cluster (experimental)"
     ),
     "fix": Subcommand("fix", "repair open, uncovered and disputed slots"),
-    "reshard": Subcommand("reshard", "move slots to a primary"),
     "rebalance": Subcommand("rebalance", "balance the primaries by slots, keys, memory or load"),
-    "add-node": Subcommand("add_node", "add a node, as a primary or a replica"),
-    "del-node": Subcommand("del_node", "remove a node after moving its slots away"),
-    "meet": Subcommand("meet", "introduce a node to the cluster without assigning slots"),
-    "forget": Subcommand("forget", "remove a failed node from every node's member list"),
+    "del-node": Subcommand(
+        "del_node", "remove a running or dead node, after moving its slots away"
+    ),
     "replicate": Subcommand("replicate", "make a node the replica of a primary"),
-    "failover": Subcommand("failover", "promote a replica, or fail over every primary in turn"),
     "call": Subcommand("call", "run a command on every node"),
     "set-timeout": Subcommand("set_timeout", "set cluster-node-timeout on all nodes"),
     "diff": Subcommand("diff", "compare the users, settings and functions of all nodes"),
@@ -69,6 +70,16 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
     "backup": Subcommand("backup", "save a point-in-time backup of the cluster as RDB files"),
     "restore": Subcommand("restore", "restore a backup into a cluster with any number of shards"),
 }
+#: The names that `redis-cli --cluster` uses.
+ALIASES: Final = {"add-node": "meet", "info": "nodes"}
+#: Words that users may try, which guessing by spelling wouldn't resolve.
+SYNONYMS: Final = {
+    "add": "meet",
+    "move": "reshard",
+    "promote": "failover",
+    "status": "nodes",
+    **dict.fromkeys(("forget", "remove", "remove-node"), "del-node"),
+}
 
 
 def help_text() -> str:
@@ -76,13 +87,14 @@ def help_text() -> str:
     lines = [f"  {name:<{width}}  {sub.summary}" for name, sub in SUBCOMMANDS.items()]
     return "\n".join(
         [
-            "Usage: clustrio cluster <subcommand> [HOST:PORT] [options]",
+            "Usage: clustrio cluster <subcommand> [CLUSTER] [arguments] [options]",
             "       clustrio cluster <subcommand> --help",
             "",
-            "HOST:PORT is any node of the cluster. It defaults to REDIS_URL, or to the cluster",
-            "that 'clustrio up' runs on this machine.",
+            "CLUSTER is the HOST:PORT or the redis:// or rediss:// URL of any node. It defaults to",
+            "REDIS_URL, or to the cluster that 'clustrio up' runs on this machine.",
+            f"Name a node by {NODE_FORMS}.",
             "",
-            "Subcommands (the options of redis-cli --cluster are also accepted):",
+            "Subcommands (the names and options of redis-cli --cluster are also accepted):",
             *lines,
             "",
             "Exit codes: 0 success, 1 failure or problem found, 2 usage error.",
@@ -98,18 +110,20 @@ def main(arguments: Sequence[str]) -> int:
     if name in ("-h", "--help", "help"):
         print(help_text())
         return 0
-    subcommand = SUBCOMMANDS.get(name)
-    if subcommand is None:
-        hint = did_you_mean(name, SUBCOMMANDS) or "\n\n" + help_text()
+    if name not in SUBCOMMANDS and name not in ALIASES:
+        hint = did_you_mean(SYNONYMS.get(name, name), SUBCOMMANDS) or "\n\n" + help_text()
         print(f"clustrio cluster: unknown subcommand {name!r}.{hint}", file=sys.stderr)
         return EXIT_USAGE
     options = make_subcommand_parser(name).parse_intermixed_args(rest)
     screen = CommandOutput(is_json=options.json, is_quiet=options.quiet)
-    return run_and_report_errors(name, _import_subcommand(name).run, options, screen)
+    return run_and_report_errors(
+        ALIASES.get(name, name), _import_subcommand(name).run, options, screen
+    )
 
 
 def _import_subcommand(name: str) -> SubcommandModule:
-    module: SubcommandModule = import_module(f".commands.{SUBCOMMANDS[name].module}", __package__)
+    subcommand = SUBCOMMANDS[ALIASES.get(name, name)]
+    module: SubcommandModule = import_module(f".commands.{subcommand.module}", __package__)
     return module
 
 
@@ -122,6 +136,8 @@ def make_subcommand_parser(name: str) -> Parser:
     parser.set_defaults(parser=parser)
     module.add_arguments(parser)
     add_connection_options(parser)
+    if name != "create":
+        add_redis_cli_address_options(parser)
     add_output_options(parser)
     return parser
 
@@ -137,7 +153,7 @@ def run_and_report_errors(
         report = run(options, screen)
         screen.print_json_result(name, report)
         return 0 if report.is_ok else 1
-    except UsageError as failure:
+    except (UsageError, StateFileError) as failure:
         print(
             f"{screen.program} {name}: {escape_control_characters(str(failure))}", file=sys.stderr
         )

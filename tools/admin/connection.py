@@ -8,12 +8,14 @@ replied.
 
 import contextlib
 import os
+import re
 import socket
 import ssl
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 import hiredis
 from attrs import evolve, frozen
@@ -24,7 +26,7 @@ from ...node.platforms import shell
 from ...slots.address import Address
 from ..common.argument_parsing import program_command
 from ..common.tls import TlsSettings
-from ..common.urls import redact_credentials
+from ..common.urls import has_tls_scheme, redact_credentials
 from ..common.wire import Argument, Reply, RespConnection, connect
 from .failures import ReplyError, UnreachableError, UsageError
 
@@ -43,21 +45,53 @@ _HINTS_BY_ERROR_CODE: Final = {
     "MISCONF": "the node cannot save to disk: see its log",
     "OOM": "the node is out of memory: free memory, or raise maxmemory",
 }
+DEFAULT_PORT: Final = 6379
+_URL_PATTERN: Final = re.compile(
+    r"(?P<scheme>(?:redis|valkey)s?://)?+(?![^:]*://)(?:(?P<login>[^:]*:.*)@)?"
+    r"(?P<host>\[[^]]*\]|[^:@/?]*|[\da-f:.]+(?=:))"
+    r"(?::(?P<port>\d{1,5}))?(?:/(?P<database>\d{,9}))?",
+    re.ASCII | re.DOTALL | re.IGNORECASE,
+)
 _CLUSTER_DISABLED_ERROR: Final = "This instance has cluster support disabled"
 
 
-def parse_address(text: str) -> Address:
-    """Parse `host:port`, `:port`, `[IPv6]:port` or `redis://host:port`."""
-    if (shown := redact_credentials(text)) != text:
+@frozen
+class ServerUrl:
+    """A server's address, with the connection settings that a URL can contain."""
+
+    address: Address
+    user: str | None = None
+    password: str | None = None
+    uses_tls: bool = False
+    database: int = 0
+
+
+def parse_url(text: str) -> ServerUrl:
+    """Parse `HOST:PORT`, `[IPv6]:PORT` or `redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`."""
+    shown = redact_credentials(text)
+    # Without credentials, "@" introduces the bus port, as in CLUSTER NODES.
+    found = _URL_PATTERN.fullmatch(text.partition("@")[0] if shown == text else text)
+    port = int(found["port"] or (DEFAULT_PORT if found["scheme"] else 0)) if found else 0
+    if found is None or not 0 < port < 65_536:
+        # Some clients accept the password as a query parameter.
+        shown = re.sub(r"\?.*", "?***", shown, flags=re.DOTALL)
         raise UsageError(
-            f"{shown!r} contains credentials: specify HOST:PORT, and use --user and REDISCLI_AUTH"
+            f"{shown!r} is not an address: expected HOST:PORT, such as 127.0.0.1:7000, or "
+            "redis[s]://[USER:PASSWORD@]HOST:PORT"
         )
-    for scheme in ("redis://", "rediss://"):
-        text = text.removeprefix(scheme)
-    host, colon, port = text.rstrip("/").partition("@")[0].rpartition(":")
-    if not colon or not (port.isascii() and port.isdecimal()) or not 0 < int(port) < 65_536:
-        raise UsageError(f"{text!r} is not an address: expected HOST:PORT, such as 127.0.0.1:7000")
-    return Address(host.removeprefix("[").removesuffix("]") or "127.0.0.1", int(port))
+    user, _, password = (found["login"] or "").partition(":")
+    return ServerUrl(
+        Address(found["host"].strip("[]") or "127.0.0.1", port),
+        unquote(user) or None,
+        unquote(password) or None,
+        has_tls_scheme(text),
+        int(found["database"] or 0),
+    )
+
+
+def parse_address(text: str) -> Address:
+    """Return the address in any form that `parse_url()` accepts."""
+    return parse_url(text).address
 
 
 @frozen
@@ -331,6 +365,8 @@ def _describe_failure(failure: Exception, access: ConnectionOptions) -> str:
 
 def resolve_host(host: str) -> str:
     """Resolve a host to an IP address, because CLUSTER MEET doesn't accept hostnames."""
+    if host == "localhost":
+        return "127.0.0.1"  # It may resolve to ::1 first, on which many nodes don't listen.
     try:
         return str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
     except OSError as failure:
@@ -346,6 +382,11 @@ def is_same_address(one: Address, other: Address) -> bool:
         one.host == other.host
         or not _resolve_all_ips(one.host).isdisjoint(_resolve_all_ips(other.host))
     )
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether a host refers to whichever machine uses it."""
+    return host.lower() in ("localhost", "::1") or bool(re.fullmatch(r"127(\.\d+)+", host))
 
 
 def _resolve_all_ips(host: str) -> set[object]:

@@ -5,7 +5,7 @@ and a suggested fix. Symptoms, such as peers flagging an unreachable node, aren'
 separately. Slots and keys are evaluated by `slots.plan_fix`, which also plans the repairs.
 """
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Final
 
@@ -18,10 +18,11 @@ from ...slots.slotset import SlotSet
 from ..observe.plans import ClusterPlanReply, parse_plan
 from .connection import Connection, parse_address
 from .durable import DurableShard
-from .failures import AdminError
+from .failures import AdminError, join_hint_lines
 from .load_samples import durable_shards_from_samples, sample_all_nodes
 from .moving import read_migration_jobs
 from .screen import format_count
+from .survival import read_layout
 from .topology import Cluster, Member
 
 _MAX_RANGES_SHOWN: Final = 3
@@ -45,6 +46,13 @@ def maybe_read_cluster_plan(connection: Connection) -> ClusterPlanReply | None:
     if "cluster_plan_state" not in connection.info("cluster"):
         return None
     return parse_plan(connection.call_list("CLUSTER", "PLAN"))
+
+
+def is_in_sync(replica: Member) -> bool:
+    """Return whether a replica has finished its full sync, and is connected to its primary."""
+    if not replica.is_reachable:
+        return False
+    return replica.connection.info("replication").get("master_link_status") == "up"
 
 
 def key_counts_by_slot(node: Member, slots: Iterable[int]) -> dict[int, int]:
@@ -140,8 +148,14 @@ def find_problems(
     """Return all problems, most serious first. `shards` lists the durable shards."""
     found = [_no_majority_problem(cluster, shard) for shard in shards if shard.lease_holder is None]
     durable = {name for shard in shards for name in shard.nodes}
+    lost = [node for node in cluster.active_primaries if not node.is_reachable]
+    has_majority = bool(shards) or not lost or read_layout(cluster).has_majority()
+    if not has_majority:
+        text = "half or more of the voting nodes are unreachable, so no replica can be elected"
+        hint = join_hint_lines(*map(cluster.lost_primary_hint, lost))
+        found.append(Problem("no-majority", text, tuple(node.name for node in lost), hint=hint))
     found += [
-        _unreachable_node_problem(cluster, node, durable)
+        _unreachable_node_problem(cluster, node, durable, has_majority=has_majority)
         for node in cluster.nodes
         if node.query_error is not None
     ]
@@ -176,7 +190,7 @@ def find_problems(
     return found
 
 
-def _is_self_managing(cluster: Cluster) -> bool:
+def is_self_managing(cluster: Cluster) -> bool:
     return any(
         maybe_read_cluster_plan(node.connection) is not None for node in cluster.reachable_nodes[:1]
     )
@@ -185,7 +199,7 @@ def _is_self_managing(cluster: Cluster) -> bool:
 def _is_single_empty_node(cluster: Cluster) -> bool:
     """Return whether the cluster is a single empty node, which an operator has yet to set up."""
     node, *others = cluster.nodes
-    if others or node.nodes_line.slots or not node.is_reachable or _is_self_managing(cluster):
+    if others or node.nodes_line.slots or not node.is_reachable or is_self_managing(cluster):
         return False
     return not node.connection.call("DBSIZE")
 
@@ -275,7 +289,9 @@ def _non_member_replica_problem(name: str) -> Problem:
     return Problem("not-a-member", text, (name,), hint=hint)
 
 
-def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container[str]) -> Problem:
+def _unreachable_node_problem(
+    cluster: Cluster, node: Member, durable: Collection[str], *, has_majority: bool
+) -> Problem:
     """Describe an unreachable node, when it was last seen, and the effect on its slots."""
     assert node.query_error is not None
     lines = (each.cluster_view_by_node_id.get(node.node_id) for each in cluster.reachable_nodes)
@@ -285,11 +301,11 @@ def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container
         text += f" (last seen at {datetime.fromtimestamp(last_seen_ms / 1000):%H:%M:%S})"
     hint = f"start {node.name} again"
     # A replica refuses to forget its primary, and a self-managing cluster needs no help.
-    if not (node.nodes_line.slots or cluster.replicas_of(node) or _is_self_managing(cluster)):
-        forget = cluster.hint_command_line("forget", node.node_id[:8])
-        hint += f"; if it is permanently lost, remove it: {forget}"
+    if not (node.nodes_line.slots or cluster.replicas_of(node) or is_self_managing(cluster)):
+        remove = cluster.hint_command_line("del-node", node.node_id[:8])
+        hint += f"; if it is permanently lost, remove it: {remove}"
     if not node.is_primary:
-        primary = next((n for n in cluster.nodes if n.node_id == node.nodes_line.primary_id), None)
+        primary = cluster.primary_of(node)
         of = "" if primary is None else f" of {primary.name}"
         return Problem("unreachable", f"{text}. It is a replica{of}", (node.name,), hint=hint)
     if not node.nodes_line.slots:
@@ -309,26 +325,22 @@ def _unreachable_node_problem(cluster: Cluster, node: Member, durable: Container
     reachable_replicas = [
         replica.name for replica in cluster.replicas_of(node) if replica.is_reachable
     ]
-    if reachable_replicas:
+    if not reachable_replicas and not durable:
+        hint = cluster.lost_primary_hint(node)
+    elif reachable_replicas and has_majority:
         text += f" until {reachable_replicas[0]} has taken over"
         # In a durable shard, a takeover can lose acknowledged writes.
-        if reachable_replicas[0] not in durable and _expects_failover(cluster, node):
+        if reachable_replicas[0] not in durable and any(
+            map(_may_fail_over, cluster.replicas_of(node))
+        ):
             hint = (
                 "wait for the automatic failover; if it hasn't happened after "
                 f"cluster-node-timeout, read the log of {reachable_replicas[0]}, or {hint}"
             )
         elif reachable_replicas[0] not in durable:
-            # With `cluster-replicas-vote`, an election may still succeed.
             takeover = cluster.takeover_command_line(node)
             hint += f"; if it is permanently lost and no replica is elected, run: {takeover}"
     return Problem("unreachable", text, (node.name,), hint=hint)
-
-
-def _expects_failover(cluster: Cluster, lost: Member) -> bool:
-    """Return whether a replica will start an election, and enough primaries can vote in it."""
-    voters = [node for node in cluster.primaries if node.nodes_line.slots]
-    has_majority = 2 * sum(node.is_reachable for node in voters) > len(voters)
-    return has_majority and any(map(_may_fail_over, cluster.replicas_of(lost)))
 
 
 def _may_fail_over(replica: Member) -> bool:
@@ -379,14 +391,14 @@ def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
         text = f"{format_count(len(refusing), 'node')} refuse requests (cluster_state:fail): "
         found.append(Problem("down", text + ", ".join(refusing), tuple(refusing)))
     for node in cluster.replicas:
-        primary = next((p for p in cluster.nodes if p.node_id == node.nodes_line.primary_id), None)
+        primary = cluster.primary_of(node)
         if primary is None or not primary.is_primary:
             text = (
                 f"{node.name} replicates {node.nodes_line.primary_id}, which is not a primary in "
                 "this cluster"
             )
             # `fix` would give the unowned slots to primaries that don't have their keys.
-            promote = cluster.hint_command_line("failover", "--node", node.name, "--force")
+            promote = cluster.hint_command_line("failover", node.name, "--force")
             hint = f"promote it, because it may have the only copy of its keys: {promote}"
             hint = hint if cluster.uncovered_slots() else ""
             found.append(Problem("orphan", text, (node.name,), hint=hint))

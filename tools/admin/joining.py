@@ -1,4 +1,4 @@
-"""Helpers shared by `create`, `add-node`, `del-node` and `replicate`.
+"""Helpers shared by `create`, `meet`, `del-node` and `replicate`.
 
 They check that new nodes are empty, choose where to place replicas, and wait for nodes to join and
 sync. A node that has keys or peers is rejected, because adding it would merge two clusters.
@@ -11,11 +11,11 @@ from attrs import frozen
 
 from ...node.client.nodes import myself_line
 from ...slots.address import Address
-from ...slots.planner.shape import Location, placement_penalty
-from .advice import read_settings
-from .connection import Connection, resolve_host
+from ...slots.planner.shape import placement_penalty
+from .connection import Connection, is_loopback, resolve_host
 from .failures import AdminError, join_hint_lines
 from .screen import CommandOutput
+from .survival import read_location, read_settings
 from .topology import Cluster, Member, read_cluster_nodes
 from .waiting import wait_until
 
@@ -59,6 +59,7 @@ def _leave_cluster_hint(connection: Connection, node_id: str, *, has_peers: bool
         # Don't suggest CLUSTER RESET: a replica would obey, and leave its shard without a copy.
         leave = access.hint_command_line("del-node", address, node_id[:8])
         return join_hint_lines(
+            "check the address for a typo, because merging two clusters would delete keys",
             f"check which cluster that is: {access.hint_command_line('nodes', address)}",
             f"if the node should leave that cluster, remove it: {leave}",
         )
@@ -68,14 +69,27 @@ def _leave_cluster_hint(connection: Connection, node_id: str, *, has_peers: bool
     return f"it has no keys, so you can reset it: {command}"
 
 
-def read_location(connection: Connection) -> Location:
-    """Return a node's zone and machine.
+def require_can_meet(new: Connection, member: Connection, address: Address) -> None:
+    """Raise AdminError if a new node clearly can't join by meeting a member at `address`."""
+    if is_loopback(address.host) and not is_loopback(resolve_host(new.address.host)):
+        raise AdminError(
+            f"{new.address} cannot reach {address}, which is a loopback address",
+            "give all nodes by addresses that work from every machine, or all by 127.0.0.1",
+        )
+    ours, theirs = _secret_fingerprints(member), _secret_fingerprints(new)
+    if ours and theirs and ours.isdisjoint(theirs):
+        raise AdminError(
+            f"{new.address} and {member.address} don't have the same cluster-secret",
+            "set the same cluster-secret on both, then run the command again",
+        )
 
-    If the node doesn't report a machine (Redis never does), its host is used instead.
-    """
-    found = read_settings(connection, ("availability-zone", "cluster-machine"))
-    machine = found.get("cluster-machine") or connection.address.host
-    return Location(found.get("availability-zone", ""), machine)
+
+def _secret_fingerprints(connection: Connection) -> set[str]:
+    """Return the fingerprints of the secrets that a node accepts, or none if they are unknown."""
+    found = read_settings(connection, ("cluster-secret", "cluster-secret-file"))
+    if found.get("cluster-secret-file") or "cluster-secret" not in found:
+        return set()
+    return set(found["cluster-secret"].split()) or {'""'}
 
 
 def choose_primary_for_replica(
@@ -134,8 +148,13 @@ def wait_until_nodes_know_each_other(
         "all nodes know each other",
         timeout_s,
         screen,
-        "check firewalls and cluster-announce-ip: the nodes must be able to reach each other's "
-        "cluster bus port (usually the client port + 10000). Then run the same command again",
+        join_hint_lines(
+            "read the nodes' logs: cluster-secret and tls-cluster must be the same on all nodes",
+            "check firewalls and cluster-announce-ip: the nodes must reach each other's cluster "
+            "bus port (usually the client port + 10000)",
+            "if the node was removed with CLUSTER FORGET, wait 60 s until its ID is accepted again",
+            "then run the same command again",
+        ),
     )
 
 

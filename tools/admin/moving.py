@@ -309,7 +309,7 @@ class SlotMover:
     ) -> bool:
         """Run MIGRATE. Return False if none of the keys existed."""
         access = self.cluster.connection_options
-        address = target.nodes_line.address
+        address = self.cluster.announced_address(target)
         args: list[Argument] = ["MIGRATE", address.host, address.port, "", connection.database]
         args.append(self.options.migrate_timeout_ms)
         if should_replace or self.options.should_replace:

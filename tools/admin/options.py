@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import getpass
 import os
+import re
 import socket
 import sys
 from collections.abc import Sequence
@@ -19,10 +20,21 @@ from ..common.argument_parsing import visible_option_names
 from ..common.tls import TlsSettings
 from ..common.urls import has_tls_scheme, redact_credentials
 from ..common.wire import connect
-from .connection import ConnectionOptions, command_line, parse_address, password_from_environment
-from .failures import UsageError
+from ..local.node_names import local_cluster_at
+from ..local.state_files import StateFileError, find_running_cluster, running_clusters
+from .connection import (
+    DEFAULT_PORT,
+    Connection,
+    ConnectionOptions,
+    ServerUrl,
+    command_line,
+    parse_address,
+    parse_url,
+    password_from_environment,
+)
+from .failures import AdminError, UsageError
 from .moving import MoveOptions
-from .topology import Cluster
+from .topology import Cluster, read_cluster_nodes
 
 _DEFAULT_WAIT_TIMEOUT_S: Final = 60.0
 _DEFAULT_REPLY_TIMEOUT_S: Final = 10.0
@@ -34,7 +46,9 @@ _NO_CLUSTER_MESSAGE: Final = (
 
 
 def add_connection_options(parser: argparse.ArgumentParser) -> None:
+    parser.set_defaults(seed_host=None, seed_port=None, seed_url=None)
     group = parser.add_argument_group("connection")
+    group.add_argument("--name", help="the name of a local cluster, if several are running")
     group.add_argument("--user", help="the ACL user")
     group.add_argument(
         "-a",
@@ -76,12 +90,56 @@ def add_output_options(parser: argparse.ArgumentParser) -> None:
 
 
 def add_address_argument(parser: argparse.ArgumentParser) -> None:
+    """Add the cluster's address, which precedes all other positional arguments."""
     parser.add_argument(
         "address",
         nargs="*",
-        metavar="HOST:PORT",
-        help="any node of the cluster, or several in case one is down (default: REDIS_URL, or "
-        "the cluster started by 'clustrio up')",
+        default=[],
+        metavar="CLUSTER",
+        help="HOST:PORT or redis[s]://[USER:PASSWORD@]HOST:PORT of any node of the cluster "
+        "(default: REDIS_URL, or the cluster started by 'clustrio up')",
+    )
+
+
+class _HostOrHelpAction(argparse.Action):
+    """Stores the value of `-h HOST`. Without a value, `-h` shows the help as usual."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: object,
+        option_string: str | None = None,
+    ) -> None:
+        if values is None:
+            parser.print_help()
+            parser.exit()
+        setattr(namespace, self.dest, values)
+
+
+def add_redis_cli_address_options(parser: argparse.ArgumentParser) -> None:
+    """Add -h, -p and -u, which replace the address argument."""
+    add = parser.add_argument_group(
+        "instead of CLUSTER, as in redis-cli", conflict_handler="resolve"
+    ).add_argument
+    add(
+        "-h", dest="seed_host", nargs="?", action=_HostOrHelpAction, metavar="HOST", help="the host"
+    )
+    add("-p", dest="seed_port", type=positive_int, metavar="PORT", help="the port")
+    add("-u", dest="seed_url", metavar="URL", help="the URL")
+
+
+def add_data_loss_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--allow-data-loss", action="store_true", help="continue even if keys or writes may be lost"
+    )
+
+
+def add_no_replica_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--allow-no-replica",
+        action="store_true",
+        help="continue even if a shard loses its last in-sync replica",
     )
 
 
@@ -152,6 +210,7 @@ def add_migrate_options(parser: "argparse.ArgumentParser | argparse._ArgumentGro
 
 def add_slot_move_options(parser: argparse.ArgumentParser) -> None:
     """Add options for moving slots."""
+    add_data_loss_option(parser)
     group = parser.add_argument_group("moving slots")
     group.add_argument(
         "--method",
@@ -211,17 +270,19 @@ def non_negative_float(text: str) -> float:
 
 
 def parse_connection_options(options: argparse.Namespace) -> ConnectionOptions:
-    """Return the values of the options added by `add_connection_options()`."""
-    password = options.password
+    """Return the settings from the options, the URL, the local cluster or the environment."""
+    urls = cluster_urls(options)
+    login = next((url for url in urls if url.user or url.password), urls[0])
+    user = options.user or login.user or os.environ.get("CLUSTRIO_USER") or None
+    password = login.password if options.password is None else options.password
     if options.askpass:
         password = getpass.getpass("Password: ", sys.stderr)
     is_typed = password is not None
     if password is None:
-        password = password_from_environment()
-    user = options.user or os.environ.get("CLUSTRIO_USER") or None
-    return ConnectionOptions(
-        user, password, _tls_if_requested(options), options.connect_timeout, is_typed
-    )
+        local = None if user else local_cluster_at(login.address)
+        password = local.password if local and local.password else password_from_environment()
+    tls = tls_settings(options) if options.tls or any(url.uses_tls for url in urls) else None
+    return ConnectionOptions(user, password, tls, options.connect_timeout, is_typed)
 
 
 def command_line_with_overrides(options: argparse.Namespace, **changes: object) -> str:
@@ -231,11 +292,15 @@ def command_line_with_overrides(options: argparse.Namespace, **changes: object) 
     """
     values = {**vars(options), **changes}
     values |= {"password": None, "askpass": options.askpass or options.password is not None}
+    for url in map(parse_url, _typed_addresses(options)):
+        values["askpass"] |= url.password is not None
+        values["user"] = values["user"] or url.user
     positionals: list[object] = []
     flags: list[object] = []
     for action in options.parser._actions:
         value = values.get(action.dest, action.default)
-        args = value if isinstance(value, list) else [value]
+        args = value if isinstance(value, list) else [] if value is None else [value]
+        args = [redact_credentials(str(arg)).replace("***@", "") for arg in args]
         if not action.option_strings:
             positionals += args
         elif value != action.default:
@@ -243,18 +308,11 @@ def command_line_with_overrides(options: argparse.Namespace, **changes: object) 
     return command_line(*options.parser.prog.split()[1:], *positionals, *flags)
 
 
-def _tls_if_requested(options: argparse.Namespace) -> TlsSettings | None:
-    """Return the TLS settings if `--tls` or a `rediss://` address asks for TLS."""
-    given = options.address or os.environ.get("REDIS_URL", "")
-    addresses = [given] if isinstance(given, str) else given
-    return tls_settings(options) if options.tls or any(map(has_tls_scheme, addresses)) else None
-
-
 def parse_new_node_address(text: str, access: ConnectionOptions) -> Address:
     """Parse the address of a new node, which must use the cluster's connection settings."""
     address = parse_address(text)
     if has_tls_scheme(text) and access.tls is None:
-        raise UsageError(f"{text!r} requires TLS, but the cluster's address doesn't: add --tls")
+        raise UsageError(f"{address} requires TLS, but the cluster's address doesn't: add --tls")
     return address
 
 
@@ -275,17 +333,7 @@ def tls_settings(options: argparse.Namespace) -> TlsSettings:
     return tls
 
 
-def parse_single_address(args: Sequence[str]) -> Address:
-    """Parse `HOST:PORT` or `HOST PORT`."""
-    if len(args) == 2 and args[1].isdecimal() and ":" not in args[0]:
-        return parse_address(":".join(args))
-    if len(args) != 1:
-        shown = " ".join(map(redact_credentials, args))
-        raise UsageError(f"{shown!r} is not the address of a node: give HOST:PORT")
-    return parse_address(args[0])
-
-
-def first_responding_address(addresses: Sequence[Address]) -> Address:
+def _first_responding_address(addresses: Sequence[Address]) -> Address:
     """Return the first address that responds, or the first in the list if none does."""
     for address in addresses[: len(addresses) if addresses[1:] else 0]:
         with contextlib.suppress(OSError), closing(_connect(address)) as node:
@@ -301,40 +349,80 @@ def _connect(address: Address) -> socket.socket:
     return connect(address.host, address.port, _CONNECT_TIMEOUT_S)
 
 
-def parse_seed_and_node(args: Sequence[str]) -> tuple[Address, str]:
-    """Parse the arguments `[HOST:PORT] NODE`."""
-    *seed, node = args
-    shown = redact_credentials(node)
-    missing = f"an argument is missing: give the HOST:PORT of any member, then the node ({shown})"
-    return seed_address(seed, missing), node
+def _typed_addresses(options: argparse.Namespace) -> list[str]:
+    """Return the cluster's addresses on the command line."""
+    args: list[str] = options.address
+    if len(args) == 2 and args[1].isdecimal() and ":" not in args[0] and not args[0].isdecimal():
+        args = [":".join(args)]
+    forms = [args] if args else []
+    if options.seed_host or options.seed_port:
+        forms.append([f"[{options.seed_host or ''}]:{options.seed_port or DEFAULT_PORT}"])
+    if options.seed_url:
+        forms.append([options.seed_url])
+    if len(forms) + bool(options.name) > 1:
+        raise UsageError(
+            "the cluster is ambiguous: use only one of CLUSTER, -h and -p, -u and --name"
+        )
+    return forms[0] if forms else []
 
 
-def seed_address(args: Sequence[str], missing_message: str = _NO_CLUSTER_MESSAGE) -> Address:
-    """Return the first of the given addresses that responds, or the default address.
+def is_cluster_given(options: argparse.Namespace) -> bool:
+    """Return whether the command line selects a cluster, instead of using the default one."""
+    return bool(_typed_addresses(options) or options.name)
 
-    `missing_message` is the error message if there is no default address either.
-    """
-    if len(args) > 1 and all(":" in arg for arg in args):
-        return first_responding_address([parse_address(arg) for arg in args])
-    if args:
-        return parse_single_address(args)
-    url = os.environ.get("REDIS_URL")
-    if url:
-        return parse_address(url.rpartition("@")[2].partition("/")[0] if "@" in url else url)
-    # Imported lazily, because most invocations specify an address.
-    from ..local.state_files import StateFileError, running_clusters
 
+def has_default_cluster() -> bool:
+    return bool(os.environ.get("REDIS_URL") or running_clusters())
+
+
+def cluster_urls(options: argparse.Namespace) -> list[ServerUrl]:
+    """Return the cluster's addresses from the command line, REDIS_URL or `clustrio up`."""
+    if typed := _typed_addresses(options):
+        return [parse_url(text) for text in typed]
+    if not options.name and (url := os.environ.get("REDIS_URL")):
+        # The application may keep options for its own client in the query string.
+        return [parse_url(re.sub(r"\?[^@]*$", "", url))]
     try:
-        running = list(running_clusters())
+        if not running_clusters():
+            raise UsageError(_NO_CLUSTER_MESSAGE)
+        ports = find_running_cluster(options.name).ports
     except StateFileError as failure:
         raise UsageError(str(failure)) from None
-    if not running:
-        raise UsageError(missing_message)
-    if len(running) > 1:
-        choices = ", ".join(f"127.0.0.1:{each.ports[0]} ({each.name})" for each in running)
-        raise UsageError(f"which cluster? Give the address of one of its nodes: {choices}")
-    return first_responding_address([Address("127.0.0.1", port) for port in running[0].ports])
+    return [ServerUrl(Address("127.0.0.1", port)) for port in ports]
+
+
+def seed_address(options: argparse.Namespace) -> Address:
+    """Return the first of the cluster's addresses that responds."""
+    addresses = [url.address for url in cluster_urls(options)]
+    local = None if _typed_addresses(options) else local_cluster_at(addresses[0])
+    if local and addresses[1:]:
+        access = ConnectionOptions(password=local.password, timeout_s=_CONNECT_TIMEOUT_S)
+        for address in addresses:
+            with contextlib.suppress(AdminError), Connection(address, access) as connection:
+                # Skip the nodes that `del-node` has removed, which keep running.
+                if any(line.slots for line in read_cluster_nodes(connection).values()):
+                    return address
+    return _first_responding_address(addresses)
+
+
+def require_one_address(options: argparse.Namespace) -> None:
+    """Reject a command line on which a node could be mistaken for the cluster, or vice versa."""
+    names = " ".join(each.metavar for each in options.parser._get_positional_actions())
+    usage = f"'{options.parser.prog} {names}', where CLUSTER is any member's HOST:PORT"
+    if len(_typed_addresses(options)) > 1:
+        raise UsageError(f"too many arguments make the node ambiguous: use {usage}")
+    if not (is_cluster_given(options) or has_default_cluster()):
+        raise UsageError(f"an argument is missing: use {usage}")
+
+
+def reject_address_as_path(path: str) -> None:
+    """Raise UsageError if the last argument is an address, so the path must be missing."""
+    if re.fullmatch(r"(redis|valkey)s?://.*|[^/\\]*:\d+", path):
+        raise UsageError(
+            f"{redact_credentials(path)!r} is an address: give the cluster first, and then the "
+            "location of the backup"
+        )
 
 
 def open_cluster(options: argparse.Namespace) -> Cluster:
-    return Cluster(seed_address(options.address), parse_connection_options(options))
+    return Cluster(seed_address(options), parse_connection_options(options))

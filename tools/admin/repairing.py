@@ -31,13 +31,20 @@ def plan_repairs(
     cluster: Cluster, *, with_unreachable: bool = False, search_keys: bool = True
 ) -> plan_fix.FixPlan:
     """Return a plan that repairs the cluster. Raise AdminError if a repair would be unsafe."""
+    views = collect_node_views(cluster, with_stray_keys=search_keys)
     plan = plan_fix.plan_fix(
-        collect_node_views(cluster, with_stray_keys=search_keys),
+        views,
         with_unreachable_primaries=with_unreachable,
         search_several_owners=search_keys,
     )
     if plan.no_repair_reason is plan_fix.NoRepairReason.UNREACHABLE_PRIMARIES:
-        lost = [node for node in cluster.primaries if not node.is_reachable]
+        lost = [cluster.member_by_id(each) for each in plan_fix.unreachable_key_holders(views)]
+        if not any(node.nodes_line.slots for node in lost):
+            fix = cluster.hint_command_line("fix", "--fix-with-unreachable-primaries")
+            raise AdminError(
+                f"{lost[0].name} is down, and may have keys of an open or unassigned slot",
+                f"start it again; if it is permanently lost, continue without those keys: {fix}",
+            )
         raise AdminError(
             f"repairs are needed, but {plan.no_repair_reason.value}: {join_node_names(lost)}",
             # Promote replicas first, or `fix` would also reassign the slots that they could serve.

@@ -5,7 +5,7 @@ node is the authority on which slots it owns and has open. Its peers' view is on
 is unreachable.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from typing import Final
@@ -17,7 +17,16 @@ from ...slots.address import Address
 from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_moves import Primary
 from ...slots.slotset import SlotSet
-from .connection import Connection, ConnectionOptions, close_all, is_same_address, parse_address
+from ..common.urls import redact_credentials
+from ..local.node_names import NODE_FORMS, addresses_by_number, is_id_prefix
+from .connection import (
+    Connection,
+    ConnectionOptions,
+    close_all,
+    is_loopback,
+    is_same_address,
+    parse_address,
+)
 from .failures import AdminError, ReplyError, UnreachableError
 
 _MAX_CONCURRENT_QUERIES: Final = 16
@@ -47,7 +56,8 @@ class Member:
 
     @property
     def name(self) -> str:
-        return str(self.nodes_line.address)
+        line = self.nodes_line
+        return line.node_id[:8] if "noaddr" in line.flags else str(line.address)
 
     @property
     def is_reachable(self) -> bool:
@@ -63,12 +73,13 @@ class Member:
             line.node_id: line.slots for line in self.cluster_view_by_node_id.values() if line.slots
         }
 
-    def topology_signature(self) -> TopologySignature:
+    def topology_signature(self, dead_ids: Container[str]) -> TopologySignature:
         """Return the state that all nodes must agree on: members, roles and slots."""
         return tuple(
             (line.node_id, line.primary_id if line.is_replica else None, line.slots.text())
             for line in sorted(self.cluster_view_by_node_id.values(), key=lambda line: line.node_id)
             if not line.flags & _UNUSABLE_NODE_FLAGS
+            and (line.slots or line.node_id not in dead_ids)
         )
 
 
@@ -90,14 +101,18 @@ class Cluster(AbstractContextManager["Cluster"]):
         self.seed = seed
         self.nodes: list[Member] = []
         self._connections: dict[Address, Connection] = {}
-        self._use_seeds_own_address()
-        self.refresh()
+        try:
+            self._use_seeds_own_address()
+            self.refresh()
+        except BaseException:
+            close_all(self._connections.values())
+            raise
 
     def _use_seeds_own_address(self) -> None:
         """Switch to the seed's own address, as a hostname or load balancer may map to any node."""
         own = myself_line(read_cluster_nodes(self.connection(self.seed)))
         # Test the node's own address first. It may be unreachable, for example via a tunnel.
-        if own.address.host != self.seed.host and self.seed.host != "localhost":
+        if own.address.host != self.seed.host:
             with suppress(AdminError):
                 direct = self.connection(own.address, use_short_timeout=True)
                 if myself_line(read_cluster_nodes(direct)).node_id == own.node_id:
@@ -142,7 +157,7 @@ class Cluster(AbstractContextManager["Cluster"]):
         if own.node_id != line.node_id:
             id_mismatch = AdminError(
                 f"the node at {line.address} has ID {own.node_id}, not {line.node_id}",
-                f"remove the lost member: {self.hint_command_line('forget', line.node_id)}",
+                f"remove the lost member: {self.hint_command_line('del-node', line.node_id)}",
             )
             return Member(connection, line, query_error=id_mismatch)
         return Member(connection, evolve(own, address=line.address), lines)
@@ -168,16 +183,14 @@ class Cluster(AbstractContextManager["Cluster"]):
 
     def add_node_command_line(self, primary: Member | None = None) -> str:
         """Return the command line that adds a replica of `primary`, or else a new primary."""
-        role = ["--replica", "--primary-id", primary.name] if primary else []
-        return self.connection_options.hint_command_line(
-            "add-node", "NEW_HOST:PORT", self._reachable_seed(), *role
-        )
+        role = ["--replica-of", primary.name] if primary else []
+        return self.hint_command_line("meet", "NEW_HOST:PORT", *role)
 
     def takeover_command_line(self, lost: Member) -> str:
         """Return the command line that promotes the best replica of an unreachable primary."""
         # Name the primary. If the command named the replica, and that had been promoted in the
         # meantime, it would fail over a second time.
-        return self.hint_command_line("failover", "--node", lost.node_id[:8], "--takeover")
+        return self.hint_command_line("failover", lost.node_id[:8], "--takeover")
 
     def lost_primary_hint(self, lost: Member) -> str:
         """Suggest what to do about an unreachable primary that owns slots."""
@@ -201,6 +214,45 @@ class Cluster(AbstractContextManager["Cluster"]):
     @property
     def primaries(self) -> list[Member]:
         return [node for node in self.nodes if node.is_primary]
+
+    @property
+    def active_primaries(self) -> list[Member]:
+        """The primaries, except unreachable ones without slots, which are left by failovers."""
+        return [node for node in self.primaries if node.is_reachable or node.nodes_line.slots]
+
+    @property
+    def unlisted_members(self) -> list[Member]:
+        """The nodes that some member remembers, but for which the seed has no address."""
+        listed = {node.node_id for node in self.nodes}
+        lines = {
+            node_id: line
+            for node in self.reachable_nodes
+            for node_id, line in node.cluster_view_by_node_id.items()
+            if node_id not in listed and "handshake" not in line.flags
+        }
+        return [
+            Member(
+                self.connection(line.address),
+                line,
+                query_error=AdminError(
+                    f"{node_id[:8]} has no known address", "choose another node"
+                ),
+            )
+            for node_id, line in lines.items()
+        ]
+
+    def primary_of(self, node: Member) -> Member | None:
+        """Return the node that a replica replicates, unless that node has no address."""
+        primary_id = node.nodes_line.primary_id
+        return next((each for each in self.nodes if each.node_id == primary_id), None)
+
+    def announced_address(self, node: Member) -> Address:
+        """Return the address at which other nodes reach a member. Ours may be a tunnel's."""
+        if is_loopback(node.nodes_line.address.host):
+            for other in sorted(self.reachable_nodes, key=lambda each: each is node):
+                if line := other.cluster_view_by_node_id.get(node.node_id):
+                    return line.address
+        return node.nodes_line.address
 
     @property
     def replicas(self) -> list[Member]:
@@ -230,36 +282,53 @@ class Cluster(AbstractContextManager["Cluster"]):
         """Return the member with the given ID, which must exist."""
         return next(node for node in self.nodes if node.node_id == node_id)
 
-    def find(self, id_or_address: str) -> Member:
-        """Find a member by node ID, node ID prefix or address."""
-        exact = [node for node in self.nodes if id_or_address in (node.node_id, node.name)]
-        if not exact and ":" in id_or_address:
-            address = parse_address(id_or_address)
-            exact = [
-                node
-                for node in self.nodes
-                if is_same_address(address, node.nodes_line.address)
-                or address == (node.nodes_line.hostname, node.nodes_line.address.port)
-            ]
-        found = exact or [
-            node for node in self.nodes if node.node_id.startswith(id_or_address.lower())
+    def matching_members(self, name: str) -> list[Member]:
+        """Return the members that have an address, an ID, or a number in a local cluster."""
+        address = parse_address(name) if ":" in name else addresses_by_number(self.seed).get(name)
+        nodes = [*self.nodes, *self.unlisted_members]
+        if address is None:
+            return [node for node in nodes if is_id_prefix(name, node.node_id)]
+        found = [node for node in nodes if node.name == str(address)] or [
+            node
+            for node in self.nodes
+            if is_same_address(address, self.announced_address(node))
+            or address == (node.nodes_line.hostname, node.nodes_line.address.port)
         ]
+        external = [node for node in self.nodes if not is_loopback(node.nodes_line.address.host)]
+        if not found and external and is_loopback(address.host):
+            # The cluster lists a node on this machine under the machine's external address.
+            with suppress(AdminError):
+                own = myself_line(read_cluster_nodes(self.connection(address)))
+                found = [node for node in external if node.node_id == own.node_id]
+        return found
+
+    def find(self, name: str) -> Member:
+        """Return the only member that matches an argument, or raise AdminError."""
+        found = self.matching_members(name)
         if len(found) == 1:
             return found[0]
-        problem = (
-            f"{len(found)} node IDs start with {id_or_address!r}"
-            if found
-            else f"no node matches {id_or_address!r}"
-        )
-        known = ", ".join(f"{node.node_id[:8]} ({node.name})" for node in self.nodes)
+        shown = redact_credentials(name)
+        known = ", ".join(f"{node.node_id[:8]} ({node.name})" for node in found or self.nodes)
+        if found:
+            raise AdminError(f"{shown!r} is ambiguous: it matches {known}", "use the node's ID")
         raise AdminError(
-            f"{problem} in this cluster; the nodes are {known}",
-            "use a node ID, a unique prefix of one, or HOST:PORT",
+            f"no node matches {shown!r} in the cluster of {self.seed}; the nodes are {known}",
+            f"name the node by {NODE_FORMS}",
         )
+
+    def find_primary(self, name: str) -> Member:
+        """Like `find()`, but also raise AdminError for a replica or an unreachable node."""
+        node = self.find(name)
+        if not node.is_primary:
+            primary = self.primary_of(node)
+            hint = f"choose a primary, such as {primary.name}" if primary else "choose a primary"
+            raise AdminError(f"{node.name} is a replica", hint)
+        require_reachable([node], "as a primary")
+        return node
 
     def primaries_for_planning(self) -> list[Primary]:
         """Return the primaries in the format that the planners expect."""
-        return [Primary(node.node_id, node.nodes_line.slots) for node in self.primaries]
+        return [Primary(node.node_id, node.nodes_line.slots) for node in self.active_primaries]
 
     def uncovered_slots(self) -> SlotSet:
         """Return the slots that have no owner."""
@@ -271,8 +340,11 @@ class Cluster(AbstractContextManager["Cluster"]):
     def describe_disagreement(self) -> str:
         """Describe how the reachable members disagree, or return "" if they agree."""
         shapes: dict[TopologySignature, list[str]] = {}
+        # Nodes don't gossip about a dead node without slots, so a new member never lists it.
+        dead = {node.node_id for node in self.nodes if not node.is_reachable}
+        dead |= {node.node_id for node in self.unlisted_members if node.nodes_line.failure_flag}
         for node in self.reachable_nodes:
-            shapes.setdefault(node.topology_signature(), []).append(node.name)
+            shapes.setdefault(node.topology_signature(dead), []).append(node.name)
         if len(shapes) < 2:
             return ""
         (odd, few), *_, (usual, many) = sorted(shapes.items(), key=lambda pair: len(pair[1]))
@@ -307,7 +379,9 @@ def require_reachable(nodes: Iterable[Member], purpose: str) -> None:
         if node.query_error is not None:
             raise AdminError(
                 f"{node.name} is needed {purpose}, but {node.query_error.text}",
-                "restart it, or wait for its replica to take over, then try again",
+                "restart it, or wait for its replica to take over, then try again"
+                if node.nodes_line.slots
+                else "restart it, or remove it with del-node, then try again",
             )
 
 

@@ -127,7 +127,7 @@ def _load_source_functions(file: str) -> Sequence[SourceFunction[..., Any]]:
 
 def _connect_to_primaries(options: argparse.Namespace, stack: ExitStack) -> Sequence[Connection]:
     """Return connections to all primaries with slots, or to the standalone server."""
-    address, access = seed_address(options.address), parse_connection_options(options)
+    address, access = seed_address(options), parse_connection_options(options)
     server = stack.enter_context(Connection(address, access))
     if server.info("cluster").get("cluster_enabled") != "1":
         return [server]

@@ -6,24 +6,22 @@ The exit code is 0 on success, 1 on a failure or problem, and 2 on a usage error
 import argparse
 import contextlib
 import json
-import os
 import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
-from urllib.parse import unquote, urlsplit
-
-from attrs import evolve
+from urllib.parse import urlsplit
 
 from ...node.http.conversation import HttpError, Request, Response
 from ...node.platforms import detaching
-from ...slots.address import Address
 from ..admin.cli import run_and_report_errors
-from ..admin.failures import AdminError, UsageError
+from ..admin.failures import AdminError
 from ..admin.options import (
+    add_address_argument,
     add_connection_options,
     add_output_options,
+    cluster_urls,
     parse_connection_options,
     positive_int,
     seed_address,
@@ -44,7 +42,6 @@ from .names import unescape_bytes
 from .values import read_key
 from .view import NODE_TIMEOUT_S, DataView
 
-_REDIS_PORT: Final = 6379
 #: Delay between the two samples needed to compute rates.
 _RATE_SAMPLE_INTERVAL_S: Final = 0.6
 #: Key names are truncated to this length in the overview, but not with --find or --json.
@@ -89,13 +86,7 @@ def make_parser() -> argparse.ArgumentParser:
         "and Valkey.",
     )
     add = parser.add_argument
-    add(
-        "url",
-        nargs="?",
-        metavar="URL",
-        help="redis://[USER:PASSWORD@]HOST:PORT[/DATABASE], rediss://... or HOST:PORT of any "
-        "node (default: REDIS_URL, or the cluster started by 'clustrio up')",
-    )
+    add_address_argument(parser)
     add("--read-only", action="store_true", help="don't allow the page to be unlocked for writes")
     add(
         "--port",
@@ -128,23 +119,8 @@ def main(arguments: Sequence[str]) -> int:
 
 def create_data_view(options: argparse.Namespace) -> DataView:
     """Create a DataView from the command-line options. Raise UsageError if they are invalid."""
-    text = options.url or os.environ.get("REDIS_URL") or str(seed_address([]))
-    try:
-        url = urlsplit(text if "://" in text else f"redis://{text}")
-        address = Address(url.hostname or "127.0.0.1", url.port or _REDIS_PORT)
-        database = int(url.path.strip("/") or 0)
-    except ValueError:
-        url = None
-    if url is None or url.scheme not in ("redis", "rediss", "valkey", "valkeys"):
-        # Don't include the URL in the message, because it may contain a password.
-        raise UsageError("invalid server URL: expected redis://HOST:PORT, or HOST:PORT")
-    options.address = [text]
+    address, database = seed_address(options), cluster_urls(options)[0].database
     access = parse_connection_options(options).with_seed_tls_hostname(address)
-    access = evolve(
-        access,
-        user=options.user or unquote(url.username or "") or access.user,
-        password=access.password if url.password is None else unquote(url.password),
-    )
     return DataView([address], access, database, may_unlock=not options.read_only)
 
 

@@ -64,7 +64,7 @@ def make_parser() -> argparse.ArgumentParser:
         help="total size of all values, such as 10TB",
     )
     size.add_argument(
-        "--from", dest="address", metavar="HOST:PORT",
+        "--from", dest="address", nargs=1, metavar="CLUSTER",
         help="plot the hit ratio of a running server or cluster at different memory sizes",
     )  # fmt: skip
     add(

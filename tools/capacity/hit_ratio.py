@@ -10,7 +10,7 @@ from typing import Final
 from ...node.client.nodes import parse_info_fields
 from ..admin.connection import Connection
 from ..admin.failures import AdminError, UsageError
-from ..admin.options import parse_connection_options, parse_single_address
+from ..admin.options import parse_connection_options, seed_address
 from ..admin.topology import Cluster
 from ..observe.miss_ratio import MissRatioCurve, combine_curves, parse_curve
 from .units import format_bytes
@@ -50,7 +50,7 @@ def print_hit_ratio_report(options: argparse.Namespace) -> int:
 
 
 def _fetch_curve(options: argparse.Namespace) -> MissRatioCurve:
-    address, access = parse_single_address([options.address]), parse_connection_options(options)
+    address, access = seed_address(options), parse_connection_options(options)
     with ExitStack() as stack:
         connections = [stack.enter_context(Connection(address, access))]
         if "cluster_enabled:1" in connections[0].call_str("INFO", "cluster"):

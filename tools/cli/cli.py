@@ -4,26 +4,28 @@ This module parses the options, which match those of redis-cli, and chooses the 
 """
 
 import argparse
-import os
+import re
 import sys
 from collections.abc import Sequence
-from urllib.parse import unquote, urlsplit
 
 from ...slots.address import Address
-from ..admin.connection import ConnectionOptions, parse_address
+from ..admin.connection import DEFAULT_PORT, ConnectionOptions
 from ..admin.failures import UsageError
 from ..admin.options import (
-    add_tls_options,
-    first_responding_address,
+    add_connection_options,
+    add_redis_cli_address_options,
+    cluster_urls,
+    has_default_cluster,
+    is_cluster_given,
     parse_connection_options,
+    positive_float,
     positive_int,
+    seed_address,
 )
 from ..common.argument_parsing import Parser, format_os_error
-from ..common.urls import has_tls_scheme
 from .connection import CannotConnectError, ClusterConnection
 from .session import Shell
 
-_DEFAULT_PORT = 6379
 _DESCRIPTION = """\
 Send commands to a cluster, or to a single server.
 
@@ -31,6 +33,7 @@ Send commands to a cluster, or to a single server.
     clustrio cli SET a 1              run one command
     echo "GET a" | clustrio cli       run one command per input line
     clustrio cli --scan               list all keys
+    clustrio cli 10.0.0.1:6379 GET a  connect to CLUSTER, which is HOST:PORT or a URL
 
 KEYS, DBSIZE and --scan cover all shards. Options have the same names as in redis-cli.
 
@@ -41,20 +44,13 @@ Exit codes: 0 success, 1 error reply or connection failure, 2 usage error.
 def make_parser() -> argparse.ArgumentParser:
     parser = Parser(
         prog="clustrio cli",
-        add_help=False,
+        usage="%(prog)s [options] [CLUSTER] [COMMAND ...]",
         description=_DESCRIPTION,
-        epilog="Without -h, -p or -u, connects to REDIS_URL if it is set, then to the cluster "
+        epilog="Without an address, connects to REDIS_URL if it is set, then to the cluster "
         "started by 'clustrio up', and otherwise to 127.0.0.1:6379.",
     )
     add = parser.add_argument
-    add("--help", action="help", help="show this help message and exit")
-    add("-h", dest="host", metavar="HOST")
-    add("-p", dest="port", type=int, metavar="PORT")
-    add("-u", dest="url", metavar="URL", help="redis://user:password@host:port/database")
     add("-n", dest="database", type=int, default=0, metavar="DATABASE")
-    add("-a", "--pass", dest="password", help="password (setting REDISCLI_AUTH is safer)")
-    add("--user")
-    add("--askpass", action="store_true", help="prompt for the password")
     add("-2", dest="protocol", action="store_const", const=2, help="use RESP2 (the default)")
     add("-3", dest="protocol", action="store_const", const=3, help="use RESP3")
     add(
@@ -86,9 +82,16 @@ def make_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="print formatted replies as in a terminal, but without tables",
     )
-    add_tls_options(parser)
-    add("-t", "--connect-timeout", dest="connect_timeout", type=float, default=10.0,
-        metavar="SECONDS")  # fmt: skip
+    add_connection_options(parser)
+    add(
+        "-t",
+        dest="connect_timeout",
+        type=positive_float,
+        metavar="SECONDS",
+        help="same as --connect-timeout",
+    )
+    add_redis_cli_address_options(parser)
+    parser.set_defaults(address=[])
     add(
         "command",
         nargs=argparse.REMAINDER,
@@ -97,33 +100,18 @@ def make_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _initial_address(options: argparse.Namespace) -> Address:
-    """Return the address to connect to first."""
-    if options.host or options.port:
-        return Address(options.host or "127.0.0.1", options.port or _DEFAULT_PORT)
-    url = options.url or os.environ.get("REDIS_URL")
-    if url:
-        parts = urlsplit(url)
-        options.user = options.user or (unquote(parts.username) if parts.username else None)
-        options.password = options.password or (unquote(parts.password or "") or None)
-        options.tls = options.tls or has_tls_scheme(url)
-        if parts.path.strip("/").isdigit():
-            options.database = int(parts.path.strip("/"))
-        return parse_address(f"{parts.hostname}:{parts.port or _DEFAULT_PORT}")
-    from ..local.state_files import running_clusters
-
-    running = running_clusters()
-    ports = running[0].ports if running else [_DEFAULT_PORT]
-    return first_responding_address([Address("127.0.0.1", port) for port in ports])
-
-
 def main(arguments: Sequence[str]) -> int:
-    options = make_parser().parse_args(arguments)
-    # `parse_connection_options` checks whether the address was given explicitly or comes from the
-    # environment.
-    options.address = ["given"]
+    parser = make_parser()
+    options = parser.parse_args(arguments)
+    # Addresses contain a colon, and command names never do.
+    if options.command and re.fullmatch(r"\w+://.*|\S*:\d+", options.command[0]):
+        options.address = options.command[:1]
+        parser.parse_args(options.command[1:], options)
     try:
-        address = _initial_address(options)
+        if not (is_cluster_given(options) or has_default_cluster()):
+            options.seed_port = DEFAULT_PORT
+        address = seed_address(options)
+        options.database = cluster_urls(options)[0].database or options.database
         access = parse_connection_options(options).with_seed_tls_hostname(address)
         return _run_session(address, access, options)
     except UsageError as failure:

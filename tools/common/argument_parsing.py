@@ -61,6 +61,10 @@ class HelpFormatter(argparse.HelpFormatter):
         finally:
             self._prog = program
 
+    def _format_args(self, action: argparse.Action, default_metavar: str) -> str:
+        # A cluster can take several arguments, as in `HOST PORT`, but there is only one cluster.
+        return super()._format_args(action, default_metavar).replace("[CLUSTER ...]", "[CLUSTER]")
+
     def _format_action_invocation(self, action: argparse.Action) -> str:
         if not action.option_strings:
             return super()._format_action_invocation(action)

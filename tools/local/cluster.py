@@ -669,15 +669,19 @@ class LocalCluster:
 
     def _meet_new_node(self, node: Node) -> bool:
         """Introduce a new node, and return whether it and all running nodes list each other."""
-        first = self._first_running_node()
+        running = [each for each in self.nodes if each.is_up and each is not node]
+        # A node that was removed from the cluster keeps running, but lists no slots.
+        others = [
+            each for each in running if any(line.slots for line in each.cluster_nodes().values())
+        ] or running
+        first = others[0] if others else node
         # Repeat MEET if needed: a handshake expires after the node timeout, and the node may take
         # longer than that to start.
         if all(str(line.address) != node.address for line in first.cluster_nodes().values()):
             first.call(
                 "CLUSTER", "MEET", HOST, node.port, node.launch_plan.ports.announced_bus_port
             )
-        others = [other for other in self.nodes if other.is_up]
-        ids = {other.node_id for other in others}
+        ids = set(map(current_node_id, others))
         return ids <= node.cluster_nodes().keys() and all(
             node.node_id in o.cluster_nodes() for o in others
         )

@@ -59,7 +59,7 @@ def _move_keys_in_database(
 ) -> int:
     moved = 0
     login = ("AUTH", password) if password else ()
-    options = (database, _MIGRATE_TIMEOUT_MS, "REPLACE", *login, "KEYS")
+    options: tuple[str | int, ...] = (database, _MIGRATE_TIMEOUT_MS, "REPLACE", *login, "KEYS")
     with closing(source.connect(database)) as connection:
         while True:
             keys = connection.call("CLUSTER", "GETKEYSINSLOT", slot, _MIGRATE_BATCH_KEYS)

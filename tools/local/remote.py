@@ -14,9 +14,10 @@ from collections.abc import Iterator, Mapping
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from urllib.parse import urlsplit
 
-from ..common.urls import format_url
+from ..common.urls import format_url, redact_credentials
 from .control_address import ControlAddress, find_control_address
 from .errors import LocalServerError, WaitTimeoutError
+from .node_names import is_id_prefix
 
 Event = Mapping[str, object]
 
@@ -54,6 +55,24 @@ class RemoteCluster:
     def url(self) -> str:
         """The URL of the first node."""
         return format_url(self.addresses[0], self.address.password)
+
+    def node_number(self, name: str) -> int:
+        """Return the number of the node that has an address, an ID or a number."""
+        nodes = self.describe()["nodes"]
+        assert isinstance(nodes, list)
+        address = name.removeprefix("redis://").replace("localhost:", "127.0.0.1:")
+        found: list[int] = [
+            node["n"]
+            for node in nodes
+            if name == str(node["n"]) or address == node["addr"] or is_id_prefix(name, node["id"])
+        ]
+        if len(found) != 1:
+            problem = "there is more than one node" if found else "there is no node"
+            raise LocalServerError(
+                f"{problem} {redact_credentials(name)}: the nodes are 1 to {len(nodes)}; "
+                "see 'clustrio status'"
+            )
+        return found[0]
 
     # --- actions ----------------------------------------------------------------------------------
 

@@ -15,9 +15,14 @@ from ...node.runtime.clients.idle import ServeWhileIdleClock
 from ...node.runtime.clients.listeners import CannotListenError
 from ...node.runtime.system.crashes import exit_on_out_of_memory
 from ...slots.address import Address
-from ..admin.connection import Connection, ConnectionOptions, parse_address
+from ..admin.connection import Connection, ConnectionOptions
 from ..admin.failures import AdminError, UsageError
-from ..admin.options import add_connection_options, parse_connection_options, seed_address
+from ..admin.options import (
+    add_address_argument,
+    add_connection_options,
+    cluster_urls,
+    parse_connection_options,
+)
 from ..common.argument_parsing import Parser
 from .one_slot import OneSlotRewriter
 from .server import open_proxy
@@ -36,13 +41,7 @@ Exit codes: 0 the proxy was stopped, 1 no node is reachable or the port is in us
 
 def make_parser() -> argparse.ArgumentParser:
     parser = Parser(prog="clustrio proxy", description=_DESCRIPTION, epilog=_EPILOG)
-    parser.add_argument(
-        "address",
-        nargs="*",
-        metavar="NODE",
-        help="HOST:PORT of one or more nodes; the rest are discovered automatically (default: "
-        "REDIS_URL, or the cluster started by 'clustrio up')",
-    )
+    add_address_argument(parser)
     parser.add_argument(
         "--port",
         type=int,
@@ -64,7 +63,7 @@ def main(arguments: Sequence[str]) -> int:
     options = make_parser().parse_args(arguments)
     try:
         access = parse_connection_options(options)
-        seeds = [parse_address(arg) for arg in options.address] or [seed_address([])]
+        seeds = [url.address for url in cluster_urls(options)]
         if not 0 <= options.port < 65_536:
             raise UsageError(f"{options.port} is not a valid port")
         one_slot = None if options.one_slot is None else _parse_one_slot_option(options.one_slot)

@@ -16,6 +16,9 @@ from typing import Final
 
 from ..common.argument_parsing import Parser
 from ..local.directories import LOG_FILE, node_directories
+from ..local.errors import LocalServerError
+from ..local.node_names import ID_PREFIX_CHARS_MIN
+from ..local.remote import RemoteCluster
 from ..local.state_files import (
     RunningCluster,
     StateFileError,
@@ -34,9 +37,7 @@ def make_parser() -> argparse.ArgumentParser:
         "chronological order. They include tracebacks from extensions and sources.",
     )
     add = parser.add_argument
-    add(
-        "node", nargs="?", type=int, metavar="NODE", help="node number, starting at 1; default: all"
-    )
+    add("node", nargs="?", metavar="NODE", help="its number, HOST:PORT or ID; default: all")
     add("-f", "--follow", action="store_true", help="keep printing new lines, until Ctrl-C")
     add("-n", "--lines", type=int, metavar="N", help="start with the last N lines; default: all")
     add("--name", help="cluster name; only needed if several are running")
@@ -93,6 +94,12 @@ class LogReader:
         return lines
 
 
+def _node_number(state: RunningCluster, name: str) -> int:
+    if name.isdecimal() and len(name) < ID_PREFIX_CHARS_MIN:
+        return int(name)
+    return RemoteCluster.find(state.name).node_number(name)
+
+
 def main(arguments: Sequence[str]) -> int:
     parser = make_parser()
     options = parser.parse_args(arguments)
@@ -100,8 +107,8 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("--lines cannot be negative")
     try:
         state = find_running_cluster(options.name)
-        logs = LogReader(state, options.node)
-    except StateFileError as failure:
+        logs = LogReader(state, None if options.node is None else _node_number(state, options.node))
+    except LocalServerError as failure:
         print(f"clustrio logs: {failure}", file=sys.stderr)
         return 1
     lines = logs.new_lines()

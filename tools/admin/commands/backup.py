@@ -27,7 +27,7 @@ from ..backup_storage import (
 from ..consistent_snapshot import SnapshotCoordinator, SnapshotTransfer, run_concurrently
 from ..diagnosis import maybe_read_cluster_plan
 from ..failures import AdminError, ReplyError, UsageError
-from ..options import parse_connection_options, positive_float, seed_address
+from ..options import add_address_argument, open_cluster, positive_float, reject_address_as_path
 from ..rdb_reader import RdbFile
 from ..retention import (
     BackupSummary,
@@ -41,7 +41,8 @@ from ..topology import Cluster, Member
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("address", nargs="+", metavar="HOST:PORT DESTINATION")
+    add_address_argument(parser)
+    parser.add_argument("destination", metavar="DESTINATION", help="a directory or an S3 URL")
     parser.add_argument(
         "--from-replicas",
         action="store_true",
@@ -72,9 +73,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    *seed, target = options.address
-    if not seed:
-        raise UsageError("HOST:PORT and a directory or URL are required")
+    target = options.destination
+    reject_address_as_path(target)
     if options.keep is not None and options.keep < 1:
         raise UsageError("--keep must be at least 1")
     location = parse_backup_location(target)
@@ -84,7 +84,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             list_backup_directories(location) or options.keep or isinstance(location, Bucket)
         )
         directory = timestamped_directory_name() if is_timestamped else ""
-        with Cluster(seed_address(seed), parse_connection_options(options)) as cluster:
+        with open_cluster(options) as cluster:
             cluster_snapshot = SnapshotCoordinator(
                 cluster, screen, from_replicas=options.from_replicas, timeout_s=options.timeout
             )

@@ -10,19 +10,13 @@ import hiredis
 
 from ...common.wire import Reply
 from ..failures import AdminError
-from ..options import parse_connection_options, seed_address
+from ..options import add_address_argument, open_cluster
 from ..screen import CommandOutput, CommandResult, Json
-from ..topology import Cluster, Member
+from ..topology import Member
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "address",
-        nargs="?",
-        metavar="HOST:PORT",
-        help="any node of the cluster (default: REDIS_URL, or the cluster started by 'clustrio "
-        "up')",
-    )
+    add_address_argument(parser)
     parser.add_argument("words", nargs="*", metavar="COMMAND", help="the command and its arguments")
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
@@ -43,14 +37,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    args: list[str] = options.words
-    if options.address and ":" not in options.address:
-        # The address was omitted: addresses contain a colon, and command names never do.
-        args, options.address = [options.address, *args], None
+    args: list[str] = [*options.address, *options.words]
+    # Addresses contain a colon, and command names never do.
+    options.address = [args.pop(0)] if args and ":" in args[0] else []
     if not args:
         raise AdminError("the command is missing", "add one, such as PING")
-    seed = seed_address([options.address] if options.address else [])
-    with Cluster(seed, parse_connection_options(options)) as cluster:
+    with open_cluster(options) as cluster:
         nodes = cluster.nodes
         if options.only_primaries:
             nodes = cluster.primaries
@@ -69,6 +61,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         text = f"(error) {failure}" if failure is not None else format_reply(reply)
         separator = "\n" if "\n" in text else " "
         screen.print_result(f"{node.name}:{separator}{text}", "red" if failure is not None else "")
+    if any(failure is not None for _, failure in results):
+        screen.print_progress("next: fix the errors above; any other nodes have run the command")
     rows: list[Json] = [
         {
             "address": node.name,

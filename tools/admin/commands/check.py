@@ -1,14 +1,24 @@
-"""Check a cluster for problems and suggest how to fix them.
+"""Check that a cluster works, and that it would survive the loss of any one machine or zone.
 
-Checks membership, node health, slot coverage, unfinished migrations, whether the nodes agree on the
-topology, and whether they have the same users and functions. Exits with 1 if there is a problem.
-Settings that would slow down a failover are also reported, but don't affect the exit code.
+Problems make the command exit with 1. They include unreachable nodes, replicas that aren't in sync,
+open or unassigned slots, users that differ between nodes, and a machine or zone that needlessly has
+half of the primaries.
+
+Weak points that may be deliberate, such as having no replicas or only one machine, are warnings,
+and don't affect the exit code. Both come with a suggested fix.
 """
 
 import argparse
 
 from ....slots.planner.shape import AWAITS_RESTORE_WARNING, SET_ASIDE_WARNING
-from ..advice import failover_advice
+from ...observe.plans import ClusterPlanReply
+from ..advice import (
+    find_crowded_primaries,
+    find_unsynced_replicas,
+    format_domains,
+    layout_warnings,
+    settings_warnings,
+)
 from ..diagnosis import (
     Problem,
     active_migrations,
@@ -17,10 +27,12 @@ from ..diagnosis import (
     maybe_read_cluster_plan,
     read_durable_shards,
 )
-from ..failures import ReplyError
+from ..failures import ReplyError, join_hint_lines
+from ..load_samples import sample_all_nodes
 from ..options import add_address_argument, open_cluster
-from ..screen import CommandOutput, CommandResult, Json, format_count
+from ..screen import CommandOutput, CommandResult, Json, format_count, format_size
 from ..settings import find_differences, read_cluster_wide_config
+from ..survival import Layout, read_layout
 from ..topology import Cluster
 
 
@@ -40,15 +52,25 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         shards = read_durable_shards(cluster)
         problems = find_problems(cluster, shards, with_stray_keys=options.searches)
         jobs = active_migrations(cluster)
-        advice = failover_advice(cluster)
-        _add_planner_problems(cluster, problems, advice)
-        _add_acl_and_function_problems(cluster, problems, advice)
+        problems += find_unsynced_replicas(cluster)
+        layout = read_layout(cluster)
+        plan = maybe_read_cluster_plan(cluster.reachable_nodes[0].connection)
+        warnings: list[Problem] = []
+        if plan is None or plan.state == "off":
+            problems += find_crowded_primaries(cluster, layout)
+            warnings += layout_warnings(cluster, layout)
+        if plan is not None:
+            _add_planner_problems(cluster, plan, problems, warnings)
+        _add_set_aside_problems(cluster, problems, warnings)
+        warnings += settings_warnings(cluster)
+        _add_acl_and_function_problems(cluster, problems, warnings)
     covered = 16_384 - len(cluster.uncovered_slots())
-    primaries = [node for node in cluster.primaries if node.is_reachable or node.nodes_line.slots]
+    primaries = cluster.active_primaries
     screen.print_result(
         f"{format_count(len(primaries), 'primary')} and "
         f"{format_count(len(cluster.replicas), 'replica')}, {covered:,} of 16,384 slots covered"
     )
+    _print_survival(layout, screen)
     for shard in shards:
         if shard.lease_holder is not None:
             screen.print_result(f"  durable: {shard.text}", "yellow" if shard.is_at_risk else "")
@@ -63,19 +85,20 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     if problems:
         steps = [problem.hint for problem in problems if problem.hint]
         screen.print_result(f"next: {steps[0] if steps else _fix_hint(cluster, problems)}")
-    elif advice:
-        screen.print_result("no problems found, but here is some advice:", "green")
+    elif warnings:
+        screen.print_result(f"no problems found, but {format_count(len(warnings), 'warning')}")
     else:
         screen.print_result("no problems found", "green")
-    for each in advice:
-        screen.print_result(f"{each.kind}: {each.text}", "yellow")
+    for each in warnings:
+        screen.print_result(f"warning: {each.kind}: {each.text}", "yellow")
         screen.print_result(f"  to fix this: {each.hint}")
     fields: dict[str, Json] = {
         **node_names_by_role(cluster),
         "covered_slots": covered,
         "durable": [shard.as_json() for shard in shards],
         "problems": [_problem_to_json(problem) for problem in problems],
-        "advice": [_problem_to_json(each) for each in advice],
+        "warnings": [_problem_to_json(each) for each in warnings],
+        "single_points_of_failure": [each._asdict() for each in layout.single_points_of_failure()],
         "migrations": [
             {"source": node.name, "slots": job.slots.text(), "state": job.state}
             for node, job in jobs
@@ -84,35 +107,68 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     return CommandResult(not problems, fields)
 
 
-def _add_planner_problems(cluster: Cluster, problems: list[Problem], advice: list[Problem]) -> None:
-    """Report a self-managing cluster's unfinished plan as a problem, and its warnings as advice."""
-    plan = maybe_read_cluster_plan(cluster.reachable_nodes[0].connection)
-    if plan is None:
-        return
+def _print_survival(layout: Layout, screen: CommandOutput) -> None:
+    if not layout.has_all_primaries:
+        return  # Some slots are already unavailable.
+    if weak := layout.single_points_of_failure():
+        screen.print_result(f"would not survive the loss of {format_domains(weak)}", "yellow")
+    else:
+        kinds = " or ".join(dict.fromkeys(each.kind for each in layout.domains))
+        screen.print_result(f"would survive the loss of any one {kinds}")
+
+
+def _add_planner_problems(
+    cluster: Cluster, plan: ClusterPlanReply, problems: list[Problem], warnings: list[Problem]
+) -> None:
+    """Report a self-managing cluster's unfinished plan as a problem, and pass on its warnings."""
     if plan.is_pending:
         steps = f"follow the progress with: {cluster.hint_command_line('shape', '--wait')}"
         problems.append(Problem("plan", f"{plan.state}: {plan.reason}", hint=steps))
     if plan.awaits_restore:
         steps = "restore a backup, or send CLUSTER RESTORE END to start with an empty cluster"
         problems.append(Problem("plan", AWAITS_RESTORE_WARNING, hint=steps))
-    steps = (
-        "use three zones or hosts, add replicas, and make sure that the cluster-join name "
-        "resolves only to this cluster"
+    more_replicas = cluster.hint_command_line("shape", "--replicas", (plan.replicas or 0) + 1)
+    steps = join_hint_lines(
+        "use three zones or hosts, and a cluster-join name that resolves only to this cluster",
+        "start a spare node elsewhere, with which the cluster can rearrange its shards",
+        f"or start a node for each shard, and add replicas: {more_replicas}",
     )
-    restore = (
-        "on that node, list the keys with 'clustrio dump FILE', and delete the file if they aren't "
-        "needed, or add those that the cluster doesn't have: "
-        f"{cluster.hint_command_line('restore', 'FILE', '--skip-existing')}"
-    )
-    advice += [
-        Problem("plan", text, hint=restore if SET_ASIDE_WARNING in text else steps)
+    warnings += [
+        Problem("plan", text, hint=steps)
         for text in plan.warnings
-        if text != AWAITS_RESTORE_WARNING
+        if text != AWAITS_RESTORE_WARNING and SET_ASIDE_WARNING not in text
     ]
 
 
+def _add_set_aside_problems(
+    cluster: Cluster, problems: list[Problem], warnings: list[Problem]
+) -> None:
+    """Report nodes that have saved keys before discarding them, or that are unable to."""
+    samples = sample_all_nodes(cluster.nodes, "cluster")
+    for node in cluster.nodes:
+        if (sample := samples[node.node_id]) is None:
+            continue
+        if sample.info.get("cluster_set_aside_state") == "blocked":
+            text = f"{node.name} is blocked, because it cannot save keys before it discards them"
+            hint = (
+                "free some space on its disk; if you don't need those keys, set cluster-set-aside "
+                "to no on that node"
+            )
+            problems.insert(0, Problem("set-aside", text, (node.name,), hint=hint))
+        if count := sample.info_int("cluster_set_aside_files"):
+            size = format_size(sample.info_int("cluster_set_aside_bytes"))
+            files = f"{format_count(count, 'file')} ({size}) in its set-aside directory"
+            hint = (
+                "on that node, list the keys with 'clustrio dump FILE', and delete the file if "
+                "they aren't needed, or add those that the cluster doesn't have: "
+                f"{cluster.hint_command_line('restore', 'FILE', '--skip-existing')}"
+            )
+            text = f"{node.name} {SET_ASIDE_WARNING} {files}"
+            warnings.append(Problem("set-aside", text, (node.name,), hint=hint))
+
+
 def _add_acl_and_function_problems(
-    cluster: Cluster, problems: list[Problem], advice: list[Problem]
+    cluster: Cluster, problems: list[Problem], warnings: list[Problem]
 ) -> None:
     """Report users and functions that differ between nodes, as they cause errors for clients."""
     # Only compare the functions of slot owners. Replicas inherit them from their primary, and a
@@ -124,7 +180,7 @@ def _add_acl_and_function_problems(
         except ReplyError as failure:
             text = f"{kind}s were not compared: {failure.text}"
             steps = "run the check as a user who may run ACL LIST and FUNCTION LIST"
-            advice.append(Problem(f"{kind}s", text, hint=steps))
+            warnings.append(Problem(f"{kind}s", text, hint=steps))
             continue
         values = list(found.values())
         most_common = max(values, key=values.count, default={})

@@ -2,6 +2,12 @@
 
 The slots are divided among the primaries, and replicas are placed on other hosts where possible. If
 the command is interrupted, run it again with the same nodes to resume.
+
+Start each node in its own directory first. Nodes on several machines also need a password and a
+secret, which must be the same on all of them:
+
+  clustrio-server --port 6379 --dir DIRECTORY --cluster-enabled yes --bind 0.0.0.0
+                  --requirepass PASSWORD --cluster-secret RANDOM-TEXT
 """
 
 import argparse
@@ -14,19 +20,20 @@ from ....slots.address import Address
 from ....slots.plan_create import CreatePlan, PlannedReplica, plan_create
 from ....slots.slotset import SlotSet
 from ..advice import elects_within_shard
-from ..connection import Connection, close_all, parse_address
+from ..connection import Connection, close_all, is_loopback, parse_address
 from ..diagnosis import read_durable_shards
 from ..failures import ReplyError, UsageError
 from ..joining import (
     JoinCandidate,
     meet,
-    read_location,
+    require_can_meet,
     require_empty,
     wait_until_nodes_know_each_other,
     wait_until_replica_in_sync,
 )
 from ..options import add_confirmation_options, non_negative_int, parse_connection_options
 from ..screen import CommandOutput, CommandResult, Json, format_count
+from ..survival import read_location
 from ..topology import Cluster, read_cluster_nodes
 from ..waiting import wait_for_agreement, wait_until
 
@@ -63,7 +70,12 @@ class _CreateContext:
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     addresses = [parse_address(arg) for arg in options.address]
     if len(set(addresses)) < len(addresses):
-        raise UsageError("an address is given twice")
+        raise UsageError("an address is given twice: give each node once")
+    if len({is_loopback(address.host) for address in addresses}) > 1:
+        local = next(address for address in addresses if is_loopback(address.host))
+        raise UsageError(
+            f"nodes on other machines cannot reach {local}: use this machine's external address"
+        )
     access = parse_connection_options(options)
     connections = {address: Connection(address, access) for address in addresses}
     try:
@@ -74,6 +86,11 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             address: _check_node_can_join(connection, plan, addresses)
             for address, connection in connections.items()
         }
+        first, *others = nodes.values()
+        for other in others:
+            require_can_meet(other.connection, first.connection, first.connection.address)
+        if len({node.node_id for node in nodes.values()}) < len(nodes):
+            raise UsageError("two addresses lead to the same node ID: give each node once")
         _print_plan(
             plan, screen, elects_within_shard=all(map(elects_within_shard, connections.values()))
         )

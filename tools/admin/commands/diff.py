@@ -7,7 +7,7 @@ import argparse
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 
-from ..options import add_address_argument, parse_connection_options, seed_address
+from ..options import add_address_argument, open_cluster
 from ..screen import CommandOutput, CommandResult, Json
 from ..settings import COMPARED_KINDS, Difference, find_differences, read_cluster_wide_config
 from ..topology import Cluster, Member, require_reachable
@@ -35,7 +35,7 @@ def add_comparison_options(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    with Cluster(seed_address(options.address), parse_connection_options(options)) as cluster:
+    with open_cluster(options) as cluster:
         reference, found = compare(cluster, options)
     show_differences(screen, reference, found)
     if found:

@@ -1,5 +1,9 @@
 """Promote a specific replica or a primary's best replica, or fail over every primary in turn.
 
+  clustrio failover 4                            on the local cluster
+  clustrio failover 10.0.0.4:6379                on the cluster that this node belongs to
+  clustrio failover 10.0.0.1:6379 10.0.0.4:6379  the same, even if 10.0.0.4 is down
+
 By default no writes are lost, because the primary pauses its clients until the replica has caught
 up. --force doesn't wait for the primary, and --takeover also skips the election.
 """
@@ -10,26 +14,32 @@ import time
 from attrs import frozen
 
 from ....node.client.nodes import myself_line
+from ...local.node_names import NODE_FORMS
+from ..diagnosis import is_in_sync
 from ..failures import AdminError, UsageError
 from ..options import (
+    add_address_argument,
     add_confirmation_options,
+    add_data_loss_option,
     command_line_with_overrides,
-    parse_connection_options,
-    seed_address,
+    is_cluster_given,
+    open_cluster,
+    require_one_address,
 )
+from ..preconditions import key_count, refuse_data_loss
 from ..screen import CommandOutput, CommandResult, Json
+from ..survival import read_layout
 from ..topology import Cluster, Member, read_cluster_nodes
 from ..waiting import wait_for_agreement, wait_until
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add_address_argument(parser)
     parser.add_argument(
-        "address", nargs="*", metavar="HOST:PORT", help="the replica, or any node of the cluster"
-    )
-    parser.add_argument(
-        "--node",
+        "node",
+        nargs="?",
         metavar="NODE",
-        help="node ID or HOST:PORT of the replica to promote, or of the primary to replace",
+        help=f"the replica to promote, or the primary to replace: {NODE_FORMS}",
     )
     parser.add_argument(
         "--all-primaries",
@@ -43,6 +53,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--takeover", action="store_true", help="do not ask the other primaries for votes"
     )
     add_confirmation_options(parser)
+    add_data_loss_option(parser)
 
 
 @frozen
@@ -53,16 +64,20 @@ class _Failover:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    if options.everyone and options.node:
-        raise UsageError("--all-primaries and --node are mutually exclusive")
-    *seeds, last = options.address or [""]
-    if seeds and not (options.everyone or options.node or last.isdecimal()):
-        # Otherwise, the shard that fails over would depend on which address answers first.
-        command = command_line_with_overrides(options, address=seeds, node=last)
-        raise UsageError(f"several addresses are ambiguous; choose the node with --node: {command}")
+    if not options.everyone:
+        if not options.address:
+            raise UsageError(
+                "give the replica to promote or the primary to replace, or use --all-primaries"
+            )
+        *options.address, options.node = options.address
+        if ":" in options.node and not is_cluster_given(options):
+            options.address = [options.node]
+    require_one_address(options)
     done: list[Json] = []
-    with Cluster(seed_address(options.address), parse_connection_options(options)) as cluster:
+    with open_cluster(options) as cluster:
         failovers = _plan_failovers(cluster, options, screen)
+        for failover in failovers:
+            _require_safe_failover(cluster, failover.replica, options)
         for failover in failovers:
             screen.print_result(f"{failover.replica.name} takes over from {failover.primary_name}")
         if not options.dry_run:
@@ -81,6 +96,11 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                     "from": failover.primary_name,
                     "seconds": seconds,
                 }
+            )
+        if not options.dry_run and read_layout(cluster).plan_primary_spread():
+            screen.warn(
+                "one machine or zone now has too many primaries for the cluster to survive its "
+                f"loss; to see how to spread them again, run: {cluster.hint_command_line('check')}"
             )
     return CommandResult(True, {"dry_run": options.dry_run, "failovers": done})
 
@@ -103,12 +123,7 @@ def _plan_failovers(
                 "no primary has a replica", f"add one: {cluster.add_node_command_line(first)}"
             )
         return found
-    if options.node:
-        node = cluster.find(options.node)
-    else:
-        node = next(
-            (n for n in cluster.nodes if n.nodes_line.address == cluster.seed), cluster.nodes[0]
-        )
+    node = cluster.find(options.node)
     if node.is_primary:
         return [_Failover(_best_replica(cluster, node), node.name, node.node_id)]
     if node.query_error is not None:
@@ -118,15 +133,63 @@ def _plan_failovers(
     return [_Failover(node, names[0] if names else primary_id[:8], primary_id)]
 
 
+def _require_safe_failover(cluster: Cluster, replica: Member, options: argparse.Namespace) -> None:
+    """Refuse a failover that can't succeed, or that would lose more writes than necessary."""
+    primary, info = cluster.primary_of(replica), replica.connection.info("replication")
+    is_forced = options.force or options.takeover
+    is_healthy = primary is not None and cluster.health_of(primary) == "ok"
+    if primary is not None and is_healthy:
+        if not is_in_sync(replica):
+            text = f"{replica.name} is not in sync with {primary.name}, so it may be missing keys"
+            step = f"wait until its link is up: {cluster.hint_command_line('nodes')}"
+            if not is_forced:
+                raise AdminError(text, step)
+            refuse_data_loss(options, text, step)
+        elif is_forced:
+            text = f"{primary.name} is healthy, so a forced failover would lose its latest writes"
+            safe = command_line_with_overrides(options, force=False, takeover=False)
+            refuse_data_loss(options, text, f"let the replica catch up: {safe}")
+    if "durable" in info and not options.takeover:
+        return  # The shard's own election only accepts a replica that has all writes.
+    if not (options.takeover or read_layout(cluster).has_majority()):
+        raise AdminError(
+            "no replica can be elected, because a majority of the voting nodes is unreachable",
+            "start those nodes again; if they are permanently lost, use --takeover",
+        )
+    if not (is_healthy or is_forced):
+        raise AdminError(
+            f"the primary of {replica.name} is down, so it cannot hand over its latest writes",
+            f"promote the replica without them: {command_line_with_overrides(options, force=True)}",
+        )
+    if primary is not None and not is_healthy:
+        best = _best_replica(cluster, primary)
+        if _replication_offset(best) > _replication_offset(replica):
+            step = f"promote that replica: {command_line_with_overrides(options, node=best.name)}"
+            refuse_data_loss(
+                options, f"{replica.name} is missing writes that {best.name} has", step
+            )
+        if info.get("master_link_down_since_seconds") == "-1" and not key_count(replica):
+            text = f"{replica.name} has never synced, so all keys of {primary.name} would be lost"
+            refuse_data_loss(options, text, f"start {primary.name} again")
+
+
 def _best_replica(cluster: Cluster, primary: Member) -> Member:
     """Return the reachable replica with the highest replication offset."""
     replicas = [node for node in cluster.replicas_of(primary) if node.is_reachable]
+    if not (replicas or primary.nodes_line.slots):
+        raise AdminError(
+            f"{primary.name} has no slots, so it is new or has already been replaced",
+            f"choose another node: {cluster.hint_command_line('nodes')}",
+        )
+    if not (replicas or primary.is_reachable):
+        text = f"neither {primary.name} nor a replica of it is reachable"
+        raise AdminError(text, cluster.lost_primary_hint(primary))
     if not replicas:
         raise AdminError(
             f"{primary.name} has no replica that is reachable",
             f"add one: {cluster.add_node_command_line(primary)}",
         )
-    return max(replicas, key=_replication_offset)
+    return max(replicas, key=lambda node: (is_in_sync(node), _replication_offset(node)))
 
 
 def _replication_offset(node: Member) -> int:

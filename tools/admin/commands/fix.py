@@ -16,6 +16,7 @@ from ..options import (
     open_cluster,
     parse_move_options,
 )
+from ..preconditions import require_no_only_copy
 from ..repairing import Repairer, describe_action, plan_repairs, summarize_repairs
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster
@@ -59,6 +60,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         plan = plan_repairs(
             cluster, with_unreachable=options.with_unreachable, search_keys=options.searches
         )
+        _require_no_replica_has_the_keys(cluster, options)
         actions = [describe_action(action, cluster) for action in plan.actions()]
         findings, steps = summarize_repairs(plan.repairs, cluster)
         for text in findings[:50]:
@@ -90,6 +92,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         )
     for problem in remaining:
         screen.print_result(f"  still {problem.kind}: {problem.text}", "red")
+    if not is_ok:
+        screen.print_result(f"next: see how to fix that: {cluster.hint_command_line('check')}")
     fields: dict[str, Json] = {
         "dry_run": options.dry_run,
         "repairs": [
@@ -105,6 +109,18 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         "problems": [{"kind": problem.kind, "text": problem.text} for problem in remaining],
     }
     return CommandResult(is_ok, fields)
+
+
+def _require_no_replica_has_the_keys(cluster: Cluster, options: argparse.Namespace) -> None:
+    """Refuse to reassign slots without their keys while a replica could still serve them."""
+    for replica in cluster.replicas:
+        primary = cluster.primary_of(replica)
+        if primary is None:
+            is_reassigned = bool(cluster.uncovered_slots())
+        else:
+            is_reassigned = bool(primary.nodes_line.slots) and not primary.is_reachable
+        if is_reassigned and replica.is_reachable:
+            require_no_only_copy(cluster, replica, options)
 
 
 def _wait_for_gossip(cluster: Cluster, screen: CommandOutput, timeout_s: float) -> None:

@@ -13,12 +13,9 @@ keys with MIGRATE, so it receives the cluster's password.
 import argparse
 from collections.abc import Sequence
 
-from attrs import evolve
-
 from ....slots.hashing import key_slot
-from ...common.urls import has_tls_scheme
 from ...common.wire import Argument
-from ..connection import Connection, ConnectionOptions, parse_address
+from ..connection import Connection
 from ..failures import AdminError, ReplyError, UsageError
 from ..importing import command as live_import
 from ..options import (
@@ -27,7 +24,6 @@ from ..options import (
     add_migrate_options,
     non_negative_int,
     open_cluster,
-    tls_settings,
 )
 from ..screen import CommandOutput, CommandResult, format_count
 from ..topology import Cluster, Member, require_reachable
@@ -42,8 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--cluster-from",
         dest="source",
         metavar="URL",
-        help="the source: HOST:PORT or rediss://HOST:PORT; --follow and --verify also accept "
-        "redis[s]://USER:PASSWORD@HOST:PORT",
+        help="the source: HOST:PORT or redis[s]://[USER:PASSWORD@]HOST:PORT",
     )
     parser.add_argument(
         "--follow", action="store_true", help="copy all keys, and keep them in sync until --finish"
@@ -112,9 +107,9 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         raise UsageError("--from is required, except with --finish")
     with (
         open_cluster(options) as cluster,
-        _connect_to_source(options, cluster.connection_options) as source,
+        _connect_to_source(options) as source,
     ):
-        require_reachable(cluster.primaries, "to receive keys")
+        require_reachable(cluster.active_primaries, "to receive keys")
         missing = cluster.uncovered_slots()
         if missing:
             raise AdminError(
@@ -162,16 +157,10 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     return CommandResult(not importer.conflicting_keys, fields)
 
 
-def _connect_to_source(options: argparse.Namespace, access: ConnectionOptions) -> Connection:
-    password = live_import.source_password(options)
-    timeout_s = options.migrate_timeout / 1000 + access.timeout_s
-    # --sni names the cluster, so verify the source against its own hostname instead.
-    tls = (
-        evolve(tls_settings(options), server_name=None) if has_tls_scheme(options.source) else None
-    )
+def _connect_to_source(options: argparse.Namespace) -> Connection:
+    address, access = live_import.parse_source(options)
     return Connection(
-        parse_address(options.source),
-        ConnectionOptions(options.from_user, password, tls, timeout_s),
+        address, access.with_timeout(options.migrate_timeout / 1000 + access.timeout_s)
     )
 
 
@@ -201,7 +190,7 @@ class _Importer:
             self._migrate(self._cluster.member_by_id(node_id), group)
 
     def _migrate(self, node: Member, keys: Sequence[bytes]) -> None:
-        address = node.nodes_line.address
+        address = self._cluster.announced_address(node)
         access = self._cluster.connection_options
         args: list[Argument] = ["MIGRATE", address.host, address.port, "", 0]
         args.append(self._options.migrate_timeout)

@@ -1,10 +1,11 @@
-"""List all nodes with their role, health as seen by their peers, slots, epoch and replica lag."""
+"""List all nodes with their role, health as seen by their peers, slots, keys, epoch and lag."""
 
 import argparse
 
+from ...local.node_names import addresses_by_number
 from ..load_samples import base_node_fields, replication_lag_bytes, sample_all_nodes
 from ..options import add_address_argument, open_cluster
-from ..screen import CommandOutput, CommandResult, Json, colorize_cell, format_size
+from ..screen import CommandOutput, CommandResult, Json, colorize_cell, format_count, format_size
 from ..topology import Cluster
 
 
@@ -16,13 +17,17 @@ def node_rows(cluster: Cluster) -> list[dict[str, Json]]:
     """Return one row per node, with each primary followed by its replicas."""
     ordered = cluster.nodes_grouped_by_shard
     samples = sample_all_nodes(ordered, "replication")
+    keyspaces = sample_all_nodes(ordered, "keyspace")
+    numbers = {address: int(name) for name, address in addresses_by_number(cluster.seed).items()}
     rows: list[dict[str, Json]] = []
     for node in ordered:
-        own = samples[node.node_id]
+        own, keyspace = samples[node.node_id], keyspaces[node.node_id]
         rows.append(
             {
                 **base_node_fields(cluster, node),
                 "primary": None if node.is_primary else node.nodes_line.primary_id,
+                "number": numbers.get(node.nodes_line.address),
+                "keys": keyspace.key_count if keyspace else None,
                 "config_epoch": node.nodes_line.config_epoch,
                 "link": own.info.get("master_link_status") if own else None,
                 "offset": own.replication_offset if own else None,
@@ -45,17 +50,37 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         lag = row["lag_bytes"]
         cells.append(
             (
+                str(row["number"] or ""),
                 ("  " if is_replica else "") + str(row["address"]),
                 str(row["id"])[:8],
                 str(row["role"]),
                 colorize_cell(health, colors.get(health, "red")),
                 "" if is_replica else f"{row['slots']:,}",
+                "?" if row["keys"] is None else f"{row['keys']:,}",
                 str(row["config_epoch"]),
                 "" if row["link"] is None else str(row["link"]),
                 format_size(lag) if isinstance(lag, int) else "",
             )
         )
-    screen.print_table(
-        ("address", "id", "role", "health", ">slots", ">epoch", "link", ">lag"), cells
+    columns = (
+        ">node",
+        "address",
+        "id",
+        "role",
+        "health",
+        ">slots",
+        ">keys",
+        ">epoch",
+        "link",
+        ">lag",
     )
-    return CommandResult(all(row["health"] == "ok" for row in rows), {"nodes": rows})
+    # Only the nodes of a local cluster have numbers.
+    first = 0 if any(row["number"] for row in rows) else 1
+    screen.print_table(columns[first:], [each[first:] for each in cells])
+    counts = [row["keys"] for row in rows if row["role"] == "primary"]
+    known = [count for count in counts if isinstance(count, int)]
+    screen.print_result(
+        f"{format_count(sum(known), 'key')} in {format_count(len(known), 'primary')}"
+    )
+    is_ok = all(row["health"] == "ok" for row in rows)
+    return CommandResult(is_ok, {"nodes": rows, "keys": sum(known)})

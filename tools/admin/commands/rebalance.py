@@ -27,6 +27,7 @@ from ..options import (
     open_cluster,
     parse_move_options,
 )
+from ..preconditions import require_safe_moves
 from ..repairing import finish_interrupted_migrations
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member, join_node_names, require_reachable
@@ -83,12 +84,15 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     options.address = [*options.address, *args]
     options.weight = [arg for arg in options.weight if "=" in arg]
     with open_cluster(options) as cluster:
+        _parse_weights(cluster, options.weight)
+        require_reachable(cluster.active_primaries, "to rebalance")
         migration_options = parse_move_options(options)
         finisher = SlotMover(cluster, migration_options, screen)
         finished = finish_interrupted_migrations(
             cluster, finisher, screen, is_dry_run=options.dry_run
         )
         plan = _build_plan(cluster, options)
+        require_safe_moves(cluster, plan.moves, options)
         for node_id, excess in plan.surplus_by_node.items():
             screen.print_result(
                 f"{cluster.member_by_id(node_id).name}: {_describe_imbalance(excess, options.by)}"
@@ -134,14 +138,13 @@ def _describe_imbalance(excess: float, by: str) -> str:
 def _skipped_empty_primaries(cluster: Cluster, options: argparse.Namespace) -> list[Member]:
     """Return the primaries that would only receive slots with --use-empty-primaries."""
     weights = _parse_weights(cluster, options.weight)
-    empty = [node for node in cluster.primaries if not node.nodes_line.slots]
+    empty = [node for node in cluster.active_primaries if not node.nodes_line.slots]
     return [] if options.use_empty else [node for node in empty if weights.get(node.node_id, 1)]
 
 
 def _build_plan(cluster: Cluster, options: argparse.Namespace) -> RebalancePlan:
     weights = _parse_weights(cluster, options.weight)
     primaries = cluster.primaries_for_planning()
-    require_reachable(cluster.primaries, "to rebalance")
     if options.by == "slots":
         return plan_rebalance(
             primaries,
@@ -150,7 +153,7 @@ def _build_plan(cluster: Cluster, options: argparse.Namespace) -> RebalancePlan:
             use_empty_primaries=options.use_empty,
         )
     loads: dict[int, float] = {}
-    for node in cluster.primaries:
+    for node in cluster.active_primaries:
         loads.update(_slot_loads(node, options.by))
     return plan_rebalance_by_load(
         primaries,
@@ -171,7 +174,7 @@ def _parse_weights(cluster: Cluster, args: Sequence[str]) -> dict[str, float]:
             weight = -1.0
         if not 0 <= weight < float("inf"):
             raise UsageError(f"--weight {arg}: {text!r} is not a non-negative number")
-        weights[cluster.find(name).node_id] = weight
+        weights[cluster.find_primary(name).node_id] = weight
     return weights
 
 

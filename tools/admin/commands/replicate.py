@@ -2,42 +2,54 @@
 
 import argparse
 
+from ...local.node_names import NODE_FORMS
 from ..failures import AdminError
 from ..joining import JoinCandidate
-from ..options import add_confirmation_options, parse_connection_options, seed_address
+from ..options import (
+    add_address_argument,
+    add_confirmation_options,
+    add_data_loss_option,
+    add_no_replica_option,
+    open_cluster,
+    require_one_address,
+)
+from ..preconditions import key_count, require_replica_can_leave
 from ..screen import CommandOutput, CommandResult, format_count
-from ..topology import Cluster
+from ..topology import require_reachable
 from ..waiting import wait_for_agreement
-from .add_node import replicate_and_wait
+from .meet import replicate_and_wait
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("node", metavar="NODE", help="node ID or HOST:PORT of the node")
-    parser.add_argument("primary", metavar="PRIMARY", help="node ID or HOST:PORT of its primary")
-    parser.add_argument("address", nargs="*", metavar="HOST:PORT", help="any node of the cluster")
+    add_address_argument(parser)
+    parser.add_argument("node", metavar="NODE", help=f"the node to change: {NODE_FORMS}")
+    parser.add_argument("primary", metavar="PRIMARY", help="its new primary")
     add_confirmation_options(parser)
+    add_no_replica_option(parser)
+    add_data_loss_option(parser)
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    seed = options.address or ([options.node] if ":" in options.node else [])
-    with Cluster(seed_address(seed), parse_connection_options(options)) as cluster:
-        node, primary = cluster.find(options.node), cluster.find(options.primary)
-        if not primary.is_primary:
-            raise AdminError(f"{primary.name} is a replica", "choose a primary")
+    require_one_address(options)
+    with open_cluster(options) as cluster:
+        node, primary = cluster.find(options.node), cluster.find_primary(options.primary)
+        require_reachable([node], "as a replica")
         if node is primary:
             raise AdminError(f"{node.name} cannot replicate itself", "choose another primary")
         if node.is_primary and node.nodes_line.slots:
             drain = cluster.hint_command_line("rebalance", "--weight", f"{node.name}=0")
             raise AdminError(
                 f"{node.name} owns {format_count(len(node.nodes_line.slots), 'slot')}",
-                f"move them away first: {drain}",
+                f"check the order of the arguments, or move the slots away first: {drain}",
             )
-        if node.is_primary and node.connection.call_for_int("DBSIZE"):
+        if node.is_primary and key_count(node):
             raise AdminError(
                 f"{node.name} holds keys, which would be lost",
                 f"move them to the owners of their slots: {cluster.hint_command_line('fix')}",
             )
-        screen.print_result(f"{node.name} replicates {primary.name}")
+        if not node.is_primary and cluster.primary_of(node) is not primary:
+            require_replica_can_leave(cluster, node, options)
+        screen.print_result(f"{node.name} will replicate {primary.name}")
         fields = {
             "dry_run": options.dry_run,
             "node": node.name,
@@ -46,8 +58,9 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             "primary_id": primary.node_id,
         }
         if not options.dry_run:
+            screen.confirm("continue?", assume_yes=options.yes)
             candidate = JoinCandidate(node.connection, node.node_id, node.nodes_line.bus_port)
             replicate_and_wait(cluster, candidate, primary, options.timeout, screen)
             wait_for_agreement(cluster, options.timeout, screen)
-            screen.print_result("in sync", "green")
+            screen.print_result(f"{node.name} is in sync with {primary.name}", "green")
         return CommandResult(True, fields)

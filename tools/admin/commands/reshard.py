@@ -3,6 +3,9 @@
 Specify how many slots to move (--slots), how many the target should end up with (--until), or which
 slots to move (--slot-ranges).
 
+  clustrio reshard --from 1 --to 2 --slots 100                   on the local cluster
+  clustrio reshard 10.0.0.1:6379 --to 10.0.0.4:6379 --slots 100  on any other cluster
+
 If the command is interrupted, run it again: it first finishes any partially migrated slots. With
 --slot-ranges or --until, it then moves only the remaining slots. With --slots, it can't detect how
 many slots an earlier run moved, so it prints a command with --slot-ranges to use instead.
@@ -17,6 +20,7 @@ from ....slots.plan_fix import FinishMigration, SlotRepair
 from ....slots.plan_moves import SlotMove
 from ....slots.plan_reshard import plan_reshard, plan_reshard_specific_slots
 from ....slots.slotset import SlotSet
+from ...local.node_names import NODE_FORMS
 from ..failures import AdminError, UsageError, join_hint_lines
 from ..move_plans import execute_moves, move_stats_json, planned_moves_json, show_moves
 from ..moving import MoveStatistics, SlotMover
@@ -29,15 +33,16 @@ from ..options import (
     parse_move_options,
     positive_int,
 )
+from ..preconditions import require_safe_moves
 from ..repairing import finish_interrupted_migrations
 from ..screen import CommandOutput, CommandResult, Json, format_count
-from ..topology import Cluster, Member
+from ..topology import Cluster, Member, require_reachable
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_address_argument(parser)
     parser.add_argument(
-        "--to", "--cluster-to", metavar="NODE", help="node ID or HOST:PORT of the target primary"
+        "--to", "--cluster-to", metavar="NODE", help=f"the target primary: {NODE_FORMS}"
     )
     parser.add_argument(
         "--from",
@@ -66,13 +71,21 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             primary = target.nodes_line.primary_id or ""
             hint = f"specify its primary: {command_line_with_overrides(options, to=primary[:8])}"
             raise AdminError(f"{target.name} is a replica", hint)
+        require_reachable([target], "to receive slots")
+        sources, requested_slots = _parse_selection(cluster, options, target)
         migration_options = parse_move_options(options)
         finisher = SlotMover(cluster, migration_options, screen)
         finished = finish_interrupted_migrations(
             cluster, finisher, screen, is_dry_run=options.dry_run
         )
         target = cluster.find(options.to)
-        moves = _plan_moves(cluster, options, target, finished)
+        primaries = cluster.primaries_for_planning()
+        if requested_slots is not None:
+            moves = plan_reshard_specific_slots(primaries, target.node_id, requested_slots)
+        else:
+            count = _remaining_slot_count(options, target, finished)
+            moves = plan_reshard(primaries, target.node_id, count, sources) if count > 0 else []
+        require_safe_moves(cluster, moves, options)
         show_moves(cluster, moves, screen)
         fields: dict[str, Json] = {
             "dry_run": options.dry_run,
@@ -114,30 +127,41 @@ def _with_resume_hint(
         raise AdminError(failure.text, join_hint_lines(failure.hint, resume)) from None
 
 
-def _plan_moves(
-    cluster: Cluster, options: argparse.Namespace, target: Member, finished: Sequence[SlotRepair]
-) -> list[SlotMove]:
-    primaries = cluster.primaries_for_planning()
-    if options.slot_ranges is not None:
-        try:
-            requested_slots = SlotSet.of_text(options.slot_ranges.replace(",", " "))
-        except ValueError as failure:
-            raise UsageError(f"--slot-ranges: {failure}") from None
-        return plan_reshard_specific_slots(primaries, target.node_id, requested_slots)
-    if options.until is not None:
-        slot_count = options.until - len(target.nodes_line.slots)
-    else:
-        slot_count = options.slots - sum(
-            isinstance(action, FinishMigration) and action.target_id == target.node_id
-            for repair in finished
-            for action in repair.actions
-        )
+def _parse_selection(
+    cluster: Cluster, options: argparse.Namespace, target: Member
+) -> tuple[list[str] | None, SlotSet | None]:
+    """Return the IDs of the sources and the slots to move. None allows any of them."""
     sources = None
     if options.sources not in (None, "all"):
-        sources = [cluster.find(name).node_id for name in options.sources.split(",") if name]
-    if slot_count <= 0:
-        return []
-    return plan_reshard(primaries, target.node_id, slot_count, sources)
+        sources = [
+            cluster.find_primary(name).node_id for name in options.sources.split(",") if name
+        ]
+    if options.slot_ranges is None:
+        return sources, None
+    try:
+        slots = SlotSet.of_text(options.slot_ranges.replace(",", " "))
+    except ValueError as failure:
+        raise UsageError(f"--slot-ranges: {failure}") from None
+    for node in cluster.primaries:
+        owned = slots & node.nodes_line.slots
+        if owned and sources and node.node_id not in (*sources, target.node_id):
+            raise AdminError(
+                f"the slots {owned.text()} belong to {node.name}, which isn't in --from",
+                "correct --slot-ranges, or omit --from",
+            )
+    return sources, slots
+
+
+def _remaining_slot_count(
+    options: argparse.Namespace, target: Member, finished: Sequence[SlotRepair]
+) -> int:
+    if options.until is not None:
+        return int(options.until) - len(target.nodes_line.slots)
+    return int(options.slots) - sum(
+        isinstance(action, FinishMigration) and action.target_id == target.node_id
+        for repair in finished
+        for action in repair.actions
+    )
 
 
 def _prompt_for_missing_options(

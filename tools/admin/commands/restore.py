@@ -41,9 +41,14 @@ from ..backup_storage import (
 )
 from ..connection import Connection
 from ..consistent_snapshot import require_stable_slot_owners
-from ..failures import AdminError, ReplyError, UsageError
+from ..failures import AdminError, ReplyError
 from ..non_key_restore import quote_bytes
-from ..options import add_confirmation_options, parse_connection_options, seed_address
+from ..options import (
+    add_address_argument,
+    add_confirmation_options,
+    open_cluster,
+    reject_address_as_path,
+)
 from ..rdb_reader import RdbFile, RdbKey
 from ..retention import find_newest_non_empty_backup
 from ..screen import CommandOutput, CommandResult, Json, format_count
@@ -57,7 +62,8 @@ _WAIT_COMMAND_TIMEOUT_MS: Final = 1_000
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("address", nargs="+", metavar="HOST:PORT BACKUP")
+    add_address_argument(parser)
+    parser.add_argument("backup", metavar="BACKUP", help="an RDB file, a directory or an S3 URL")
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
         "--replace", action="store_true", help="overwrite keys that the cluster already has"
@@ -82,12 +88,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    *seed, source = options.address
-    if not seed:
-        raise UsageError("the cluster's HOST:PORT and a backup directory or file are required")
+    source = options.backup
+    reject_address_as_path(source)
     if options.if_waiting:
         # Check this first: the backup may be long gone when a deployment script runs again.
-        with Cluster(seed_address(seed), parse_connection_options(options)) as cluster:
+        with open_cluster(options) as cluster:
             if not _is_awaiting_restore(cluster):
                 screen.print_result(
                     "the cluster is not waiting for a restore, so nothing was restored"
@@ -100,9 +105,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             hint = "check the path; downloads from an object store are staged in TMPDIR"
             raise AdminError(f"{failure.filename or source}: {failure.strerror}", hint) from None
         snapshots = _find_snapshots(path)
-        cluster = exit_stack.enter_context(
-            Cluster(seed_address(seed), parse_connection_options(options))
-        )
+        cluster = exit_stack.enter_context(open_cluster(options))
         owners = require_stable_slot_owners(cluster, "to receive keys")
         is_awaiting_restore = options.if_waiting or _is_awaiting_restore(cluster)
         restorer = _Restorer(
@@ -116,7 +119,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             snapshots, restorer.primary_connections, restorer.should_replace
         )
         if not (options.allow_empty or any(snapshot.key_count for snapshot in snapshots)):
-            raise AdminError(f"{source} contains no keys", _empty_backup_hint(options.address[-1]))
+            raise AdminError(f"{source} contains no keys", _empty_backup_hint(options.backup))
         commands = [*dict.fromkeys(step.describe() for step in steps)]
         _show_plan(commands, snapshots, screen)
         if not options.dry_run:

@@ -2,7 +2,7 @@
 
 This command is experimental.
 
-NAME is the node's cluster-announce-human-nodename, or HOSTNAME/PORT if that isn't set. A spare
+A node's name is its cluster-announce-human-nodename, or HOSTNAME/PORT if that isn't set. A spare
 takes its place, and the node keeps its data until the spare is in sync. If there is no spare, the
 command waits for you to start another node or to reduce the number of shards or replicas.
 
@@ -11,12 +11,22 @@ timeout expires. The name stays retired in either case, until you use --undo.
 """
 
 import argparse
+import re
 from functools import partial
 
+from ...local.node_names import NODE_FORMS
 from ...observe.plans import ClusterPlanReply
 from ..connection import Connection
-from ..options import add_timeout_option, parse_connection_options, seed_address
+from ..failures import AdminError
+from ..options import (
+    add_address_argument,
+    add_timeout_option,
+    parse_connection_options,
+    require_one_address,
+    seed_address,
+)
 from ..screen import CommandOutput, CommandResult
+from ..topology import Cluster
 from .shape import (
     UNAVAILABLE_TIMEOUT_S,
     read_plan,
@@ -27,13 +37,8 @@ from .shape import (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.usage = "%(prog)s [HOST:PORT] NAME [options]"
-    parser.add_argument(
-        "address",
-        nargs="+",
-        metavar="NAME",
-        help="the name of the node, optionally preceded by the address of any cluster node",
-    )
+    add_address_argument(parser)
+    parser.add_argument("node", metavar="NODE", help=f"the node: its name, {NODE_FORMS}")
     parser.add_argument(
         "--undo", action="store_true", help="let a node with this name hold data again"
     )
@@ -41,8 +46,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    *seed, name = options.address
-    with Connection(seed_address(seed), parse_connection_options(options)) as connection:
+    require_one_address(options)
+    with Connection(seed_address(options), parse_connection_options(options)) as connection:
+        name = _node_name(connection, options.node)
         ask = partial(
             retry_while_unavailable, connection, screen, min(UNAVAILABLE_TIMEOUT_S, options.timeout)
         )
@@ -58,6 +64,20 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         screen.print_result(f"{name} is not safe to stop yet", "red")
     fields = plan.as_json() | {"retired": plan.retired_node_names}
     return CommandResult(is_removable or options.undo, fields)
+
+
+def _node_name(seed: Connection, text: str) -> str:
+    """Return the name of the node that has an address, ID or number. Other text is a name."""
+    if not re.fullmatch(r".*:\d+|[0-9a-f]+", text):
+        return text
+    read_plan(seed)
+    with Cluster(seed.address, seed.connection_options) as cluster:
+        if ":" not in text and not cluster.matching_members(text):
+            return text
+        node = cluster.find(text)
+        if node.query_error is not None:
+            raise AdminError(node.query_error.text, "give the node's name instead")
+        return node.connection.info("cluster").get("cluster_node_name", text)
 
 
 def _send_retire(name: str, undo: bool, connection: Connection) -> ClusterPlanReply:

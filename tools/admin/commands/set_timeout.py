@@ -2,36 +2,33 @@
 
 import argparse
 
+from ...common.urls import redact_credentials
 from ..connection import Connection
 from ..failures import AdminError, ReplyError, UsageError
-from ..options import parse_connection_options, seed_address
+from ..options import add_address_argument, open_cluster
 from ..screen import CommandOutput, CommandResult, Json
-from ..topology import Cluster
 
 _TIMEOUT_MIN_MS = 100
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.usage = "%(prog)s [HOST:PORT] MILLISECONDS [options]"
-    parser.add_argument(
-        "address",
-        nargs="+",
-        metavar="MILLISECONDS",
-        help="the new timeout, optionally preceded by the address of any cluster node",
-    )
+    add_address_argument(parser)
+    parser.add_argument("milliseconds", metavar="MILLISECONDS", help="the new timeout")
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
-    *seed, text = options.address
+    text = options.milliseconds
     if not text.isdecimal():
-        raise UsageError(f"the timeout must be a number of milliseconds, not {text!r}")
+        raise UsageError(
+            f"expected a number of milliseconds last, not {redact_credentials(text)!r}"
+        )
     if int(text) < _TIMEOUT_MIN_MS:
         raise UsageError(
             f"a timeout below {_TIMEOUT_MIN_MS} ms causes healthy nodes to be marked as failed"
         )
     rows: list[Json] = []
     is_ok = True
-    with Cluster(seed_address(seed), parse_connection_options(options)) as cluster:
+    with open_cluster(options) as cluster:
         for node in cluster.nodes:
             failure, is_saved = None, False
             try:
@@ -46,6 +43,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 failure or f"{node.name}: {text} ms{save_warning}", "red" if failure else ""
             )
             rows.append({"address": node.name, "error": failure, "saved": is_saved})
+    if not is_ok:
+        screen.print_result("next: restart or remove the nodes that failed, then run this again")
     return CommandResult(is_ok, {"timeout_ms": int(text), "nodes": rows})
 
 

@@ -23,12 +23,14 @@ from ..diagnosis import maybe_read_cluster_plan
 from ..failures import AdminError, ReplyError, UnreachableError, UsageError
 from ..options import (
     add_address_argument,
+    add_no_replica_option,
     add_timeout_option,
     non_negative_int,
     parse_connection_options,
     positive_int,
     seed_address,
 )
+from ..preconditions import refuse_last_replica
 from ..screen import CommandOutput, CommandResult, format_count
 
 _POLL_INTERVAL_S: Final = 0.2
@@ -63,6 +65,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="wait until all nodes except the named ones are empty",
     )
+    add_no_replica_option(parser)
     add_timeout_option(parser, 3600)
 
 
@@ -77,7 +80,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     )
     stuck_states = ("blocked",) if kept_names is None else ("blocked", "needs-nodes", "done", "off")
     timeout_s = min(UNAVAILABLE_TIMEOUT_S, options.timeout) if waits else 0
-    with Connection(seed_address(options.address), parse_connection_options(options)) as connection:
+    with Connection(seed_address(options), parse_connection_options(options)) as connection:
         ask = partial(retry_while_unavailable, connection, screen, timeout_s)
         plan = ask(partial(_set_shape, options))
         if waits:
@@ -116,6 +119,8 @@ def _set_shape(options: argparse.Namespace, connection: Connection) -> ClusterPl
         replicas = plan.replicas if options.replicas is None else options.replicas
         if shards is None or replicas is None:
             raise UsageError("no shape is set yet: specify both --shards and --replicas")
+        if plan.replicas != 0 and not replicas:
+            refuse_last_replica(options, "every shard would lose its replicas", "use --replicas 1")
         connection.call("CLUSTER", "SHAPE", shards, replicas)
     return read_plan(connection)
 
@@ -151,7 +156,7 @@ def read_plan(connection: Connection) -> ClusterPlanReply:
             "and replicas automatically"
         )
         raise AdminError(
-            text, "use add-node, del-node and rebalance, or start all nodes with cluster-join"
+            text, "use meet, del-node and rebalance, or start all nodes with cluster-join"
         )
     return plan
 

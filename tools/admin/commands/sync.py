@@ -9,15 +9,10 @@ from collections.abc import Mapping
 
 from ..connection import Connection
 from ..failures import AdminError, ReplyError
-from ..options import (
-    add_address_argument,
-    add_confirmation_options,
-    parse_connection_options,
-    seed_address,
-)
+from ..options import add_address_argument, add_confirmation_options, open_cluster
 from ..screen import CommandOutput, CommandResult, Json
 from ..settings import Difference
-from ..topology import Cluster, Member
+from ..topology import Member
 from .diff import add_comparison_options, compare, json_fields, show_differences
 
 
@@ -29,7 +24,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     failures: list[Json] = []
-    with Cluster(seed_address(options.address), parse_connection_options(options)) as cluster:
+    with open_cluster(options) as cluster:
         reference, found = compare(cluster, options)
         show_differences(screen, reference, found)
         if found and not options.dry_run:

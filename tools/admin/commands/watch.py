@@ -14,8 +14,8 @@ from typing import Final
 from ....slots.address import Address
 from ...common.interrupts import iterate_interruptibly
 from ...local.errors import LocalServerError
+from ...local.node_names import local_cluster_at
 from ...local.remote import RemoteCluster
-from ...local.state_files import running_clusters
 from ...observe.changes import ViewChange, changes_between
 from ...observe.sentences import describe_event
 from ..failures import UnreachableError
@@ -99,10 +99,9 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
 
 def find_control_client(seed: Address) -> RemoteCluster | None:
     """Return a control client if `seed` belongs to a local cluster run by `clustrio up`."""
-    for state in running_clusters():
-        if seed.port in state.ports and seed.host in ("127.0.0.1", "localhost"):
-            with contextlib.suppress(LocalServerError):
-                return RemoteCluster.find(state.name)
+    if state := local_cluster_at(seed):
+        with contextlib.suppress(LocalServerError):
+            return RemoteCluster.find(state.name)
     return None
 
 

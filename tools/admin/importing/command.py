@@ -2,17 +2,14 @@
 
 import argparse
 import getpass
-import re
 import sys
-from typing import Final
-from urllib.parse import unquote
 
 from attrs import evolve
 
 from ....node.platforms import detaching
 from ....slots.address import Address
-from ...common.urls import has_tls_scheme, redact_credentials
-from ..connection import ConnectionOptions, parse_address, password_from_environment
+from ...common.urls import has_tls_scheme
+from ..connection import ConnectionOptions, parse_url, password_from_environment
 from ..failures import AdminError, ClassifiedAdminError, UsageError
 from ..options import parse_connection_options, seed_address, tls_settings
 from ..screen import CommandOutput, CommandResult, format_count
@@ -23,12 +20,6 @@ from .errors import TransientImportError, unreachable_error
 from .follower import Follower
 from .omissions import uncopied_state_warnings
 
-_SOURCE_URL_PATTERN: Final = re.compile(
-    r"(?:(?:redis|valkey)s?://)?+(?![^:]*://)"
-    r"(?:(?P<user>[^:]*):(?P<password>.*)@)?(?P<address>[^@/?]*:\d+)/?",
-    re.DOTALL,
-)
-
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     _check_usage(options)
@@ -36,7 +27,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         with (
             detaching.interrupted_by_stop_requests(),
             ImportEndpoint(
-                "target", seed_address(options.address), parse_connection_options(options)
+                "target", seed_address(options), parse_connection_options(options)
             ) as target,
         ):
             if options.finish:
@@ -71,22 +62,16 @@ def _check_usage(options: argparse.Namespace) -> None:
 
 def parse_source(options: argparse.Namespace) -> tuple[Address, ConnectionOptions]:
     """Return the address and the credentials of the source."""
-    url = _SOURCE_URL_PATTERN.fullmatch(options.source)
-    if url is None:
-        # Some clients accept the password as a query parameter.
-        shown = re.sub(r"\?.*", "?***", redact_credentials(options.source), flags=re.DOTALL)
-        raise UsageError(
-            f"{shown!r} is not a valid source: expected HOST:PORT or "
-            "redis[s]://[USER:PASSWORD@]HOST:PORT"
-        )
-    user = options.from_user or unquote(url["user"] or "") or None
-    password = source_password(options, url["password"] and unquote(url["password"]))
+    url = parse_url(options.source)
+    if url.database:
+        raise UsageError("remove the database from the source's URL; see --from-db")
+    user, password = options.from_user or url.user, source_password(options, url.password)
     # --sni names the target, so verify the source against its own hostname instead.
     tls = (
         evolve(tls_settings(options), server_name=None) if has_tls_scheme(options.source) else None
     )
     access = ConnectionOptions(user, password, tls, options.connect_timeout, password is not None)
-    return parse_address(url["address"]), access
+    return url.address, access
 
 
 def source_password(options: argparse.Namespace, from_url: str | None = None) -> str | None:

@@ -274,6 +274,8 @@ def _parse_target(value: object, where: str) -> str:
 def _parse_server_config(value: object, where: str) -> dict[str, str]:
     table = _PlanTable(value, where)
     names = list(value) if isinstance(value, dict) else []
+    if "requirepass" in names:
+        raise BadPlanError(f"{where}: remove requirepass, because the workloads don't log in")
     return {name: table.pop_required(name, _parse_config_value) for name in names}
 
 

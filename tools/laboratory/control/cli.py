@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from ...common.argument_parsing import Parser
+from ...common.argument_parsing import Parser, program_command
 from ...common.interrupts import iterate_interruptibly
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
@@ -17,11 +17,10 @@ from .requests import DEFAULT_FREEZE_MS, NODE_ACTIONS
 
 #: Further actions besides `NODE_ACTIONS`.
 CLUSTER_ACTION_DESCRIPTIONS: Final[Mapping[str, str]] = {
-    "move": "move slots from one node to another",
-    "add": "add a node and move a share of the slots to it",
     "inject-error": "make a node answer the next requests for a key with a redirect or an error",
     "events": "print cluster events as JSON lines (experimental)",
 }
+_PAST_TENSES: Final = {name: f"{name.removesuffix('e')}ed" for name in NODE_ACTIONS}
 
 
 def make_parser(subcommand: str) -> argparse.ArgumentParser:
@@ -31,7 +30,7 @@ def make_parser(subcommand: str) -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     if subcommand in NODE_ACTIONS:
-        add("node", type=int, help="node number, starting at 1")
+        add("node", metavar="NODE", help="its number, HOST:PORT or ID; see 'clustrio status'")
     if subcommand == "throttle":
         add(
             "--ms",
@@ -39,17 +38,6 @@ def make_parser(subcommand: str) -> argparse.ArgumentParser:
             default=DEFAULT_FREEZE_MS,
             help="length of each freeze, which delays replies by up to this time; a freeze longer "
             "than the node timeout counts as a failure (default: %(default)s)",
-        )
-    if subcommand == "move":
-        add("source", type=int, help="node number of the source primary")
-        add("target", type=int, help="node number of the target primary")
-        add("count", type=int, help="number of slots to move")
-    if subcommand == "add":
-        add(
-            "--replica-of",
-            type=int,
-            metavar="NODE",
-            help="add the node as a replica of this primary instead",
         )
     if subcommand == "inject-error":
         add("key")
@@ -77,29 +65,32 @@ def main(arguments: Sequence[str]) -> int:
         cluster = RemoteCluster.find(options.name)
         if verb == "events":
             return _print_events(cluster, options.after)
-        seq = _execute_action(cluster, verb, options)
+        seq, text = _execute_action(cluster, verb, options)
     except LocalServerError as failure:
         print(f"clustrio {verb}: {failure}", file=sys.stderr)
         return 1
-    if options.json:
-        print(json.dumps({"seq": seq}))
+    print(json.dumps({"seq": seq}) if options.json else text)
     return 0
 
 
-def _execute_action(cluster: RemoteCluster, subcommand: str, options: argparse.Namespace) -> int:
-    match subcommand:
-        case "throttle":
-            return cluster.throttle(options.node, options.ms)
-        case "move":
-            return cluster.move_slots(options.source, options.target, options.count)
-        case "add":
-            return cluster.add_node(options.replica_of)
-        case "inject-error":
-            return cluster.inject_error(
-                options.reply, key=options.key, command=options.command, times=options.times
-            )
-        case _:
-            return cluster.send_action(f"/nodes/{options.node}/{subcommand}")
+def _execute_action(
+    cluster: RemoteCluster, subcommand: str, options: argparse.Namespace
+) -> tuple[int, str]:
+    """Return the number of the action's event, and a description of what was done."""
+    if subcommand == "inject-error":
+        seq = cluster.inject_error(
+            options.reply, key=options.key, command=options.command, times=options.times
+        )
+        requests = "request" if options.times == 1 else f"{options.times} requests"
+        return seq, f"the next {requests} for {options.key!r} will get {options.reply}"
+    number = cluster.node_number(options.node)
+    body = {"ms": options.ms} if subcommand == "throttle" else {}
+    seq = cluster.send_action(f"/nodes/{number}/{subcommand}", **body)
+    text = f"{_PAST_TENSES[subcommand]} node {number} ({cluster.addresses[number - 1]})"
+    if subcommand in ("kill", "pause", "isolate", "throttle"):
+        suffix = f" --name {options.name}" if options.name else ""
+        text += f"; to undo this, run: {program_command()} heal {number}{suffix}"
+    return seq, text
 
 
 def _print_events(cluster: RemoteCluster, after: int) -> int:

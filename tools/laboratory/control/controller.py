@@ -324,11 +324,12 @@ class Controller:
             )
             node.call("CLUSTER", "REPLICATE", self._node(primary).call_str("CLUSTER", "MYID"))
             return seq
-        share = SLOT_COUNT // (len(self._event_log.slot_owners) + 1)
+        share = 0 if action.stays_empty else SLOT_COUNT // (len(self._event_log.slot_owners) + 1)
         seq = self._publish_events(
             lambda event_log, now: event_log.record_node_added(now, member, share)
         )
-        self._run_admin_commands(["rebalance", node.address, "--use-empty-primaries", "--yes"])
+        if share:
+            self._run_admin_commands(["rebalance", node.address, "--use-empty-primaries", "--yes"])
         return seq
 
     # --- self-managed clusters --------------------------------------------------------------------

@@ -58,6 +58,8 @@ class AddNode:
     """Start a node, either as a replica or as a primary that takes a share of the slots."""
 
     replica_of: int | None
+    #: Whether a new primary is left without slots.
+    stays_empty: bool = False
 
 
 @frozen
@@ -145,9 +147,14 @@ def _parse_events_query(query: str) -> StreamEvents:
 
 def _parse_action(path: str, body: Mapping[str, object]) -> Action:
     if path == "/nodes":
-        _reject_unknown_fields(body, "replica_of")
+        _reject_unknown_fields(body, "replica_of", "empty")
+        if not isinstance(stays_empty := body.get("empty", False), bool):
+            raise HttpError(400, "'empty' must be true or false", 'for example {"empty": true}')
         return AddNode(
-            _parse_integer_field(body, "replica_of") if body.get("replica_of") is not None else None
+            _parse_integer_field(body, "replica_of")
+            if body.get("replica_of") is not None
+            else None,
+            stays_empty,
         )
     if path == "/slots/move":
         _reject_unknown_fields(body, "from", "to", "count", "ranges")

@@ -13,6 +13,9 @@ spec:
   backoffLimit: 0
   ttlSecondsAfterFinished: 86400
   {{- $args := list (print "--shards=" (int .Values.shards)) (print "--replicas=" (int .Values.replicas)) }}
+  {{- if eq (int .Values.replicas) 0 }}
+  {{- $args = append $args "--allow-no-replica" }}
+  {{- end }}
   {{- $args = concat $args (list (print "--timeout=" (int .Values.shrinkTimeoutSeconds)) "--wait-empty-except") }}
   {{- range until (include "clustrio.nodeCount" . | int) }}
   {{- $args = append $args (printf "%s-%d" $.Release.Name .) }}

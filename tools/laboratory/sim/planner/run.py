@@ -204,7 +204,7 @@ class Run:
         first = world.nodes[0]
         for record in list(first.known_nodes.values()):
             if record.node_id not in world.nodes_by_id and not record.slots:
-                world.log_line(f"** clustrio cluster forget {record.name}")
+                world.log_line(f"** clustrio cluster del-node {record.name}")
                 first.forget(record.node_id, world.now + BAN_DURATION_MS)
         if not self._is_target_shape_declared():
             self._declare_shape()

@@ -1,0 +1,222 @@
+"""Determine whether a cluster would survive the loss of any one machine or zone.
+
+It survives if every shard keeps its primary or an in-sync replica that may be promoted, and a
+majority of the voters remains. `Layout` does no I/O. `tests/sim/nodes/test_check.py` compares its
+answers with what real nodes do.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from heapq import heappop, heappush
+from typing import Final, NamedTuple
+
+from attrs import evolve, frozen
+
+from ...slots.planner.shape import MIN_VOTERS, Location
+from .connection import Connection
+from .failures import AdminError
+from .topology import Cluster, Member
+
+#: Limits the search for failovers in a large cluster.
+_SPREAD_CANDIDATES_MAX: Final = 20_000
+
+
+class Domain(NamedTuple):
+    """Something that can fail as a whole. `kind` is "zone", "machine" or "node"."""
+
+    kind: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"
+
+
+@frozen(eq=False)
+class PlacedNode:
+    """A member, with its location and its part in elections."""
+
+    member: Member
+    #: The domains that contain the node, or none if it is already unreachable.
+    domains: frozenset[Domain] = frozenset()
+    #: Whether the node is a primary, or an in-sync replica that would be promoted automatically.
+    can_serve: bool = False
+    lets_replicas_vote: bool = False
+    #: In a durable shard: whether the node votes, the number of voters, and the shard's witness.
+    is_durable_member: bool = False
+    durable_voter_count: int = 0
+    witness_id: str | None = None
+
+    def survives(self, lost: Domain | None) -> bool:
+        return bool(self.domains) and lost not in self.domains
+
+
+#: The nodes of a shard, starting with its primary.
+Shard = Sequence[PlacedNode]
+
+
+@frozen
+class Layout:
+    """All nodes of a cluster, and the shards that own slots."""
+
+    nodes: Sequence[PlacedNode]
+    shards: Sequence[Shard]
+
+    def domains_of_kind(self, kind: str) -> list[Domain]:
+        return sorted({each for node in self.nodes for each in node.domains if each.kind == kind})
+
+    @property
+    def domains(self) -> list[Domain]:
+        """The failures to consider. On a single machine, these are the individual nodes."""
+        zones, machines = self.domains_of_kind("zone"), self.domains_of_kind("machine")
+        smallest = machines if machines[1:] else self.domains_of_kind("node")
+        return zones + smallest if zones[1:] else smallest
+
+    @property
+    def has_all_primaries(self) -> bool:
+        """Whether there are shards, and all their primaries are reachable."""
+        return bool(self.shards) and all(shard[0].domains for shard in self.shards)
+
+    @property
+    def is_durable(self) -> bool:
+        return any(node.durable_voter_count for node in self.nodes)
+
+    @property
+    def voters(self) -> list[PlacedNode]:
+        """The nodes that vote in the elections of non-durable shards; see `gossip.electorate`."""
+        owners = [shard[0] for shard in self.shards]
+        if len(owners) >= MIN_VOTERS or not any(node.lets_replicas_vote for node in self.nodes):
+            return owners
+        replicated = {node.member.nodes_line.primary_id for node in self.nodes}
+        # A dead primary without slots was probably replaced, and then still belongs to its shard.
+        voters = [
+            node
+            for node in self.nodes
+            if node in owners
+            or node.member.node_id in replicated
+            or not (node.member.is_primary and node.domains)
+        ]
+        return voters if len(voters) >= MIN_VOTERS else owners
+
+    def has_majority(self, lost: Domain | None = None) -> bool:
+        """Return whether elections are possible now, or would be without a domain."""
+        if self.is_durable:
+            return all(self._has_durable_majority(shard, lost) for shard in self.shards)
+        voters = self.voters
+        return 2 * sum(node.survives(lost) for node in voters) > len(voters)
+
+    def _has_durable_majority(self, shard: Shard, lost: Domain | None) -> bool:
+        voters = [node for node in shard if node.is_durable_member]
+        voters += [node for node in self.nodes if node.member.node_id == shard[0].witness_id]
+        return 2 * sum(node.survives(lost) for node in voters) > shard[0].durable_voter_count
+
+    def lost_shards(self, lost: Domain) -> list[Shard]:
+        """Return the shards that no node could serve without a domain."""
+        return [
+            shard
+            for shard in self.shards
+            if not any(node.can_serve and node.survives(lost) for node in shard)
+        ]
+
+    def single_points_of_failure(self) -> list[Domain]:
+        """Return the domains whose loss would leave some slots unavailable."""
+        return [
+            each for each in self.domains if self.lost_shards(each) or not self.has_majority(each)
+        ]
+
+    def plan_primary_spread(self) -> list[Member]:
+        """Return the replicas to promote so that no domain has half of the primaries.
+
+        The list is empty if that is already so, or if failovers can't achieve it.
+        """
+        if self.is_durable or not self.has_all_primaries:
+            return []
+        # With two zones, one of them always has half. The machines can still be balanced.
+        kinds = [kind for kind in ("zone", "machine") if self.domains_of_kind(kind)[2:]]
+        limit = (len(self.shards) - 1) // 2
+
+        def excess(choice: tuple[int, ...]) -> int:
+            primaries = (shard[index] for shard, index in zip(self.shards, choice, strict=True))
+            counts = Counter(each for node in primaries for each in node.domains)
+            return sum(max(0, n - limit) for each, n in counts.items() if each.kind in kinds)
+
+        # A choice has the index of the primary in each shard. Try the most promising ones first.
+        current = (0,) * len(self.shards)
+        queue, seen = [(excess(current), 0, current)], {current}
+        while queue and len(seen) < _SPREAD_CANDIDATES_MAX:
+            remaining, failover_count, choice = heappop(queue)
+            if not remaining:
+                return [self.shards[at][index].member for at, index in enumerate(choice) if index]
+            for other in set(self._after_one_failover(choice)) - seen:
+                seen.add(other)
+                heappush(queue, (excess(other), failover_count + 1, other))
+        return []
+
+    def _after_one_failover(self, choice: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
+        for at, shard in enumerate(self.shards):
+            for index, node in enumerate(shard):
+                if node.can_serve:
+                    yield (*choice[:at], index, *choice[at + 1 :])
+
+    def spare_replicas(self) -> Iterator[PlacedNode]:
+        """Yield the replicas without which their shards would still survive any one failure."""
+        domains = self.domains
+        for shard in self.shards:
+            for replica in shard[1:] if shard[2:] else ():
+                rest = evolve(self, shards=[[node for node in shard if node is not replica]])
+                if replica.can_serve and not any(map(rest.lost_shards, domains)):
+                    yield replica
+
+
+def read_layout(cluster: Cluster) -> Layout:
+    """Query the location and the replication state of all nodes."""
+    nodes = {member: PlacedNode(member) for member in (*cluster.nodes, *cluster.unlisted_members)}
+    for member in cluster.reachable_nodes:
+        # A node that has just stopped answering counts as unreachable.
+        with suppress(AdminError):
+            nodes[member] = _read_placed_node(cluster, member)
+    shards = [
+        [nodes[each] for each in (member, *cluster.replicas_of(member))]
+        for member in nodes
+        if member.nodes_line.slots
+    ]
+    return Layout(list(nodes.values()), shards)
+
+
+def _read_placed_node(cluster: Cluster, member: Member) -> PlacedNode:
+    info = member.connection.info("replication")
+    settings = read_settings(
+        member.connection, ("cluster-replicas-vote", "cluster-replica-no-failover")
+    )
+    zone, machine = read_location(member.connection, cluster.announced_address(member).host)
+    domains = Domain("zone", zone), Domain("machine", machine), Domain("node", member.name)
+    is_candidate = settings.get("cluster-replica-no-failover") != "yes"
+    return PlacedNode(
+        member,
+        frozenset(each for each in domains if each.name),
+        can_serve=member.is_primary or (is_candidate and info.get("master_link_status") == "up"),
+        lets_replicas_vote=settings.get("cluster-replicas-vote") == "yes",
+        is_durable_member=info.get("durable_member") == "1",
+        durable_voter_count=int(info.get("durable_members", 0)) + ("durable_witness_id" in info),
+        witness_id=info.get("durable_witness_id"),
+    )
+
+
+def read_location(connection: Connection, host: str = "") -> Location:
+    """Return a node's zone and machine.
+
+    If the node doesn't report a machine (Redis never does), its host is used instead.
+    """
+    found = read_settings(connection, ("availability-zone", "cluster-machine"))
+    machine = found.get("cluster-machine") or host or connection.address.host
+    return Location(found.get("availability-zone", ""), machine)
+
+
+def read_settings(connection: Connection, names: Sequence[str]) -> Mapping[str, str]:
+    """Return a node's settings, omitting any that are unsupported or that the user can't read."""
+    replies = connection.call_pipeline([("CONFIG", "GET", name) for name in names])
+    found = {}
+    for name, reply in zip(names, replies, strict=True):
+        if isinstance(reply, list | tuple) and len(reply) == 2 and isinstance(reply[1], bytes):
+            found[name] = reply[1].decode()
+    return found
