@@ -41,6 +41,7 @@ from ..dispatch.parts import NodeParts
 from ..dispatch.session import ClientFeature, Session
 from ..errors import SYNTAX_ERROR, CommandError
 from .cluster import Cluster
+from .replicas import find_member_at
 
 AUTH_KEYWORD: Final = b"CLUSTER-NODE"
 #: The limit for a greeting, and for each reply during the handshake.
@@ -200,18 +201,9 @@ class NodeAuthentication:
 
     def try_start_handshake_at(self, address: Address, login: bytes) -> OutboundHandshake | None:
         """Start a handshake with the member that has an address, or return None if none has it."""
-        members = [
-            node
-            for node in self._gossip_core.state.nodes.values()
-            if address.port in (node.port, node.pport)
-            and address.host in (node.ip, node.hostname or node.ip)
-            and node.ip
-            and not node.in_handshake
-        ]
-        if not members:
+        node = find_member_at(self._gossip_core.state, *address)
+        if node is None:
             return None
-        # A new node may have taken over the address of a dead one.
-        node = max(members, key=lambda each: each.pong_received_at or 0)
         return self.start_handshake(node.node_id, Address(node.ip, address.port), login)
 
     def start_handshake_at(self, address: Address, login: bytes) -> OutboundHandshake:

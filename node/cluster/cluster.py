@@ -70,7 +70,7 @@ from .history import SAVED_HISTORY_VAR, ShardHistory
 from .interfaces import ClusterListener, ClusterRuntime, DataGuard, Planning
 from .open_slots import OpenSlotSender
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
-from .replicas import is_replication_link_of
+from .replicas import find_member_at, is_replication_link_of
 from .routing import Routing
 from .trimming import SlotTrimmer
 
@@ -155,6 +155,7 @@ class Cluster:
         self._on_config_changed()
         for name in GOSSIP_DIRECTIVES:
             context.config.on_change(name, self._on_config_changed)
+        context.config.on_change("tls-replication", self._on_replication_transport_changed)
 
     def attach_planner(self, planning: Planning, guard: DataGuard) -> None:
         """Set the planner and the data guard of a node with `cluster-join`."""
@@ -445,8 +446,8 @@ class Cluster:
                 self._clients.resume_writes()
             case PhaseChanged(phase):
                 self._clients.set_writes_held(phase is Phase.FENCED)
-            case BecomeReplica(primary_id, ip, port, plain_port):
-                self._become_replica(primary_id, self._replication_address(ip, port, plain_port))
+            case BecomeReplica(primary_id, ip, port, other_port):
+                self._become_replica(primary_id, self._replication_address(ip, port, other_port))
             case BecomePrimary():
                 self._become_primary()
             case StartHistoryBranch():
@@ -593,10 +594,17 @@ class Cluster:
         else:
             self._schedule_foreign_key_check()
 
-    def _replication_address(self, ip: str, port: int, plain_port: int) -> PrimaryAddress:
-        """Return the address to replicate from, choosing the TLS or plaintext port."""
-        uses_plain = plain_port and not self._context.config.tls_replication
-        return PrimaryAddress(ip, plain_port if uses_plain else port)
+    def _replication_address(self, ip: str, port: int, other_port: int) -> PrimaryAddress:
+        """Return the address to replicate from. `port` has the same transport as the bus."""
+        config = self._context.config
+        is_like_bus = config.replicates_over_tls == config.tls_cluster
+        return PrimaryAddress(ip, port if is_like_bus else other_port or port)
+
+    def _on_replication_transport_changed(self) -> None:
+        primary = self._replication.primary
+        if primary and (node := find_member_at(self.core.state, primary.host, primary.port)):
+            address = self._replication_address(node.ip, node.port, node.pport)
+            self._replication.replicate_from(address.host, address.port, is_same_node=True)
 
     def restore_replication_role(self) -> None:
         """Restore the replication role that the cluster state assigns to this node."""

@@ -1,6 +1,6 @@
-"""Matches the replication links of a primary with the members of its cluster."""
+"""Matches replication links and addresses with the members of a cluster."""
 
-from ...gossip.state import Node
+from ...gossip.state import ClusterState, Node
 from ..replication.primary import ConnectedReplica
 
 
@@ -12,3 +12,18 @@ def is_replication_link_of(peer: ConnectedReplica, node: Node) -> bool:
     if peer.cluster_node_id:
         return peer.cluster_node_id == node.node_id
     return node.ip == peer.ip and peer.port in (node.port, node.pport)
+
+
+def find_member_at(state: ClusterState, host: str, port: int) -> Node | None:
+    """Return the member that has this address as its plaintext or TLS address, if any."""
+    members = [
+        node
+        for node in state.nodes.values()
+        if port
+        and port in (node.port, node.pport)
+        and host in (node.ip, node.hostname or node.ip)
+        and node.ip
+        and not node.in_handshake
+    ]
+    # A new node may have taken over the address of a dead one.
+    return max(members, key=lambda each: each.pong_received_at or 0, default=None)

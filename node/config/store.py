@@ -124,6 +124,11 @@ class Config(AllDirectives):
         secrets = self.cluster_secrets_from_file or self.cluster_secret
         return tuple(secret and secret + self.cluster_secret_scope for secret in secrets)
 
+    @property
+    def replicates_over_tls(self) -> bool:
+        """Whether the link to a primary uses TLS, as it must if a cluster has no other ports."""
+        return self.tls_replication or (self.cluster_enabled and self.tls_cluster and not self.port)
+
     def format_value(self, name: str) -> str:
         """Return a directive's value in the format of CONFIG GET."""
         directive = DIRECTIVES[name.lower()]

@@ -71,6 +71,8 @@ class TlsServer:
 
     def open(self) -> None:
         """Load the certificates and bind the port; raises ConfigError or CannotListenError."""
+        if reason := self._missing_port_reason():
+            raise ConfigError(reason)
         try:
             self._load_contexts()
         except CredentialError as failure:
@@ -94,7 +96,7 @@ class TlsServer:
 
     def maybe_replication_contexts(self) -> TlsContexts | None:
         """Return the SSL contexts for the link to a primary, or None if it doesn't use TLS."""
-        return self.contexts if self._config.tls_replication else None
+        return self.contexts if self._config.replicates_over_tls else None
 
     def _load_contexts(self) -> None:
         """Create the SSL contexts and watch their files; raises CredentialError."""
@@ -112,7 +114,22 @@ class TlsServer:
             )
             self._nursery.start_soon(self._certificate_reloader.run)
 
+    def _missing_port_reason(self) -> str | None:
+        """Return why the other nodes of a cluster couldn't connect to this one, if they can't."""
+        config = self._config
+        if not config.cluster_enabled:
+            return None
+        if config.tls_port or config.cluster_announce_tls_port:
+            if not (config.tls_cluster or config.port or config.cluster_announce_port):
+                return "In a cluster, port 0 requires tls-cluster yes. Set that, or set a port."
+        elif config.tls_cluster or config.tls_replication:
+            name = "tls-cluster" if config.tls_cluster else "tls-replication"
+            return f"In a cluster, {name} requires tls-port. Set tls-port, or turn {name} off."
+        return None
+
     def _reload_contexts(self) -> str | None:
+        if reason := self._missing_port_reason():
+            return reason
         try:
             self._load_contexts()
         except CredentialError as failure:

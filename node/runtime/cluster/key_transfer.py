@@ -16,6 +16,7 @@ import trio
 
 from ....slots.address import Address
 from ...cluster.authentication import LOGIN_AS_NEW_CLIENT, NodeAuthError, node_auth_if_required
+from ...cluster.replicas import find_member_at
 from ...machine import Machine
 from ...migration.transfers import (
     CONNECT_ERROR,
@@ -191,9 +192,18 @@ class KeySender:
             del self._cached_connections[address]
         return connection
 
+    def _address_to_dial(self, transfer: KeyTransfer) -> Address:
+        """Return the target's address, with the port that matches `tls-cluster` for a member.
+
+        Tools pass the port from CLUSTER NODES, which depends on whether the tool itself uses TLS.
+        """
+        cluster, host, port = self._machine.cluster, transfer.host, transfer.port
+        node = None if cluster is None else find_member_at(cluster.core.state, host, port)
+        return Address(host, port if node is None else node.port)
+
     async def _connect(self, transfer: KeyTransfer) -> _Connection:
         timeout_s = transfer.timeout_ms / 1000
-        address = Address(transfer.host, transfer.port)
+        address = self._address_to_dial(transfer)
         nodes = node_auth_if_required(self._machine.parts)
         # The target may also be a server outside the cluster. Either way, only the credentials in
         # the command decide what MIGRATE may do there.
@@ -257,7 +267,7 @@ class KeySender:
     def run_blocking(self, transfer: KeyTransfer) -> None:
         """Transfer synchronously, in a transaction or script; the node is blocked, as in Redis."""
         timeout_s = transfer.timeout_ms / 1000
-        address = Address(transfer.host, transfer.port)
+        address = self._address_to_dial(transfer)
         try:
             with closing(sockets.connect_blocking(*address, timeout_s)) as raw:
                 sockets.reset_on_close(raw)

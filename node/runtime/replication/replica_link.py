@@ -370,7 +370,7 @@ class ReplicaLink:
     async def _run_handshake(self, connection: _PrimaryConnection) -> PartialResync | FullResync:
         config, replication = self._machine.config, self._replication
         cluster = self._machine.cluster
-        own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
+        own_port = (config.replicates_over_tls and config.tls_port) or config.port
         # In a durable shard, the primary verifies its own ID.
         primary_id = (
             None

@@ -209,3 +209,35 @@ def test_burst_of_5000_tls_clients_all_log_in_without_failover(options: list[str
         assert b"master_link_status:up" in replica.call("INFO").text
         # Any election would have increased the epoch.
         assert b"cluster_current_epoch:3\r" in replica.call("CLUSTER", "INFO").text
+
+
+@contextlib.contextmanager
+def _owner_and_empty_node(options: list[str], tls_cluster: str) -> Iterator[list[NodeWithClient]]:
+    options = [*options, "--cluster-node-timeout", "120000", "--repl-diskless-sync-delay", "0"]
+    with running_nodes(options, tls_cluster, tls_cluster) as nodes:
+        (_, _, first), (two, port, second) = nodes
+        first.call("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
+        first.call("CLUSTER", "MEET", "127.0.0.1", str((two, port)[tls_cluster == "yes"].port))
+        wait_for(lambda: b"MOVED 0 " in second.call("GET", "{06S}").text)
+        wait_for(lambda: first.call("SET", "{06S}", "value").text == b"OK")
+        wait_for(lambda: b"handshake" not in first.call("CLUSTER", "NODES").text)
+        yield nodes
+
+
+@pytest.mark.parametrize("tls_cluster", ["no", "yes"])
+def test_replica_chooses_port_by_tls_replication(options: list[str], tls_cluster: str) -> None:
+    with _owner_and_empty_node(options, tls_cluster) as ((one, tls, first), (_, _, second)):
+        second.call("CLUSTER", "REPLICATE", first.call("CLUSTER", "MYID").text)
+        for value, port in (("no", one.port), ("yes", tls.port), ("no", one.port)):
+            assert second.call("CONFIG", "SET", "tls-replication", value).text == b"OK"
+            assert b"master_port:%d" % port in second.call("INFO", "replication").text
+            wait_for(lambda: b"master_link_status:up" in second.call("INFO", "replication").text)
+
+
+@pytest.mark.parametrize("tls_cluster", ["no", "yes"])
+def test_migrate_accepts_either_port_of_a_member(options: list[str], tls_cluster: str) -> None:
+    with _owner_and_empty_node(options, tls_cluster) as ((_, _, first), (two, tls, second)):
+        second.call("CLUSTER", "SETSLOT", "0", "IMPORTING", first.call("CLUSTER", "MYID").text)
+        for port in (two.port, tls.port):
+            args = ("127.0.0.1", str(port), "{06S}", "0", "60000", "COPY", "REPLACE")
+            assert first.call("MIGRATE", *args).text == b"OK"
