@@ -49,7 +49,10 @@ def slow_link(port: int | Callable[[], int]) -> Iterator[int]:
 
     async def serve(client: trio.SocketStream) -> None:
         with trio.socket.from_stdlib_socket(_socket_with_small_buffer()) as opened:
-            await opened.connect((_HOST, port() if callable(port) else port))
+            try:
+                await opened.connect((_HOST, port() if callable(port) else port))
+            except ConnectionError:
+                return  # The server is down, which the client sees as a closed connection.
             server = trio.SocketStream(opened)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_forward, client, server)
