@@ -2,6 +2,8 @@
 
 The text, fields and field order match Redis 7.2. Views never modify state. Anything that depends on
 the client, such as TLS or the preferred endpoint type, is passed as an argument.
+
+If SLOTS or SHARDS starts to show another field, add it to `node/cluster/topology_replies.py` too.
 """
 
 from typing import Final, TypeAlias
@@ -32,7 +34,7 @@ MESSAGE_NAMES: Final = (
 )
 
 
-@frozen
+@frozen(cache_hash=True)
 class ClientViewOptions:
     """The properties of the requesting client that affect a view."""
 
@@ -155,11 +157,16 @@ def shards_view(
     core: GossipCore, view_options: ClientViewOptions = DEFAULT_VIEW_OPTIONS
 ) -> list[ReplyValue]:
     """Return the reply to CLUSTER SHARDS."""
+    return [_shard_view(core, nodes, view_options) for nodes in list_shards(core)]
+
+
+def list_shards(core: GossipCore) -> list[list[Node]]:
+    """Return the members of each shard."""
     shards: dict[NodeId, list[Node]] = {}
     for node in core.state.nodes.values():
         if not node.in_handshake:
             shards.setdefault(node.shard_id, []).append(node)
-    return [_shard_view(core, nodes, view_options) for nodes in shards.values()]
+    return list(shards.values())
 
 
 def _shard_view(core: GossipCore, nodes: list[Node], view_options: ClientViewOptions) -> ReplyValue:

@@ -72,6 +72,7 @@ from .open_slots import OpenSlotSender
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
 from .replicas import find_member_at, is_replication_link_of
 from .routing import Routing
+from .topology_replies import TopologyReplies
 from .trimming import SlotTrimmer
 
 #: How long slot ownership may take to settle after startup or a promotion.
@@ -122,6 +123,7 @@ class Cluster:
             wall_offset_ms=clock.now_ms - clock.monotonic_ms,
         )
         self.history = ShardHistory(context, persistence, replication, self.core.state)
+        self.topology_replies = TopologyReplies(self.core)
         self.routing_state = router.RoutingState(SlotTable(), self.core.node_id)
         #: Whether this replica's data came from a previous primary. Only valid until it is in sync.
         self.has_previous_primary_data = False

@@ -37,6 +37,11 @@ _ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
 _FULL_REFRESH_SLOTS_MIN: Final = 1_000
 #: An operator needs these commands to reset a node whose cluster is gone.
 _FLUSH_COMMANDS: Final = ("flushall", "flushdb")
+_VIEW_OPTIONS: Final = {
+    (tls, endpoint.value): views.ClientViewOptions(tls, endpoint)
+    for tls in (False, True)
+    for endpoint in EndpointType
+}
 _TRY_AGAIN: Final = RedirectError(
     b"TRYAGAIN Multiple keys request during rehashing of slot",
 )
@@ -267,8 +272,8 @@ class Routing:
 
     def client_view_options(self, session: Session) -> views.ClientViewOptions:
         """Return the endpoint type and port type to use in addresses sent to this client."""
-        preferred = EndpointType(self._context.config.cluster_preferred_endpoint_type)
+        preferred = self._context.config.cluster_preferred_endpoint_type
         # Forwarding nodes always get IPs. The other endpoint types are meant for clients, which may
         # be on a different network.
-        endpoint = EndpointType.IP if session.name == FORWARDER_CLIENT_NAME else preferred
-        return views.ClientViewOptions(tls=session.uses_tls, endpoint_type=endpoint)
+        endpoint = EndpointType.IP.value if session.name == FORWARDER_CLIENT_NAME else preferred
+        return _VIEW_OPTIONS[session.uses_tls, endpoint]

@@ -7,7 +7,7 @@ from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..migration.tasks import MigrationTasks
-from ..resp.encoder import array, array_header, bulk, bulk_array, integer
+from ..resp.encoder import bulk, bulk_array
 from .cluster_requests import CLUSTER_TOPOLOGY_FLAGS, decode_node_id, execute_cluster_request
 
 
@@ -28,24 +28,17 @@ def cluster_nodes(session: Session, args: list[bytes], cluster: Cluster) -> byte
 )
 def cluster_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Lists the slot ranges, each with its primary and its replicas."""
-    rows = []
-    for ranges, members in views.slots_view(
-        cluster.core, cluster.routing.client_view_options(session)
-    ):
-        # With fragmented slots there can be thousands of rows, so encode their common parts only
-        # once.
-        start = array_header(2 + len(members))
-        end = b"".join([session.encoder.encode(member) for member in members])
-        rows += [(first, start + integer(first) + integer(last) + end) for first, last in ranges]
-    return array([row for _, row in sorted(rows)])
+    return cluster.topology_replies.slots(
+        session.encoder, cluster.routing.client_view_options(session)
+    )
 
 
 @command("CLUSTER SHARDS", CLUSTER_TOPOLOGY_FLAGS)
 @since("7.0.0", "O(N) in the number of nodes", tips="nondeterministic_output")
 def cluster_shards(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Lists the shards with their slots and nodes."""
-    return session.encoder.encode(
-        views.shards_view(cluster.core, cluster.routing.client_view_options(session))
+    return cluster.topology_replies.shards(
+        session.encoder, cluster.routing.client_view_options(session)
     )
 
 

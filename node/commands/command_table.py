@@ -114,12 +114,11 @@ def command_info_entry(encoder: Resp2, spec: CommandSpec) -> RawReply:
 
 def _command_info_for_all(session: Session, args: list[bytes], gate: Gate) -> bytes:
     """Returns information about all commands."""
-    return array(
-        [
-            command_info_entry(session.encoder, spec)
-            for spec in _available_commands(session, gate).values()
-        ]
-    )
+    encoder, replies = session.encoder, gate.command_table_replies
+    if encoder not in replies:
+        specs = _available_commands(session, gate).values()
+        replies[encoder] = array([command_info_entry(encoder, spec) for spec in specs])
+    return replies[encoder]
 
 
 declare_container_command(

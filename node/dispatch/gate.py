@@ -82,6 +82,8 @@ class Gate(GateHooks):
         self.commands_by_original_name = build_commands()
         #: The commands that clients can call, by upper-case name, after `rename-command`.
         self.commands_by_name = dict(self.commands_by_original_name)
+        #: The cached reply to COMMAND, by encoder.
+        self.command_table_replies: dict[object, bytes] = {}
         #: Like `commands_by_name`, but including the lowercase spellings, for the request loop.
         self.commands_by_either_case: dict[bytes, Command] = {}
         #: One byte per slot, which is 1 if this node serves the slot. None outside cluster mode.
@@ -104,6 +106,7 @@ class Gate(GateHooks):
         self._rebuild_command_lookup()
 
     def _rebuild_command_lookup(self) -> None:
+        self.command_table_replies.clear()
         self.commands_by_either_case = self.commands_by_name | {
             name.lower(): each for name, each in self.commands_by_name.items()
         }

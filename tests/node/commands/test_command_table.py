@@ -290,3 +290,10 @@ def test_getkeysandflags_depends_on_set_and_delex_options(
     request_text: str, flags: list[str]
 ) -> None:
     assert MemoryNode().call("COMMAND", "GETKEYSANDFLAGS", *request_text.split()) == [[b"k", flags]]
+
+
+def test_cached_command_reply_omits_command_that_was_disabled_later() -> None:
+    node = MemoryNode()
+    names = {entry[0] for entry in node.call("COMMAND")}
+    node.machine.gate.rename_command(b"KEYS", b"")
+    assert names - {entry[0] for entry in node.call("COMMAND")} == {b"keys"}
