@@ -385,14 +385,21 @@ def _count_failure_reports(
 
 
 def _publish(turn: GossipTurn, request: commands.PublishToNodes) -> commands.CommandResult:
-    message = Publish(turn.build_header(), request.channel, request.message, request.sharded)
+    content = request.channel, request.message, request.sharded
+    light, full = Publish(None, *content), None
     shard_id = turn.state.myself.shard_id
     for node in turn.state.other_members():
         is_recipient = not request.sharded or node.shard_id == shard_id
         # Only use the outbound link. Later messages use it too, and could overtake this one if it
         # went another way. A link that is still connecting sends the message once it's established.
-        if is_recipient and node.outbound_link is not None:
-            turn.send_on_link(node.outbound_link, message)
+        link = node.outbound_link
+        if not is_recipient or link is None:
+            continue
+        if link.peer_accepts_light_publish:
+            turn.send_on_link(link, light)
+        else:
+            full = full or Publish(turn.build_header(), *content)
+            turn.send_on_link(link, full)
     return OK
 
 

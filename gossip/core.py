@@ -124,6 +124,21 @@ class GossipCore:
         self.config = turn.config
         return self._finish_turn(turn, may_save_later=True)
 
+    def try_accept_publish(self, link_id: inputs.LinkId, message: messages.Publish) -> bool:
+        """Count a member's light PUBLISH, and return True if the caller can simply deliver it.
+
+        Any other message needs a `step`. The caller must already have reported the arrival of the
+        data with `PartialMessageReceived`, which closes a stale link and records a sign of life.
+        """
+        state = self.state
+        link = state.links.get(link_id)
+        if link is None or link.node is None or link.node.in_handshake:
+            return False
+        if message.header is not None or state.dropped_packet_types:
+            return False
+        state.count_message(state.received_message_counts, message_type(message))
+        return True
+
     def tick(self, now: int) -> outputs.Outputs:
         """Run the timers. Call this every 100 ms."""
         turn = self._start_turn(now)

@@ -181,6 +181,7 @@ def on_ping(turn: GossipTurn, link: Link, sender: Node, message: messages.Heartb
 def on_pong(turn: GossipTurn, link: Link, sender: Node, message: messages.Pong) -> None:
     """Process a member's PONG, which may be unsolicited."""
     if not link.is_inbound and link is sender.outbound_link:
+        link.peer_accepts_light_publish |= message.header.accepts_light_publish
         failure.on_pong(turn, sender)
         epoch_reservations.record_endorsement(turn, sender, message.header)
     _process_heartbeat(turn, link, sender, message)

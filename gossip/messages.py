@@ -191,6 +191,9 @@ class Header:
     granted_promise_id: int = 0
     #: With `cluster-join`, a hash of the sender's cluster ID. 0 if it has none.
     cluster_id_hash: int = 0
+    #: Clustrio only, in the reply to a ping. The sender has identified the member on this link, so
+    #: it accepts PUBLISH messages with a light header there.
+    accepts_light_publish: bool = False
 
 
 @record
@@ -293,7 +296,7 @@ class Fail:
     node_id: NodeId
 
 
-@frozen
+@record
 class Publish:
     """A message for the subscribers of a channel (PUBLISH) or shard channel (PUBLISHSHARD)."""
 

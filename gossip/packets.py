@@ -190,7 +190,9 @@ def reply_to_ping(
     flags = heartbeat_flags(turn, node) | (
         MessageFlag.NONE if endorses else MessageFlag.NO_ENDORSEMENT
     )
-    header = turn.build_header(flags, granted_promise_id=granted_promise_id)
+    header = turn.build_header(
+        flags, granted_promise_id=granted_promise_id, accepts_light_publish=node is not None
+    )
     extensions = (
         _extensions_for(turn, node) if ping_header.message_flags & MessageFlag.EXT_DATA else ()
     )

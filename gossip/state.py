@@ -101,6 +101,7 @@ class Link:
     #: The probe request, if this is a probe link; see `planner_transport`.
     probe_request: ProbeAddress | None = None
     peer_has_planner: bool = False  # Whether the last heartbeat on this link had HAS_PLANNER.
+    peer_accepts_light_publish: bool = False  # See `Header.accepts_light_publish`.
 
 
 @define(eq=False)

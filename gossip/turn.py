@@ -141,6 +141,7 @@ class GossipTurn:
         *,
         promise_request_id: int = 0,
         granted_promise_id: int = 0,
+        accepts_light_publish: bool = False,
     ) -> messages.Header:
         """Build a header for this node, with the slots and epoch of its shard's primary."""
         state, config, myself = self.state, self.config, self.state.myself
@@ -162,6 +163,7 @@ class GossipTurn:
             promise_request_id=promise_request_id,
             granted_promise_id=granted_promise_id,
             cluster_id_hash=state.cluster_id_hash,
+            accepts_light_publish=accepts_light_publish,
         )
 
     def claimed_slots(self, owner: Node) -> bytes:

@@ -88,8 +88,9 @@ _HEADER_STRUCT: Final = _make_struct(
     ("replica_of", "40s", 2128),
     ("ip", "46s", 2168),
     ("extension_count", "H", 2214),
-    ("unused", "22x", 2216),
+    ("unused", "21x", 2216),
     # These bytes are also unused in Redis and Valkey, which write zeros and never read them.
+    ("accepts_light_publish", "?", 2237),
     ("cluster_tag", "Q", 2238),
     ("pport", "H", 2246),
     ("cport", "H", 2248),
@@ -211,6 +212,7 @@ def _encode_header(
         _NULL_NODE_ID if header.replica_of is None else encode_node_id(header.replica_of),
         _encode_ip(header.ip),
         extension_count,
+        header.accepts_light_publish,
         header.cluster_id_hash,
         header.pport,
         header.cport,
@@ -293,6 +295,7 @@ def _decode_header(frame: bytes) -> tuple[Header, int, int]:
         replica_of,
         ip,
         extension_count,
+        accepts_light_publish,
         cluster_tag,
         pport,
         cport,
@@ -326,6 +329,7 @@ def _decode_header(frame: bytes) -> tuple[Header, int, int]:
         promise_request_id,
         granted_promise_id,
         cluster_tag,
+        accepts_light_publish,
     )
     return header, gossip_count, extension_count
 

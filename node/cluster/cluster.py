@@ -111,6 +111,7 @@ class Cluster:
         self._persistence = persistence
         self._replication = replication
         self._runtime = runtime
+        self.deliver_published_message = clients.deliver_published_message
         self.resolve_hostname = runtime.resolve_hostname
         self._bus_port = bus_port(context.config)
         clock = context.clock
@@ -457,7 +458,7 @@ class Cluster:
             case FlushData():
                 self._flush_data()
             case DeliverPublish(channel, message, sharded):
-                self._clients.deliver_published_message(channel, message, sharded)
+                self.deliver_published_message(channel, message, sharded)
             case DeliverShardMessage(sender, text):
                 self.durable_shard.bus.receive(sender, text)
             case DeliverPlanMessage() if self.planning is not None:

@@ -1,10 +1,13 @@
 """Tests for the effects of the CLUSTER subcommands, and for errors that other tests don't cover."""
 
 import pytest
+from attrs import evolve
 
 from clustrio.gossip import command_handlers, commands
-from clustrio.gossip.messages import Publish
+from clustrio.gossip.inputs import LinkAccepted
+from clustrio.gossip.messages import Message, MessageType, Pong, Publish
 from clustrio.gossip.outputs import DeliverPublish, FlushData, OpenSlotsChanged
+from clustrio.gossip.wire import decode_untrusted, encode
 
 from ..support.gossip_world import World, id_of
 
@@ -166,3 +169,44 @@ def test_replicate_no_one_turns_replica_into_empty_primary_of_new_shard() -> Non
     assert FlushData() in replica.changes
     assert primary.run_command(commands.Replicate(None)) == commands.Done()
     assert primary.myself.slot_mask
+
+
+def publish_and_list_light_receivers(world: World) -> list[str]:
+    sim = world.sims["A"]
+    sim.sent.clear()
+    sim.run_command_ok(commands.PublishToNodes(b"news", b"hello"))
+    return sorted(to for _, to, message in sim.sent if message.header is None)
+
+
+def test_light_publish_is_only_sent_to_nodes_that_accept_it() -> None:
+    def as_if_b_were_redis(message: Message) -> Message:
+        if isinstance(message, Pong) and message.header.sender == B:
+            return evolve(message, header=evolve(message.header, accepts_light_publish=False))
+        return decode_untrusted(encode(message))
+
+    world = World(through=as_if_b_were_redis).form(3)
+    assert publish_and_list_light_receivers(world) == ["C"]
+    world.run(5)
+    for name in "BC":
+        assert DeliverPublish(b"news", b"hello", False) in world.sims[name].changes
+
+
+def test_light_publish_is_not_sent_to_node_that_has_not_identified_sender() -> None:
+    world = World().cluster(2)
+    world.sims["B"].run_command_ok(commands.ForgetNode(id_of("A")))
+    world.run(2_000)
+    assert world.sims["A"].view_of("B").is_linked
+    assert publish_and_list_light_receivers(world) == []
+
+
+def test_publish_skips_step_only_if_it_is_light_unfiltered_and_from_member() -> None:
+    sim = World().cluster(2).sims["A"]
+    core, link, light = sim.core, sim.view_of("B").inbound_link, Publish(None, b"news", b"hello")
+    assert link is not None
+    assert core.try_accept_publish(link.link_id, light)
+    assert not core.try_accept_publish(link.link_id, evolve(light, header=sim.header()))
+    sim.receive(LinkAccepted(-999, "10.0.0.9", "10.0.0.1"))
+    assert not core.try_accept_publish(-999, light)
+    sim.run_command_ok(commands.DropPacketTypes(frozenset({MessageType.PUBLISH})))
+    assert not core.try_accept_publish(link.link_id, light)
+    assert core.state.received_message_counts[MessageType.PUBLISH] == 1

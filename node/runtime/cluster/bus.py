@@ -15,7 +15,7 @@ import trio
 
 from ....gossip import inputs
 from ....gossip.frame import NEED_DATA, FrameLimits, FrameReader
-from ....gossip.messages import BadPacket, Message
+from ....gossip.messages import BadPacket, Message, Publish
 from ....gossip.nodes_conf import StoredCluster
 from ....gossip.outputs import Connect, LinkAction, Send
 from ....gossip.signing import MAGIC, SignatureError, Signer, accepts_link, should_sign_links
@@ -461,6 +461,8 @@ class Bus:
                 if data.startswith(MAGIC):
                     self._authenticator.log_rejection(link.log_name, ONLY_PEER_HAS_SECRET_REASON)
                 return
+            finally:
+                self.after_gossip_input()  # For the messages that were delivered without a step.
             reader.limits = self._frame_limits(link)
 
     def _on_frame(self, link: BusLink, frame: bytes) -> None:
@@ -470,7 +472,12 @@ class Bus:
             # The frame was complete, so only this packet is lost.
             self._log.verbose(f"Bad packet on the cluster bus: {bad.reason}")
             return
-        self._feed_gossip_core(inputs.MessageReceived(link.link_id, message))
+        cluster = self.cluster
+        assert cluster is not None
+        if type(message) is Publish and cluster.core.try_accept_publish(link.link_id, message):
+            cluster.deliver_published_message(message.channel, message.message, message.sharded)
+        else:
+            self._feed_gossip_core(inputs.MessageReceived(link.link_id, message))
 
     # --- inputs to the gossip core ----------------------------------------------------------------
 
