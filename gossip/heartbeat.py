@@ -4,6 +4,8 @@
   addition, it pings any member that hasn't replied within the ping interval. The interval is at
   most half the node timeout, and is shorter in small clusters to detect frozen nodes sooner (see
   `ping_interval_ms`).
+* The nodes of a shard also ping each other every second, in a cluster of any size. Fencing and the
+  choice of a successor depend on those heartbeats.
 * A reply that another member received and reported via gossip also counts. In a large cluster, each
   tick therefore checks only a subset of the members; if all nodes pinged at the same moment, gossip
   couldn't save any pings (see `liveness`).
@@ -35,14 +37,21 @@ from .handshake import discover_own_address, end_handshake_if_expired, update_ad
 from .links import backed_off_timeout_ms, connect_if_due
 from .liveness import UNHEALTHY_NODE_FLAGS, parse_gossip_section
 from .members import BAN_DURATION_MS, add_node_from_gossip, forget_node, is_banned
-from .packets import GOSSIP_SECTION_REUSE_TICKS, reply_to_ping, send_ping
+from .packets import GOSSIP_SECTION_REUSE_TICKS, broadcast_pong, reply_to_ping, send_ping
 from .roles import record_role, resolve_chained_replication, set_shard_id
 from .state import ClusterState, Link, Node
 from .turn import GossipTurn
 
 RANDOM_PING_TICKS: Final = 10
 RANDOM_PING_SAMPLE_SIZE: Final = 5
-MAX_PERIODIC_PINGS_PER_SECOND: Final = 25
+#: Up to this size, frequent pings cost little, and detect a frozen node sooner.
+FREQUENT_PINGS_NODES_MAX: Final = 12
+FREQUENT_PINGS_PER_SECOND: Final = 25
+SPARSE_PINGS_PER_SECOND: Final = 3
+SHARD_PING_TICKS: Final = 10
+INTRODUCTION_TICKS: Final = 5
+#: Limits the packet size. Ordinary gossip spreads the older members.
+INTRODUCED_MEMBERS_MAX: Final = 100
 #: How often a large cluster checks each member per ping interval.
 MEMBER_CHECKS_PER_PING_INTERVAL: Final = 5
 #: The interval at which `GossipCore.tick` should be called.
@@ -60,10 +69,15 @@ def ping_interval_ms(turn: GossipTurn) -> int:
     if turn.config.ping_interval_ms:
         return turn.config.ping_interval_ms
     timeout_ms = turn.config.node_timeout_ms
-    affordable_ms = len(turn.state.nodes) * 1000 // MAX_PERIODIC_PINGS_PER_SECOND
+    rate = SPARSE_PINGS_PER_SECOND if _has_sparse_pings(turn.state) else FREQUENT_PINGS_PER_SECOND
+    affordable_ms = len(turn.state.nodes) * 1000 // rate
     return min(
         timeout_ms // 2, max(min(SMALL_CLUSTER_PING_INTERVAL_MS, timeout_ms // 4), affordable_ms)
     )
+
+
+def _has_sparse_pings(state: ClusterState) -> bool:
+    return len(state.nodes) > FREQUENT_PINGS_NODES_MAX
 
 
 def on_tick(turn: GossipTurn) -> None:
@@ -81,6 +95,35 @@ def on_tick(turn: GossipTurn) -> None:
             _reconnect_if_silent(turn, node)
     _ping_overdue_nodes(turn)
     _ping_migration_targets(turn)
+    if not state.is_large_cluster:
+        _ping_own_shard(turn, silent_ms=(SHARD_PING_TICKS - 1) * TICK_MS)
+    elif state.ticks % SHARD_PING_TICKS == 0:
+        # Finding the replicas takes a scan of all nodes, which is too slow for every tick.
+        _ping_own_shard(turn, silent_ms=0)
+    if state.has_members_to_introduce and state.ticks % INTRODUCTION_TICKS == 0:
+        _introduce_members(turn)
+
+
+def _ping_own_shard(turn: GossipTurn, silent_ms: int) -> None:
+    """Ping the nodes of this shard whose last direct reply is at least `silent_ms` old."""
+    state, latest = turn.state, turn.now - silent_ms
+    primary = state.shard_primary(state.myself)
+    for node in () if primary is None else (primary, *state.replicas_of(primary)):
+        if (
+            node is not state.myself
+            and node.ping_sent_at is None
+            and node.replied_to_us_at <= latest
+        ):
+            send_ping(turn, node)
+
+
+def _introduce_members(turn: GossipTurn) -> None:
+    """Send the newest members to all members, if ordinary gossip would spread them slowly."""
+    state = turn.state
+    state.has_members_to_introduce = False
+    if _has_sparse_pings(state):
+        members = [node for node in state.other_members() if node.is_linked and not node.is_failing]
+        broadcast_pong(turn, *members[-INTRODUCED_MEMBERS_MAX:])
 
 
 def _ping_migration_targets(turn: GossipTurn) -> None:

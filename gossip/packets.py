@@ -204,9 +204,9 @@ def send_pong(turn: GossipTurn, node: Node, *first_nodes: Node) -> None:
     turn.send_to(node, _build_heartbeat(turn, Pong, node, *first_nodes))
 
 
-def broadcast_pong(turn: GossipTurn) -> None:
+def broadcast_pong(turn: GossipTurn, *first_nodes: Node) -> None:
     """Announce this node's state to all members without waiting for the next pings."""
-    gossip = gossip_section(turn)
+    gossip = gossip_section(turn, *first_nodes)
     header = turn.build_header(heartbeat_flags(turn, None) | MessageFlag.NO_ENDORSEMENT)
     plain = Pong(header, gossip)
     extended = Pong(header, gossip, turn.heartbeat_extensions())

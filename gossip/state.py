@@ -327,6 +327,8 @@ class ClusterState:
     #: The last reported reason for not starting a failover, so that it is not repeated.
     no_election_reason: NoElectionReason | None = None
     ticks: int = 0
+    #: Whether a handshake has added a member that the other members may not have discovered.
+    has_members_to_introduce: bool = False
     #: Whether a change has to be saved at the next tick.
     save_is_due: bool = False
     #: Whether that change must be synced to disk before the next packet is sent.

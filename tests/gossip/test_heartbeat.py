@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from clustrio.gossip.commands import AddSlots, MeetNode, Replicate
 from clustrio.gossip.failure import on_pong
 from clustrio.gossip.heartbeat import (
     MEMBER_CHECKS_PER_PING_INTERVAL,
@@ -41,7 +42,9 @@ def make_turn_with_peers(count: int, **options: object) -> GossipTurn:
         (2_000, 5, 500),
         (15_000, 5, 1_000),
         # The interval grows with the number of peers, up to half the node timeout.
-        (15_000, 99, 4_000),
+        (15_000, 11, 1_000),
+        (15_000, 14, 5_000),
+        (15_000, 29, 7_500),
         (15_000, 999, 7_500),
         (1_000, 999, 500),
     ],
@@ -183,3 +186,36 @@ def test_large_cluster_gossips_latest_pong_immediately() -> None:
         gossiped_ids |= page
     # The remaining peers are still included in rotation.
     assert gossiped_ids == {node.node_id for node in deck}
+
+
+def thirty_nodes_that_met_the_first() -> World:
+    world = World()
+    first, *others = (world.add_one(str(name), node_timeout_ms=15_000) for name in range(10, 40))
+    world.simulated.checks_all_invariants = False
+    for sim in others:
+        sim.run_command_ok(MeetNode(first.ip, 6379, 16_379))
+    world.run(1_000)
+    return world
+
+
+@pytest.mark.slow
+def test_thirty_nodes_discover_each_other_within_a_second() -> None:
+    assert {
+        len(sim.core.state.nodes) for sim in thirty_nodes_that_met_the_first().live_nodes()
+    } == {30}
+
+
+@pytest.mark.slow
+def test_thirty_nodes_ping_rarely_except_within_their_shard() -> None:
+    world = thirty_nodes_that_met_the_first()
+    primary, replica = world.sims["10"], world.sims["11"]
+    primary.run_command_ok(AddSlots(tuple(range(16_384))))
+    replica.run_command_ok(Replicate(id_of(primary.name)))
+    world.run(5_000)
+    since = world.now
+    world.run(15_000)
+    for sim, peer in ((primary, replica), (replica, primary)):
+        pings = [(at, to) for at, to, m in sim.sent if at > since and isinstance(m, Ping)]
+        assert len(pings) <= 5 * 15
+        times = [since, *(at for at, to in pings if to == peer.name), world.now]
+        assert max(later - earlier for earlier, later in pairwise(times)) <= 1_000
