@@ -141,6 +141,7 @@ class Shard:
         self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
         self._enable_reply_and_aof_hooks()
         self.start()
+        self.request_tick()  # The timer is stopped while durable mode is off.
 
     def leave_and_disable_durable_mode(self) -> None:
         """Disable durable mode and leave the shard."""

@@ -3,6 +3,7 @@
 import contextlib
 import os
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -20,6 +21,7 @@ from ..durable.storage import DurableModeRequiredError
 from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
 from ..extensions.work import SuspendedCommands
+from ..features.memory_limit import MemoryLimit
 from ..machine import Machine
 from ..platforms import UnsupportedError, clocks, entropy, files, process, signals, sockets
 from ..replication.shutdown import Shutdown, ShutdownOptions
@@ -174,6 +176,7 @@ class Server:
             self.machine.defrag.count_all_pages_as_own()
         is_watched = not shares_process and MemoryMonitor.is_supported()
         self._memory_monitor = MemoryMonitor(self.machine) if is_watched else None
+        self._memory_check_due = trio.lowlevel.ParkingLot()
 
     def request_stop(self, exit_code: int = 0) -> None:
         """Start an orderly shutdown, and stop accepting clients."""
@@ -352,12 +355,9 @@ class Server:
                 nursery.start_soon(self.slot_sender.run)
             if self.bus is not None:
                 nursery.start_soon(self.bus.run, self._bus_listeners)
-                nursery.start_soon(self._tick_cluster)
                 nursery.start_soon(self._tick_durable_shard)
             if self._memory_monitor is not None:
-                nursery.start_soon(
-                    self._memory_monitor.run, partial(sleep_until_tick, TICK_MS / 1000)
-                )
+                nursery.start_soon(self._memory_monitor.run, self._memory_check_due.park)
             nursery.start_soon(self._tick)
             nursery.start_soon(self.full_sync_sender.run)
             nursery.start_soon(self._run_replica_link)
@@ -467,33 +467,42 @@ class Server:
         process.exit_now(1)
 
     async def _tick(self) -> None:
-        """Tick `hz` times a second, and whenever a blocked client times out."""
+        """Run the timers. They share a task, because a sleep costs more than most timers do."""
         machine = self.machine
+        machine_due_s = cluster_due_s = memory_due_s = inf
         while True:
-            pause_s = 1 / max(1, self.config.hz)
-            if machine.parts[Shutdown].is_in_progress:
-                pause_s = min(pause_s, _SHUTDOWN_TICK_S)
-            deadline_ms = machine.clients.next_deadline_ms()
-            if deadline_ms is not None:
-                clock = machine.clock
-                remaining_s = (
-                    deadline_ms + clock.test_time_shift_ms
-                ) / 1000 - clock.unix_time_us() / 1e6
-                pause_s = min(pause_s, max(0.001, remaining_s))
-            await sleep_until_tick(pause_s)
-            update_clock(self.machine.clock)
-            machine.tick(lambda: True)  # The scheduler runs the chores.
+            machine_due_s = min(machine_due_s, next_tick_s(self._machine_tick_interval_s()))
+            if machine.cluster is not None:
+                cluster_due_s = min(cluster_due_s, next_tick_s(TICK_MS / 1000))
+            # Without a limit, the memory monitor only returns free memory to the system.
+            has_limit = machine.parts[MemoryLimit].maxmemory_bytes
+            memory_due_s = min(memory_due_s, next_tick_s(TICK_MS / 1000 if has_limit else 1))
+            await trio.sleep_until(min(machine_due_s, cluster_due_s, memory_due_s))
+            now_s = trio.current_time()
+            if machine.cluster is not None and now_s >= cluster_due_s:
+                cluster_due_s = inf
+                update_clock(machine.clock)
+                machine.cluster.tick()
+            if now_s >= machine_due_s:
+                machine_due_s = inf
+                update_clock(machine.clock)
+                machine.tick(lambda: True)  # The scheduler runs the chores.
+            if now_s >= memory_due_s:
+                memory_due_s = inf
+                self._memory_check_due.unpark_all()
             self.plane.flush_woken_clients()
 
-    async def _tick_cluster(self) -> None:
-        """Run the timer of the gossip core."""
-        cluster = self.machine.cluster
-        assert cluster is not None
-        while True:
-            await sleep_until_tick(TICK_MS / 1000)
-            update_clock(self.machine.clock)
-            cluster.tick()
-            self.plane.flush_woken_clients()
+    def _machine_tick_interval_s(self) -> float:
+        """Return 1/`hz`, or less during a shutdown or if a blocked client is about to time out."""
+        machine, clock = self.machine, self.machine.clock
+        pause_s = 1 / max(1, self.config.hz)
+        if machine.parts[Shutdown].is_in_progress:
+            pause_s = min(pause_s, _SHUTDOWN_TICK_S)
+        deadline_ms = machine.clients.next_deadline_ms()
+        if deadline_ms is None:
+            return pause_s
+        remaining_s = (deadline_ms + clock.test_time_shift_ms) / 1000 - clock.unix_time_us() / 1e6
+        return min(pause_s, max(0.001, remaining_s))
 
     async def _tick_durable_shard(self) -> None:
         """Run the timer of a durable shard."""
@@ -502,14 +511,10 @@ class Server:
         sleep = trio.CancelScope()
         cluster.durable_shard.set_tick_scheduler(lambda: sleep.cancel())
         while True:
-            is_on, sixteenth_ms = (
-                cluster.durable_shard.is_durable_mode_on,
-                self.config.cluster_node_timeout // 16,
-            )
+            interval_ms = min(TICK_MS, max(10, self.config.cluster_node_timeout // 16))
+            is_on = cluster.durable_shard.is_durable_mode_on
             with sleep:
-                await sleep_until_tick(
-                    (min(TICK_MS, max(10, sixteenth_ms)) if is_on else TICK_MS) / 1000
-                )
+                await trio.sleep_until(next_tick_s(interval_ms / 1000) if is_on else inf)
             sleep = trio.CancelScope()
             if not is_on:
                 continue
@@ -530,15 +535,15 @@ class Server:
             self.config.set([("maxclients", str(possible))])
 
 
-async def sleep_until_tick(interval_s: float) -> None:
-    """Sleep until the next multiple of an interval.
+def next_tick_s(interval_s: float) -> float:
+    """Return the next multiple of an interval, on trio's clock.
 
     This makes all timers fire together, which matters because a wakeup costs more than most timers
     do.
     """
     # The epsilon prevents a rounding error from ending the sleep immediately.
     passed = int(trio.current_time() / interval_s + 1e-6)
-    await trio.sleep_until((passed + 1) * interval_s)
+    return (passed + 1) * interval_s
 
 
 def notify_supervisor(config: Config, log: RedisLog, state: str) -> None:

@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from clustrio.node.platforms import clocks
-from clustrio.node.runtime.server import sleep_until_tick
+from clustrio.node.runtime.server import next_tick_s
 from clustrio.node.runtime.system.clock import SystemClock
 
 from ...support.platforms import IS_LINUX
@@ -32,7 +32,7 @@ async def test_until_tick_aligns_timers_started_at_different_times(
     async def run(starts_at: float, interval_s: float) -> None:
         await trio.sleep_until(starts_at)
         for _ in range(2):
-            await sleep_until_tick(interval_s)
+            await trio.sleep_until(next_tick_s(interval_s))
             tick_times.append(round(trio.current_time(), 6))
 
     async with trio.open_nursery() as nursery:

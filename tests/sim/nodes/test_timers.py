@@ -1,0 +1,19 @@
+"""The timers of a node."""
+
+import pytest
+
+from .conftest import SimulatedClusterFactory
+
+
+@pytest.mark.parametrize("hz", [1, 7, 50])
+def test_hz_sets_rate_of_machine_ticks_but_not_of_gossip_ticks(
+    simulate: SimulatedClusterFactory, hz: int
+) -> None:
+    cluster = simulate(shards=1, replicas=0, hz=hz)
+    (node,) = cluster.nodes
+    ticks: list[None] = []
+    node.server_state_machine.tick_callbacks.append(lambda: ticks.append(None))
+    gossip_ticks = node.gossip_state.ticks
+    cluster.run(3)
+    assert len(ticks) == pytest.approx(3 * hz, abs=1)
+    assert node.gossip_state.ticks - gossip_ticks == pytest.approx(30, abs=1)
