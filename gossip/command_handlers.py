@@ -291,29 +291,6 @@ def _finish_setslot(turn: GossipTurn) -> commands.CommandResult:
     return OK
 
 
-def _claim_slots_with_keys(
-    turn: GossipTurn, request: commands.ClaimSlotsWithKeys
-) -> commands.CommandResult:
-    state, myself = turn.state, turn.state.myself
-    if myself.is_replica:
-        return OK
-    slots_to_claim = 0
-    for slot in slots_in(((1 << 16_384) - 1) & ~myself.slot_mask):
-        if slot in state.importing_from or not turn.local_data.count_keys_in_slot(slot):
-            continue
-        owner = state.owner_of(slot)
-        if owner is None:
-            slots_to_claim |= 1 << slot
-        else:
-            state.importing_from[slot] = owner.node_id
-    if slots_to_claim:
-        turn.assign_slots(slots_to_claim, myself)
-    return _finish_setslot(turn)
-
-
-# ---- epochs and failovers ------------------------------------------------------------------------
-
-
 def _bump_epoch(turn: GossipTurn, request: commands.BumpEpoch) -> commands.CommandResult:
     status = "BUMPED" if epochs.bump_config_epoch(turn) else "STILL"
     return commands.Done(f"{status} {turn.state.myself.config_epoch}")
@@ -454,7 +431,6 @@ _COMMAND_HANDLERS: Final[dict[type, Callable[..., commands.CommandResult]]] = {
     commands.DropPacketTypes: _drop_packet_types,
     commands.CloseLinkOnPacketDrop: _set_close_link_on_drop,
     commands.KillLinks: _kill_links,
-    commands.ClaimSlotsWithKeys: _claim_slots_with_keys,
     commands.ProposeHandoverEpoch: slot_handover.propose_epoch,
     commands.ReserveEpoch: slot_handover.reserve_epoch,
     commands.FreezeOwnConfigEpoch: slot_handover.freeze_epoch,

@@ -214,11 +214,6 @@ class KillLinks:
 
 
 @frozen
-class ClaimSlotsWithKeys:
-    """Claim unassigned slots that contain loaded keys; mark other nodes' slots as importing."""
-
-
-@frozen
 class ProposeHandoverEpoch:
     """Return an epoch with which the target of a handover could take the slots."""
 
@@ -312,7 +307,6 @@ Request: TypeAlias = (
     | DropPacketTypes
     | CloseLinkOnPacketDrop
     | KillLinks
-    | ClaimSlotsWithKeys
     | ProposeHandoverEpoch
     | FreezeOwnConfigEpoch
     | ReserveEpoch

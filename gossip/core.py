@@ -425,10 +425,6 @@ _MESSAGE_HANDLERS: Final[dict[type, _MessageHandler]] = {
 }
 
 
-def _on_replication_progress(turn: GossipTurn, event: inputs.ReplicationProgressed) -> None:
-    manual_failover.on_replication_progress(turn)
-
-
 def _on_config_changed(turn: GossipTurn, event: inputs.ConfigChanged) -> None:
     turn.config = event.config
     apply_config(turn.state, event.config)
@@ -447,7 +443,6 @@ _INPUT_HANDLERS: Final[dict[type, Callable[..., None]]] = {
     inputs.LinkClosed: links.on_closed,
     inputs.PartialMessageReceived: links.on_partial_message,
     inputs.MessageReceived: _on_message,
-    inputs.ReplicationProgressed: _on_replication_progress,
     inputs.ConfigChanged: _on_config_changed,
     inputs.WallClockChanged: _on_wall_clock_changed,
 }

@@ -106,11 +106,6 @@ class MessageReceived:
 
 
 @frozen
-class ReplicationProgressed:
-    """The replication offset increased. Only needed during a manual failover."""
-
-
-@frozen
 class ConfigChanged:
     """An operator changed an option."""
 
@@ -131,7 +126,6 @@ Input: TypeAlias = (
     | LinkClosed
     | PartialMessageReceived
     | MessageReceived
-    | ReplicationProgressed
     | ConfigChanged
     | WallClockChanged
 )

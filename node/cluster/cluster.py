@@ -22,7 +22,7 @@ from ...gossip.commands import (
 from ...gossip.core import GossipCore
 from ...gossip.events import AssertionFailed, WaitExpired
 from ...gossip.failover_state import Phase
-from ...gossip.inputs import ConfigChanged, Input
+from ...gossip.inputs import ConfigChanged, Input, WallClockChanged
 from ...gossip.messages import NodeId
 from ...gossip.nodes_conf import StoredCluster
 from ...gossip.outputs import (
@@ -84,6 +84,8 @@ _HEARTBEATS_WHILE_BUSY_MAX_MS: Final = 10_000
 
 _BACKUP_TIME_KEY: Final = "backup-time"
 _BACKUP_TIME_DIGITS_MAX: Final = 19
+#: Smaller differences can result from reading the two clocks one after the other.
+_WALL_CLOCK_STEP_MIN_MS: Final = 100
 
 
 class Cluster:
@@ -121,7 +123,7 @@ class Cluster:
             self,
             clock.monotonic_ms,
             stored=stored,
-            wall_offset_ms=clock.now_ms - clock.monotonic_ms,
+            wall_offset_ms=self._wall_offset_ms(),
         )
         self.history = ShardHistory(context, persistence, replication, self.core.state)
         self.topology_replies = TopologyReplies(self.core)
@@ -316,6 +318,9 @@ class Cluster:
         self._heartbeat_due_ms = now_ms + timeout_ms // 4
         if self._switches.cron_is_paused:
             return
+        offset_ms = self._wall_offset_ms()
+        if abs(offset_ms - self.core.state.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
+            self.process_bus_input(WallClockChanged(offset_ms))
         self._apply_outputs(self.core.tick(now_ms))
         if self._foreign_key_check_due_ms is not None:
             self._drop_foreign_keys_if_due()
@@ -336,6 +341,11 @@ class Cluster:
         self._last_heartbeat_ms = now_ms
         self._apply_outputs(self.core.keep_alive(now_ms))
         self._runtime.flush()
+
+    def _wall_offset_ms(self) -> int:
+        """Return the Unix time minus the monotonic time, ignoring clocks that a test has moved."""
+        clock = self._context.clock
+        return clock.now_ms - clock.test_time_shift_ms - clock.advanced_by_ms - clock.monotonic_ms
 
     def _now_ms(self) -> int:
         """Return the node's monotonic time, which only `send_heartbeats_while_busy()` advances

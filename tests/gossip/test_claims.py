@@ -28,7 +28,7 @@ def receive_claim(sim: SimNode, sender: str, mask: int, config_epoch: int, **mor
 
 @pytest.mark.parametrize(
     "request_to_own",
-    [commands.AddSlots((0,)), commands.ClaimSlotsWithKeys(), commands.SetSlotNode(1, id_of("C"))],
+    [commands.AddSlots((0,)), commands.SetSlotNode(1, id_of("C"))],
     ids=lambda request: type(request).__name__,
 )
 def test_acquired_slot_is_synced_to_disk_before_it_is_claimed(

@@ -144,16 +144,6 @@ def test_publish_uses_only_outbound_link_to_preserve_message_order() -> None:
     assert delivered == [b"waits", b"heard"]
 
 
-def test_claim_key_slots_takes_unassigned_slots_and_marks_others_importing() -> None:
-    world = World().cluster(2)
-    sim = world.sims["A"]
-    sim.run_command_ok(commands.DelSlots((5,)))
-    sim.keys = {5: 1, 9_000: 2, 6: 1}
-    sim.run_command_ok(commands.ClaimSlotsWithKeys())
-    assert sim.myself.slot_mask & 1 << 5
-    assert sim.core.state.importing_from == {9_000: B}
-
-
 def test_every_cluster_command_has_handler() -> None:
     assert set(commands.Request.__args__) == set(command_handlers._COMMAND_HANDLERS)
 

@@ -117,7 +117,6 @@ class Story:
             "set-config-epoch": lambda: commands.SetConfigEpoch(int(arguments[0])),
             "reset": lambda: commands.Reset("hard" in arguments),
             "count-failure-reports": lambda: commands.CountFailureReports(node),
-            "claim-key-slots": commands.ClaimSlotsWithKeys,
             "close-on-drop": lambda: commands.CloseLinkOnPacketDrop(True),
             "kill-links": lambda: commands.KillLinks(node, kills_outbound=arguments[0] != "from"),
         }

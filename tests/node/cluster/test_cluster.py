@@ -2,13 +2,14 @@
 
 import sys
 from collections import Counter
+from pathlib import Path
 from random import Random
 
 import pytest
 from attrs import evolve
 
-from clustrio.gossip.commands import PublishToNodes
-from clustrio.gossip.inputs import LinkAccepted, LinkEstablished, MessageReceived
+from clustrio.gossip.commands import PublishToNodes, Request
+from clustrio.gossip.inputs import Input, LinkAccepted, LinkEstablished, MessageReceived
 from clustrio.gossip.messages import NodeFlag, Ping
 from clustrio.gossip.nodes_conf import StoredCluster, StoredNode
 from clustrio.gossip.outputs import Send
@@ -343,3 +344,20 @@ def test_primary_shares_keyspace_events_with_cluster_only_if_enabled() -> None:
     node.machine.keyspace.database(0).record_change(b"k", "$", b"set")
     node.machine.keyspace.effects.deliver()
     assert len(sent) == 3
+
+
+@pytest.mark.parametrize("step_ms", [3_600_000, -3_600_000])
+def test_times_on_the_bus_follow_a_step_of_the_wall_clock(step_ms: int) -> None:
+    node = MemoryNode(cluster_enabled="yes")
+    cluster, clock = node.machine.enable_cluster_mode(SilentBus(), None), node.machine.clock
+    clock.now_ms += step_ms
+    cluster.tick()
+    assert cluster.core.state.to_unix_ms(clock.monotonic_ms) == clock.now_ms
+
+
+def test_server_uses_every_input_and_request_of_the_gossip_core() -> None:
+    """Otherwise, the gossip simulator would test behavior that a real node doesn't have."""
+    paths = (Path(__file__).parents[3] / "node").rglob("*.py")
+    source = "".join(path.read_text(encoding="utf-8") for path in paths)
+    names = [kind.__name__ for kind in (*Input.__args__, *Request.__args__)]
+    assert [name for name in names if name not in source] == []

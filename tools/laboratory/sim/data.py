@@ -61,12 +61,9 @@ class Dataset:
             and self.offset <= primary.previous_history_end
         )
 
-    def replicate_from(self, primary: "Dataset", until: int) -> bool:
-        """Replicate the primary's log up to time `until`, and return whether anything
-        was copied.
-        """
-        before = len(self.log)
-        for entry in primary.log[before:]:
+    def replicate_from(self, primary: "Dataset", until: int) -> None:
+        """Replicate the primary's log up to time `until`."""
+        for entry in primary.log[len(self.log) :]:
             if entry.at_ms > until:
                 break
             self.append(entry)
@@ -76,7 +73,6 @@ class Dataset:
                 primary.previous_history_id,
                 primary.previous_history_end,
             )
-        return len(self.log) != before
 
     def copy_for_full_sync(self) -> "Dataset":
         """Return a copy of the dataset, as for a full sync."""

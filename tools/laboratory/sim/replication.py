@@ -5,7 +5,6 @@ primary's, replication continues from there. Otherwise, the replica needs a full
 time, and its offset is 0 until the sync completes.
 """
 
-from ....gossip.inputs import ReplicationProgressed
 from .network import Network
 from .process import Process
 
@@ -48,6 +47,4 @@ def tick_replication(process: Process, network: Network, lag_ms: int, full_sync_
             return
         process.data = source.data.copy_for_full_sync()
     process.is_synced, process.sync_ends_at, process.link_down_since = True, None, None
-    has_advanced = process.data.replicate_from(source.data, now - lag_ms)
-    if has_advanced and process.core.state.manual_failover is not None:
-        process.receive(ReplicationProgressed())
+    process.data.replicate_from(source.data, now - lag_ms)
