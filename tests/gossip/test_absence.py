@@ -14,6 +14,7 @@ from ..support.gossip_world import World, id_of
 TIMEOUT_MS = 2_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stopped_ms", [300, 1_000, 1_900])
 def test_briefly_paused_node_stays_healthy_and_suspects_no_peers(stopped_ms: int) -> None:
     world = World().cluster(3, 1)
@@ -69,6 +70,7 @@ def test_resumed_node_reads_queued_messages_before_dropping_silent_link() -> Non
     assert LinkDropped(id_of("B"), LinkCloseReason.SILENT) not in dropped
 
 
+@pytest.mark.slow
 def test_pongs_queued_during_pause_do_not_count_toward_majority() -> None:
     """A queued pong may be from a node that has since elected another primary."""
     world = World().cluster(3, 1)

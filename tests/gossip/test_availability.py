@@ -2,6 +2,8 @@
 
 from itertools import permutations
 
+import pytest
+
 from clustrio.gossip import availability
 from clustrio.gossip.commands import Failover
 from clustrio.gossip.events import AssertionFailed
@@ -40,6 +42,7 @@ def run_until_serving(world: World, sim: SimNode) -> None:
     world.run_until(lambda: sim.core.state.availability.phase is Phase.SERVING)
 
 
+@pytest.mark.slow
 def test_restarted_primary_compares_data_before_starting_history_branch() -> None:
     world = formed_cluster()
     sim = restart(world, "A", 10)
@@ -79,6 +82,7 @@ def test_primary_that_yielded_earlier_stays_primary_after_failback() -> None:
         assert is_primary
 
 
+@pytest.mark.slow
 def test_restarted_primary_can_wait_indefinitely_to_compare_with_replica() -> None:
     world = formed_cluster(waits_for_all_shard_nodes=True)
     world.kill("D")

@@ -427,6 +427,7 @@ def old_promise_forces_full_timeout() -> bool:
     return kill_and_run_briefly(world, "A").sims["D"].myself.is_replica
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BUGS)
 def test_gossip_bug_symptom_appears_only_when_bug_is_injected(name: str) -> None:
     has_symptom: Callable[[], bool] = globals()[name]

@@ -106,6 +106,7 @@ def test_claim_takes_owned_slot_only_with_greater_config_epoch(difference: int, 
     assert (sim.core.state.owner_of(0) is sim.view_of("B")) == wins
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("may_follow", [True, False])
 def test_shard_losing_last_slot_replicates_new_owner_if_migration_allowed(may_follow: bool) -> None:
     world = World().cluster(3, 1, allow_replica_migration=may_follow)

@@ -1,5 +1,7 @@
 """Tests for the effects of durable shards on the cluster bus: shard messages and slot ownership."""
 
+import pytest
+
 from clustrio.gossip import commands
 from clustrio.gossip.inputs import MessageReceived
 from clustrio.gossip.messages import NodeFlag, ShardMessage
@@ -46,6 +48,7 @@ def test_new_shard_leader_takes_slots_and_other_members_replicate_it() -> None:
     assert world.sims["C"].myself.config_epoch > epoch
 
 
+@pytest.mark.slow
 def test_durable_shard_replica_is_not_promoted_by_gossip_failover() -> None:
     world = World().cluster(3, 1, is_durable=True)
     world.kill("A")

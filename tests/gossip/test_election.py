@@ -17,6 +17,7 @@ from clustrio.gossip.outputs import PauseWrites, UnpauseWrites
 from ..support.gossip_world import World, header, id_of
 
 
+@pytest.mark.slow
 def test_election_quorum_does_not_shrink_when_primary_steps_down() -> None:
     """A candidate that has received nothing from the successor needs as many votes as before."""
     world = World().cluster(4, 1)
@@ -183,6 +184,7 @@ def test_single_shard_fails_over_only_if_majority_of_its_nodes_survive(
     assert world.perceived_owners(0) == {owner}
 
 
+@pytest.mark.slow
 def test_partitioned_primary_of_two_shards_is_replaced_and_stops_serving() -> None:
     world = World().cluster(2, 1, replicas_vote=True)
     (replica,) = world.sims["B"].core.state.replicas_of(world.sims["B"].view_of("A"))

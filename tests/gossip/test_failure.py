@@ -129,6 +129,7 @@ def test_fail_flag_of_reachable_primary_clears_after_twice_node_timeout() -> Non
     assert 2 * NODE_TIMEOUT_MS < elapsed_ms <= 2 * NODE_TIMEOUT_MS + 700
 
 
+@pytest.mark.slow
 def test_wall_clock_jump_causes_no_failure_suspicion() -> None:
     world = World().cluster(3, 1)
     for hours in (-1, 1, 0):
@@ -138,6 +139,7 @@ def test_wall_clock_jump_causes_no_failure_suspicion() -> None:
     assert not world.events(events.NodeSuspected)
 
 
+@pytest.mark.slow
 def test_stale_fail_flag_of_promoted_replica_causes_no_second_election() -> None:
     """On a busy machine, a replica can be flagged as failed and still win its election.
 

@@ -59,6 +59,7 @@ def measure_failover_with_lost_vote_request(is_on: bool) -> int:
     return run_until_all_slots_served(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "duration_of",
     [
@@ -93,6 +94,7 @@ def test_starting_node_does_not_immediately_suspect_peers_that_start_later() -> 
     assert not world.events(events.NodeSuspected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_on", [False, True])
 def test_restarted_primary_serves_even_if_its_replica_died_in_the_meantime(is_on: bool) -> None:
     world = make_cluster(1, is_on=is_on)

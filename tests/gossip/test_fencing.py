@@ -30,6 +30,7 @@ def measure_writable_ms(world: World, duration_ms: int) -> int:
     return accepted_ms
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("primaries", "replicas"), [(3, 1), (3, 2), (1, 2)])
 def test_partitioned_primary_stops_writes_within_half_a_second(
     primaries: int, replicas: int
@@ -122,6 +123,7 @@ def test_primary_does_not_hold_writes_after_its_own_process_stalls() -> None:
     assert WRITES_HELD_EVENT not in world.events()
 
 
+@pytest.mark.slow
 def test_primary_holds_writes_when_its_last_live_replica_follows_a_failed_one() -> None:
     """The primary only hears that its replica has a new primary, not that this one was elected."""
     world = make_cluster(3, 2, is_bus_authenticated=True)

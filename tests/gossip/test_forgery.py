@@ -60,6 +60,7 @@ def send_forged_ping(target: SimNode, name: str, **fields: object) -> None:
     target.receive(MessageReceived(link_id, message))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attack", range(4))
 def test_cluster_survives_forged_bus_packets(attack: int, seed: int) -> None:
     world = World(seed=seed).cluster(3, 1)

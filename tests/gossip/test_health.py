@@ -23,6 +23,7 @@ def as_redis_message(message: Message) -> Message:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("timeout_ms", "delay_ms"), [(300, 500), (2_000, 2_000), (8_000, 5_000)])
 def test_primary_waits_rejoin_delay_before_serving_after_partition_heals(
     timeout_ms: int, delay_ms: int
@@ -80,6 +81,7 @@ def restart_all(world: World) -> None:
         world.start(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_elected", [False, True])
 def test_full_cluster_restart_skips_writable_delay_unless_failover_occurred(
     was_elected: bool,
@@ -99,6 +101,7 @@ def test_full_cluster_restart_skips_writable_delay_unless_failover_occurred(
     assert elapsed_ms < STARTUP_WRITABLE_DELAY_MS + 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout_ms", [2_000, 5_000, 15_000])
 def test_primary_started_in_partition_does_not_serve_until_majority_answers(
     timeout_ms: int,
@@ -153,6 +156,7 @@ def test_new_node_assigned_all_slots_serves_within_writable_delay(later_ms: int)
     assert elapsed_ms <= max(STARTUP_WRITABLE_DELAY_MS - later_ms, 0) + 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("full", "is_ok"), [(True, False), (False, True)])
 def test_unassigned_slot_fails_cluster_only_if_full_coverage_is_required(
     full: bool, is_ok: bool

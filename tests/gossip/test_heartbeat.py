@@ -60,6 +60,7 @@ def test_configured_ping_interval_overrides_default() -> None:
     assert ping_interval_ms(make_turn_with_peers(3, ping_interval_ms=77)) == 77
 
 
+@pytest.mark.slow
 def test_every_peer_is_pinged_at_least_once_per_node_timeout() -> None:
     world = World().cluster(6, node_timeout_ms=4_000)
     world.sims["A"].sent.clear()

@@ -187,6 +187,7 @@ def test_node_flags_are_formatted_like_redis() -> None:
     assert format_flags(NodeFlag.MIGRATE_TO) == "noflags"
 
 
+@pytest.mark.slow
 def test_random_clusters_round_trip_through_nodes_conf() -> None:
     rng = random.Random(SEED)
     for _ in range(8):

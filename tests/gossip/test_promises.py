@@ -47,6 +47,7 @@ def make_healed_cluster() -> World:
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("primaries", [3, 4, 5])
 def test_primary_skips_rejoin_delay_with_promises_from_majority(primaries: int) -> None:
     world, sim = isolate_primary(primaries)
@@ -56,6 +57,7 @@ def test_primary_skips_rejoin_delay_with_promises_from_majority(primaries: int) 
     assert len(world.events(events.PromiseGiven)) >= quorum - 1
 
 
+@pytest.mark.slow
 def test_primary_waits_rejoin_delay_with_promises_from_minority() -> None:
     world, sim = isolate_primary(5)
     world.drop = lambda sender, receiver, message: (
@@ -98,6 +100,7 @@ def test_voter_promise_with_wrong_request_id_is_ignored() -> None:
     assert measure_rejoin_delay_ms(world, sim) >= NODE_TIMEOUT_MS - 200
 
 
+@pytest.mark.slow
 def test_each_partition_uses_new_promise_request_id() -> None:
     world, sim = isolate_primary()
     # Add latency, so that the test sees each request before it is answered.
@@ -168,6 +171,7 @@ def test_primary_waits_rejoin_delay_if_epoch_rose_during_partition() -> None:
     assert measure_rejoin_delay_ms(world, sim) >= NODE_TIMEOUT_MS - 200
 
 
+@pytest.mark.slow
 def test_primary_waits_rejoin_delay_while_voters_flag_it_as_failed() -> None:
     world, sim = isolate_primary()
     for name in "BC":
@@ -184,6 +188,7 @@ def vote_events(world: World, voter: str) -> list[events.Event]:
     ]
 
 
+@pytest.mark.slow
 def test_voters_that_promised_refuse_votes_while_primary_is_alive() -> None:
     """The replica receives a stale FAIL, and never clears the flag because it can't reach its
     primary.

@@ -10,6 +10,7 @@ from clustrio.gossip.reasons import RoleChangeReason
 from ..support.gossip_world import World, id_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "moves"),
     [

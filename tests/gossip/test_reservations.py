@@ -110,6 +110,7 @@ def test_candidate_retries_promptly_if_epoch_reservation_overtakes_election() ->
     assert world.run_until(lambda: best.myself.is_primary) < 3 * NODE_TIMEOUT_MS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", ["have voted", "have restarted", "have seen the winner"])
 def test_replaced_primary_that_is_still_serving_cannot_reserve_epoch(voters: str) -> None:
     world = make_five_shard_cluster()
@@ -209,6 +210,7 @@ def iter_cluster_ast_nodes() -> Iterator[tuple[str, ast.AST]]:
                 yield path.relative_to(root).as_posix(), node
 
 
+@pytest.mark.slow
 def test_only_the_epochs_module_assigns_a_nodes_own_config_epoch() -> None:
     assignments, grants = set(), set()
     for path, node in iter_cluster_ast_nodes():

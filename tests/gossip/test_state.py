@@ -35,6 +35,7 @@ def make_cluster_state(names: str) -> ClusterState:
     return state
 
 
+@pytest.mark.slow
 @given(SLOT_SETS)
 def test_slot_set_converts_between_list_mask_and_bitmap(slots: set[int]) -> None:
     mask = sum(1 << slot for slot in slots)
@@ -43,6 +44,7 @@ def test_slot_set_converts_between_list_mask_and_bitmap(slots: set[int]) -> None
     assert all(mask_to_bitmap(mask)[slot // 8] >> slot % 8 & 1 for slot in slots)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from("abc-"), SLOT_SETS), max_size=12))
 def test_slot_table_matches_dict_model(moves: list[tuple[str, set[int]]]) -> None:
     state = make_cluster_state("abc")

@@ -55,6 +55,7 @@ def test_gossip_simulation_passes_regression_seeds(seed: RegressionSeed) -> None
     assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("latency_ms", [230, 280, 330])
 def test_cluster_with_high_latency_settles_without_false_failures(latency_ms: int) -> None:
     # Each round trip takes about half the node timeout or more, but less than the full timeout.

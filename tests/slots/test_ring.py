@@ -15,6 +15,7 @@ HashingClass = type[Ring] | type[Rendezvous]
 for_both_algorithms = pytest.mark.parametrize("kind", [Ring, Rendezvous])
 
 
+@pytest.mark.slow
 @for_both_algorithms
 def test_removing_server_from_hash_ring_moves_only_its_keys(kind: HashingClass) -> None:
     before, left = kind(SERVERS), "cache2:6379"

@@ -63,6 +63,7 @@ def test_empty_slotset_has_no_minimum_or_maximum() -> None:
     assert not SlotSet()
 
 
+@pytest.mark.slow
 @given(slot_sets, slot_sets)
 def test_slotset_operations_match_builtin_set(left: frozenset[int], right: frozenset[int]) -> None:
     one, two = SlotSet.of(left), SlotSet.of(right)

@@ -56,6 +56,7 @@ def test_ttl_starts_from_current_time_after_other_clients_slow_request(node: Mem
     assert node.call("PEXPIRETIME", "lock") >= before_ms + 10**6 - 1
 
 
+@pytest.mark.slow
 def test_clock_advances_during_long_pipeline_of_fast_commands(node: MemoryNode) -> None:
     node.session.reply_bytes_per_turn_max = 1 << 30
     node.call("SET", "k", "v", "EX", 10**6)

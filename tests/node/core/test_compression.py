@@ -352,6 +352,7 @@ def python_memory_below(limit_bytes: int) -> Iterator[None]:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @needs_compiled
 def test_sort_by_limits_memory_used_for_decompressed_weights() -> None:
     node, database = compressing_node()

@@ -74,6 +74,7 @@ def test_defrag_after_every_command_does_not_change_replies_or_data(seed: int, k
     assert data_digest(defragmented.machine.keyspace) == data_digest(reference.machine.keyspace)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", [1, 1 << 40])
 def test_a_defrag_pass_reaches_every_chunk(work: int) -> None:
     """A chunk that is never moved would keep its page allocated forever."""

@@ -85,6 +85,7 @@ def random_keyspace(random: Random, access_metric: int) -> Keyspace:
     return keyspace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "access_metric", [TRACK_IDLE_TIME_ONLY, TRACK_LAST_ACCESS, TRACK_FREQUENCY, TRACK_LAST_CHANGE]
 )
@@ -106,6 +107,7 @@ def test_rdb_strings_round_trip_through_core_and_python_readers(
         assert found[2] == sorted(expected)
 
 
+@pytest.mark.slow
 def test_core_and_python_readers_handle_corrupt_rdb_identically(seed: int) -> None:
     random = Random(seed)
     intact = b"".join(

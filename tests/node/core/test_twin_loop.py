@@ -169,6 +169,7 @@ class ReplicationRecorder:
         self.received += b"".join(encode_command(each.args) for each in batch.commands)
 
 
+@pytest.mark.slow
 def test_sinter_of_two_sets_matches_general_case_for_all_encodings(seed: int) -> None:
     """The order of the members is undefined, except that integers are in ascending order."""
     rng = Random(seed)

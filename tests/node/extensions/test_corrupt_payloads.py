@@ -43,6 +43,7 @@ _COMMANDS_BY_MODULE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", _COMMANDS_BY_MODULE)
 def test_restore_of_corrupt_module_payload_causes_no_internal_error(module: str, seed: int) -> None:
     node, rng = MemoryNode(enable_debug_command="yes", rdbcompression="no"), Random(seed)

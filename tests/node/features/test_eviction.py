@@ -113,6 +113,7 @@ def fill_and_evict_half(node: MemoryNode, policy: str, count: int, tag: str = ""
     return {int(key[len(tag) :]) for key in node.call("KEYS", "*")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tag", ["", "{one slot}"])
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru", "allkeys-lfu", "volatile-lfu"])
 def test_lru_and_lfu_eviction_keep_frequently_read_keys(policy: str, tag: str) -> None:
@@ -229,6 +230,7 @@ def test_replica_evicts_only_if_replica_ignore_maxmemory_is_off() -> None:
     assert node.call("DBSIZE") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["noeviction", "allkeys-lru", "allkeys-lfu", "volatile-ttl"])
 @pytest.mark.parametrize("is_observed", [False, True])
 def test_pipelined_and_single_requests_behave_identically_at_maxmemory(

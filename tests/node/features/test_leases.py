@@ -191,6 +191,7 @@ def test_leases_of_disconnected_client_are_released_in_batches(
 # --- the simulator ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_lease_simulation_finds_no_stale_read_double_load_or_stuck_waiter(seed: int) -> None:
     reads = 0
     for number in range(10):

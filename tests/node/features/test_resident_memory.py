@@ -136,6 +136,7 @@ def test_limit_lowered_for_unaccounted_memory_does_not_reject_writes() -> None:
     assert [node.call("SET", "a", "b") for _ in range(200)] == ["OK"] * 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru", "allkeys-lru"])
 def test_writes_are_rejected_while_rss_stays_far_above_maxmemory(policy: str) -> None:
     node = _full_node(36, policy)

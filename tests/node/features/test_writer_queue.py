@@ -233,6 +233,7 @@ def test_writer_queue_delays_eval_but_not_eval_ro() -> None:
     assert node.send(("EVAL_RO", "return 1", 0)) == [1]
 
 
+@pytest.mark.slow
 def test_script_that_cannot_block_runs_while_writers_wait_for_eviction() -> None:
     node = node_full_of_small_keys()
     assert not all(node.send(node.write()) or node.run_queue_step() for _ in range(20))

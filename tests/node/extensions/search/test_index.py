@@ -64,6 +64,7 @@ def _scan_documents(node: MemoryNode) -> dict[bytes, dict[bytes, bytes]]:
     return documents
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_search_index_matches_full_scan_after_random_writes(seed: int) -> None:
     node, random = MemoryNode(), Random(seed)

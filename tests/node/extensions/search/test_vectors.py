@@ -166,6 +166,7 @@ def test_cosine_distance_is_independent_of_vector_magnitude() -> None:
     assert max(found.values()) < 1e-6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metric", ["L2", "IP", "COSINE"])
 def test_knn_with_small_k_matches_start_of_knn_with_large_k(metric: str, seed: int) -> None:
     node, random = node_with_vector_index(metric=metric), Random(seed)
