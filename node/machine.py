@@ -224,8 +224,9 @@ class Machine:
         add(make(ClusterClients))
         cluster = self.cluster = add(make(Cluster, runtime, stored, rng or self.rng))
         self.gate.set_routing_check(
-            cluster.routing.check_can_serve, cluster.routing.fast_path_slots
+            cluster.routing.check_can_serve, cluster.routing.slot_permissions
         )
+        self.gate.set_redirect_function(cluster.routing.redirect_reply)
         links = add(make(ShardLinks, cluster.durable_shard))
         cluster.durable_shard.set_replication_link_hooks(links)
         add(make(NodeAuthentication))

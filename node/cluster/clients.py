@@ -10,7 +10,6 @@ from ..features.blocking import BlockedClients
 from ..features.leases import Leases
 from ..features.pubsub import PubSub
 from ..features.watching import WatchedKeys
-from ..replication.rejections import ReadonlyMode
 from .routing import Routing
 
 
@@ -78,7 +77,7 @@ class ClusterClients:
         """Redirect blocked clients whose keys have moved to another node."""
         for waiter in self._blocked_clients.waiters():
             for _, key in waiter.db_keys:
-                is_readonly = ReadonlyMode in waiter.session.features
+                is_readonly = waiter.session.is_readonly
                 decision = route_blocked_client(
                     view, key, is_write=waiter.is_write, is_readonly=is_readonly
                 )

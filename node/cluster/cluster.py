@@ -206,10 +206,10 @@ class Cluster:
         self.may_serve = not self.durable_shard.is_durable_mode_on
         self._holds_requests = False
         self.routing_state.is_cluster_state_ok = self._is_ok and self.may_serve
-        self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         if state.myself.is_replica:
             self.routing_state.primary_id = state.myself.replica_of
             self._context.keyspace.set_is_replica(True)
+        self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
 
     def _on_config_changed(self) -> str | None:
         config, view = self._context.config, self.routing_state
@@ -411,6 +411,8 @@ class Cluster:
 
     def _apply_outputs(self, outputs: Outputs) -> None:
         """Apply the core's outputs. State must be saved to disk before any packet is sent."""
+        self.routing.invalidate_addresses()
+        self._replication.gate_checks.set_role_on_bus(is_primary=self.core.state.myself.is_primary)
         runtime = self._runtime
         if outputs.state_to_save is not None:
             runtime.save_nodes_conf(outputs.state_to_save, outputs.must_fsync)
@@ -542,10 +544,11 @@ class Cluster:
             migrating.keys() - table.migrating.keys()
         )
         touched = {*table.migrating, *migrating}
+        imported = {*table.importing, *importing}
         # Requests for missing keys are redirected to the target, where clients may delete them.
         self._clients.revoke_leases(touched)
         table.migrating, table.importing = migrating, importing
-        self.routing.refresh_fast_path_slots(touched)
+        self.routing.refresh_fast_path_slots(touched | imported)
         self.open_slot_sender.propagate_current_marks()
 
     def _on_cluster_ok_changed(self, is_ok: bool) -> None:
@@ -649,6 +652,7 @@ class Cluster:
         is_same_node = primary_id == self.routing_state.primary_id
         self.has_previous_primary_data = had_previous_primary_data or not is_same_node
         self.routing_state.primary_id = primary_id
+        self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         owner = self.routing_state.table.owner
         foreign = {slot for slot in range(SLOT_COUNT) if owner(slot) != primary_id}
         self._clients.cancel_shard_subscriptions(foreign)
@@ -678,6 +682,7 @@ class Cluster:
 
     def _become_primary(self) -> None:
         self.routing_state.primary_id = None
+        self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         if self.durable_shard.controls_replication_role:
             self.update_health()
         else:

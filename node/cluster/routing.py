@@ -1,6 +1,7 @@
 """Decides whether this node serves a request, and where to redirect it otherwise."""
 
 from collections.abc import Collection
+from itertools import repeat
 from math import inf
 from typing import Final
 
@@ -23,6 +24,13 @@ from ...slots.router import (
     TryAgain,
 )
 from ...slots.slotset import SlotSet
+from ..dispatch.bypass import (
+    REDIRECTS_OTHERS,
+    SERVES_AFTER_ASKING,
+    SERVES_ALL,
+    SERVES_EXISTING_KEYS,
+    SERVES_REPLICA_READS,
+)
 from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.context import NodeContext
 from ..dispatch.registry import Command, Flag, Trait
@@ -30,10 +38,9 @@ from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
 from ..errors import CROSS_SLOT, REQUEST_SPANS_ALL_NODES, CommandError, RedirectError
 from ..features.maintenance import NodeAddresses
 from ..features.watching import remote_watched_keys
-from ..replication.rejections import ReadonlyMode
 
 _ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
-#: From this many slots on, recomputing all slots with bitmasks is faster than visiting each one.
+#: From this many slots on, recomputing all slots in bulk is faster than visiting each one.
 _FULL_REFRESH_SLOTS_MIN: Final = 1_000
 #: An operator needs these commands to reset a node whose cluster is gone.
 _FLUSH_COMMANDS: Final = ("flushall", "flushdb")
@@ -42,6 +49,7 @@ _VIEW_OPTIONS: Final = {
     for tls in (False, True)
     for endpoint in EndpointType
 }
+_SERVES_AS_PRIMARY: Final = SERVES_ALL | SERVES_EXISTING_KEYS | SERVES_AFTER_ASKING
 _TRY_AGAIN: Final = RedirectError(
     b"TRYAGAIN Multiple keys request during rehashing of slot",
 )
@@ -61,28 +69,67 @@ class Routing:
         self._context = context
         self._core = core
         self._routing_state = view
-        #: One byte per slot: 1 if single-key requests can be served without further checks.
-        self.fast_path_slots = bytearray(SLOT_COUNT)
+        #: One byte per slot: the requests that need no routing. See `dispatch/bypass.py`.
+        self.slot_permissions = bytearray(SLOT_COUNT)
+        #: Cached addresses by node, and by whether the client uses TLS and is a forwarding node.
+        self._redirect_addresses: dict[tuple[NodeId, bool, bool], bytes] = {}
+        context.config.on_change("cluster-preferred-endpoint-type", self.invalidate_addresses)
         #: Slots that this primary must not serve, even if it owns them according to the bus.
         self.slots_not_to_serve: set[int] = set()
         self._allowed_slot_mask = _ALL_SLOTS
         context.own_slot_count = lambda: len(view.table.slots_of(view.my_id))
 
     def refresh_fast_path_slots(self, slots: Collection[int]) -> None:
-        """Recompute `fast_path_slots` for the given slots."""
-        view = self._routing_state
+        """Recompute `slot_permissions` for the given slots. Nothing else may write to it."""
+        view, permissions = self._routing_state, self.slot_permissions
         table = view.table
-        if len(slots) >= _FULL_REFRESH_SLOTS_MIN:
-            served = SlotSet()
-            if view.is_cluster_state_ok:
-                served = table.slots_of(view.my_id) & SlotSet(self._allowed_slot_mask)
-            self.fast_path_slots[:] = (served - SlotSet.of(table.migrating)).flags()
+        if not view.is_cluster_state_ok:
+            permissions[:] = bytes(SLOT_COUNT)
             return
+        by_owner = {view.primary_id: SERVES_REPLICA_READS | REDIRECTS_OTHERS}
+        by_owner |= {view.my_id: SERVES_ALL, None: 0}
+        if len(slots) >= _FULL_REFRESH_SLOTS_MIN:
+            owners = map(table.owner, range(SLOT_COUNT))
+            permissions[:] = map(by_owner.get, owners, repeat(REDIRECTS_OTHERS))
+            barred = table.slots_of(view.my_id) - SlotSet(self._allowed_slot_mask)
+            slots = [*barred, *table.migrating, *table.importing]
         for slot in slots:
-            is_mine = table.owner(slot) == view.my_id and slot not in self.slots_not_to_serve
-            self.fast_path_slots[slot] = (
-                view.is_cluster_state_ok and is_mine and slot not in table.migrating
-            )
+            permitted = by_owner.get(table.owner(slot), REDIRECTS_OTHERS)
+            if slot in table.migrating or slot in table.importing:
+                permitted = self._open_slot_permissions(slot)
+            if permitted & _SERVES_AS_PRIMARY and slot in self.slots_not_to_serve:
+                permitted = 0
+            permissions[slot] = permitted
+
+    def _open_slot_permissions(self, slot: int) -> int:
+        view = self._routing_state
+        owner, is_migrating = view.table.owner(slot), slot in view.table.migrating
+        if view.is_replica or owner is None:
+            return 0
+        if owner == view.my_id:
+            return SERVES_EXISTING_KEYS | REDIRECTS_OTHERS if is_migrating else 0
+        return 0 if is_migrating else SERVES_AFTER_ASKING | REDIRECTS_OTHERS
+
+    def redirect_reply(self, session: Session, slot: int) -> bytes:
+        """Count and return the reply for a request that a slot with `REDIRECTS_OTHERS` rejects."""
+        table = self._routing_state.table
+        node_id, code, template = table.owner(slot), "MOVED", b"-MOVED %d %b\r\n"
+        if slot in table.migrating:
+            node_id, code, template = table.migrating[slot], "ASK", b"-ASK %d %b\r\n"
+        assert node_id is not None
+        viewer = node_id, session.uses_tls, session.name == FORWARDER_CLIENT_NAME
+        address = self._redirect_addresses.get(viewer)
+        if address is None:
+            is_known = node_id in self._core.state.nodes
+            if not (is_known and (text := self._redirect_address(node_id, session)).isprintable()):
+                return b""
+            address = self._redirect_addresses[viewer] = text.encode()
+        self._context.request_stats.count_error_code(code)
+        return template % (slot, address)
+
+    def invalidate_addresses(self) -> None:
+        """Drop the cached addresses, because a node may have announced a new one."""
+        self._redirect_addresses.clear()
 
     def restrict_to_slots(self, slots: int | None) -> None:
         """Restrict serving to the slots in a bitmask, or lift the restriction if it is None."""
@@ -124,11 +171,7 @@ class Routing:
         if keys:
             slots = slots_of(keys) if len(keys) > 1 else [key_slot(keys[0])]
             slot = slots[0]
-            if (
-                self.fast_path_slots[slot]
-                and slots.count(slot) == len(slots)
-                and (len(slots) == 1 or slot not in self._routing_state.table.importing)
-            ):
+            if self.slot_permissions[slot] & SERVES_ALL and slots.count(slot) == len(slots):
                 return
             if self._routing_state.allow_cross_slot and self._serves_all_slots(slots):
                 return
@@ -155,7 +198,7 @@ class Routing:
 
     def _serves_all_slots(self, slots: list[int]) -> bool:
         return not self._routing_state.table.importing and all(
-            map(self.fast_path_slots.__getitem__, slots)
+            self.slot_permissions[slot] & SERVES_ALL for slot in slots
         )
 
     def _check_transaction(self, session: Session, asking: bool) -> None:
@@ -179,8 +222,10 @@ class Routing:
     def _route(
         self, session: Session, request: router.RoutingRequest, asking: bool
     ) -> RoutingDecision:
-        exists = session.db.exists
-        is_readonly = ReadonlyMode in session.features
+        # Deleting an expired key here would leave its DEL undelivered if the request is rejected,
+        # and a later write in the core would reach the replicas first.
+        exists = session.db.is_unexpired
+        is_readonly = session.is_readonly
         view = self._routing_state
         decision = router.route(view, request, exists, is_asking=asking, is_readonly=is_readonly)
         may_be_barred = (

@@ -168,8 +168,8 @@ def mark_backup(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
 def asking(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Allows the next request to use a slot that is being imported."""
     session.asking = True
-    session.reevaluate_gating()
-    session.start_feature(ClusterAwareClient())
+    if ClusterAwareClient not in session.features:
+        session.start_feature(ClusterAwareClient())
     return OK
 
 
@@ -185,6 +185,7 @@ def readonly(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
     """Allows this client to read from a replica."""
     _require_cluster_or_redirect_capa(session, parts)
     session.start_feature(ReadonlyMode())
+    session.is_readonly = True
     session.start_feature(ClusterAwareClient())
     return OK
 

@@ -12,6 +12,7 @@ from typing import Final
 from ...slots.hashing import SLOT_COUNT, hash_tag_for_slot, key_slot
 from ...slots.keyspec import single_key_spec
 from ..cluster.cluster import Cluster
+from ..dispatch.bypass import SERVES_ALL
 from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError
@@ -97,8 +98,9 @@ def _end_of_served_slot_range(cluster: Cluster, slot: int) -> int:
 
     A single call can scan the whole run.
     """
-    end = cluster.routing.fast_path_slots.find(0, slot + 1)
-    return SLOT_COUNT if end < 0 else end
+    return SLOT_COUNT - len(
+        cluster.routing.slot_permissions[slot + 1 :].lstrip(bytes([SERVES_ALL]))
+    )
 
 
 def _format_cursor(slot: int, position: int = 0, fingerprint: bytes = b"0") -> bytes:

@@ -34,7 +34,8 @@ def multi(call: Call) -> None:
     if client.multi_queue is not None:
         raise _NESTED_MULTI
     client.multi_queue, client.is_multi_aborted = [], False
-    client.must_use_gate, client.is_gated_only_by_multi = True, not client.must_use_gate
+    client.is_gated_only_by_multi = not (client.must_use_gate or client.asking)
+    client.must_use_gate = True
     call.reply_ok()
 
 

@@ -11,7 +11,7 @@ cdef enum:
 cdef class ClockBase:
     cdef public int64_t now_ms, monotonic_ms, cluster_tick_deadline_ms
     cdef public int64_t advanced_by_ms, test_time_shift_ms
-    cdef public bint is_replaying, is_system_clock, reads_time_through_python
+    cdef public bint are_clients_paused, is_replaying, is_system_clock, reads_time_through_python
 
     def __init__(self, int64_t now_ms=0, int64_t monotonic_ms=0):
         self.now_ms, self.monotonic_ms = now_ms, monotonic_ms
@@ -25,15 +25,20 @@ cdef class EffectsBase:
     cdef public bint has_pending_effects, has_untracked_writes
     cdef public int nesting_depth, propagation_target
     cdef uint32_t marks[SLOT_COUNT]
-    cdef public tuple watched_prefixes
-    cdef readonly dict touched_keys
+    cdef int64_t mark_count
+    cdef public tuple watched_prefixes, event_prefixes
+    cdef readonly dict touched_keys, watch_counts_by_key
+    cdef public object readers_by_key
+    cdef public bint wants_all_expirations, wants_all_evictions
     cdef public bint watches_extension_values
 
     def __cinit__(self, *args, **options):
         self.propagation_target, self.watched_prefixes, self.touched_keys = 3, (), {}
+        self.event_prefixes, self.watch_counts_by_key, self.readers_by_key = (), {}, {}
 
     def adjust_slot_watch_count(self, uint32_t slot, int more):
         self.marks[slot % SLOT_COUNT] += more
+        self.mark_count += more
 
 
 cdef class EncodingLimits:
@@ -122,7 +127,14 @@ cdef class CommandBase:
     cdef public int first_key, last_key, key_step
     cdef public bint keeps_asking, can_queue_in_multi, is_allowed_in_scripts
     cdef public bint is_write, accesses_data
-    cdef public bint is_exec
+    cdef public bint is_exec, is_read, may_write, has_plain_routing, may_use_any_key, runs_script
+
+
+cdef class GateBase:
+    cdef public int64_t accepts_writes_until_ms
+    cdef public bint reads_ignore_maxmemory
+    cdef public frozenset held_slots
+    cdef public object redirect_reply, on_tracked_read
 
 
 cdef class DataPlaneBase:
@@ -140,6 +152,8 @@ cdef class SessionBase:
     cdef public tuple non_resp_read_fast_path
     cdef public list request_backlog, outbox, multi_queue
     cdef public frozenset always_allowed_commands
+    cdef public tuple key_rules
+    cdef public bint is_readonly, tracks_reads, tracks_own_writes
     cdef public bint must_use_gate, is_gated_only_by_multi, asking, core_may_use_socket
     cdef public bint may_block, is_in_script, is_multi_aborted, is_watching, has_partial_request
     cdef public bint is_subscribed, was_asking, watches_remote_keys

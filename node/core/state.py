@@ -48,6 +48,7 @@ class ClockBase:
 
     __slots__ = (
         "advanced_by_ms",
+        "are_clients_paused",
         "cluster_tick_deadline_ms",
         "is_replaying",
         "is_system_clock",
@@ -67,6 +68,8 @@ class ClockBase:
         self.cluster_tick_deadline_ms = 1 << 62
         #: Whether commands from a primary or a file are running, in which case keys don't expire.
         self.is_replaying = False
+        #: Set while clients are paused. Expired keys are hidden but not deleted.
+        self.are_clients_paused = False
         #: Whether the core may read the system clock directly.
         self.is_system_clock = False
         #: The offset from the system's Unix time. Only `clustrio.Server.advance_clock` sets it.
@@ -82,16 +85,21 @@ class EffectsBase:
 
     __slots__ = (
         "dirty",
+        "event_prefixes",
         "has_consumers",
         "has_pending_effects",
         "has_propagation_consumers",
         "has_untracked_writes",
         "nesting_depth",
         "propagation_target",
+        "readers_by_key",
         "touched_keys",
+        "wants_all_evictions",
+        "wants_all_expirations",
         "wants_events",
         "wants_full_effects",
         "wants_miss_and_new_events",
+        "watch_counts_by_key",
         "watched_prefixes",
         "watches_extension_values",
     )
@@ -105,13 +113,21 @@ class EffectsBase:
         #: Whether any consumer, such as a replica, needs all propagated commands.
         self.has_propagation_consumers = False
         #: Whether any consumer needs the full effects of every command. Otherwise, the encoded
-        #: commands and the changes in marked slots are sufficient.
+        #: commands and the changes to watched keys are sufficient.
         self.wants_full_effects = False
         #: The (database, key) pairs that have changed and haven't been delivered yet.
         self.touched_keys: dict[tuple[int, bytes], None] = {}
         #: Changed keys with one of these prefixes are added to `touched_keys`. The compiled core
         #: records no events for them, and delivers them in batches across requests.
         self.watched_prefixes: tuple[bytes, ...] = ()
+        #: The keys whose changes need events, in any database: those that are watched (with the
+        #: number of reasons), those that tracking clients have read (with the clients' IDs), and
+        #: those with one of these prefixes.
+        self.watch_counts_by_key: dict[bytes, int] = {}
+        self.readers_by_key: dict[bytes, dict[int, None]] = {}
+        self.event_prefixes: tuple[bytes, ...] = ()
+        #: Whether the removal of any key needs an event, even if the key isn't watched.
+        self.wants_all_expirations = self.wants_all_evictions = False
         #: Whether keys holding extension types count as marked. Only Python can store those.
         self.watches_extension_values = False
         #: Whether any recorded effects are waiting to be delivered.

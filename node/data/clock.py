@@ -6,12 +6,10 @@ from ..core import ClockBase
 class Clock(ClockBase):
     """The time as the node sees it: constant during a command, a script or a transaction."""
 
-    __slots__ = ("are_clients_paused", "is_loading_data")
+    __slots__ = ("is_loading_data",)
 
     def __init__(self, now_ms: int = 0, monotonic_ms: int = 0) -> None:
         super().__init__(now_ms, monotonic_ms)
-        #: Set while clients are paused. Expired keys are hidden but not deleted.
-        self.are_clients_paused = False
         #: Set while data is being loaded. Nothing is deleted until loading finishes.
         self.is_loading_data = False
 

@@ -9,12 +9,13 @@ AOF, keyspace notifications, client tracking and WATCH, and blocked clients.
 If there are no consumers (`has_consumers` is false), only the number of changes is recorded, so a
 simple cache pays for just one check. If all consumers only forward commands, requests that are
 propagated unchanged are encoded once and forwarded without creating a batch
-(`finish_command_and_deliver`, `propagate_encoded`). Consumers that only need a few keys mark the
-slots of those keys, so that writes to other slots don't slow down.
+(`finish_command_and_deliver`, `propagate_encoded`). Consumers that only need some keys watch those
+keys, their prefixes or their slots, so that other writes don't slow down.
 """
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntFlag
+from itertools import compress
 from typing import Final, NamedTuple, Protocol
 
 from attrs import define
@@ -99,10 +100,13 @@ class ConsumerInterest(NamedTuple):
     wants_opt_in_events: bool = False
     #: The names of changed hash fields.
     wants_hash_fields: bool = False
-    #: Whether the consumer has marked all the keys that it needs, via
-    #: `Effects.adjust_slot_watch_count` or `Effects.watch_prefixes`. If so, it might not be
-    #: notified about other keys.
+    #: Whether the consumer only needs the keys that it watches, via `Effects` or the next two
+    #: fields. If so, it might not be notified about other keys.
     wants_only_watched_keys: bool = False
+    #: The prefixes of the keys whose changes need events.
+    event_prefixes: tuple[bytes, ...] = ()
+    #: The removals that need events for all keys: `x` for expiration, and `e` for eviction.
+    removal_classes: str = ""
     #: A callback that receives the database and the encoded bytes of independent commands that are
     #: propagated unchanged, which avoids creating batches. Only for consumers without events.
     on_encoded_commands: Callable[[int, bytes], None] | None = None
@@ -183,6 +187,15 @@ class Effects(EffectsBase):
         if count := self._watch_counts_by_slot.pop(slot, 0) + more:
             self._watch_counts_by_slot[slot] = count
 
+    def adjust_key_watch_count(self, key: bytes, more: int) -> None:
+        """Add or remove (-1) a reason to report the changes to a key, in any database."""
+        if count := self.watch_counts_by_key.pop(key, 0) + more:
+            self.watch_counts_by_key[key] = count
+
+    def watch_tracked_keys(self, readers_by_key: dict[bytes, dict[int, None]]) -> None:
+        """Report the changes to all keys that are in the tracking table at that moment."""
+        self.readers_by_key = readers_by_key
+
     def watch_prefixes(self, prefixes: Iterable[bytes], *, with_values: bool) -> None:
         """Record changes to keys with these prefixes, replacing any previous prefixes.
 
@@ -195,17 +208,21 @@ class Effects(EffectsBase):
         # PERFORMANCE: this can run twice per transaction with WATCH, so it avoids generators.
         events = misses = fields = wants_all = False
         stream_consumers: tuple[Callable[[int, bytes], None], ...] = ()
+        self.event_prefixes, removals = (), ""
         for consumer in self.consumers:
             interest = consumer.wanted_effects
             events |= interest.wants_events
             misses |= interest.wants_opt_in_events
             fields |= interest.wants_hash_fields
             if interest.wants_only_watched_keys:
+                self.event_prefixes += interest.event_prefixes
+                removals += interest.removal_classes
                 continue
             if interest.on_encoded_commands is None:
                 wants_all = True
             else:
                 stream_consumers += (interest.on_encoded_commands,)
+        self.wants_all_expirations, self.wants_all_evictions = "x" in removals, "e" in removals
         self.has_consumers = bool(self.consumers)
         self.wants_events, self.wants_miss_and_new_events, self.wants_hash_fields = (
             events,
@@ -274,7 +291,8 @@ class Effects(EffectsBase):
 
     def report_removals(self, database: int, keys: list[bytes], kind: str, event: bytes) -> None:
         """Record and deliver the removal of many keys. Call this between commands."""
-        marked, others = self._split_watched_keys(keys)
+        wants_all = self.wants_all_expirations if kind == "x" else self.wants_all_evictions
+        marked, others = (keys, []) if wants_all else self._split_watched_keys(keys)
         if others and self.has_consumers:
             self.propagate_encoded(
                 database, b"".join([_DEL_COMMAND_TEMPLATE % (len(key), key) for key in others])
@@ -298,14 +316,16 @@ class Effects(EffectsBase):
             return keys, []
         if not (self.wants_events and keys):
             return [], keys
-        slots, prefixes = self._watch_counts_by_slot, self.watched_prefixes
-        key_slots = slots_of(keys)
-        if not prefixes and slots.keys().isdisjoint(key_slots):
+        slots, prefixes = self._watch_counts_by_slot, self.watched_prefixes + self.event_prefixes
+        watched = {*filter(self.watch_counts_by_key.__contains__, keys)}
+        watched.update(filter(self.readers_by_key.__contains__, keys))
+        if prefixes:
+            watched.update(key for key in keys if key.startswith(prefixes))
+        if slots:
+            watched.update(compress(keys, map(slots.__contains__, slots_of(keys))))
+        if not watched:
             return [], keys
-        pairs = zip(keys, key_slots, strict=True)
-        marked = [key for key, slot in pairs if slot in slots or key.startswith(prefixes)]
-        known = set(marked)
-        return marked, [key for key in keys if key not in known]
+        return [key for key in keys if key in watched], [key for key in keys if key not in watched]
 
     def finish_command(self, database: int, args: Sequence[bytes], dirty_before: int) -> None:
         """Determine what to propagate for a command that has finished.

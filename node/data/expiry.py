@@ -124,7 +124,10 @@ class ExpiryCycle:
         effects = self._keyspace.effects
         batch = (
             _BATCH_SIZE_WITH_EVENTS
-            if effects.wants_full_effects or effects.watched_prefixes
+            if effects.wants_full_effects
+            or effects.wants_all_expirations
+            or effects.watched_prefixes
+            or effects.event_prefixes
             else _BATCH_SIZE
         )
         if database.is_replica:

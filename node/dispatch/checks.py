@@ -4,6 +4,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, Protocol
 
+from ..core import GateBase
 from ..data.effects import Effects
 from ..errors import CommandError
 from .registry import Command
@@ -22,10 +23,13 @@ ForwardFunction = Callable[[Session, Command, list[bytes]], bool]
 MonitorCallback = Callable[[Session, list[bytes]], None]
 HotkeysCostCallback = Callable[[Command, list[bytes], int, bytes], None]
 
-#: The checks that a caller of `Gate.can_bypass` may omit. `core/loop/requests.pxi` has the same
+#: The checks that a caller of `Gate.can_bypass` may omit. `core/loop/bypass.pxi` has the same
 #: ones.
 CLIENT_CHECK, ACL_CHECK, ARITY_CHECK = 1, 2, 4
 SLOT_CHECK, SNAPSHOT_CHECK, MEMORY_CHECK = 8, 16, 32
+WRITE_CHECK, HOLD_CHECK, TRACKING_CHECK = 64, 128, 256
+#: The extremes of `Gate.accepts_writes_until_ms`.
+WRITES_NEVER_MS, WRITES_ALWAYS_MS = -(1 << 62), 1 << 62
 
 
 class ClusterAwareClient(ClientFeature):
@@ -74,11 +78,13 @@ class _NoReplication:
         """A primary accepts all writes."""
 
 
-class GateHooks:
+class GateHooks(GateBase):
     """The checks and callbacks of one node's gate."""
 
     def __init__(self, effects: Effects) -> None:
         self.effects: Final = effects
+        self.accepts_writes_until_ms, self.reads_ignore_maxmemory = WRITES_ALWAYS_MS, False
+        self.held_slots = None
         #: The check of each `CheckStep`, if it is set. The first three also have attributes.
         self.checks: list[Check | None] = [None] * len(CheckStep)
         self.acl_check, self.routing_check, self.memory_check = self.checks[: CheckStep.DISK]

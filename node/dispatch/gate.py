@@ -12,7 +12,6 @@ subscription, staleness, loading, busy, transaction, pause.
 from collections.abc import Callable
 from typing import Final
 
-from ...slots.hashing import key_slot
 from ..callbacks import do_nothing
 from ..core import DEPENDS_ON_ALL_WRITES, can_allocate_pages
 from ..errors import (
@@ -26,13 +25,17 @@ from ..errors import (
     wrong_arity,
 )
 from ..resp.encoder import QUEUED
+from .bypass import SERVES_ALL, key_rules_allow, may_be_held, slot_permits
 from .checks import (
     ACL_CHECK,
     ARITY_CHECK,
     CLIENT_CHECK,
+    HOLD_CHECK,
     MEMORY_CHECK,
     SLOT_CHECK,
     SNAPSHOT_CHECK,
+    TRACKING_CHECK,
+    WRITE_CHECK,
     Check,
     CheckStep,
     ClusterAwareClient,
@@ -56,8 +59,6 @@ from .unsupported import maybe_unsupported_error
 _DATA_ACCESS_FLAGS: Final = Flag.READONLY | Flag.WRITE | Flag.MAY_REPLICATE
 #: Administrative commands are not shown to MONITOR.
 _HIDDEN_FROM_MONITOR_FLAGS: Final = Flag.SKIP_MONITOR | Flag.ADMIN
-#: The request loop performs these checks itself. All other checks require the gate.
-_CHECKS_IN_REQUEST_LOOP: Final = frozenset({CheckStep.ROUTE, CheckStep.MEMORY})
 
 
 class NoTouch(ClientFeature):
@@ -86,9 +87,11 @@ class Gate(GateHooks):
         self.command_table_replies: dict[object, bytes] = {}
         #: Like `commands_by_name`, but including the lowercase spellings, for the request loop.
         self.commands_by_either_case: dict[bytes, Command] = {}
-        #: One byte per slot, which is 1 if this node serves the slot. None outside cluster mode.
-        self.served_slots: bytearray | None = None
-        #: Called after a change of `commands_by_name`, `served_slots` or `slot_stats`.
+        #: One byte per slot, with bits such as `SERVES_ALL`. None outside cluster mode.
+        self.slot_permissions: bytearray | None = None
+        self._make_redirect: Callable[[Session, int], bytes] = lambda session, slot: b""
+        self.redirect_reply = self._make_redirect
+        #: Called after a change of `commands_by_name`, `slot_permissions` or `slot_stats`.
         self.on_loop_tables_changed: Callable[[], None] = do_nothing
         #: Whether to postpone requests before checking them, during a change of role or slot owner.
         self.postpones_before_checks = False
@@ -124,12 +127,13 @@ class Gate(GateHooks):
             or session.connection_state >= DRAINING
             or session.request_interceptor is not None
             # The fast path for transactions would leave ASKING in effect after EXEC.
-            or session.asking
+            or (session.asking and session.multi_queue is not None)
         )
         user = session.acl_user
         session.always_allowed_commands = (
             None if user.is_unrestricted else user.always_allowed_commands
         )
+        session.key_rules = user.key_rules
         session.is_gated_only_by_multi = session.multi_queue is not None and not is_special
         session.must_use_gate = session.multi_queue is not None or is_special
 
@@ -140,14 +144,8 @@ class Gate(GateHooks):
 
         Every shortcut must use this rule or its compiled twin, `can_skip_gate`.
         """
-        allowed_commands, served_slots = session.always_allowed_commands, self.served_slots
+        allowed_commands, slots = session.always_allowed_commands, self.slot_permissions
         if session.must_use_gate and not omitted_checks & CLIENT_CHECK:
-            return False
-        if (
-            allowed_commands is not None
-            and command.full_name not in allowed_commands
-            and not omitted_checks & ACL_CHECK
-        ):
             return False
         if (
             not command.min_args <= len(args) <= command.max_args
@@ -155,15 +153,45 @@ class Gate(GateHooks):
         ):
             return False
         if (
-            served_slots is not None
-            and not omitted_checks & SLOT_CHECK
-            and not _serves_request_slot(served_slots, command, args)
+            allowed_commands is not None
+            and command.full_name not in allowed_commands
+            and not omitted_checks & ACL_CHECK
+            and not key_rules_allow(session, command, args)
         ):
+            return False
+        if (
+            slots is not None
+            and not omitted_checks & SLOT_CHECK
+            and not slot_permits(slots, session, command, args)
+        ):
+            return False
+        if (
+            command.is_write
+            and self._context.clock.unfrozen_now_ms >= self.accepts_writes_until_ms
+            and not omitted_checks & WRITE_CHECK
+        ):
+            return False
+        if (
+            self.held_slots is not None
+            and not omitted_checks & HOLD_CHECK
+            and may_be_held(self.held_slots, command, args)
+        ):
+            return False
+        is_tracked = session.tracks_own_writes or (session.tracks_reads and command.is_read)
+        if is_tracked and not omitted_checks & TRACKING_CHECK:
             return False
         may_wait = session.db.saver is not None and (command.is_write or command.first_key < 0)
         if may_wait and not omitted_checks & SNAPSHOT_CHECK:
             return False
-        return not session.db.budget.is_exceeded or bool(omitted_checks & MEMORY_CHECK)
+        return (
+            not session.db.budget.is_exceeded
+            or bool(omitted_checks & MEMORY_CHECK)
+            or (self.reads_ignore_maxmemory and command.is_read and session.multi_queue is None)
+        )
+
+    def serves_whole_slot(self, slot: int) -> bool:
+        """Return whether this node serves all requests for a slot, as it does without a cluster."""
+        return self.slot_permissions is None or bool(self.slot_permissions[slot] & SERVES_ALL)
 
     def _update_needs_gate_for_all(self) -> None:
         for session in self._clients.sessions.values():
@@ -175,37 +203,54 @@ class Gate(GateHooks):
             self._reasons_to_gate_all_clients ^= {reason}
             self._update_needs_gate_for_all()
 
-    def set_check(self, step: CheckStep, check: Check | None) -> None:
-        """Set a check, or remove it with None."""
+    def set_check(
+        self, step: CheckStep, check: Check | None, *, gates_all_clients: bool = True
+    ) -> None:
+        """Set a check, or remove it with None.
+
+        Only pass `gates_all_clients=False` if `can_bypass` detects every request that could fail.
+        """
+        self.require_gate_for_all_clients(step, gates_all_clients and check is not None)
         if check == self.checks[step]:
             return
         self.checks[step] = check
         self.acl_check, self.routing_check, self.memory_check = self.checks[: CheckStep.DISK]
         self._write_checks = [*filter(None, self.checks[CheckStep.DISK : CheckStep.STALE])]
         self._node_state_checks = [*filter(None, self.checks[CheckStep.STALE :])]
-        if step is CheckStep.RIGHTS:
-            self._update_needs_gate_for_all()
-        elif step not in _CHECKS_IN_REQUEST_LOOP:
-            self.require_gate_for_all_clients(step, check is not None)
+        self._update_needs_gate_for_all()
 
-    def set_routing_check(self, route: Check | None, served_slots: bytearray | None) -> None:
-        """Set the routing check; it is skipped for keys in a slot that `served_slots` marks."""
-        self.served_slots = served_slots
-        self.set_check(CheckStep.ROUTE, route)
+    def set_routing_check(self, route: Check | None, slot_permissions: bytearray | None) -> None:
+        """Set the routing check; it is skipped for requests that `slot_permissions` permits."""
+        self.slot_permissions = slot_permissions
+        self.set_check(CheckStep.ROUTE, route, gates_all_clients=False)
         self.on_loop_tables_changed()
+
+    def set_redirect_function(self, make_redirect: Callable[[Session, int], bytes]) -> None:
+        """Set the function that returns the reply for a slot with `REDIRECTS_OTHERS`."""
+        self._make_redirect = make_redirect
+        if self.forward_callback is None:
+            self.redirect_reply = make_redirect
 
     def set_forwarder(self, forward: ForwardFunction) -> None:
         """Forward requests for other nodes instead of redirecting clients."""
-        self.forward_callback = forward
+        self.forward_callback, self.redirect_reply = forward, self._redirect_cluster_client
+
+    def _redirect_cluster_client(self, session: Session, slot: int) -> bytes:
+        return self._make_redirect(session, slot) if ClusterAwareClient in session.features else b""
 
     def set_fast_forwarder(self, forwarder: ForwardFunction) -> None:
         """Set the function that forwards simple requests to other nodes before routing."""
         self.fast_forwarder = forwarder
 
-    def set_postpone_check(self, postpone: PostponeCheck | None) -> None:
-        """Set the function that postpones requests, or remove it with None."""
-        self.postpone_check = postpone
-        self.require_gate_for_all_clients("postponement", postpone is not None)
+    def set_postpone_check(
+        self, postpone: PostponeCheck | None, slots: frozenset[int] | None
+    ) -> None:
+        """Set the function that postpones requests, or remove it with None.
+
+        `slots` limits it to the requests that may use these slots. None means all requests.
+        """
+        self.postpone_check, self.held_slots = postpone, slots or None
+        self.require_gate_for_all_clients("postponement", postpone is not None and slots is None)
 
     def set_monitor(self, monitor: MonitorCallback | None) -> None:
         """Set the function that receives all executed requests, or remove it with None."""
@@ -288,6 +333,7 @@ class Gate(GateHooks):
 
     def check_and_run(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         """Check a request, and run or queue it if all checks pass."""
+        self._request_stats.gated_requests += 1
         was_asking = session.asking
         try:
             return self._run(session, command, args)
@@ -469,17 +515,6 @@ class Gate(GateHooks):
             reply = b"".join(session.outbox)
             session.outbox.clear()
         return reply
-
-
-def _serves_request_slot(served_slots: bytearray, command: Command, args: list[bytes]) -> bool:
-    """Return whether the request has no keys, or only keys in one slot that `served_slots`
-    marks.
-    """
-    if command.first_key <= 0:
-        return not command.first_key
-    last = command.last_key if command.last_key >= 0 else len(args) + command.last_key
-    slots = {key_slot(key) for key in args[command.first_key : last + 1 : command.key_step]}
-    return len(slots) == 1 and bool(served_slots[slots.pop()])
 
 
 def _may_forward(session: Session, command: Command) -> bool:

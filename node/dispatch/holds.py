@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from enum import IntEnum
 from typing import Final
 
-from ...slots.hashing import SLOT_COUNT, key_slot
+from ...slots.hashing import key_slot
 from .clients import Clients
 from .context import NodeContext
 from .gate import Gate
@@ -45,9 +45,8 @@ class RequestHolds:
         #: reason -> (mode, end in Unix milliseconds)
         self._pauses: dict[str, tuple[PauseMode, int]] = {}
         self._locked_keys: set[bytes] = set()
-        #: Per slot: 1 during the handover to another node.
-        self._held_slots = bytearray(SLOT_COUNT)
-        self._held_slot_count = 0
+        #: The slots that are being handed over to another node.
+        self._held_slots: frozenset[int] = frozenset()
         self._holds_data_requests = self._holds_slots_before_checks = False
         self._is_expiry_suspended = False
         #: The waiting sessions and their requests.
@@ -57,18 +56,20 @@ class RequestHolds:
     def is_active(self) -> bool:
         """Whether any request may have to wait."""
         return bool(
-            self._pauses or self._locked_keys or self._held_slot_count or self._holds_data_requests
+            self._pauses or self._locked_keys or self._held_slots or self._holds_data_requests
         )
 
     def _update_gate_and_waiters(self) -> None:
         """Update the gate and the waiting clients after a change."""
-        self._holds_slots_before_checks = (
-            self._holds_slots_before_checks and self._held_slot_count > 0
-        )
+        self._holds_slots_before_checks = self._holds_slots_before_checks and bool(self._held_slots)
         self._gate.postpones_before_checks = (
             self._holds_data_requests or self._holds_slots_before_checks
         )
-        self._gate.set_postpone_check(self._postpone_if_needed if self.is_active else None)
+        affects_all_slots = self._pauses or self._holds_data_requests
+        self._gate.set_postpone_check(
+            self._postpone_if_needed if self.is_active else None,
+            None if affects_all_slots else self._held_slots.union(map(key_slot, self._locked_keys)),
+        )
         for session, request in [*self._waiting_requests.items()]:
             if not self._must_wait(session, *request):
                 self._clients.unpark(session, b"")
@@ -142,21 +143,17 @@ class RequestHolds:
 
     def is_slot_held(self, slot: int) -> bool:
         """Return whether a slot is being handed over."""
-        return bool(self._held_slots[slot])
+        return slot in self._held_slots
 
     def hold_slots(self, slots: Iterable[int], *, before_checks: bool = False) -> None:
         """Postpone all requests for these slots."""
         self._holds_slots_before_checks = self._holds_slots_before_checks or before_checks
-        for slot in slots:
-            self._held_slot_count += not self._held_slots[slot]
-            self._held_slots[slot] = 1
+        self._held_slots = self._held_slots.union(slots)
         self._update_gate_and_waiters()
 
     def release_slots(self, slots: Iterable[int]) -> None:
         """Resume the requests for these slots."""
-        for slot in slots:
-            self._held_slot_count -= self._held_slots[slot]
-            self._held_slots[slot] = 0
+        self._held_slots = self._held_slots.difference(slots)
         self._update_gate_and_waiters()
 
     def hold_data_requests(self, is_held: bool) -> None:
@@ -203,7 +200,7 @@ class RequestHolds:
         self, session: Session, command: Command, args: list[bytes]
     ) -> bool:
         """Return whether the request may use a locked key or a closed slot."""
-        if not (self._locked_keys or self._held_slot_count):
+        if not (self._locked_keys or self._held_slots):
             return False
         for each, request_args in effective_requests(session, command, args):
             if Flag.TOUCHES_ARBITRARY_KEYS in each.flags:
@@ -213,6 +210,6 @@ class RequestHolds:
                     return True
                 continue
             for key in each.key_finder(request_args):
-                if key in self._locked_keys or self._held_slots[key_slot(key)]:
+                if key in self._locked_keys or key_slot(key) in self._held_slots:
                     return True
         return False

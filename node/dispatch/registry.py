@@ -128,6 +128,11 @@ REPLACES_STRING_TRAITS: Final = (Trait.WRITES_TO_SOURCE,)
 EDITS_STRING_TRAITS: Final = (Trait.LOADS_MISSING_FROM_SOURCE, Trait.WRITES_TO_SOURCE)
 RUNS_SCRIPT_TRAITS: Final = (Trait.LOADS_MISSING_FROM_SOURCE, Trait.RUNS_NESTED_COMMANDS)
 
+_SPECIAL_ROUTING_TRAITS: Final = (
+    Trait.KEYS_ONLY_FOR_ROUTING,
+    Trait.MIGRATES_KEYS,
+    Trait.SPANS_DATABASES,
+)
 _FLAG_BY_NAME: Final = {flag.name.lower(): flag for flag in Flag if flag.name}
 
 #: The ACL category implied by each group, where the names differ. Other categories are derived from
@@ -252,6 +257,30 @@ class CommandSpec:
     def is_write(self) -> bool:
         """Whether the command modifies data."""
         return Flag.WRITE in self.flags
+
+    @cached_property
+    def is_read(self) -> bool:
+        """Whether the command is flagged `readonly`."""
+        return Flag.READONLY in self.flags
+
+    @cached_property
+    def may_write(self) -> bool:
+        """Whether the command may be propagated."""
+        return self.is_write or Flag.MAY_REPLICATE in self.flags
+
+    @cached_property
+    def has_plain_routing(self) -> bool:
+        """Whether the command is routed by nothing but its keys and `is_write`."""
+        return Flag.ASKING not in self.flags and self.traits.isdisjoint(_SPECIAL_ROUTING_TRAITS)
+
+    @cached_property
+    def may_use_any_key(self) -> bool:
+        """Whether the command may use keys that aren't among its arguments."""
+        return (
+            Flag.TOUCHES_ARBITRARY_KEYS in self.flags
+            or Trait.RUNS_TRANSACTION in self.traits
+            or (self.is_write and not self.key_specs)
+        )
 
     @cached_property
     def accesses_data(self) -> bool:
@@ -477,7 +506,9 @@ class Command(CommandBase):
         self.first_key, self.last_key, self.key_step = spec.key_range
         self.keeps_asking = Trait.BEGINS_TRANSACTION in spec.traits
         self.is_exec = Trait.RUNS_TRANSACTION in spec.traits
-        self.is_write = spec.is_write
+        self.is_write, self.is_read, self.may_write = spec.is_write, spec.is_read, spec.may_write
+        self.has_plain_routing, self.may_use_any_key = spec.has_plain_routing, spec.may_use_any_key
+        self.runs_script = spec.variant_selector is not None
         self.can_queue_in_multi = spec.can_queue_in_multi
         self.is_allowed_in_scripts = spec.is_allowed_in_scripts
         self.accesses_data = spec.accesses_data

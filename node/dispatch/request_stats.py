@@ -142,6 +142,8 @@ class RequestStats:
         """Reset the statistics, for CONFIG RESETSTAT."""
         self.error_counts.clear()
         self.error_total = 0
+        #: Requests that left the fast path, to be checked by the gate.
+        self.gated_requests = 0
         #: Errors from commands that had already succeeded on the primary or before being written to
         #: the AOF.
         self.unexpected_errors = 0
@@ -173,7 +175,10 @@ class RequestStats:
             return
         prefix, separator, _ = error.text.partition(b" ")
         is_code = separator and len(prefix) <= _ERROR_CODE_MAX_LENGTH
-        code = prefix.decode("utf-8", "surrogateescape") if is_code else "ERR"
+        self.count_error_code(prefix.decode("utf-8", "surrogateescape") if is_code else "ERR")
+
+    def count_error_code(self, code: str) -> None:
+        """Count an error reply by its first word."""
         self.error_total += 1
         counts = self.error_counts
         if _ERRORSTATS_DISABLED_CODE in counts:

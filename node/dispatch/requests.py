@@ -44,14 +44,14 @@ class RequestRunner:
         self._compression = context.compression
         self._gate = gate
         self._accounts = accounts
-        self.loop = Loop(context.clock, self._effects, context.keyspace.budget, self)
+        self.loop = Loop(context.clock, self._effects, context.keyspace.budget, gate, self)
         gate.on_loop_tables_changed = self._update_loop_tables
 
     def _update_loop_tables(self) -> None:
         self.loop.set_command_table(self._gate.commands_by_name)
         slot_stats = self._gate.slot_stats
         self.loop.set_served_slots(
-            self._gate.served_slots, None if slot_stats is None else slot_stats.counters
+            self._gate.slot_permissions, None if slot_stats is None else slot_stats.counters
         )
 
     # --- input -----------------------------------------------------------------------------------
@@ -216,8 +216,8 @@ class RequestRunner:
                         started, batch_count = now, 0
                     previous = command
                 session.last_command = command
-                if session.asking and not command.keeps_asking:
-                    session.asking = False
+                if not command.keeps_asking:
+                    session.was_asking, session.asking = session.asking, False
                 batch_count += 1
                 reply = self._run_without_checks(session, command, args)
             if reply:

@@ -14,6 +14,7 @@ from ..core import SessionBase
 from ..errors import NO_MEMORY_FOR_REPLY
 from ..resp.encoder import RESP2, RESP3, Resp2
 from ..resp.stream import RequestStream
+from .acl.selectors import KeyRule
 from .acl.users import User
 from .context import NodeContext
 from .registry import Command
@@ -212,6 +213,12 @@ class Session(SessionBase):
         self.acl_user = user
         #: The commands that the user may call with any arguments, or None for all commands.
         self.always_allowed_commands: frozenset[str] | None = None
+        #: The user's permissions for the other commands, as far as the core can check them.
+        self.key_rules: tuple[KeyRule, ...] = ()
+        #: Whether the client has sent READONLY.
+        self.is_readonly = False
+        #: Whether client tracking must see the client's reads, and its writes (for NOLOOP).
+        self.tracks_reads = self.tracks_own_writes = False
         #: The socket's file descriptor, set by the runtime, and whether the core may currently use
         #: it.
         self.descriptor, self.core_may_use_socket = -1, False

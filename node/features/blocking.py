@@ -15,7 +15,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ...slots.hashing import key_slot
 from ..data.effects import ConsumerInterest, EffectBatch
 from ..dispatch.checks import CheckStep
 from ..dispatch.clients import Clients
@@ -195,7 +194,7 @@ class BlockedClients:
         self._every_tick_waiter_count += retries_every_tick
         for db_key in db_keys:
             self._waiters.setdefault(db_key, {})[waiter] = None
-            self._context.keyspace.effects.adjust_slot_watch_count(key_slot(db_key[1]), 1)
+            self._context.keyspace.effects.adjust_key_watch_count(db_key[1], 1)
         deadline_ms = self._context.clock.now_ms + timeout_ms if timeout_ms else None
         return self._clients.park(
             session,
@@ -211,7 +210,7 @@ class BlockedClients:
                 continue
             if waiter in waiters:
                 del waiters[waiter]
-                self._context.keyspace.effects.adjust_slot_watch_count(key_slot(db_key[1]), -1)
+                self._context.keyspace.effects.adjust_key_watch_count(db_key[1], -1)
             if not waiters:
                 del self._waiters[db_key]
         if not self._waiters:

@@ -76,7 +76,9 @@ class Eviction:
         self._memory_limit.set_maxmemory(limit_bytes)
         self._context.keyspace.set_collection_accounting(bool(limit_bytes))
         self._gate.set_check(
-            CheckStep.MEMORY, self._evict_or_reject_command if limit_bytes else None
+            CheckStep.MEMORY,
+            self._evict_or_reject_command if limit_bytes else None,
+            gates_all_clients=False,
         )
         self._gate.eviction_postpone_check = self._maybe_postpone_writer if limit_bytes else None
         self._context.keyspace.measure_extension_metadata()

@@ -143,7 +143,7 @@ class Leases(ClientFeature):
         self.on_lease_end(db_key)
 
     def _update_accounting(self, key: bytes, change: int) -> None:
-        self._effects.adjust_slot_watch_count(key_slot(key), change)
+        self._effects.adjust_key_watch_count(key, change)
         self._keyspace.add_lease_bytes(change * (len(key) + _LEASE_OVERHEAD_BYTES))
 
     def renew(self, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:

@@ -47,9 +47,14 @@ class KeyspaceNotifications:
         flags = self._context.config.notify_keyspace_events
         self._channel_flags = flags & _CHANNEL_FLAGS
         self._event_classes = flags - _CHANNEL_FLAGS
+        removal_classes = self._event_classes & {"x", "e"}
         self.wanted_effects = ConsumerInterest(
             wants_opt_in_events=not self._event_classes.isdisjoint(OPT_IN_EVENT_CLASSES),
             wants_hash_fields="h" in flags and not flags.isdisjoint(_HASH_FIELD_CHANNEL_FLAGS),
+            # Only key misses are events of reads, and only removals happen without a write.
+            wants_only_watched_keys="m" not in flags,
+            event_prefixes=(b"",) if self._event_classes - removal_classes else (),
+            removal_classes="".join(removal_classes),
         )
         effects = self._context.keyspace.effects
         if self._event_classes and self._channel_flags:

@@ -18,12 +18,11 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from ...slots.hashing import key_slot
 from ..data.effects import OPT_IN_EVENT_CLASSES, ConsumerInterest, EffectBatch
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
-from ..dispatch.registry import Command, Flag, Trait
+from ..dispatch.registry import Command, Trait
 from ..dispatch.session import ClientFeature, Session
 from ..resp.encoder import RESP3, bulk, bulk_array, integer
 from ..values.memory import DICT_ENTRY_BYTES, bytes_object_size
@@ -69,15 +68,12 @@ class TrackingState(ClientFeature):
         return "t" + "R" * self.is_redirect_broken + "B" * self.is_broadcast
 
     def needs_gate(self, session: Session) -> bool:
-        """Return whether the gate must report the client's next reads or its own writes."""
-        return (
-            self.is_noloop
-            or self.is_client_caching_pending
-            or not (self.is_opt_in or self.is_broadcast)
-        )
+        """Return whether CLIENT CACHING is pending, which only the gate resets."""
+        return self.is_client_caching_pending
 
     def on_stop(self, session: Session) -> None:
         """Stop tracking."""
+        session.tracks_reads = session.tracks_own_writes = False
         self._client_tracking.remove_session(session)
 
 
@@ -90,16 +86,22 @@ class ClientTracking:
         self._gate = gate
         #: key -> the IDs of the sessions that have read it; the oldest entry is evicted first.
         self.readers_by_key: OrderedDict[bytes, dict[int, None]] = OrderedDict()
+        context.keyspace.effects.watch_tracked_keys(self.readers_by_key)
+        gate.on_tracked_read = self._track_read_keys
         self.key_reader_pair_count = 0
         #: prefix -> the sessions that have subscribed to it in broadcasting mode.
         self.sessions_by_prefix: dict[bytes, dict[Session, None]] = {}
         self._sessions: dict[Session, TrackingState] = {}
         context.config.on_change("tracking-table-max-keys", self.enforce_table_limit)
+        context.config.on_change("maxmemory", self._update_limits)
+        self._update_limits()
 
     @property
     def wanted_effects(self) -> ConsumerInterest:
-        """The effects to consume. Without prefixes, only keys that clients have read matter."""
-        return ConsumerInterest(wants_only_watched_keys=not self.sessions_by_prefix)
+        """The effects to consume: those of the keys in the table, and of the prefixes."""
+        return ConsumerInterest(
+            wants_only_watched_keys=True, event_prefixes=(*self.sessions_by_prefix,)
+        )
 
     # --- clients -----------------------------------------------------------------------------
 
@@ -123,7 +125,8 @@ class ClientTracking:
         tracker.redirect_id = redirect_id
         tracker.is_broadcast = is_broadcast
         tracker.is_opt_in, tracker.is_opt_out = is_opt_in, is_opt_out
-        tracker.is_noloop = is_noloop
+        tracker.is_noloop = session.tracks_own_writes = is_noloop
+        session.tracks_reads = not (is_opt_in or is_broadcast)
         tracker.is_redirect_broken = False
         if is_broadcast:
             for prefix in prefixes or [b""]:
@@ -150,8 +153,6 @@ class ClientTracking:
             self._clear_table()
 
     def _clear_table(self) -> None:
-        for key in self.readers_by_key:
-            self._context.keyspace.effects.adjust_slot_watch_count(key_slot(key), -1)
         self.readers_by_key.clear()
         self.key_reader_pair_count = self._clients.tracking_table_bytes = 0
 
@@ -168,7 +169,7 @@ class ClientTracking:
             if tracker is None:
                 return
         # The reads of a script are recorded for each of its commands.
-        if Flag.READONLY in command.flags and command.variant_selector is None:
+        if command.is_read and not command.runs_script:
             if tracker.is_opt_in:
                 should_track = tracker.is_client_caching_pending
             elif tracker.is_opt_out:
@@ -192,26 +193,27 @@ class ClientTracking:
             readers = table.get(key)
             if readers is None:
                 readers = table[key] = {}
-                self._context.keyspace.effects.adjust_slot_watch_count(key_slot(key), 1)
                 clients.tracking_table_bytes += _entry_bytes(key, 0)
             if session_id not in readers:
                 readers[session_id] = None
                 self.key_reader_pair_count += 1
                 clients.tracking_table_bytes += DICT_ENTRY_BYTES
-        self._evict_oldest_entries(_TABLE_EVICTIONS_PER_COMMAND + 2 * len(keys))
+        if len(table) > self._keys_max or clients.tracking_table_bytes > self._bytes_max:
+            self._evict_oldest_entries(_TABLE_EVICTIONS_PER_COMMAND + 2 * len(keys))
+
+    def _update_limits(self) -> None:
+        config = self._context.config
+        self._keys_max = config.tracking_table_max_keys or inf
+        share_bytes = max(config.maxmemory // _TABLE_MAXMEMORY_DIVISOR, _TABLE_MIN_BYTES)
+        self._bytes_max = share_bytes if config.maxmemory else inf
 
     def enforce_table_limit(self) -> None:
         """Invalidate some of the oldest keys if the table is too large."""
+        self._update_limits()
         self._evict_oldest_entries(_TABLE_EVICTIONS_PER_COMMAND)
 
     def _evict_oldest_entries(self, most: int) -> None:
-        config = self._context.config
-        keys_max = config.tracking_table_max_keys or inf
-        bytes_max = (
-            max(config.maxmemory // _TABLE_MAXMEMORY_DIVISOR, _TABLE_MIN_BYTES)
-            if config.maxmemory
-            else inf
-        )
+        keys_max, bytes_max = self._keys_max, self._bytes_max
         for _ in range(most):
             if (
                 len(self.readers_by_key) <= keys_max
@@ -241,7 +243,6 @@ class ClientTracking:
 
     def _invalidate(self, key: bytes, running: Session | None) -> None:
         readers = self.readers_by_key.pop(key)
-        self._context.keyspace.effects.adjust_slot_watch_count(key_slot(key), -1)
         self.key_reader_pair_count -= len(readers)
         self._clients.tracking_table_bytes -= _entry_bytes(key, len(readers))
         sessions = self._clients.sessions

@@ -43,7 +43,7 @@ class WatchedKeys:
                 effects.add_consumer(self)
             own.existed_by_watched_key[db_key] = exists
             self.watchers.setdefault(db_key, set()).add(own)
-            effects.adjust_slot_watch_count(key_slot(key), 1)
+            effects.adjust_key_watch_count(key, 1)
 
     def watch_remote_keys(self, session: Session, keys: Sequence[bytes]) -> None:
         """Note that a session watches these keys on another node."""
@@ -54,7 +54,7 @@ class WatchedKeys:
         for db_key in watch.existed_by_watched_key:
             watchers = self.watchers[db_key]
             watchers.discard(watch)
-            self.keyspace.effects.adjust_slot_watch_count(key_slot(db_key[1]), -1)
+            self.keyspace.effects.adjust_key_watch_count(db_key[1], -1)
             if not watchers:
                 del self.watchers[db_key]
         watch.existed_by_watched_key.clear()

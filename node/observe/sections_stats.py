@@ -88,6 +88,7 @@ def stats_info(
         ("unexpected_error_replies", stats.unexpected_errors),
         ("failed_assertions", stats.failed_assertions),
         ("unverified_promotions", stats.unverified_promotions),
+        ("total_gated_requests", stats.gated_requests),
         ("total_error_replies", stats.error_total),
         ("dump_payload_sanitizations", 0),
         *_socket_fields(context, loop),

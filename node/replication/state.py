@@ -118,8 +118,8 @@ class Replication:
         context.config.on_change("repl-backlog-size", self._resize_backlog)
         self._sizing = StreamSizing(context, process)
         self._cron = ReplicationCron(context, holds, output_limits, self._sizing, self)
-        self._gate_checks = ReplicationChecks(context, gate, self)
-        self._gate_checks.update_gate_checks()
+        self.gate_checks = ReplicationChecks(context, gate, self)
+        self.gate_checks.update_gate_checks()
 
     def attach_runtime(self, link: PrimaryLink, snapshot_sender: SnapshotSender) -> None:
         """Attach the runtime."""
@@ -508,6 +508,7 @@ class Replication:
         if replica in self.replicas:
             self.stats.accumulate_replica_traffic(replica)
             self.replicas.remove(replica)
+            self.gate_checks.update_write_deadline()
             self._no_replicas_since_ms = self._context.clock.unfrozen_now_ms
             self._context.log.notice(
                 f"Connection with replica {self.replica_log_name(replica)} lost."
@@ -553,7 +554,7 @@ class Replication:
             self._context.config.set_without_hooks(Config.replicaof, HostAndPort(host, port))
         # Our replicas stay connected; they are notified if the data or the replication ID changes.
         self.ack_waits.fail_all_on_demotion()
-        self._gate_checks.update_gate_checks()
+        self.gate_checks.update_gate_checks()
         if self.primary_link is not None:
             self.primary_link.reconnect_to_current_primary()
 
@@ -579,7 +580,7 @@ class Replication:
         self.disconnect_replicas()
         self._no_replicas_since_ms = self._context.clock.unfrozen_now_ms
         self.ensure_backlog()
-        self._gate_checks.update_gate_checks()
+        self.gate_checks.update_gate_checks()
         self._context.log.notice(
             f"Setting secondary replication ID to {self.ids.second_replid.decode()}, valid "
             f"up to offset: {self.ids.second_offset}. New replication ID is "
@@ -612,6 +613,7 @@ class Replication:
         if state is LinkState.CONNECT and self.durable_hooks is not None:
             self.durable_hooks.on_link_lost()
         self.link_state = state
+        self.gate_checks.update_gate_checks()
         if state is LinkState.SYNC:
             self._context.observers.notify(SyncStep.FULL_SYNC_STARTED)
         if state is LinkState.CONNECTED:
@@ -731,6 +733,7 @@ class Replication:
         if self.replicas:
             self._no_replicas_since_ms = now_ms
             self._cron.on_tick()
+            self.gate_checks.update_write_deadline()
         elif (
             self.backlog is not None
             and not self.is_replica

@@ -128,8 +128,8 @@ class ReadThrough:
             reader.request, reader.deadline_ms = args, now_ms + wait_ms
         elif reader.deadline_ms <= now_ms:
             raise handle_rejected_request(session, _STILL_LOADING_ERROR, command)
-        served, key = self._gate.served_slots, awaited_keys[-1]
-        if served is not None and not served[key_slot(key)]:
+        key = awaited_keys[-1]
+        if not self._gate.serves_whole_slot(key_slot(key)):
             # The request will be routed again.
             session.asking = session.was_asking
         reader.missing_keys = awaited_keys
@@ -180,7 +180,6 @@ class ReadThrough:
     def _prefetch_pipelined_keys(self) -> None:
         """Schedule loads for parked clients' pipelined requests, to batch them with the first."""
         latest, self._newly_parked_clients = self._newly_parked_clients, {}
-        served = self._gate.served_slots
         for session in latest:
             if session.multi_queue is not None:
                 continue
@@ -192,7 +191,7 @@ class ReadThrough:
                 and command.min_args <= len(args) <= command.max_args
             ]
             for key, source in self._find_missing_keys(session, requests).items():
-                is_local = served is None or served[key_slot(key)]
+                is_local = self._gate.serves_whole_slot(key_slot(key))
                 if is_local and self._source_loads.cached_no_value_reason(key) is None:
                     self._source_loads.schedule_load(source, key)
 

@@ -259,13 +259,12 @@ class WriteBehindQueue:
 
     def _non_empty_queues(self, database: Database) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield this node's slots that have unsaved changes, with their queue keys."""
-        served = self._gate.served_slots
         if database.is_replica:
             return
         self._scan_for_inherited_queues(database)
         for slot in [*self._slots_with_changes]:
             queue, values = _queue_keys_by_slot()[slot]
-            if (served is None or served[slot]) and database.contains_even_if_expired(queue):
+            if self._gate.serves_whole_slot(slot) and database.contains_even_if_expired(queue):
                 yield slot, queue, values
             else:
                 del self._slots_with_changes[slot]

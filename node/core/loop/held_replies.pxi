@@ -103,7 +103,8 @@ cdef class HeldReplies:
         if loop.effects.has_untracked_writes:
             # A write bypassed this method, so assume that any key may have changed.
             loop.effects.has_untracked_writes, self.all_keys_pass = False, current
-        if index <= 0 or (found.run == NULL and command.first_key < 0):
+        # The writes that a replica replays don't pass through this method either.
+        if index <= 0 or (found.run == NULL and command.first_key < 0) or client.db.is_replica:
             if command.is_write:
                 self.all_keys_pass = current
             client.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES

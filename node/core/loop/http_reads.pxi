@@ -35,6 +35,9 @@ cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, siz
     if found == NULL or not can_skip_gate(
             loop, client, <CommandBase>found.command, 2, MEMORY_CHECK):
         return False
+    # In a migrating slot, the key might disappear between the two requests.
+    if loop.served is not None and not loop.served[slot_of(key, key_bytes)] & SERVES_ALL:
+        return False
     add(&request, b"*2\r\n$4\r\nPTTL\r\n", 14)
     add_bulk(&request, key, key_bytes)
     loop._run(client, text, request.size)

@@ -93,6 +93,7 @@ cdef class Loop(Requests):
     # The monotonic time at which the next millisecond of Unix time starts.
     cdef int64_t next_ms_ns
     cdef MemoryBudget budget
+    cdef GateBase gate
     cdef object owner
     cdef SessionBase client
     cdef Call call
@@ -133,8 +134,9 @@ cdef class Loop(Requests):
     #: How many batches of requests have run, and how many requests they contained.
     cdef public int64_t pipeline_count, pipelined_requests
 
-    def __init__(self, ClockBase clock, EffectsBase effects, MemoryBudget budget, owner):
-        self.call = Call.__new__(Call)
+    def __init__(
+            self, ClockBase clock, EffectsBase effects, MemoryBudget budget, GateBase gate, owner):
+        self.call, self.gate = Call.__new__(Call), gate
         self.clock, self.effects, self.budget, self.owner = clock, effects, budget, owner
         self.commands, self.writers, self.clients_with_replies, self.hot_key_samples = (
             [], [], [], [])
@@ -241,7 +243,7 @@ cdef class Loop(Requests):
                 self._advance_clock(started)
             client.last_command = command
             if not self._may_run(client, found, command, count):
-                if not self._run_in_python(client, count):
+                if not self._redirect_or_run_in_python(client, command, count):
                     break
                 continue
             # `SLOT_COUNT` means that no per-slot statistics are collected for this request.
@@ -249,8 +251,7 @@ cdef class Loop(Requests):
             if slot != SLOT_COUNT:
                 before, began = self.replies.size, now_ns()
             outcome = self._try_in_core(client, found, command, count)
-            # The core declined, and the Python function can't be called without the gate.
-            if outcome == NOT_RUN and count > command.ungated_max_args and found.run != NULL:
+            if outcome == NOT_RUN and self._return_to_gate(client, found, command, count):
                 if not self._run_in_python(client, count):
                     break
                 continue
@@ -279,6 +280,20 @@ cdef class Loop(Requests):
         self._end_turn(client, outer)
         return at - data
 
+    cdef bint _redirect_or_run_in_python(
+            self, SessionBase client, CommandBase command, int count) except -1:
+        return try_redirect(self, client, command, count) or self._run_in_python(client, count)
+
+    cdef bint _return_to_gate(
+            self, SessionBase client, CommandEntry *found, CommandBase command, int count) noexcept:
+        """Return whether a request that the core declined needs the gate. If so, restore ASKING."""
+        if not (is_tracked(client, command)
+                or (count > command.ungated_max_args and found.run != NULL)):
+            return False
+        if self.served is not None and not command.keeps_asking:
+            client.asking = client.was_asking
+        return True
+
     cdef bint _run_gated(self, SessionBase client, CommandEntry *found, int count) except -1:
         """Handle a request that can't take the fast path. Return whether to continue.
 
@@ -305,10 +320,11 @@ cdef class Loop(Requests):
         """
         if self.held_replies is not None and command.accesses_data and count >= command.min_args:
             self.held_replies.track_keys(self, client, found, count)
-        if not (can_skip_gate(self, client, command, count, MEMORY_CHECK)  # Evict keys instead.
+        # This loop evicts keys and tracks reads itself.
+        if not (can_skip_gate(self, client, command, count, MEMORY_CHECK | TRACKING_CHECK)
                 and (count <= command.ungated_max_args or found.run != NULL
-                or self._is_simple_script(command))
-                and (not self.budget._is_exceeded() or self._evict(client.db))):
+                     or self._may_run_script(client, command))
+                and (has_memory_for(self, client, command) or self._evict(client.db))):
             return False
         if self.served is not None and not command.keeps_asking:
             client.was_asking, client.asking = client.asking, False
@@ -319,14 +335,36 @@ cdef class Loop(Requests):
             int count) except FAILED:
         if found.run == NULL or not self._can_run_in_core(client.db, command, count):
             return NOT_RUN
+        if client.tracks_reads and command.is_read:
+            return self._try_tracked_read(client, found, command, count)
         cdef Outcome outcome = run_in_core(self, client.db, found, count)
         if not command.first_key and outcome != NOT_RUN and client.outbox:
             self._add_outbox(client)  # The client has published a message to itself.
         return outcome
 
-    cdef bint _is_simple_script(self, CommandBase command) except -1:
+    cdef Outcome _try_tracked_read(
+            self, SessionBase client, CommandEntry *found, CommandBase command,
+            int count) except FAILED:
+        if command.first_key <= 0:
+            return NOT_RUN
+        cdef Outcome outcome = run_in_core(self, client.db, found, count)
+        if outcome != NOT_RUN:
+            track_read_keys(self, client, command, count)
+        return outcome
+
+    cdef bint _may_run_script(self, SessionBase client, CommandBase command) except -1:
         """Return whether the request runs a script that needs no checks by the gate."""
-        if type(command.function) is not EvalCommand or self.slot_usage is not None:
+        if not command.runs_script or self.slot_usage is not None:
+            return False
+        if self._is_simple_script(command):
+            return True
+        self.has_called_python = True
+        # Whichever flags the script declares, it passes the checks if a write would.
+        return accepts_writes(self) and not (client.db.is_replica or self.budget._is_exceeded())
+
+    cdef bint _is_simple_script(self, CommandBase command) except -1:
+        """Return whether the request runs a cached script that declares no flags."""
+        if type(command.function) is not EvalCommand:
             return False
         if not self._has_last_script():
             self.last_script = copy_to_bytes(&self.args[1])
@@ -380,13 +418,18 @@ cdef class Loop(Requests):
         """Evict keys until memory is within the limit. Return False if Python must do it.
 
         Python takes over if there are several databases, collections that must be freed
-        incrementally, or event consumers, or if eviction takes too long.
+        incrementally, or keys that need events, or if eviction takes too long.
         """
         cdef MemoryBudget budget = self.budget
         cdef EntryRef victim
+        cdef EffectsBase effects = self.effects
+        cdef Slice key
         cdef int count
         if (budget.eviction_order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
-                or self.effects.wants_events or self.effects.wants_full_effects
+                or effects.wants_full_effects or self.clock.are_clients_paused
+                or (effects.wants_events and (
+                    effects.wants_all_evictions or effects.readers_by_key or effects.event_prefixes
+                    or effects.watched_prefixes or effects.watches_extension_values))
                 or budget._is_fragmented() or HEAP.is_out_of_memory
                 or (store.codec is not None and store.codec.uncompressed_written_bytes
                     > store.codec.uncompressed_written_max_bytes)):
@@ -396,9 +439,12 @@ cdef class Loop(Requests):
                 budget.eviction_order, budget.only_volatile, budget.eviction_samples)
             if victim.entry == NULL or victim.entry.shape & OBJECT:
                 return False
+            key.at, key.size = key_of(victim.entry), key_size(victim.entry)
+            if effects.wants_events and self._is_watched(&key):
+                return False
             if self.effects.has_propagation_consumers:
                 add(&self.changes, b"*2\r\n$3\r\nDEL\r\n", 13)
-                add_bulk(&self.changes, key_of(victim.entry), key_size(victim.entry))
+                add_bulk(&self.changes, key.at, key.size)
             if self.held_replies is not None:
                 self.held_replies.all_keys_pass = self.held_replies.newest + 1
             store.drop(&victim, True)

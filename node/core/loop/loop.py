@@ -23,14 +23,19 @@ class CommandBase:
         "first_key",
         "full_name",
         "function",
+        "has_plain_routing",
         "is_allowed_in_scripts",
         "is_exec",
+        "is_read",
         "is_write",
         "keeps_asking",
         "key_step",
         "last_key",
         "max_args",
+        "may_use_any_key",
+        "may_write",
         "min_args",
+        "runs_script",
         "statistics",
         "subcommands",
         "ungated_max_args",
@@ -69,6 +74,31 @@ class CommandBase:
     accesses_data: bool
     #: Whether it is EXEC.
     is_exec: bool
+    #: Whether it is flagged `readonly`, and whether it may be propagated. PFCOUNT is both.
+    is_read: bool
+    may_write: bool
+    #: Whether its keys and `is_write` are all that the router needs, unlike for COPY or SPUBLISH.
+    has_plain_routing: bool
+    #: Whether it may change or depend on keys that aren't among its arguments.
+    may_use_any_key: bool
+    #: Whether it runs a script or function, whose declared flags may turn it into a write.
+    runs_script: bool
+
+
+class GateBase:
+    """The attributes of `Gate` that the loop reads."""
+
+    #: Until this `Clock.unfrozen_now_ms`, writes are certain to pass `CheckStep.REPLICATION`.
+    accepts_writes_until_ms: int
+    #: Whether reads neither evict keys nor fail if the memory limit is exceeded.
+    reads_ignore_maxmemory: bool
+    #: The slots in which requests may have to wait, or None if there are none.
+    held_slots: frozenset[int] | None
+    #: Takes a session and a slot, and counts and returns the MOVED or ASK reply. An empty reply
+    #: passes the request to the gate.
+    redirect_reply: Callable[[Any, int], bytes]
+    #: Takes the ID of a session that `tracks_reads`, and keys that it has read in the core.
+    on_tracked_read: Callable[[int, Sequence[bytes]], None]
 
 
 class SessionBase:
@@ -89,8 +119,10 @@ class SessionBase:
         "is_gated_only_by_multi",
         "is_in_script",
         "is_multi_aborted",
+        "is_readonly",
         "is_subscribed",
         "is_watching",
+        "key_rules",
         "last_command",
         "last_held_reply_awaited_pass",
         "last_request_ms",
@@ -111,6 +143,8 @@ class SessionBase:
         "script_clock_us",
         "sent_bytes",
         "tls_codec",
+        "tracks_own_writes",
+        "tracks_reads",
         "was_asking",
         "watches_remote_keys",
     )
@@ -242,7 +276,12 @@ class Loop:
     """Runs the requests that don't need Python. In this implementation, there are none."""
 
     def __init__(
-        self, clock: ClockBase, effects: EffectsBase, budget: MemoryBudget, owner: LoopCallbacks
+        self,
+        clock: ClockBase,
+        effects: EffectsBase,
+        budget: MemoryBudget,
+        gate: GateBase,
+        owner: LoopCallbacks,
     ) -> None:
         self._callbacks = owner
         #: The number of input bytes that the last `run` didn't consume.
@@ -262,7 +301,7 @@ class Loop:
         """Set the command table, keyed by uppercase name."""
 
     def set_served_slots(self, served: bytearray | None, usage: bytearray | None = None) -> None:
-        """Only serve keys in the slots marked in `served`, which is None outside a cluster.
+        """Route requests by the permissions of each slot. `served` is None outside a cluster.
 
         If `usage` is given, three 8-byte counters per slot are accumulated in it: nanoseconds,
         input bytes and output bytes.

@@ -28,8 +28,7 @@ cdef size_t replay_writes(Loop loop, SessionBase client, const char *data, size_
             command = <CommandBase>found.command
             # The primary has already accepted the write, so a replica must not reject it.
             if not (command.first_key > 0 and loop._can_run_in_core(client.db, command, count)
-                    and can_skip_gate(loop, client, command, count,
-                                      CLIENT_CHECK | ACL_CHECK | SLOT_CHECK | MEMORY_CHECK)):
+                    and can_skip_gate(loop, client, command, count, CHECKS_OF_PRIMARY)):
                 break
             slot = SLOT_COUNT if loop.slot_usage is None else loop._first_slot(command, count)
             if slot != SLOT_COUNT:

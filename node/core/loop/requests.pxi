@@ -7,13 +7,6 @@ cdef enum:
     # The values of `first_key` for requests like EVAL and like XREAD.
     COUNTED_KEYS = -2
     KEYS_BEFORE_IDS = -3
-    # The checks that a caller of `can_skip_gate` may omit. See `dispatch/checks.py`.
-    CLIENT_CHECK = 1
-    ACL_CHECK = 2
-    ARITY_CHECK = 4
-    SLOT_CHECK = 8
-    SNAPSHOT_CHECK = 16
-    MEMORY_CHECK = 32
 
 cdef struct CommandEntry:
     char text[COMMAND_NAME_MAX]
@@ -28,6 +21,19 @@ cdef struct CommandEntry:
 
 cdef inline int64_t parse_length(const char **at, const char *end) noexcept:
     """Parse a length and its CRLF. Return -1 if it is incomplete, or -2 if it is unusual."""
+    cdef const char *here = at[0]
+    # PERFORMANCE: most lengths have one or two digits.
+    if end - here >= 4 and c"1" <= here[0] <= c"9":
+        if not memcmp(here + 1, b"\r\n", 2):
+            at[0] = here + 3
+            return here[0] - 48
+        if c"0" <= here[1] <= c"9" and not memcmp(here + 2, b"\r\n", 2):
+            at[0] = here + 4
+            return (here[0] - 48) * 10 + here[1] - 48
+    return parse_any_length(at, end)
+
+
+cdef int64_t parse_any_length(const char **at, const char *end) noexcept:
     cdef const char *here = at[0]
     cdef int64_t number = 0
     while here < end and c"0" <= here[0] <= c"9":
@@ -59,19 +65,13 @@ cdef inline bint holds_extension_type(Store store, Slice *key) noexcept:
     return not isinstance(<object>reference_of(entry).value, Collection)
 
 
-cdef inline bint can_skip_gate(
-        Loop loop, SessionBase client, CommandBase command, int count, int omitted) except -1:
-    """Return whether `loop.args` may run without the gate. The twin of `Gate.can_bypass`."""
-    return (
-        (omitted & CLIENT_CHECK or not client.must_use_gate)
-        and (omitted & ACL_CHECK or client.always_allowed_commands is None
-        or command.full_name in client.always_allowed_commands)
-        and (omitted & ARITY_CHECK or command.min_args <= count <= command.max_args)
-        and (omitted & SLOT_CHECK or loop.served is None or not command.first_key
-             or loop._serves_all_keys(command, count))
-        and (omitted & SNAPSHOT_CHECK or client.db.saver is None
-             or not loop._may_wait_for_snapshot(client.db, command, count))
-        and (omitted & MEMORY_CHECK or not loop.budget._is_exceeded()))
+cdef bint has_prefix(Slice *key, tuple prefixes) noexcept:
+    cdef size_t size
+    for prefix in prefixes:
+        size = PyBytes_GET_SIZE(prefix)
+        if size <= key.size and not memcmp(key.at, PyBytes_AS_STRING(prefix), size):
+            return True
+    return False
 
 
 cdef inline bint is_like_eval(Slice name) noexcept:
@@ -85,7 +85,7 @@ cdef inline bint has_one_key(CommandBase command) noexcept:
 cdef class Requests:
     """The parser and command table, with the arguments of the current request."""
 
-    # Marks the slots that this node serves. None outside a cluster.
+    # What each slot permits; see `bypass.pxi`. None outside a cluster.
     cdef bytearray served
     # Three counters for each slot, or None.
     cdef bytearray slot_usage
@@ -247,62 +247,50 @@ cdef class Requests:
             index += max(1, step)
         return index < 0
 
-    cdef bint _serves_all_keys(self, CommandBase command, int count) noexcept:
-        """Return whether all keys of the request are in one slot that this node serves."""
-        cdef int last = 0, step = 0, index = self._find_keys(command, count, &last, &step)
-        cdef uint32_t slot, previous_slot = SLOT_COUNT
-        if index < 0:
-            return False
-        while index <= last and index < count:
-            slot = slot_of(self.args[index].at, self.args[index].size)
-            if ((slot != previous_slot and previous_slot != SLOT_COUNT)
-                    or not PyByteArray_AS_STRING(self.served)[slot]):
-                return False
-            previous_slot = slot
-            index += step
-        return True
-
     def set_served_slots(self, served, usage=None):
-        """Only serve keys in the slots marked in `served`, and count per-slot usage in `usage`."""
+        """Route requests by the permissions in `served`, and count per-slot usage in `usage`."""
         assert served is None or len(served) == SLOT_COUNT
         assert usage is None or len(usage) == SLOT_COUNT * 24
         self.served, self.slot_usage = served, usage
 
-    cdef inline bint _can_run_in_core(self, Store store, CommandBase command, int count) noexcept:
+    cdef inline bint _can_run_in_core(self, Store store, CommandBase command, int count) except -1:
         """Return whether running in the core gives the consumers of effects all they need."""
         return not (self.effects.wants_full_effects or (
-            self.effects.wants_events and command.is_write
+            self.effects.wants_events and command.may_write
             and self._needs_events(store, command, count)))
 
-    cdef bint _needs_events(self, Store store, CommandBase command, int count) noexcept:
+    cdef bint _needs_events(self, Store store, CommandBase command, int count) except -1:
         """Return whether any consumer may need events for the keys of the request."""
         cdef int last = 0, step = 0, index = self._find_keys(command, count, &last, &step)
+        cdef Slice *key
         if index < 0:
             return True
         while 0 < index <= last and index < count:
-            if (self.effects.marks[slot_of(self.args[index].at, self.args[index].size)]
-                    or (not has_one_key(command) and self._has_prefix(&self.args[index]))
+            key = &self.args[index]
+            if (self._is_watched(key) or has_prefix(key, self.effects.event_prefixes)
+                    or (not has_one_key(command) and has_prefix(key, self.effects.watched_prefixes))
                     or (self.effects.watches_extension_values
-                    and holds_extension_type(store, &self.args[index]))):
+                        and holds_extension_type(store, key))):
                 return True
             index += step
         return False
 
+    cdef bint _is_watched(self, Slice *key) except -1:
+        """Return whether a consumer watches this particular key, or its slot."""
+        if self.effects.mark_count and self.effects.marks[slot_of(key.at, key.size)]:
+            return True
+        if not (self.effects.watch_counts_by_key or self.effects.readers_by_key):
+            return False
+        name = copy_to_bytes(key)
+        return name in self.effects.watch_counts_by_key or name in self.effects.readers_by_key
+
     cdef int _record_prefix_change(self, Store store, CommandBase command) except -1:
         """Record the key changed by a single-key command, if it matches a watched prefix."""
-        if has_one_key(command) and self._has_prefix(&self.args[1]):
+        if has_one_key(command) and has_prefix(&self.args[1], self.effects.watched_prefixes):
             self.effects.touched_keys[store.index, copy_to_bytes(&self.args[1])] = None
             self.effects.has_pending_effects = True
             self.has_touched_keys = self.has_touched_keys or not self.effects.nesting_depth
         return 0
-
-    cdef inline bint _has_prefix(self, Slice *key) noexcept:
-        cdef size_t size
-        for prefix in self.effects.watched_prefixes:
-            size = PyBytes_GET_SIZE(prefix)
-            if size <= key.size and not memcmp(key.at, PyBytes_AS_STRING(prefix), size):
-                return True
-        return False
 
     cdef uint32_t _first_slot(self, CommandBase command, int count) noexcept:
         """Return the slot of the request's first key, or `SLOT_COUNT` if it has no keys."""

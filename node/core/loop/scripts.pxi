@@ -183,7 +183,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
     if (not command.is_allowed_in_scripts
             or not can_skip_gate(loop, client, command, count, SNAPSHOT_CHECK)
             # Some commands without keys, such as PUBLISH, have side effects. Let Python decide.
-            or (state.read_only and (command.is_write or not command.first_key))
+            or (state.read_only and (command.may_write or not command.first_key))
             or (loop.served is not None and command.first_key
                 and not (state.allows_any_slot or state.slot == loop._first_slot(command, count)))
             or not loop._can_run_in_core(client.db, command, count)):

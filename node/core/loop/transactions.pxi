@@ -5,7 +5,8 @@ cdef bint queue_request(Loop loop, SessionBase client, CommandBase command, int 
     """Queue a request in the client's transaction. Return False if it needs more checks."""
     # MULTI is the only reason why the client is gated, and nothing is written before EXEC.
     if not (command.can_queue_in_multi
-            and can_skip_gate(loop, client, command, count, CLIENT_CHECK | SNAPSHOT_CHECK)):
+            and can_skip_gate(
+                loop, client, command, count, CLIENT_CHECK | SNAPSHOT_CHECK | TRACKING_CHECK)):
         return False
     client.last_command = command
     client.multi_queue.append((command, loop._arguments(count)))
@@ -84,12 +85,15 @@ cdef bint may_use_queued_keys(Loop loop, SessionBase client) except -1:
     cdef Slice current = loop.args[0]
     cdef bint may_use = True
     for command, args in client.multi_queue:
-        if not command.first_key:
+        if (command.is_write or command.runs_script) and not accepts_writes(loop):
+            may_use = False
+        elif not command.first_key:
             # Any later keys are in another database, which only Python can check.
-            may_use = command.full_name != "select"
+            may_use = command.full_name != "select" and (
+                loop.served is None or not command.is_write)
         elif loop.served is not None or client.db.saver is not None:
             may_use = load_args(loop, args) and can_skip_gate(
-                loop, client, command, len(args), CLIENT_CHECK)
+                loop, client, command, len(args), CLIENT_CHECK | TRACKING_CHECK)
             if may_use and loop.served is not None:
                 slot = loop._first_slot(command, len(args))
                 may_use, previous_slot = slot != SLOT_COUNT and previous_slot in (

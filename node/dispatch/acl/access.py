@@ -5,6 +5,8 @@ as having no keys, and the command itself reports the error.
 """
 
 from collections.abc import Iterable, Sequence
+from functools import reduce
+from operator import or_
 from typing import Final
 
 from ....slots.keyspec import BeginAtIndex, FindRange, InvalidKeySpecError, KeySpec, key_positions
@@ -52,6 +54,24 @@ def _uniform_key_access(command: CommandSpec) -> KeyAccess | None:
     if not is_plain or spec.has_flag("NOT_KEY") or spec.custom_finder is not None:
         return None
     return key_spec_access(spec)
+
+
+def sufficient_key_access(command: CommandSpec) -> KeyAccess | None:
+    """Return an access that suffices for every key of any request of a command.
+
+    Return None if the core can't find the keys, or if other arguments need permissions too.
+    """
+    specs, first_key = command.key_specs, command.key_range[0]
+    if (
+        first_key in (0, -1)
+        or (first_key < 0 and len(specs) > 1)
+        or command.db_arg_positions is not None
+        or command.traits & CHANNEL_TRAITS
+    ):
+        return None
+    if command.key_access_of_request is not None:
+        return READ_WRITE
+    return reduce(or_, map(key_spec_access, specs))
 
 
 def key_accesses(command: Command, args: Sequence[bytes]) -> list[tuple[int, KeyAccess]]:

@@ -243,7 +243,9 @@ class Accounts:
     def _on_permissions_changed(self, changed_by: Session | None) -> None:
         """Apply new permissions to the gate and clients. `by` is the client that changed them."""
         all_unrestricted = all(user.is_unrestricted for user in self._users.values())
-        self._gate.set_check(CheckStep.RIGHTS, None if all_unrestricted else self.authorize)
+        self._gate.set_check(
+            CheckStep.RIGHTS, None if all_unrestricted else self.authorize, gates_all_clients=False
+        )
         for session in list(self._clients.sessions.values()):
             user = session.acl_user
             if (

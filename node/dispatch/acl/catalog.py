@@ -10,7 +10,14 @@ from functools import lru_cache
 from attrs import frozen
 
 from ..registry import ACL_CATEGORIES, CommandSpec, declared_commands, walk_specs
-from .access import CHANNEL_TRAITS, KeyAccess, uniform_key_access_by_command, uses_selected_database
+from .access import (
+    CHANNEL_TRAITS,
+    READ_WRITE,
+    KeyAccess,
+    sufficient_key_access,
+    uniform_key_access_by_command,
+    uses_selected_database,
+)
 
 
 @frozen(eq=False)
@@ -36,6 +43,8 @@ class CommandCatalog:
     commands_using_a_database: frozenset[str]
     #: The access that a command requires, if it's the same for all of its keys.
     uniform_key_access: dict[str, KeyAccess]
+    #: The commands whose keys the core can check, by `sufficient_key_access`.
+    commands_by_sufficient_access: dict[KeyAccess, frozenset[str]]
 
     def full_name_or_none(self, name: str) -> str | None:
         """Look up a command case-insensitively, and return its full name or None."""
@@ -59,6 +68,7 @@ def make_catalog(specs: Sequence[CommandSpec]) -> CommandCatalog:
         for category in spec.categories:
             acl_cat_listing[category].append(spec.full_name)
     selected = frozenset(spec.full_name for spec in specs if uses_selected_database(spec))
+    accesses = {spec.full_name: sufficient_key_access(spec) for spec in specs}
     return CommandCatalog(
         self_and_subcommands_by_name=families,
         container_commands=frozenset(containers),
@@ -76,6 +86,10 @@ def make_catalog(specs: Sequence[CommandSpec]) -> CommandCatalog:
         commands_using_a_database=selected
         | {spec.full_name for spec in specs if spec.db_arg_positions is not None},
         uniform_key_access=uniform_key_access_by_command(specs),
+        commands_by_sufficient_access={
+            access: frozenset(name for name in accesses if accesses[name] == access)
+            for access in range(READ_WRITE + 1)
+        },
     )
 
 

@@ -27,10 +27,15 @@ _DATABASE_NUMBER_PATTERN: Final = re.compile(rb"\s*[+-]?[0-9]+")
 #: Longer numbers are out of range, and `int` rejects very long strings.
 _DATABASE_MAX_DIGITS: Final = 20
 _DATABASE_ID_LIMIT: Final = 1 << 31
+#: The patterns that the core can match: short ones whose only wildcard is `*`.
+_STAR_PATTERN: Final = re.compile(rb"[^?[\\]{1,256}")
 
 
 #: Returns whether a key matches a pattern.
 KeyMatcher = Callable[[bytes], bool]
+#: Commands that are allowed in these databases (None for all) if each key matches one of the
+#: patterns. The core matches the patterns that are bytes itself, and calls the others.
+KeyRule = tuple[frozenset[str], frozenset[int] | None, tuple[bytes | KeyMatcher, ...]]
 
 
 class RuleError(Exception):
@@ -280,6 +285,20 @@ class Selector:
             names -= catalog.commands_using_a_database
         return names if self.has_all_channels else names - catalog.commands_with_channels
 
+    def key_rules(self) -> list[KeyRule]:
+        """Return the permissions that depend on keys and the database, for the request loop."""
+        if self.has_all_keys and self.databases is None:
+            return []
+        granted = {b"*": READ_WRITE} if self.has_all_keys else self.key_patterns
+        names_by_patterns: dict[tuple[bytes, ...], set[str]] = {}
+        for access, names in commands.catalog().commands_by_sufficient_access.items():
+            if patterns := tuple(each for each in granted if granted[each] & access == access):
+                names_by_patterns.setdefault(patterns, set()).update(names & self.allowed_commands)
+        return [
+            (frozenset(names), self.databases, tuple(map(_pattern_for_core, patterns)))
+            for patterns, names in names_by_patterns.items()
+        ]
+
     def allows_database(self, number: int) -> bool:
         """Return whether access to a database is allowed."""
         return self.databases is None or number in self.databases
@@ -375,6 +394,10 @@ class Selector:
                 if not self.allows_channel(args[position], is_pattern=is_pattern):
                     return Denial(DenialReason.CHANNEL, position)
         return None
+
+
+def _pattern_for_core(pattern: bytes) -> bytes | KeyMatcher:
+    return pattern if _STAR_PATTERN.fullmatch(pattern) else compile_glob(pattern)
 
 
 def is_channel_allowed(allowed: Sequence[bytes], channel: bytes, *, is_pattern: bool) -> bool:

@@ -17,7 +17,7 @@ from ...config.syntax import decode_lossless, is_path_safe_unquoted
 from ..registry import Command
 from .access import READ, READ_WRITE
 from .denials import Denial, DenialReason
-from .selectors import RuleError, Selector, parse_selector
+from .selectors import KeyRule, RuleError, Selector, parse_selector
 
 DEFAULT_USER_NAME: Final = b"default"
 PASSWORD_FILE_PREFIX: Final = b"password-file="
@@ -102,6 +102,7 @@ class User:
         "always_allowed_commands",
         "flags",
         "is_unrestricted",
+        "key_rules",
         "name",
         "password_files",
         "password_hashes",
@@ -121,6 +122,7 @@ class User:
         self.is_unrestricted = False
         #: Commands that are allowed regardless of their arguments.
         self.always_allowed_commands: frozenset[str] = frozenset()
+        self.key_rules: tuple[KeyRule, ...] = ()
         self.precompute_permissions()
 
     def copy(self, *, all_channels_by_default: bool) -> "User":
@@ -212,6 +214,7 @@ class User:
         self.always_allowed_commands = frozenset().union(
             *(selector.commands_allowed_with_any_args() for selector in self.selectors)
         )
+        self.key_rules = tuple(rule for each in self.selectors for rule in each.key_rules())
 
     # --- formatting rules -------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from clustrio.node.core import IS_COMPILED, plain
 from clustrio.node.dispatch import checks
 from clustrio.node.dispatch.checks import CheckStep
 from clustrio.node.dispatch.gate import Gate
+from clustrio.node.dispatch.holds import RequestHolds
 from clustrio.node.dispatch.registry import Command
 from clustrio.node.dispatch.session import ClientKind, Session
 from clustrio.node.errors import CommandError
@@ -33,7 +34,8 @@ pytestmark = pytest.mark.slow
 _WRITE = [b"HINCRBY", b"hash", b"counter", b"1"]
 _WRONG_ARITY_ARGS = {"too few arguments": _WRITE[:-1], "too many arguments": [*_WRITE, b"1"]}
 _STEPS = {step.name for step in CheckStep}
-_OBSTACLES = sorted({*_STEPS, *_WRONG_ARITY_ARGS, "authentication", "snapshot"})
+_STATES = {"authentication", "snapshot", "too few replicas", "locked key"}
+_OBSTACLES = sorted({*_STEPS, *_WRONG_ARITY_ARGS, *_STATES})
 _SCRIPT = "return redis.call(unpack(ARGV))"
 
 
@@ -72,6 +74,10 @@ class ObstacleScenario:
             machine.accounts.set_default_password("secret")
             self.session.authenticated = False
             self.session.reevaluate_gating()
+        elif self.obstacle == "too few replicas":
+            assert self.node.call("CONFIG", "SET", "min-replicas-to-write", 1) == "OK"
+        elif self.obstacle == "locked key":
+            machine.parts[RequestHolds].lock_keys([b"hash", b"string"])
         elif self.obstacle == "snapshot":
             machine.snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
         return None
@@ -177,19 +183,19 @@ def _via_aof_replay(scenario: ObstacleScenario) -> bool:
 #: The obstacles that each entry point ignores on purpose.
 _EXEMPT: dict[Callable[[ObstacleScenario], bool], set[str]] = {
     _via_pipeline: set(),
-    _via_queueing: {"snapshot"},
+    _via_queueing: {"snapshot", "locked key"},
     _via_exec: set(),
     # A transaction is atomic. As in Redis, only permissions are checked again.
-    _via_running_transaction: {*_STEPS, "authentication", "snapshot"} - {"RIGHTS"},
+    _via_running_transaction: {*_STEPS, *_STATES} - {"RIGHTS"},
     _via_script: set(),
     # A script asks `ReplicationRules` whether the data is stale, instead of running that step.
-    _via_running_script: {"authentication", "snapshot", "STALE", "LOADING", "RESTORE", "BUSY"},
+    _via_running_script: {*_STATES, "STALE", "LOADING", "RESTORE", "BUSY"} - {"too few replicas"},
     # An HTTP request always becomes a well-formed command.
-    _via_http_read: {*_WRONG_ARITY_ARGS, "MEMORY", "snapshot"},
+    _via_http_read: {*_WRONG_ARITY_ARGS, "MEMORY", "snapshot", "too few replicas"},
     _via_http_write: {*_WRONG_ARITY_ARGS},
     # These writes were accepted when they first ran.
-    _via_replication: {*_STEPS, "authentication"},
-    _via_aof_replay: {*_STEPS, "authentication", "snapshot"},
+    _via_replication: {*_STEPS, *_STATES} - {"snapshot"},
+    _via_aof_replay: {*_STEPS, *_STATES},
 }
 
 
@@ -211,6 +217,17 @@ def test_command_entry_point_applies_every_check_unless_exempt(
     assert _mishandled_obstacles(entry) == []
 
 
+def _are_reads_tracked() -> bool:
+    client = node_without_effect_recording().connect_resp3()
+    replies = client.send(["CLIENT", "TRACKING", "ON"], ["GET", "key"], ["SET", "key", "value"])
+    return [b"invalidate", [b"key"]] in replies
+
+
+def _assert_pipeline_is_checked() -> None:
+    assert _are_reads_tracked(), "a read was ignored"
+    assert not _mishandled_obstacles(_via_pipeline), "an obstacle was ignored"
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", [name for name in vars(checks) if name.endswith("_CHECK")])
 def test_removing_check_from_fast_path_condition_is_detected(
@@ -223,7 +240,8 @@ def test_removing_check_from_fast_path_condition_is_detected(
         return rule(*args[:4], getattr(checks, name))
 
     monkeypatch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
+    assert _are_reads_tracked()
     monkeypatch.setattr(Gate, "can_bypass", can_skip)
     # Without the arity check, the command fails with an exception, which `MemoryNode` reports.
     with pytest.raises(AssertionError, match=r"ignored|A command of client"):
-        assert not _mishandled_obstacles(_via_pipeline), "an obstacle was ignored"
+        _assert_pipeline_is_checked()
