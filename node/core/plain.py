@@ -25,8 +25,10 @@ from .store.snapshot import (
     checksum,
     decode_listpack,
     decode_rdb_strings,
+    decode_small_collection,
     encode_elements,
     encode_rdb_strings,
+    encode_small_collection,
 )
 from .store.store import Store
 from .types.hashes import HashValue
@@ -76,6 +78,7 @@ __all__ = [
     "checksum",
     "decode_listpack",
     "decode_rdb_strings",
+    "decode_small_collection",
     "difference",
     "dot_products_with_rows",
     "encode_elements",
@@ -83,6 +86,7 @@ __all__ = [
     "encode_members_with_scores",
     "encode_quicklist_nodes",
     "encode_rdb_strings",
+    "encode_small_collection",
     "hash32",
     "hash64",
     "in_core",

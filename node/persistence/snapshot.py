@@ -73,7 +73,7 @@ class _DatabaseSaver:
         database.saver = self
         snapshot.database_savers.append(self)
 
-    def on_encoded_string_key(self, encoded: bytes) -> None:
+    def on_encoded_key(self, encoded: bytes) -> None:
         self._snapshot.append_encoded_keys(self.database_index, encoded, 1)
 
     def on_key_about_to_change(self, item: SnapshotItem, may_change: bool) -> None:
@@ -282,11 +282,11 @@ class Snapshot:
         database = saver.database
         if self.is_aborted:
             return database.mark_batch_saved(slot, start)
-        strings, count, others, next_cursor = database.read_snapshot_batch(
+        encoded, count, others, next_cursor = database.read_snapshot_batch(
             slot, start, saver.long_string_encoder, self.chunk_bytes, True
         )
         if count:
-            self.append_encoded_keys(saver.database_index, strings, count)
+            self.append_encoded_keys(saver.database_index, encoded, count)
         for item in others:
             if self._write_or_queue_key(saver, item) is None:
                 database.mark_saved(item[0])

@@ -38,15 +38,15 @@ cdef class SnapshotStore(AccessStats):
     cdef int _preserve(self, EntryRef *entry_ref, bint may_change) except -1:
         cdef Buffer buffer
         texts = None if self.saver is None else self.saver.long_string_encoder
-        if texts is not None and is_inline_string(entry_ref.entry):
-            memset(&buffer, 0, sizeof(buffer))
-            try:
-                add_rdb_string_key(self, entry_ref.entry, &buffer, texts[0], texts[1])
-                self.saver.on_encoded_string_key(PyBytes_FromStringAndSize(buffer.at, buffer.size))
-            finally:
-                free(buffer.at)
-        elif self.saver is not None:
-            self.saver.on_key_about_to_change(self._snapshot_item(entry_ref.entry), may_change)
+        memset(&buffer, 0, sizeof(buffer))
+        try:
+            if texts is not None and add_rdb_key(
+                    self, entry_ref.entry, &buffer, texts[0], texts[1]):
+                self.saver.on_encoded_key(PyBytes_FromStringAndSize(buffer.at, buffer.size))
+            elif self.saver is not None:
+                self.saver.on_key_about_to_change(self._snapshot_item(entry_ref.entry), may_change)
+        finally:
+            free(buffer.at)
         entry_ref.entry.shape = (
             entry_ref.entry.shape & ~<uint32_t>SNAPSHOT_MARK | self.slots[entry_ref.slot].mark)
         return 0
@@ -77,8 +77,7 @@ cdef class SnapshotStore(AccessStats):
                 last, entry = hash, entry_of(table_word)
                 if only_unsaved and entry.shape & SNAPSHOT_MARK == slot.mark:
                     work += 16
-                elif texts is not None and is_inline_string(entry):
-                    add_rdb_string_key(self, entry, &buffer, longest, encode)
+                elif texts is not None and add_rdb_key(self, entry, &buffer, longest, encode):
                     entry.shape ^= SNAPSHOT_MARK if only_unsaved else 0
                     count += 1
                     work += encoding_cost_of(entry)

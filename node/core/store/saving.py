@@ -16,18 +16,18 @@ from .eviction import AccessStats
 
 #: A key, its value and its expiration time.
 SnapshotItem = tuple[bytes, Any, int | None]
-#: A length limit, and the function that the core calls to encode strings longer than that.
+#: The length above which strings are compressed, and a function that encodes such a string.
 LongStringEncoder = tuple[int, Callable[[bytes], bytes]]
 
 
 class Saver(Protocol):
     """Receives a store's unsaved keys before they change. It must not modify the store."""
 
-    #: None if string keys should also be passed to `on_key_about_to_change`.
+    #: None if all keys should be passed to `on_key_about_to_change`.
     long_string_encoder: LongStringEncoder | None
 
-    def on_encoded_string_key(self, encoded: bytes) -> None:
-        """Receive a string key, encoded in RDB format."""
+    def on_encoded_key(self, encoded: bytes) -> None:
+        """Receive a key with an inline string or collection, encoded in RDB format."""
 
     def on_key_about_to_change(self, item: SnapshotItem, may_change: bool) -> None:
         """Receive any other key. If `may_change` is false, the value can be kept
@@ -101,9 +101,9 @@ class SnapshotStore(AccessStats):
     ) -> tuple[bytes, int, list[SnapshotItem], int]:
         """Read about `max_bytes` of a slot for a snapshot.
 
-        Return the encoded strings, their count, the other keys and the next position. With
-        `only_unsaved`, the strings are marked as saved, and the caller must mark the other keys.
-        The pure-Python core never encodes strings here.
+        Return the encoded keys, their count, the other keys and the next position. With
+        `only_unsaved`, the encoded keys are marked as saved, and the caller must mark the others.
+        The pure-Python core never encodes keys here.
         """
         keys = self._values[slot]
         keys_to_save = self._unsaved.get(slot, ()) if only_unsaved else keys

@@ -1,4 +1,4 @@
-"""Fast paths for reading and writing strings, which make up most of a typical snapshot.
+"""Fast paths for reading and writing small keys, which make up most of a typical snapshot.
 
 `formats/rdb/` handles everything else, including unusual or corrupt input, and therefore produces
 all error messages. See `snapshot.py` for the functions that Python calls.
@@ -16,6 +16,10 @@ cdef enum:
     LZF_STRING = 0xC3
     # The maximum ratio of decompressed to compressed size.
     LZF_RATIO_MAX = 89
+    # Must match `formats/rdb/lzf.py`.
+    LZF_SAVED_BYTES_MIN = 4
+    # Longer values are compressed by Python.
+    LZF_INPUT_MAX = 8192
 
 
 # --- checksums ------------------------------------------------------------------------------------
@@ -123,13 +127,15 @@ cdef bint read_rdb_string(const unsigned char **at, const unsigned char *end, Bu
     return lzf_decompress_into(&here, at[0], space.at, 0, size) == size and here == at[0]
 
 
-cdef (size_t, size_t) load_strings(
+cdef (size_t, size_t) load_small_keys(
         Store store, const unsigned char *data, size_t size, int64_t oldest_ms) except *:
-    """Load consecutive string keys, and return the number of bytes and keys read."""
+    """Load strings and small collections, and return the number of bytes and keys read."""
     cdef const unsigned char *at = data
     cdef const unsigned char *end = data + size
     cdef const unsigned char *here
-    cdef Buffer spaces[2]
+    cdef Buffer spaces[4]
+    cdef Collection collection
+    cdef int type_number, index
     cdef Slice key, value
     cdef EntryRef entry_ref
     cdef int64_t expire_at_ms, idle_s, frequency
@@ -148,25 +154,38 @@ cdef (size_t, size_t) load_strings(
             elif here[0] == OPCODE_FREQ and end - here > 2:
                 frequency = here[1]
                 here += 2
-            if here[0] != TYPE_STRING or (expire_at_ms != NO_EXPIRY and expire_at_ms < oldest_ms):
-                break
+            type_number = here[0]
             here += 1
-            if (not read_rdb_string(&here, end, &spaces[0], &key)
-                    or not read_rdb_string(&here, end, &spaces[1], &value)
-                    or value.size > STRING_MAX):
+            if (type_number > TYPE_SET_LISTPACK
+                    or (expire_at_ms != NO_EXPIRY and expire_at_ms < oldest_ms)
+                    or not read_rdb_string(&here, end, &spaces[0], &key)):
                 break
-            entry_ref = store.find(key.at, key.size)
+            collection = None
+            if type_number != TYPE_STRING:
+                collection = read_small_collection(
+                    type_number, &here, end, store.encoding_limits, &spaces[1])
+                if collection is None:
+                    break
+            elif not read_rdb_string(&here, end, &spaces[1], &value) or value.size > STRING_MAX:
+                break
+            entry_ref, spaces[3].size = store.find(key.at, key.size), 0
             if entry_ref.entry != NULL:
                 break
-            store.write(&entry_ref, key.at, key.size, value.at, value.size, expire_at_ms, 0)
+            if collection is None:
+                store.write(&entry_ref, key.at, key.size, value.at, value.size, expire_at_ms, 0)
+            elif collection.pack(&spaces[3]):
+                store.write(&entry_ref, key.at, key.size, spaces[3].at, spaces[3].size,
+                            expire_at_ms, collection.kind())
+            else:
+                store.write_object(&entry_ref, copy_to_bytes(&key), collection, expire_at_ms)
             if idle_s >= 0 or frequency >= 0:
                 store.restore_access_stats(entry_ref.entry, idle_s, frequency)
             count += 1
             at = here
         return at - data, count
     finally:
-        free(spaces[0].at)
-        free(spaces[1].at)
+        for index in range(4):
+            free(spaces[index].at)
 
 
 # --- writing --------------------------------------------------------------------------------------
@@ -209,11 +228,38 @@ cdef int add_encoded_string(Buffer *buffer, Slice text, size_t longest, encode) 
     return add(buffer, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
 
 
-cdef int add_rdb_string_key(AccessStats store, Entry *entry, Buffer *buffer, size_t longest,
-                   encode) except -1:
-    """Write a string key with its value, expiration time and access statistics."""
+cdef int add_value_string(Buffer *buffer, Slice text, size_t longest, encode) except -1:
+    """Like `add_encoded_string`, but compress a string of moderate length without `encode`."""
+    cdef unsigned char packed[2 * LZF_INPUT_MAX]
+    cdef char code = <char>LZF_STRING
+    if not longest < text.size <= LZF_INPUT_MAX:
+        return add_encoded_string(buffer, text, longest, encode)
+    cdef size_t size = lzf_compress_into(<const unsigned char *>text.at, text.size, packed)
+    if size + LZF_SAVED_BYTES_MIN >= text.size:
+        return add_rdb_string(buffer, text.at, text.size)
+    add(buffer, &code, 1)
+    add_rdb_length(buffer, size)
+    add_rdb_length(buffer, text.size)
+    return add(buffer, <char *>packed, size)
+
+
+cdef bint add_rdb_key(SnapshotStore store, Entry *entry, Buffer *buffer, size_t longest,
+                      encode) except -1:
+    """Write a key with its value, expiration time and access statistics.
+
+    Return False without writing anything unless the value is an inline string or collection.
+    """
     cdef char code
     cdef int64_t expire_at_ms
+    cdef int type_number = TYPE_STRING
+    value = None
+    if not is_inline_string(entry):
+        if entry.shape & (OBJECT | KIND_MASK) not in (LIST, HASH, SET, ZSET):
+            return False
+        value = store.value_object(entry)
+        type_number = small_collection_type(value)
+        if not type_number:
+            return False
     if entry.shape & VOLATILE:
         code, expire_at_ms = <char>OPCODE_EXPIRETIME_MS, expiry_of(entry)
         add(buffer, &code, 1)
@@ -227,13 +273,17 @@ cdef int add_rdb_string_key(AccessStats store, Entry *entry, Buffer *buffer, siz
         code = <char>OPCODE_IDLE
         add(buffer, &code, 1)
         add_rdb_length(buffer, store.idle_of(entry))
-    code = TYPE_STRING
+    code = <char>type_number
     add(buffer, &code, 1)
     add_encoded_string(buffer, Slice(key_of(entry), key_size(entry)), longest, encode)
-    if entry.shape & COMPRESSED:
+    if type_number != TYPE_STRING:
+        add_small_collection(buffer, type_number, value, longest, encode)
+    elif entry.shape & COMPRESSED:
         value = expand_entry(entry)
-        return add_encoded_string(buffer, bytes_to_slice(value), longest, encode)
-    return add_encoded_string(buffer, Slice(value_of(entry), value_size(entry)), longest, encode)
+        add_value_string(buffer, bytes_to_slice(value), longest, encode)
+    else:
+        add_value_string(buffer, Slice(value_of(entry), value_size(entry)), longest, encode)
+    return True
 
 
 # --- strings in collections -----------------------------------------------------------------------

@@ -2,6 +2,9 @@
 
 from collections.abc import Callable
 from functools import cache
+from typing import Any
+
+from ..state import EncodingLimits
 
 
 @cache
@@ -32,6 +35,18 @@ def decode_rdb_strings(data: bytes, start: int, end: int, count: int) -> tuple[l
 def encode_rdb_strings(texts: list[bytes], longest: int, encode: Callable[[bytes], bytes]) -> bytes:
     """Encode and concatenate strings. Any longer than `longest` are always passed to `encode`."""
     return b"".join(map(encode, texts))
+
+
+def decode_small_collection(data: bytes, end: int, limits: EncodingLimits) -> Any:
+    """Decode a type byte and a small collection. Return None for any other or corrupt value."""
+    return None
+
+
+def encode_small_collection(
+    value: object, longest: int, encode: Callable[[bytes], bytes]
+) -> tuple[int, bytes] | None:
+    """Return the type number and the body of a small collection, or None for any other value."""
+    return None
 
 
 def decode_listpack(data: bytes) -> list[bytes | int] | None:

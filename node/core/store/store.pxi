@@ -446,11 +446,11 @@ cdef class Store(SnapshotStore):
         self.count_bytes(difference)
         other.count_bytes(-difference)
 
-    def load_rdb_string_keys(self, bytes data not None, size_t start, int64_t oldest_ms):
+    def load_rdb_keys(self, bytes data not None, size_t start, int64_t oldest_ms):
         if start > <size_t>PyBytes_GET_SIZE(data):
             return start, 0
-        size, count = load_strings(self, <const unsigned char *>PyBytes_AS_STRING(data) + start,
-                                   PyBytes_GET_SIZE(data) - start, oldest_ms)
+        size, count = load_small_keys(self, <const unsigned char *>PyBytes_AS_STRING(data) + start,
+                                      PyBytes_GET_SIZE(data) - start, oldest_ms)
         return start + size, count
 
     # --- memory -----------------------------------------------------------------------------------

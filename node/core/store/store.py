@@ -187,8 +187,8 @@ class Store(CompressingStore):
         """Store a converted or loaded value without triggering an event."""
         self._record_write(key, self._store_value(key_slot(key), key, value), is_access=False)
 
-    def load_rdb_string_keys(self, data: bytes, start: int, oldest_ms: int) -> tuple[int, int]:
-        """Load consecutive string keys from a snapshot. Return the end offset and their count.
+    def load_rdb_keys(self, data: bytes, start: int, oldest_ms: int) -> tuple[int, int]:
+        """Load consecutive small keys from a snapshot. Return the end offset and their count.
 
         Loading may stop at any key, and always stops at a key that already exists or that expired
         before `oldest_ms`. The pure-Python store doesn't load any.

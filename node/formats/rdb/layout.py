@@ -110,9 +110,9 @@ def _encode_dataset_chunks(
         for slot in slot_numbers:
             start: int | None = None
             while start != 0:
-                strings, _, others, start = database.read_snapshot_batch(
+                encoded, _, others, start = database.read_snapshot_batch(
                     slot, start or 0, layout.long_string_encoder, chunk_bytes, False
                 )
-                yield strings
+                yield encoded
                 for item in others:
                     yield from layout.encode_key_chunks(database, item)

@@ -81,8 +81,8 @@ class SnapshotSink:
     ) -> None:
         """Called for each key. Raise `DuplicateKeyError` if the key already exists."""
 
-    def load_string_keys(self, database: int, data: bytes, start: int) -> int:
-        """Read any number of string keys directly from `data`; return the end position.
+    def load_small_keys(self, database: int, data: bytes, start: int) -> int:
+        """Read any number of small keys directly from `data`; return the end position.
 
         `on_key` is called for every key that this method doesn't consume.
         """
@@ -91,7 +91,7 @@ class SnapshotSink:
     def on_key_type_and_size(self, database: int, key: bytes, type_number: int, size: int) -> None:
         """Called before `on_key`, with the value's encoding and its size including the key.
 
-        This is only called if `wants_key_type_and_size` is set, in which case `load_string_keys` is
+        This is only called if `wants_key_type_and_size` is set, in which case `load_small_keys` is
         never called.
         """
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from ...core import checksum
+from ...core import checksum, decode_small_collection
 from ...data.collection_limits import DEFAULT_COLLECTION_LIMITS, CollectionLimits
 from ...data.database import Value
 from ...values.chunks import CHUNK_BYTES, chunks_of
@@ -120,6 +120,8 @@ def decode_value_untrusted(
     text = _maybe_decode_short_string(payload, end)
     if text is not None:
         return text
+    if (collection := decode_small_collection(payload, end, limits)) is not None:
+        return collection
     cursor = Cursor(payload, 0, end)
     version = int.from_bytes(payload[end : end + _VERSION_FIELD_SIZE], "little")
     try:

@@ -130,7 +130,7 @@ class SnapshotReader:
     # --- items ------------------------------------------------------------------------------------
 
     def _read_next_item(self, cursor: Cursor) -> None:
-        """Read one item or several strings, or start reading a value."""
+        """Read one item or several small keys, or start reading a value."""
         if self._is_at_checksum:
             self._compare_checksum(cursor)
             return
@@ -139,7 +139,7 @@ class SnapshotReader:
             return
         if self._has_no_key_attributes() and not self._sink.wants_key_type_and_size:
             start = cursor.buffer_index
-            cursor.buffer_index = self._sink.load_string_keys(self.selected_db, cursor.data, start)
+            cursor.buffer_index = self._sink.load_small_keys(self.selected_db, cursor.data, start)
             if cursor.buffer_index > start:
                 return
         code = cursor.read_byte()

@@ -88,9 +88,9 @@ class KeyspaceSink(SnapshotSink):
         if self.empty_key_count <= _MAX_EMPTY_KEYS_LOGGED:
             self.first_empty_keys.append(key)
 
-    def load_string_keys(self, database: int, data: bytes, start: int) -> int:
+    def load_small_keys(self, database: int, data: bytes, start: int) -> int:
         oldest_ms = self._now_ms if self._drops_expired else _EARLIEST_TIME_MS
-        end, count = self._keyspace.database(database).load_rdb_string_keys(data, start, oldest_ms)
+        end, count = self._keyspace.database(database).load_rdb_keys(data, start, oldest_ms)
         self.loaded_count += count
         return end
 

@@ -20,6 +20,7 @@ from ...core import (
     encode_members_as_rdb,
     encode_members_with_scores,
     encode_quicklist_nodes,
+    encode_small_collection,
     next_hash_field_batch,
 )
 from ...values.listpack import build_listpack, encode_element, encode_integer
@@ -92,6 +93,8 @@ def required_rdb_version(value: object, dialect: RdbDialect) -> int:
 
 def encode_body(value: object, compress: bool, dialect: RdbDialect) -> tuple[int, bytes]:
     """Return a value's type number and its serialized body."""
+    if small := encode_small_collection(value, *string_encoding_params(compress)):
+        return small
     type_number, chunks = encode_body_chunks(value, compress, dialect)
     return type_number, b"".join(chunks)
 

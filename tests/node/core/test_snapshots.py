@@ -35,7 +35,7 @@ from ...support.rdb.harness import build_snapshot, new_keyspace, random_byte_str
 class SlowPathSink(KeyspaceSink):
     """A sink that leaves all string parsing to the pure-Python reader."""
 
-    def load_string_keys(self, database: int, data: bytes, start: int) -> int:
+    def load_small_keys(self, database: int, data: bytes, start: int) -> int:
         return start
 
 
