@@ -9,7 +9,7 @@ from collections.abc import Callable
 from ..data.clock import Clock
 from ..data.effects import ConsumerInterest, EffectBatch, PropagationTarget
 from ..data.propagation import CommandStream
-from ..resp.encoder import join_small_chunks
+from ..resp.encoder import LARGE_STRING_BYTES, join_small_chunks
 from .aof_positions import (
     DurableShardLog,
     StreamPosition,
@@ -93,7 +93,9 @@ class AofBuffer:
     @property
     def is_empty(self) -> bool:
         """Whether no data is pending."""
-        return not self._chunks and self._unrecorded_stream_position() is None
+        return not self._chunks and (
+            self.shard_stream is None or self._unrecorded_stream_position() is None
+        )
 
     @property
     def last_progress_line_end(self) -> int:
@@ -156,7 +158,9 @@ class AofBuffer:
         """Add a batch of independent, already encoded commands."""
         if self.writes_timestamps:
             self._append_timestamp()
-        self._add(self._command_encoder.prepend_select(database, encoded))
+        if database != self._command_encoder.selected_database:
+            encoded = self._command_encoder.prepend_select(database, encoded)
+        self._add(encoded)
 
     def _append_timestamp(self) -> None:
         now_s = self._clock.now_ms // 1000
@@ -168,11 +172,12 @@ class AofBuffer:
         """Return and clear the pending data. It is in one piece, unless it has large values."""
         if self._get_history is not None:
             self.append_history()
-        if (position := self._unrecorded_stream_position()) is not None:
+        if self.shard_stream is not None and (position := self._unrecorded_stream_position()):
             self.append_stream_position(position)
         chunks, self._chunks = self._chunks, []
         if len(chunks) > 1:
-            chunks = join_small_chunks(chunks)
+            is_small = self.size_bytes < LARGE_STRING_BYTES
+            chunks = [b"".join(chunks)] if is_small else join_small_chunks(chunks)
         self.total_drained_bytes += self.size_bytes
         self.size_bytes = 0
         return chunks
