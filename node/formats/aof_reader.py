@@ -5,9 +5,12 @@ chunk, and the commands are re-encoded and compared with the input, which also d
 that happens to parse. Anything else (unusual annotations starting with `#`, corrupt data) falls
 back to a strict parser. A large command is parsed incrementally, so that its arguments are in
 memory only once.
+
+A node with the compiled core doesn't parse most commands here, and gets them as a `CommandRun`.
 """
 
 import re
+from collections.abc import Callable
 from io import BytesIO
 from itertools import filterfalse
 from typing import Final
@@ -29,6 +32,11 @@ _LARGE_COMMAND_BYTES: Final = 256 * 1024
 _PER_COMMAND_ANNOTATION_PATTERN: Final = re.compile(
     rb"#(?=(?:WRITES|CRC|OFFSET|TS):[0-9a-f:]{1,100}\r\n)"
 )
+#: A line that records how far the preceding commands have advanced a stream.
+_PROGRESS_LINE_PATTERN: Final = re.compile(
+    rb"(#WRITES:)([0-9]{1,18})|(#OFFSET:[0-9a-f]{40}:)([0-9]{1,18}:[0-9]{1,18})"
+)
+_DIGITS_TO_WILDCARDS: Final = bytes.maketrans(b"0123456789", b"?" * 10)
 _CONTROL_CHARACTER_PATTERN: Final = re.compile(rb"[\x00-\x08\x0a-\x1f]")
 
 
@@ -40,10 +48,29 @@ class AofFormatError(Exception):
         self.offset = offset
 
 
+class CommandRun(list[bytes]):
+    """Consecutive commands in their encoded form, which is the only element of this entry.
+
+    A run never ends in a transaction that it has started. The only `#` lines in it are those that
+    make no difference to loading: checksums, timestamps, and progress lines between two others of
+    the same stream, the second of which directly follows the run.
+    """
+
+    #: The number of bytes that have been replayed.
+    position = 0
+
+
+#: See `Loop.find_command_run`.
+RunFinder = Callable[[bytes, int, bytes], int]
+
+
 class AofReader:
     """A parser for an AOF file, or for the commands after its RDB preamble."""
 
-    def __init__(self, offset: int = 0, *, with_annotations: bool = False) -> None:
+    def __init__(
+        self, offset: int = 0, *, with_annotations: bool = False, find_run: RunFinder | None = None
+    ) -> None:
+        self._find_run = find_run
         #: The end of the last complete command in the file.
         self.last_command_end_offset = offset
         #: Whether to also return `#` annotations, as commands with a single element.
@@ -83,9 +110,11 @@ class AofReader:
         if len(buffer) < self._min_bytes_for_next_parse:
             self._unparsed_input = buffer
             return []
-        entries, size = (None, 0) if self._is_at_eof else _parse_fast(buffer)
+        entries, size = (None, 0) if self._is_at_eof or self._find_run else _parse_fast(buffer)
         if entries is None:
-            entries, self._entry_offsets, size = _parse_strict(buffer, self.last_command_end_offset)
+            entries, self._entry_offsets, size = _parse_strict(
+                buffer, self.last_command_end_offset, self._find_run
+            )
         if last := next(filterfalse(is_checksum_line, reversed(entries)), None):
             self.trailing_annotation = last[0] if _is_annotation(last) else b""
         self.last_parsed_entries = entries
@@ -221,14 +250,16 @@ def _parse_fast(buffer: bytes) -> tuple[list[list[bytes]] | None, int]:
     return (entries, size) if rest[:1] in (b"", b"*") or is_partial_line else (None, 0)
 
 
-def _parse_strict(buffer: bytes, offset: int) -> tuple[list[list[bytes]], list[int], int]:
+def _parse_strict(
+    buffer: bytes, offset: int, find_run: RunFinder | None = None
+) -> tuple[list[list[bytes]], list[int], int]:
     """Parse without hiredis; return the commands, their file offsets and their total size.
 
     Annotations are returned as commands with a single element.
     """
     commands: list[list[bytes]] = []
     starts: list[int] = []
-    position = 0
+    position, progress_line = 0, b""
     while position < len(buffer):
         if buffer[position] == 0x23:
             end = buffer.find(b"\n", position, position + _LINE_MAX_BYTES)
@@ -240,9 +271,17 @@ def _parse_strict(buffer: bytes, offset: int) -> tuple[list[list[bytes]], list[i
             if _CONTROL_CHARACTER_PATTERN.search(line):
                 # Zeros that start inside an annotation would hide the commands that they replaced.
                 return _partial_result_or_raise(commands, starts, position, offset)
+            if find_run and not line.startswith((CHECKSUM_LINE_PREFIX, b"#TS:")):
+                follows_command = commands and not _is_annotation(commands[-1])
+                progress_line = _pattern_of_progress_line(line) if follows_command else b""
             commands.append([line])
             starts.append(offset + position)
             position = end + 1
+            continue
+        if find_run and (end := find_run(buffer, position, progress_line)) > position:
+            commands.append(CommandRun([buffer[position:end]]))
+            starts.append(offset + position)
+            position = end
             continue
         try:
             found = parse_command_at(buffer, position)
@@ -255,6 +294,15 @@ def _parse_strict(buffer: bytes, offset: int) -> tuple[list[list[bytes]], list[i
         starts.append(offset + position)
         position = end
     return commands, starts, position
+
+
+def _pattern_of_progress_line(line: bytes) -> bytes:
+    """Return a progress line with `?` for each digit of its numbers, or b"" for any other line."""
+    found = _PROGRESS_LINE_PATTERN.fullmatch(line)
+    if found is None:
+        return b""
+    prefix, numbers = filter(None, found.groups())
+    return b"%b%b\r\n" % (prefix, numbers.translate(_DIGITS_TO_WILDCARDS))
 
 
 def _partial_result_or_raise(

@@ -3,11 +3,15 @@
 Only the command name and the number of arguments are checked. Permissions, memory, slots and disk
 errors were checked when the command was first executed. Replayed commands don't reply or block.
 Keys don't expire, because the stream contains explicit deletions for expired keys.
+
+The compiled core replays most writes and transactions directly from their encoded form
+(`core/loop/replay.pxi`). Only the other commands are parsed into lists and passed to `apply`.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
+from ..core import Loop
 from ..dispatch.acl.accounts import Accounts
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
@@ -15,6 +19,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import Command
 from ..dispatch.session import ClientKind
 from ..errors import CommandError
+from ..formats.aof_reader import CommandRun, parse_command_at
 from ..protocol_events import ReplayFailed
 
 #: Failures beyond this number are counted but not logged.
@@ -38,11 +43,18 @@ class CommandReplayer:
         clients: Clients,
         gate: Gate,
         accounts: Accounts,
+        loop: Loop,
         kind: ClientKind,
     ) -> None:
         self._context = context
         self._gate = gate
         self._commands = gate.commands_by_original_name
+        self._loop = loop
+        #: The core looks up the names from `rename-command`, which may be those of other commands.
+        self._can_use_core = all(
+            self._commands.get(name, command) is command
+            for name, command in gate.commands_by_name.items()
+        )
         self._clock = context.clock
         self._effects = context.keyspace.effects
         self._value_packer = context.keyspace.collection_packer
@@ -58,6 +70,37 @@ class CommandReplayer:
     def in_transaction(self) -> bool:
         """Whether commands are being queued because a MULTI hasn't been followed by EXEC yet."""
         return self._transaction_queue is not None
+
+    def apply_in_core(self, data: bytes, start: int) -> int:
+        """Run encoded commands, and return the offset of the first one that needs `apply`."""
+        if self._transaction_queue is not None or not self._can_use_core:
+            return start
+        return self._loop.replay_writes(
+            self.session, data, start, self._is_from_primary, self._finish_transaction
+        )
+
+    def _finish_transaction(self, requests: list[list[bytes]]) -> None:
+        """Run the rest of a transaction that the core has started."""
+        for args in ([b"MULTI"], *requests, [b"EXEC"]):
+            self.apply(args)
+
+    def parse(self, data: bytes, start: int) -> tuple[list[bytes], int] | None:
+        """Like `parse_command_at`, but faster."""
+        return self._loop.parse_request_at(data, start) or parse_command_at(data, start)
+
+    def apply_run(self, run: CommandRun) -> None:
+        """Run consecutive commands from an AOF. A ReplayError leaves `run.position` before it."""
+        data = run[0]
+        while (start := self.apply_in_core(data, run.position)) < len(data):
+            run.position = start
+            if data.startswith(b"#", start):
+                run.position = data.index(b"\n", start) + 1
+            else:
+                found = self.parse(data, start)
+                assert found is not None, "a run ends with a complete command"
+                self.apply(found[0])
+                run.position = found[1]
+        self._pack_values()
 
     def apply(self, args: list[bytes]) -> None:
         """Run a command, or queue it until EXEC."""
@@ -81,6 +124,9 @@ class CommandReplayer:
             self._run_command(command, args)
             if self._effects.has_consumers:
                 self._deliver_effects()
+        self._pack_values()
+
+    def _pack_values(self) -> None:
         if self._transaction_queue is None and self._value_packer.backlog():
             # Chores don't run while a file is loading, so do the packing here.
             self._value_packer.step(lambda: False)

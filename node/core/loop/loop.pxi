@@ -533,10 +533,28 @@ cdef class Loop(Requests):
             reply = self.owner.output_after_transaction(client, reply)
         return self._reply(client, reply)
 
-    def replay_replication_stream(self, SessionBase client, bytes data not None, size_t start):
-        """Replay already validated writes. Return the offset of the first that needs Python."""
-        return start + replay_writes(self, client, PyBytes_AS_STRING(data) + start,
-                                     PyBytes_GET_SIZE(data) - start)
+    # --- replay -----------------------------------------------------------------------------------
+
+    def replay_writes(self, SessionBase client not None, bytes data not None, size_t start,
+                      bint is_from_primary, finish_transaction):
+        cdef Slice text = bytes_to_slice(data)
+        cdef Replay replay = Replay.__new__(Replay)
+        replay.loop, replay.client = self, client
+        replay.is_from_primary, replay.finish_transaction = is_from_primary, finish_transaction
+        replay.at, replay.end = text.at + min(start, text.size), text.at + text.size
+        replay.run()
+        return replay.at - text.at
+
+    def parse_request_at(self, bytes data not None, size_t start):
+        cdef Slice text = bytes_to_slice(data)
+        cdef const char *at = text.at + min(start, text.size)
+        cdef int count = self._parse(&at, text.at + text.size) if start < text.size else 0
+        return (self._arguments(count), at - text.at) if count > 0 else None
+
+    def find_command_run(self, bytes data not None, size_t start, bytes progress_line not None):
+        cdef Slice text = bytes_to_slice(data)
+        return end_of_command_run(self, text.at + min(start, text.size), text.at + text.size,
+                                  bytes_to_slice(progress_line)) - text.at
 
     # --- scripts and transactions -----------------------------------------------------------------
 

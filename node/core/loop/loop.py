@@ -316,8 +316,30 @@ class Loop:
         self.unconsumed_bytes = len(data)
         return b""
 
-    def replay_replication_stream(self, session: SessionBase, data: bytes, start: int) -> int:
-        """Replay writes from a replication stream. Return the offset where Python takes over."""
+    def replay_writes(
+        self,
+        session: SessionBase,
+        data: bytes,
+        start: int,
+        is_from_primary: bool,
+        finish_transaction: Callable[[list[list[bytes]]], None],
+    ) -> int:
+        """Replay writes and whole transactions. Return the offset where Python takes over.
+
+        If a transaction turns out to need Python, its remaining requests are passed to
+        `finish_transaction`. For an AOF, annotations are skipped and no calls are counted.
+        """
+        return start
+
+    def parse_request_at(self, data: bytes, start: int) -> tuple[list[bytes], int] | None:
+        """Return a request and its end offset, or None if Python has to parse it."""
+        return None
+
+    def find_command_run(self, data: bytes, start: int, progress_line: bytes) -> int:
+        """Return the end of the `CommandRun` that starts with the command at `start` of an AOF.
+
+        `progress_line` is the pattern of its progress lines, in which `?` stands for any digit.
+        """
         return start
 
     def make_script_caller(

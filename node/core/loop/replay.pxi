@@ -1,54 +1,207 @@
-"""Apply the replication stream on a replica."""
+"""Replay writes from a primary or from the AOF. `persistence/replay.py` handles the rest."""
+
+from ..errors import SYSTEM_OUT_OF_MEMORY
+
+cdef enum:
+    ANNOTATION_BYTES_MAX = 128
 
 
-cdef size_t replay_writes(Loop loop, SessionBase client, const char *data, size_t length) except? 0:
-    """Replay writes until one is incomplete or needs Python. Return the bytes consumed."""
-    cdef const char *at = data
-    cdef const char *next = data
-    cdef const char *end = data + length
-    cdef size_t size = loop.replies.size
-    cdef CommandBase command, previous_command = None
-    cdef int64_t started = now_ns(), calls = 0, began = 0
-    cdef uint32_t slot
-    cdef int count, ahead = 0
-    cdef Outcome outcome
-    cdef CommandEntry *found
-    loop._use_client(client)
-    loop.clock.is_replaying = True
-    try:
-        while at < end:
-            if not ahead:
-                loop._prefetch_pipeline(client.db, at, end)
-                ahead = PREFETCH_KEYS
-            ahead -= 1
-            count = loop._parse(&next, end)
-            found = loop._find(count) if count > 0 else NULL
-            if found == NULL or not found.is_write or found.run == NULL:
+@cython.final
+cdef class Replay:
+    """One call of `Loop.replay_writes`."""
+
+    cdef Loop loop
+    cdef SessionBase client
+    cdef bint is_from_primary
+    cdef object finish_transaction
+    # The next request, and the end of the input.
+    cdef const char *at
+    cdef const char *end
+    cdef int prefetched_count
+    # The consecutive calls of one command that haven't been added to the statistics yet.
+    cdef CommandBase command
+    cdef int64_t started, calls
+
+    cdef int run(self) except -1:
+        """Replay writes and transactions until one is incomplete or needs Python."""
+        cdef size_t size
+        self.loop._use_client(self.client)
+        self.started = now_ns()
+        try:
+            while self.at < self.end:
+                self.loop.clock.is_replaying = True
+                size = 0 if self.is_from_primary else annotation_size(self.at, self.end)
+                self.at += size
+                if not (size or self._run_write(False) or self._run_transaction()):
+                    break
+        finally:
+            self.loop.clock.is_replaying = False
+            self._count_calls()
+            self.loop._propagate_changes()
+        return 0
+
+    cdef void _count_calls(self) noexcept:
+        if self.calls and self.is_from_primary:
+            self.started = count_calls(self.command, self.started, self.calls)
+        self.calls = 0
+
+    cdef CommandEntry *_find_write(self, int count) except? NULL:
+        """Return the command of the parsed request, if it is a write that the core can replay."""
+        cdef CommandEntry *found = self.loop._find(count) if count > 0 else NULL
+        if found == NULL or not found.is_write or found.run == NULL:
+            return NULL
+        cdef CommandBase command = <CommandBase>found.command
+        # The write has already been accepted, so it must not be rejected now.
+        if (command.first_key > 0 and self.loop._can_run_in_core(self.client.db, command, count)
+                and can_skip_gate(self.loop, self.client, command, count, CHECKS_OF_PRIMARY)):
+            return found
+        return NULL
+
+    cdef bint _run_write(self, bint is_nested) except -1:
+        """Run the next request, or return False without having changed anything."""
+        cdef Loop loop = self.loop
+        cdef Store store = self.client.db
+        cdef const char *after = self.at
+        cdef size_t size = loop.replies.size
+        cdef uint32_t slot = SLOT_COUNT
+        cdef int64_t began = 0
+        if (store.codec is not None and (is_nested or not self.is_from_primary)
+                and (loop.budget._is_exceeded() or not has_memory_to_thaw(store))):
+            return False  # No chore can run, so Python has to compress after each command.
+        if not self.prefetched_count:
+            loop._prefetch_pipeline(store, self.at, self.end)
+            self.prefetched_count = PREFETCH_KEYS
+        self.prefetched_count -= 1
+        cdef int count = loop._parse(&after, self.end)
+        cdef CommandEntry *found = self._find_write(count)
+        if found == NULL:
+            return False
+        if <PyObject *>self.command != found.command:
+            self._count_calls()
+            self.command = <CommandBase>found.command
+        if loop.slot_usage is not None and self.is_from_primary:
+            slot, began = loop._first_slot(self.command, count), now_ns()
+        cdef Outcome outcome = run_in_core(loop, store, found, count)
+        cdef Slice reply = Slice(loop.replies.at + size, loop.replies.size - size)
+        loop.replies.size = size
+        if outcome == NOT_RUN:
+            return False
+        if (starts_with_byte(reply, c"-")
+                and copy_to_bytes(&reply) == SYSTEM_OUT_OF_MEMORY.encoded()):
+            raise MemoryError  # Nobody reads the reply, so the write would be lost unnoticed.
+        self.calls += 1
+        if outcome > READ and loop.effects.has_propagation_consumers:
+            loop._buffer_change(self.client, outcome, self.at, after - self.at)
+        if slot != SLOT_COUNT and loop.slot_usage is not None:
+            loop._count_slot_usage(slot, now_ns() - began, after - self.at, 0)
+        self.at = after
+        return True
+
+    cdef bint _run_transaction(self) except -1:
+        """Run the next transaction, or return False without having changed anything."""
+        cdef Loop loop = self.loop
+        cdef const char *first = self.at
+        cdef const char *last
+        cdef const char *after
+        cdef size_t multi_offset = loop.changes.size, body_offset
+        cdef int count
+        if not is_bare_command(loop, loop._parse(&first, self.end), b"MULTI"):
+            return False
+        after = first
+        while True:
+            last = after
+            count = loop._parse(&after, self.end) if after < self.end else 0
+            if is_bare_command(loop, count, b"EXEC"):
                 break
-            command = <CommandBase>found.command
-            # The primary has already accepted the write, so a replica must not reject it.
-            if not (command.first_key > 0 and loop._can_run_in_core(client.db, command, count)
-                    and can_skip_gate(loop, client, command, count, CHECKS_OF_PRIMARY)):
+            if self._find_write(count) == NULL:
+                return False
+        add(&loop.changes, self.at, first - self.at)
+        self.at, body_offset = first, loop.changes.size
+        try:
+            while self.at < last and self._run_write(True):
+                pass
+        except BaseException:
+            loop.changes.size = multi_offset
+            raise
+        if self.at < last:
+            self._finish_in_python(multi_offset, body_offset, last)
+        elif loop.changes.size > body_offset:
+            add(&loop.changes, last, after - last)
+        else:
+            loop.changes.size = multi_offset
+        self.at = after
+        return True
+
+    cdef int _finish_in_python(
+            self, size_t multi_offset, size_t body_offset, const char *last) except -1:
+        """Let Python run the rest of a transaction, and propagate all of it as one batch."""
+        cdef Loop loop = self.loop
+        cdef Buffer view
+        view.at, view.size = loop.changes.at + body_offset, loop.changes.size - body_offset
+        loop.changes.size = multi_offset
+        cdef list changes = decode_requests(&view, [])
+        loop._propagate_changes()
+        for args in changes:
+            loop.owner.on_nested_change(self.client, args)
+        view.at, view.size = <char *>self.at, last - self.at
+        self.finish_transaction(decode_requests(&view, []))
+        return loop._use_client(self.client)
+
+
+cdef inline bint is_bare_command(Loop loop, int count, const char *name) noexcept:
+    return count == 1 and is_option(&loop.args[0], name)
+
+
+# --- the AOF --------------------------------------------------------------------------------------
+
+
+cdef size_t annotation_size(const char *at, const char *end) noexcept:
+    """Return the size of a short, printable `#` line with its CRLF, or 0 if there is none."""
+    cdef size_t size = 0, limit = min(<size_t>(end - at), <size_t>ANNOTATION_BYTES_MAX)
+    if not limit or at[0] != c"#":
+        return 0
+    while size < limit and c" " <= at[size] <= c"~":
+        size += 1
+    return size + 2 if size + 2 <= limit and not memcmp(at + size, b"\r\n", 2) else 0
+
+
+cdef bint matches_line_pattern(const char *at, const char *end, Slice pattern) noexcept:
+    cdef size_t index
+    if pattern.size > <size_t>(end - at):
+        return False
+    for index in range(pattern.size):
+        if not (c"0" <= at[index] <= c"9" if pattern.at[index] == c"?"
+                else at[index] == pattern.at[index]):
+            return False
+    return pattern.size > 0
+
+
+cdef const char *end_of_command_run(
+        Loop loop, const char *at, const char *end, Slice progress_line) noexcept:
+    """See `Loop.find_command_run` in `loop.py`."""
+    cdef const char *found = at
+    cdef bint has_skipped_progress = False, is_in_transaction = False
+    cdef size_t size
+    cdef int count
+    while at < end:
+        size = annotation_size(at, end)
+        if size:
+            if matches_line_pattern(at, end, progress_line):
+                has_skipped_progress = True
+            elif size < 5 or (memcmp(at, b"#CRC:", 5) and memcmp(at, b"#TS:", 4)):
                 break
-            slot = SLOT_COUNT if loop.slot_usage is None else loop._first_slot(command, count)
-            if slot != SLOT_COUNT:
-                began = now_ns()
-            outcome = run_in_core(loop, client.db, found, count)
-            loop.replies.size = size
-            if outcome == NOT_RUN:
+            at += size
+            continue
+        count = loop._parse(&at, end)
+        if count <= 0 or starts_with_byte(loop.args[0], c"#"):
+            break
+        if is_bare_command(loop, count, b"MULTI"):
+            if is_in_transaction:
                 break
-            if previous_command is not command:
-                started = count_calls(previous_command, started, calls) if calls else started
-                previous_command, calls = command, 0
-            calls += 1
-            if outcome > READ and loop.effects.has_propagation_consumers:
-                loop._buffer_change(client, outcome, at, next - at)
-            if slot != SLOT_COUNT and loop.slot_usage is not None:
-                loop._count_slot_usage(slot, now_ns() - began, next - at, 0)
-            at = next
-    finally:
-        loop.clock.is_replaying = False
-    if calls:
-        count_calls(previous_command, started, calls)
-    loop._propagate_changes()
-    return at - data
+            is_in_transaction = True
+        elif is_bare_command(loop, count, b"EXEC"):
+            is_in_transaction = False
+        if not is_in_transaction and (
+                not has_skipped_progress or matches_line_pattern(at, end, progress_line)):
+            found = at
+    return found

@@ -9,10 +9,11 @@ import os
 from collections.abc import Callable, Generator, Iterator
 from typing import IO, Final
 
+from ...core import IS_COMPILED
 from ...dispatch.session import ClientKind
 from ...extensions.declaring import declared_flags
 from ...formats.aof_checksums import Integrity, Verification, verify_file
-from ...formats.aof_reader import AofFormatError, AofReader
+from ...formats.aof_reader import AofFormatError, AofReader, CommandRun
 from ...formats.manifest import Manifest
 from ...formats.rdb import (
     CorruptSnapshotError,
@@ -205,7 +206,11 @@ class _AofReplayer:
 
     def replay_all(self, chunk: bytes, offset: int, *, is_corrupt: bool = False) -> Iterator[None]:
         """Run all commands; `chunk` has already been read, and starts at `offset`."""
-        reader = AofReader(offset, with_annotations=self._position_annotation_reader is not None)
+        reader = AofReader(
+            offset,
+            with_annotations=self._position_annotation_reader is not None,
+            find_run=self._machine.request_loop.find_command_run if IS_COMPILED else None,
+        )
         self._last_position_annotation_end = offset
         file = self._file
         try:
@@ -269,15 +274,18 @@ class _AofReplayer:
                 self._last_position_annotation_end = (
                     reader.last_command_end_offset if is_end else reader.offset_of_command(last + 1)
                 )
-        apply = replay.apply
         args: list[bytes] = []
         try:
             for args in ready:
-                apply(args)
+                if isinstance(args, CommandRun):
+                    replay.apply_run(args)
+                else:
+                    replay.apply(args)
         except ReplayError as failure:
             index = _last_matching_index(commands, lambda each: each is args)
             offset = (
                 reader.offset_of_command(index)
+                + (args.position if isinstance(args, CommandRun) else 0)
                 if index >= 0
                 else self._last_position_annotation_end
             )

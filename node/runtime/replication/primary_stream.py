@@ -24,7 +24,7 @@ import trio
 from ....gossip.fencing import REPLICA_ACK_INTERVAL_MS
 from ...data.load_compression import StreamThrottle
 from ...dispatch.session import ClientKind, Session
-from ...formats.aof_reader import LargeCommandParser, parse_command_at
+from ...formats.aof_reader import LargeCommandParser
 from ...machine import Machine
 from ...persistence.replay import CommandReplayer, ReplayError
 from ...replication.replica import LinkError
@@ -200,9 +200,7 @@ class StreamApplier:
         try:
             while True:
                 if not replay.in_transaction and self._large_command is None:
-                    end = self._machine.request_loop.replay_replication_stream(
-                        replay.session, data, position
-                    )
+                    end = replay.apply_in_core(data, position)
                     done_bytes = earlier_bytes + end
                     if is_write or end > position:
                         written_bytes = done_bytes
@@ -212,7 +210,7 @@ class StreamApplier:
                     if not large.is_complete:
                         break
                     args, end = large.args, position
-                elif position < len(data) and (found := parse_command_at(data, position)):
+                elif position < len(data) and (found := replay.parse(data, position)):
                     args, end = found
                 elif len(data) - position > _READ_BYTES:
                     self._large_command = LargeCommandParser()

@@ -12,7 +12,8 @@ from clustrio.node.runtime.system.crashes import exit_on_out_of_memory
 from clustrio.node.runtime.system.log import RedisLog
 
 from ...support.platforms import IS_LINUX
-from ...support.servers import start_clustrio
+from ...support.raw import integer
+from ...support.servers import client_of, start_clustrio
 from ...support.waiting import wait_for
 
 
@@ -49,3 +50,20 @@ def test_out_of_memory_while_reading_request_is_logged_and_survived() -> None:
             other.sendall(b"PING\r\n")
             assert other.recv(100) == b"+PONG\r\n"
         assert "file a bug" not in server.log()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not IS_LINUX, reason="limits the address space of another process")
+def test_replica_without_memory_for_write_exits_instead_of_skipping_it() -> None:
+    with (
+        start_clustrio("--repl-diskless-sync-delay", "0") as primary,
+        start_clustrio("--replicaof", "127.0.0.1", str(primary.port)) as replica,
+        client_of(primary) as client,
+    ):
+        client.call("SET", "key", "")
+        assert client.call("WAIT", "1", "0") == integer(1)
+        limit = psutil.Process(replica.pid).memory_info().vms + 20_000_000
+        psutil.Process(replica.pid).rlimit(psutil.RLIMIT_AS, (limit, limit))
+        client.call("SETRANGE", "key", "100000000", "x")
+        while "out of memory" not in replica.log():
+            assert client.call("WAIT", "1", "100") == integer(0)

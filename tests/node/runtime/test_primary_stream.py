@@ -13,12 +13,11 @@ from clustrio.node.data.compression import Compression
 from clustrio.node.data.digest import data_digest
 from clustrio.node.formats.aof_reader import parse_command_at
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
-from clustrio.node.persistence.replay import ReplayError
+from clustrio.node.persistence.replay import CommandReplayer, ReplayError
 from clustrio.node.persistence.snapshot import Snapshot
 from clustrio.node.platforms import sockets
 from clustrio.node.replication.replica import LinkError
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.replication import primary_stream
 from clustrio.node.runtime.replication.primary_stream import DirectStreamReader, StreamApplier
 
 from ...support.fake_replicas import make_synced_replica
@@ -298,11 +297,11 @@ def test_large_write_is_not_copied_or_parsed_again_after_each_read(
 ) -> None:
     buffers: dict[int, bytes] = {}
 
-    def parse(buffer: bytes, position: int) -> tuple[list[bytes], int] | None:
+    def parse(_: object, buffer: bytes, position: int) -> tuple[list[bytes], int] | None:
         buffers[id(buffer)] = buffer
         return parse_command_at(buffer, position)
 
-    monkeypatch.setattr(primary_stream, "parse_command_at", parse)
+    monkeypatch.setattr(CommandReplayer, "parse", parse)
     value = " " + "x" * 1000
     lines = ["MULTI", *["RPUSH l" + value] * 900, "EXEC"]
     stream = _encode_commands(*lines if is_transaction else ["RPUSH l" + value * 900])
