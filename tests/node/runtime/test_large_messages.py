@@ -122,7 +122,7 @@ def test_python_only_runs_requests_of_long_pipeline_that_span_two_reads(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
     command = plane.machine.gate.commands_by_original_name[b"INCR"]
-    original, python_calls = command.function, []
+    original, python_calls = command.function, list[list[bytes]]()
 
     def incr(session: Session, args: list[bytes]) -> bytes:
         python_calls.append(args)
