@@ -11,10 +11,11 @@ from clustrio.tools.dev.bench.availability import (
 )
 from clustrio.tools.dev.bench.failover import measure_outages
 from clustrio.tools.dev.bench.gossip_scale import simulate
-from clustrio.tools.dev.bench.harness import DEAD_MACHINE
+from clustrio.tools.dev.bench.harness import DEAD_MACHINE, DURABLE
+from clustrio.tools.dev.bench.lost_writes import FAULTS, LOST_WRITES, Fault, run_trial
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
 from clustrio.tools.dev.bench.section import Table
-from clustrio.tools.dev.bench.servers import CLUSTRIO
+from clustrio.tools.dev.bench.servers import CLUSTRIO, REDIS
 
 pytestmark = pytest.mark.posix
 
@@ -63,3 +64,32 @@ def test_simulated_dead_machine_takes_node_timeout_but_crash_does_not() -> None:
 def test_failover_trial_with_dead_machine_measures_node_timeout() -> None:
     (sample,) = measure_outages({CLUSTRIO: None}, DEAD_MACHINE, 15_000, trials=1)
     assert sample.metrics["outage_s"] > 14
+
+
+@pytest.mark.parametrize(
+    ("server", "changes", "violation_count"),
+    [
+        (CLUSTRIO, {"lost_writes": 3, "outage_s": 5}, 0),
+        (CLUSTRIO, {"lost_writes": 4}, 12),
+        (CLUSTRIO, {"lost_writes": 50, "fast_failover_lost_writes": 50}, 0),
+        (CLUSTRIO, {"outage_s": 7}, 11),
+        (DURABLE, {"lost_writes": 1}, 12),
+    ],
+)
+def test_doing_worse_than_redis_in_a_fault_is_a_violation(
+    server: str, changes: dict[str, int], violation_count: int
+) -> None:
+    base = {"lost_writes": 0, "fast_failover_lost_writes": 0, "outage_s": 1}
+    metrics = {REDIS: base | {"lost_writes": 3}, CLUSTRIO: base, DURABLE: base}
+    metrics[server] = base | changes
+    cases = {case: [Sample(*each) for each in metrics.items()] for case in FAULTS}
+    results = SectionResults(_availability_results().conditions, cases)
+    assert len([*LOST_WRITES.violations(results)]) == violation_count
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+def test_trial_counts_deleted_keys_as_lost_writes() -> None:
+    sample = run_trial(Fault(lambda trial: trial.primary.call("FLUSHALL")), CLUSTRIO, None)
+    assert 200 <= sample.metrics["lost_writes"] < sample.metrics["acknowledged_writes"]
+    assert sample.metrics["fast_failover_lost_writes"] == 0

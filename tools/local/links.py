@@ -25,6 +25,8 @@ class LinkDelay:
     jitter_ms: float = 0.0
     #: The fraction of chunks that are delayed by a retransmission.
     loss_fraction: float = 0.0
+    #: The bandwidth of each connection, or 0 for no limit.
+    bytes_per_s: int = 0
 
     def __attrs_post_init__(self) -> None:
         values = (self.latency_ms, self.jitter_ms, self.loss_fraction)

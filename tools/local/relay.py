@@ -432,6 +432,8 @@ class _DirectionForwarder:
                 pair = link.endpoint_pair(forward=self._is_client_to_server)
                 if link.is_bus and link.is_sender_identified:
                     self._relay.recent_bus_packet_endpoints.append(pair)
+                if (slow := rules.delay_by_link.get(pair)) and slow.bytes_per_s:
+                    await trio.sleep(len(data) / slow.bytes_per_s)
                 delay_s = rules.delay_s(pair)
                 if delay_s or self._delayed_chunk_count:
                     await self._queue_delayed_chunk(nursery, delay_s, data)

@@ -12,6 +12,7 @@ from .failover import FAILOVER
 from .gossip_scale import GOSSIP_SCALE
 from .hits import misses
 from .limit import container, latency, memory_usage
+from .lost_writes import LOST_WRITES
 from .migration import MIGRATION
 from .scale import SCALE
 from .section import Section
@@ -29,6 +30,7 @@ SECTIONS: Final[tuple[Section, ...]] = (
     misses.SECTION,
     CACHE,
     FAILOVER,
+    LOST_WRITES,
     AVAILABILITY,
     DURABLE_SHARDS,
     MIGRATION,
