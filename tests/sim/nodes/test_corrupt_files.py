@@ -1,5 +1,6 @@
 """A copy whose files are corrupt, edited or restored never silently replaces an intact one."""
 
+from copy import deepcopy
 from random import Random
 from typing import Any
 
@@ -228,36 +229,60 @@ def test_durable_member_with_corrupt_vote_refuses_to_start(
     assert cluster.log_lines_containing("don't match their checksum")
 
 
+def flip_bit(node: Node, rng: Random) -> None:
+    """Flip a bit in any file of the AOF. Half of the flips hit the last records of a file."""
+    kind = rng.choice(["incr"] * 4 + ["base"] * 2 + ["manifest"])
+    manifest = node.disk.read("appendonlydir/appendonly.aof.manifest").decode()
+    names = [line.split()[1] for line in manifest.splitlines() if line.endswith((" b", " i"))]
+    (name,) = [each for each in (*names, "appendonly.aof.manifest") if kind in each]
+    data = node.disk.files[f"/data/appendonlydir/{name}"]
+    offset = rng.randrange(rng.choice([0, max(0, len(data) - 150)]), len(data))
+    data[offset] ^= 1 << rng.randrange(8)
+    node.log_action(f"a bit is flipped at offset {offset} of {name}")
+
+
+def start_and_get_voting_state(node: Node) -> object:
+    """Start a member. Return its data and its log, or None if it neither serves nor votes."""
+    node.start()
+    node.cluster.run(0.05)
+    assert node.has_opened_ports
+    member = node.shard.member
+    if member is None:
+        assert node.server_state_machine.loading.source_description == "corrupt files"
+        return None
+    if member.state.is_log_incomplete and not node.string_values():
+        return None
+    return node.string_values(), member.state.log_position, member.state.config
+
+
 @pytest.mark.parametrize(
-    ("batch", "count"),
-    [(0, 4), *(pytest.param(batch, 50, marks=pytest.mark.nightly) for batch in range(1, 21))],
+    ("batch", "flip_count"),
+    [(0, 4), *(pytest.param(batch, 25, marks=pytest.mark.nightly) for batch in range(1, 21))],
 )
 def test_flipped_bit_on_durable_member_loses_and_changes_nothing(
-    simulate: SimulatedClusterFactory, seed: int, batch: int, count: int
+    simulate: SimulatedClusterFactory, seed: int, batch: int, flip_count: int
 ) -> None:
-    """Only two members have the last writes, and the intact one of those returns last."""
-    cluster = durable(
-        simulate,
-        1,
-        2,
-        appendfsync="always",
-        hz=4,
-        aof_use_rdb_preamble="no" if batch % 4 == 1 else "yes",
-        **FAST | {"cluster_node_timeout": 500},
-    )
+    """After each flip, the member either has exactly its old state, or has no data and no vote.
+
+    After the last flip on each victim, the shard also has to recover. Only one other member has
+    the last writes, and that member returns last.
+    """
+    preamble = "no" if batch % 4 == 1 else "yes"
+    options = FAST | {"cluster_node_timeout": 500, "aof_use_rdb_preamble": preamble}
+    cluster = durable(simulate, 1, 2, appendfsync="always", **options)
     rng, expected = Random(f"{seed} {batch}"), dict[str, bytes]()
 
     def write() -> None:
-        for _ in range(3):
+        for _ in range(5):
             key, value = f"key:{rng.randrange(10)}", b"%d," % rng.randrange(1000)
             expected[key] = expected.get(key, b"") + value
             assert cluster.call("APPEND", key, value) == len(expected[key])
 
-    for number in range(count):
+    for is_primary in (False, True):
         write()
         (primary,) = [node for node in cluster.nodes if node.is_primary]
-        stale, current = rng.sample(primary.replicas, 2)
-        victim, intact = rng.sample([primary, current], 2)
+        stale, current = primary.replicas
+        victim, intact = (primary, current) if is_primary else (current, primary)
         victim.call("BGREWRITEAOF")
         assert cluster.run_until_logged("rewrite finished successfully")
         stale.kill()
@@ -265,17 +290,15 @@ def test_flipped_bit_on_durable_member_loses_and_changes_nothing(
         victim.power_off()
         intact.kill()
         # The position file isn't synced, so it may not reveal that records are missing.
-        victim.disk.files["/data/nodes.conf.position"].clear()
-        suffix = ("incr", "incr", "base", "incr", "incr", "base", "manifest")[number % 7]
-        manifest = aof_files(victim)["/data/appendonlydir/appendonly.aof.manifest"].decode()
-        names = [line.split()[1] for line in manifest.splitlines() if line.endswith((" b", " i"))]
-        (name,) = [each for each in (*names, "appendonly.aof.manifest") if suffix in each]
-        data = victim.disk.files[f"/data/appendonlydir/{name}"]
-        # Every other flip hits the last records.
-        offset = rng.randrange(max(0, len(data) - 150) if number % 2 else 0, len(data))
-        data[offset] ^= 1 << rng.randrange(8)
-        victim.log_action(f"a bit is flipped at offset {offset} of {name}")
-        victim.start()
+        victim.disk.files.get("/data/nodes.conf.position", bytearray()).clear()
+        original = deepcopy(victim.disk)
+        state = start_and_get_voting_state(victim)
+        assert victim.string_values() == expected
+        for _ in range(flip_count):
+            victim.kill()
+            victim.disk = deepcopy(original)
+            flip_bit(victim, rng)
+            assert start_and_get_voting_state(victim) in (state, None)
         stale.start()
         cluster.run(1)
         recover(cluster)
