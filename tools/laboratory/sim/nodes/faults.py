@@ -4,10 +4,12 @@ Each fault ends by itself, and a supervisor restarts the nodes that are down. No
 cluster in a state from which only an operator could recover it.
 """
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, Final, TypeVar
 
+from .checks import stored_writes
 from .checks.all import InvariantChecks
 from .clients import Argument, SimCoroutine
 from .cluster import Cluster, Node
@@ -22,6 +24,7 @@ _FAULT_METHODS: Final[dict[str, Callable[..., None]]] = {}
 #: The faults that affect two nodes, and take the second one as another argument.
 _LINK_FAULTS: Final[set[str]] = set()
 _SUPERVISOR_INTERVAL_S: Final = 0.1
+_ANNOTATION_NUMBER_PATTERN: Final = re.compile(rb"#(?:WRITES|OFFSET:\w+|HISTORY:\w*):(\d+)")
 
 
 def _register_fault(method: F) -> F:
@@ -98,7 +101,8 @@ class FaultInjector:
             for node in self._cluster.nodes:
                 if not node.is_up and node not in self.nodes_awaiting_restart:
                     code = node.process.exit_code
-                    if code and not self._ledger.has_disk_fault(node):
+                    is_unreadable = node.disk in self._ledger.unreadable_disks
+                    if code and not (is_unreadable or self._ledger.has_disk_fault(node)):
                         self._checks.violation_reporter.fail_job(
                             "exit", f"{node} exited with code {code}"
                         )
@@ -251,6 +255,63 @@ class FaultInjector:
         """a node restarts with an empty disk"""
         if self._try_permit_disk_loss(node):
             node.swap_disk()
+
+    def _try_stop_to_damage_files(self, node: Node) -> bool:
+        """Kill a node if its shard can do without its data files, and return whether it can."""
+        if self.is_stopped or node.disk.is_crash_armed or self._ledger.has_disk_fault(node):
+            return False
+        if not (node.primary or node.replicas):
+            return False
+        if not self.data_loss_guard.try_permit_data_loss(node):
+            return False
+        node.kill()
+        self._ledger.record_writes_before_damage(node.disk)
+        return True
+
+    @_register_fault
+    def flip_bit(self, node: Node) -> None:
+        """a node restarts with a flipped bit in its AOF"""
+        is_durable = self._settings.kind is ClusterKind.DURABLE
+        files = [*stored_writes.aof_file_contents(node.disk, is_synced=False)]
+        # Other shards serve a wrong value if they lose their intact copies, and the ledger can't
+        # follow such a value. Their flips therefore hit the offsets that determine a copy's rank.
+        ranges = [
+            (data, span)
+            for data in filter(None, files)
+            for span in (
+                [(0, len(data)), (max(0, len(data) - 100), len(data))]
+                if is_durable
+                else [found.span(1) for found in _ANNOTATION_NUMBER_PATTERN.finditer(data)][-2:]
+            )
+        ]
+        if ranges and self._try_stop_to_damage_files(node):
+            data, span = self.rng.choice(ranges)
+            assert isinstance(data, bytearray)
+            offset = self.rng.randrange(*span)
+            data[offset] ^= 1 << self.rng.randrange(8 if is_durable else 4)
+            node.log_action(f"a bit is flipped at offset {offset} of {len(data)} in an AOF file")
+            if is_durable:
+                self._ledger.unreadable_disks.add(node.disk)
+            node.start()
+
+    @_register_fault
+    def revert_disk(self, node: Node) -> None:
+        """a node restarts with an older copy of its snapshot and its AOF"""
+        disk, backup = node.disk, node.disk.copy_data_files()
+        shard_id = node.gossip_state.myself.shard_id
+
+        def revert() -> None:
+            if not node.has_opened_ports or node.gossip_state.myself.shard_id != shard_id:
+                return
+            if node.disk is disk and self._try_stop_to_damage_files(node):
+                node.log_action("its data files are reverted")
+                disk.restore_data_files(backup)
+                if self._checks.slot_owner_checks is not None:
+                    self._checks.slot_owner_checks.on_files_reverted(node)
+                node.start()
+
+        if node.is_loaded:
+            self._schedule_fault_end(self.random_duration_s(), revert)
 
     # --- the network ------------------------------------------------------------------------------
 

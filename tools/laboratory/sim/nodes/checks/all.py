@@ -42,7 +42,8 @@ class InvariantChecks:
 
     def _on_event(self, node: Node, event: ProtocolEvent) -> None:
         self.ledger.on_event(node, event)
-        self._replication.on_event(node, event)
+        if node.disk not in self.ledger.unreadable_disks:
+            self._replication.on_event(node, event)
         if isinstance(event, PlanStepStarted) and event.kind in ("detach", "follow"):
             self._check_last_replica_stays(node)
         if self._settings.kind is ClusterKind.DURABLE:

@@ -97,7 +97,8 @@ class ConsensusChecks:
         for config in (entry.config for entry in _member_state(node).config_history[-2:]):
             members = (disks[member_id] for member_id in config.members)
             count = sum(
-                stored_writes.is_in_aof(disk, token, is_synced=is_synced) for disk in members
+                self._ledger.was_written_to_aof(disk, token, is_synced=is_synced)
+                for disk in members
             )
             if count >= max(2, config.quorum):
                 return

@@ -42,6 +42,7 @@ class LossCause(Enum):
     NO_AOF = "a restart without an AOF"
     UNSYNCED = "unsynced data in a power failure or a disk fault"
     LOST_DISK = "a lost or unmounted disk"
+    REVERTED_DISK = "data files that were reverted to an older copy"
     TAKEOVER = "a promotion without an election, after the loss of a disk"
     INTERRUPTED_MIGRATION = "a fault during a slot migration"
 
@@ -86,6 +87,10 @@ class WriteLedger:
             defaultdict(list)
         )
         self._disk_fault_ends_at: dict[Node, float] = {}
+        #: The disks with a flipped bit that may prevent a start, until a node has started on them.
+        self.unreadable_disks: set[Disk] = set()
+        #: The writes that an AOF had before a fault changed it, by disk and by `is_synced`.
+        self._writes_before_damage: dict[tuple[Disk, bool], set[bytes]] = {}
         #: The operation in progress, if it may lose nothing.
         self._lossless_operation = ""
 
@@ -184,6 +189,7 @@ class WriteLedger:
         """Start a new record of a node's writes whenever it has loaded its data."""
         if event is PersistenceStep.DATA_LOADED:
             self.disk_by_node_id[node.node_id] = node.disk
+            self.unreadable_disks.discard(node.disk)
             self._check_loaded_writes(node)
         if event is PersistenceStep.DATA_LOADED or event is SyncStep.SNAPSHOT_LOADED:
             for tag in TRACKED_TAGS:
@@ -250,6 +256,25 @@ class WriteLedger:
     def has_disk_fault(self, node: Node) -> bool:
         """Return whether a node's disk is faulty, or was so a moment ago."""
         return self._cluster.now < self._disk_fault_ends_at.get(node, 0)
+
+    def record_writes_before_damage(self, disk: Disk) -> None:
+        """Record the writes in an AOF that a fault is about to change."""
+        for is_synced in (False, True):
+            tokens = stored_writes.tokens_in_aof(disk, is_synced=is_synced)
+            self._writes_before_damage[disk, is_synced] = tokens
+
+    def was_written_to_aof(self, disk: Disk, token: bytes, *, is_synced: bool) -> bool:
+        """Return whether an AOF has a write, or had it until a fault changed the files."""
+        return token in self._writes_before_damage.get((disk, is_synced), ()) or (
+            disk not in self.unreadable_disks
+            and stored_writes.is_in_aof(disk, token, is_synced=is_synced)
+        )
+
+    def forget_reverted_writes(self, disk: Disk) -> None:
+        """Expect the next process on a disk to load only the writes that its AOF still has."""
+        kept = stored_writes.tokens_in_aof(disk, is_synced=False)
+        for stored in self._expected_on_disk[disk].values():
+            stored.intersection_update(kept)
 
     def check_aof(self, node: Node) -> None:
         """Check that a node's AOF has its acknowledged writes, and has synced them in time."""

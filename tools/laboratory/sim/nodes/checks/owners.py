@@ -167,6 +167,15 @@ class SlotOwnerChecks:
                 if owner.key_migration is KeyMigrationState.NONE and owner.process is node.process:
                     self._ledger.expect_writes_after_restart(node, tag, owner.owned_since)
 
+    def on_files_reverted(self, node: Node) -> None:
+        """Record that a node that has just exited will load an older copy of its data."""
+        self._ledger.forget_reverted_writes(node.disk)
+        if node.gossip_state.myself.slot_mask:
+            self.interrupt_key_migrations()
+        for owner in self._owners.values():
+            if owner.node_id == node.node_id:
+                owner.exit_loss_cause = LossCause.REVERTED_DISK
+
     def check_owners_and_rivals(self) -> None:
         """Audit the owners, and start the fencing window of each rival that a majority rejects."""
         for tag, owner in self._owners.items():

@@ -91,7 +91,8 @@ def _tokens_in_snapshot(data: bytes) -> set[bytes]:
     return sink.tokens
 
 
-def _aof_file_contents(disk: Disk, *, is_synced: bool) -> Iterator[bytes | bytearray]:
+def aof_file_contents(disk: Disk, *, is_synced: bool) -> Iterator[bytes | bytearray]:
+    """Yield the contents of the files that the manifest lists, newest first."""
     manifest = disk.read("appendonlydir/appendonly.aof.manifest", is_synced=is_synced)
     for name in reversed(_AOF_MANIFEST_LINE_PATTERN.findall(manifest.decode())):
         yield disk.read(f"appendonlydir/{name}", is_synced=is_synced)
@@ -102,13 +103,13 @@ def is_in_aof(disk: Disk, expected_token: bytes, *, is_synced: bool) -> bool:
     return any(
         expected_token
         in (_tokens_in_snapshot(bytes(data)) if has_rdb_signature(bytes(data[:9])) else data)
-        for data in _aof_file_contents(disk, is_synced=is_synced)
+        for data in aof_file_contents(disk, is_synced=is_synced)
     )
 
 
 def tokens_in_aof(disk: Disk, *, is_synced: bool) -> set[bytes]:
     """Return the tokens in the AOF; with `is_synced`, those that survive any power failure."""
-    files = map(bytes, _aof_file_contents(disk, is_synced=is_synced))
+    files = map(bytes, aof_file_contents(disk, is_synced=is_synced))
     return set().union(
         *(_tokens_in_snapshot(d) if has_rdb_signature(d[:9]) else find_tokens(d) for d in files)
     )
