@@ -61,6 +61,7 @@ class _Log(RedisLog):
         if process.is_alive and "is using the pure-Python core" not in text:
             # Drop the process ID, role and timestamp.
             line = text.split(" ", 5)[-1].rstrip() if text[:1].isdigit() else text
+            line = line.encode("utf-8", "replace").decode()
             self._node.world.log_line(self._node.name, line, process.local_time_s)
 
 
