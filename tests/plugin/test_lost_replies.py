@@ -52,6 +52,9 @@ def count_if_possible(client):
     with contextlib.suppress(redis.ConnectionError):
         return client.incr("n")
 
+def drain(client):
+    return list(iter(lambda: client.lmove("jobs", "working"), None))
+
 async def count_async(client):
     return await client.incr("n")
 
@@ -109,6 +112,7 @@ def test_finds_and_replays_library_bugs_but_not_corrected_code(pytester: pytest.
     ]
     result.assert_outcomes(passed=2, failed=4)
     result.stdout.fnmatch_lines(["*code*client.transaction(body*", "*fix*WatchError*"])
+    result.stdout.fnmatch_lines(["*fix*The first attempt acquired the lock*"])
     replay = re.findall(r"replay +pytest (.*)", str(result.stdout))[0]
     pytester.runpytest_subprocess(*shlex.split(replay)).stdout.fnmatch_lines(["E*b'40' == b'70'"])
 
@@ -244,3 +248,22 @@ def test_plain(redis_client):
 
 def test_nothing_is_loaded_or_patched_without_the_option(pytester: pytest.Pytester) -> None:
     run(pytester, PLAIN_TESTS).assert_outcomes(passed=1)
+
+
+QUEUE_TESTS: Final = """
+def test_drain(redis_client):
+    jobs = [b"x" * 50 + b"1", b"x" * 50 + b"2"]
+    redis_client.rpush("jobs", *jobs, jobs[1])
+    assert app.drain(redis_client) == [*jobs, jobs[1]]
+
+def test_count(redis_server):
+    assert app.count(redis.from_url(redis_server.url)) == 1
+"""
+
+
+def test_report_explains_stranded_item_and_lists_unretried_lines(pytester: pytest.Pytester) -> None:
+    result = run(pytester, QUEUE_TESTS, "--redis-faults")
+    text = " ".join(str(result.stdout).split())
+    assert "is still in the destination list" in text
+    assert "At index 0 diff" in text
+    assert re.findall(r"Not retried: (\w+) at app.py", text) == ["INCRBY"]

@@ -17,7 +17,8 @@ from .recording import Run, Write
 
 #: Exceptions that report the fault. Matching by name covers all clients.
 _CONNECTION_ERRORS: Final = re.compile(r"Connection|Timeout|WatchError")
-_CONSUMING_COMMANDS: Final = re.compile(r".*POP.*|B?LMOVE|GETDEL|XREADGROUP")
+_CONSUMING_COMMANDS: Final = re.compile(r".*POP.*|GETDEL|XREADGROUP")
+_MOVING_COMMANDS: Final = re.compile(r"B?(LMOVE|RPOPLPUSH)")
 _WIDTH: Final = 79
 
 
@@ -46,7 +47,13 @@ class Cause(Enum):
     )
     CLAIM = (
         "The caller mistook its own write for another client's. Store a unique token, and treat "
-        "finding your own token as success. Give every lock a timeout."
+        "finding your own token as success."
+    )
+    ACQUIRE = (
+        "The first attempt acquired the lock, so the second found it taken. Call "
+        "acquire(blocking=False, token=...) with a unique token. If it fails but the key holds "
+        "your token, you own the lock: release it with do_release(token). A timeout only limits "
+        "how long the lock is stuck."
     )
     RELEASE = (
         "The first attempt released the lock, and the work is done. Log LockNotOwnedError instead "
@@ -56,6 +63,11 @@ class Cause(Enum):
         "The item in the lost reply never reached your code. Keep each item on the server until "
         "it is processed (LMOVE to a second list, or a stream's pending entries), and check there "
         "for unprocessed items."
+    )
+    STRANDED = (
+        "The item in the lost reply is still in the destination list. Check that list for "
+        "unprocessed items regularly, not only after a crash. If you already do, accept this "
+        "finding."
     )
     DUPLICATE = (
         "Make the write idempotent: give the operation an ID, and use a script that records the "
@@ -104,6 +116,8 @@ def cause_of(run: Run, lost: Write) -> Cause:
     """Return the most likely kind of bug behind a finding."""
     if lost.is_watched_exec:
         return Cause.WATCH
+    if _MOVING_COMMANDS.fullmatch(lost.command):
+        return Cause.STRANDED
     if _CONSUMING_COMMANDS.fullmatch(lost.command):
         return Cause.CONSUMED
     if not run.was_resent:
@@ -112,6 +126,8 @@ def cause_of(run: Run, lost: Write) -> Cause:
         return Cause.DUPLICATE
     if lost.origin.library and lost.origin.library.function == "do_release":
         return Cause.RELEASE
+    if lost.origin.library and lost.origin.library.function == "do_acquire":
+        return Cause.ACQUIRE
     is_claim = lost.command.endswith("NX") or b"NX" in map(bytes.upper, lost.calls[0].args)
     return Cause.CLAIM if is_claim else Cause.CHANGED_REPLY
 
@@ -170,7 +186,9 @@ def _describe_result(run: Run, origins: Origins) -> str:
         return f"Still waiting after {run.time_limit_s:.0f} s ({place})"
     error = run.errors[0]
     origin = origins.summarize(reversed(list(traceback.walk_tb(error.__traceback__))))
-    message = str(error).strip().partition("\n")[0][:200]
+    lines = [line.strip()[:200] for line in str(error).splitlines() if line.strip()]
+    # pytest abbreviates long values, which may then look equal. The next line has the difference.
+    message = "; ".join(lines[: 2 if lines and "..." in lines[0] else 1])
     return f"{type(error).__name__}: {message}" + (f" ({origin.test})" if origin.test else "")
 
 

@@ -57,7 +57,9 @@ class FaultRunner:
         self._accepted: set[Site] = set()
         self._first_test_by_library_bug: dict[tuple[Line | None, Cause], str] = {}
         self._unrepeatable_tests: list[str] = []
-        self._resent_count = self._over_limit_count = self._test_code_write_count = 0
+        self._retried_sites: set[Site] = set()
+        self._unretried_writes: dict[Site, Write] = {}
+        self._over_limit_count = self._test_code_write_count = 0
         threads.startup_callbacks.append(self._observe)
         config.add_cleanup(lambda: threads.startup_callbacks.remove(self._observe))
         for node in list(threads.running_nodes):
@@ -195,7 +197,10 @@ class FaultRunner:
                 return
             self._rerun_counts[site] += 1
             self._verdicts[verdict] += 1
-            self._resent_count += run.was_resent
+            if run.lost is not None and run.was_resent:
+                self._retried_sites.add(run.lost.site)
+            elif run.lost is not None and not run.lost.is_watched_exec:
+                self._unretried_writes[run.lost.site] = run.lost
             if run.lost is not None and verdict in FINDINGS:
                 if _is_accepted(item, run.lost):
                     self._accepted.add(run.lost.site)
@@ -253,6 +258,8 @@ class FaultRunner:
         for verdict in Verdict:
             if self._verdicts[verdict]:
                 write(f"{self._verdicts[verdict]:5} {verdict.value}")
+        if self._findings:
+            write(f'To accept a finding, mark its test: @pytest.mark.{ACCEPT_MARKER}("COMMAND")')
         for gap in self._coverage_gaps():
             write(
                 textwrap.fill(gap, 79, break_on_hyphens=False, break_long_words=False), yellow=True
@@ -265,12 +272,19 @@ class FaultRunner:
                 "writes to a server in pytest's own process: use Clustrio's fixtures, or add "
                 "--clustrio."
             )
-        elif not self._resent_count:
+        elif not self._retried_sites:
             yield (
                 "The client never retried a command, so little was tested. Use the same retry "
                 "settings as in production: Redis(host) and RedisCluster retry by default, but "
                 "Redis.from_url() doesn't."
             )
+        elif unretried := [
+            f"Not retried: {write.command} at {write.origin.line or 'another process'}"
+            for site, write in self._unretried_writes.items()
+            if site not in self._retried_sites
+        ]:
+            yield "Some writes were never retried. Check that production doesn't retry them either."
+            yield from unretried
         if self._test_code_write_count:
             yield f"Writes skipped because test code sent them: {self._test_code_write_count}"
         if self._over_limit_count:
