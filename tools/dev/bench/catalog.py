@@ -16,11 +16,13 @@ from .lost_writes import LOST_WRITES
 from .migration import MIGRATION
 from .scale import SCALE
 from .section import Section
+from .settings.section import SETTINGS
 from .startup import STARTUP
 from .throughput import THROUGHPUT
 
 SECTIONS: Final[tuple[Section, ...]] = (
     COMMANDS,
+    SETTINGS,
     THROUGHPUT,
     STARTUP,
     memory_usage.SECTION,

@@ -109,12 +109,13 @@ def _run_batches(batch: _RequestBatch, server: ServerProcess, scale: float) -> B
             for each, data in zip(sockets, encoded_batches, strict=True):
                 each.sendall(data)
             for each in sockets:
-                _expect_reply(each, expected)
+                expect_reply(each, expected)
         used_s = server.cpu_seconds() - before_s
     return {"cpu_us": used_s / (rounds * len(encoded_batches)) * 1e6}
 
 
-def _expect_reply(connection: socket.socket, expected: bytes) -> None:
+def expect_reply(connection: socket.socket, expected: bytes) -> None:
+    """Read as many bytes as expected, and raise an error if they differ."""
     reply = connection.recv(len(expected))
     while reply and len(reply) < len(expected):
         reply += connection.recv(len(expected) - len(reply))
