@@ -107,6 +107,9 @@ def _cases(setup: Setup) -> Iterator[Case]:
 def _table(name: str, results: SectionResults, heading: str, cases: dict[str, str]) -> Table:
     rows = [[heading, *map(results.label, _SERVERS), "Ratio"]]
     for label, case in cases.items():
+        if case not in results.cases:
+            rows.append([label, *["-"] * len(_SERVERS), "not measured"])
+            continue
         costs = [format_cost(results.median(case, server, "cpu_us")) for server in _SERVERS]
         rows.append([label, *costs, f"{ratio_to_best(results, case, 'cpu_us'):.2f}"])
     return Table(name, rows)
