@@ -428,6 +428,11 @@ class Cluster(World):
         self.packets_held_until[source.ip, target.ip, is_bus] = self.now + seconds
         self.record_disturbance(source, target, seconds=seconds)
 
+    def throttle(self, source: Node, target: Node, bytes_per_s: int) -> None:
+        """Limit the bandwidth from one node to another, except on the bus."""
+        self.log_line("net", f"== throttle {source} -> {target} to {bytes_per_s} bytes/s")
+        self.throttled_bytes_per_s[source.ip, target.ip] = bytes_per_s
+
     def reset_non_bus_connections(self, node: Node, peer: Node) -> None:
         """Break all connections between two nodes, except those of the bus."""
         self.log_line("net", f"== reset the data connections between {node} and {peer}")
@@ -441,12 +446,20 @@ class Cluster(World):
                 file.reset()
 
     def heal(self) -> None:
-        """Remove all firewall rules and delays."""
+        """Remove all firewall rules, delays and bandwidth limits."""
         self.log_line("net", "== healed")
-        for ips in (*self.firewall_rules, *self.extra_latencies_s):
+        for ips in self._faulty_links():
             self._disturbed_until[frozenset(ips)] = self.now
         self.firewall_rules.clear()
         self.extra_latencies_s.clear()
+        throttled, self.throttled_bytes_per_s = self.throttled_bytes_per_s, {}
+        for node in self.nodes if throttled else ():
+            for file in list(node.process.files.values()):
+                if isinstance(file, Socket):
+                    file.notify()  # Its window may have grown.
+
+    def _faulty_links(self) -> list[tuple[str, str]]:
+        return [*self.firewall_rules, *self.extra_latencies_s, *self.throttled_bytes_per_s]
 
     def record_disturbance(self, *nodes: Node, seconds: float = 0) -> None:
         """Record a fault that slows down one node, or the link between two, from now on."""
@@ -458,7 +471,7 @@ class Cluster(World):
         ips = {node.ip for node in nodes}
         past = (each for each, until in self._disturbed_until.items() if until >= since)
         return any(node.process.is_paused for node in nodes) or any(
-            map(ips.issuperset, (*self.firewall_rules, *self.extra_latencies_s, *past))
+            map(ips.issuperset, (*self._faulty_links(), *past))
         )
 
     # --- waiting ----------------------------------------------------------------------------------

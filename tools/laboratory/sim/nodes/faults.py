@@ -390,6 +390,15 @@ class FaultInjector:
         )
 
     @_register_link_fault
+    def throttle(self, node: Node, peer: Node) -> None:
+        """a replication or migration link is too slow for the writes, and the node may crash"""
+        seconds = self.rng.uniform(1.5, 3)
+        self._cluster.throttle(node, peer, self.rng.choice([100, 1000]))
+        if self.rng.random() < 0.5:
+            self._schedule_fault_end(seconds, self.inject, "kill", node)
+        self._schedule_fault_end(seconds + 0.1, self._cluster.heal)
+
+    @_register_link_fault
     def reset(self, node: Node, peer: Node) -> None:
         """a replication or migration link breaks, and loses the data in transit"""
         self._cluster.reset_non_bus_connections(node, peer)

@@ -11,6 +11,8 @@ from .world import FirewallAction, Process, os_error
 
 BUS_PORT: Final = 16379
 _WINDOW_BYTES: Final = 256 * 1024
+#: A throttled connection delivers one small window in this time.
+_THROTTLED_LATENCY_S: Final = 0.05
 #: Linux's defaults: the first and the last pause between retransmissions of a SYN, and of data.
 _SYN_BACKOFF_RANGE_S: Final = (1.0, 64.0)
 _DATA_BACKOFF_RANGE_S: Final = (0.2, 120.0)
@@ -63,7 +65,15 @@ class Socket(Pollable):
     def _free_window_bytes(self) -> int:
         if self._peer is None or not self.is_established:
             return 0
-        return _WINDOW_BYTES - self._outbox_bytes - len(self._peer._inbox)
+        window_bytes = self._throttled_window_bytes() or _WINDOW_BYTES
+        return window_bytes - self._outbox_bytes - len(self._peer._inbox)
+
+    def _throttled_window_bytes(self) -> int:
+        """Return the window of a throttled connection, or 0 if it isn't throttled."""
+        rates = self._world.throttled_bytes_per_s
+        if not rates or self.is_cluster_bus_connection:
+            return 0
+        return int(rates.get((self._ip, self.remote_address[0]), 0) * _THROTTLED_LATENCY_S)
 
     def setsockopt(self, *option: object) -> None:
         """Accept any option. Only SO_LINGER has an effect, and its timeout is taken to be 0."""
@@ -222,6 +232,8 @@ class Socket(Pollable):
 
     def _enqueue_segment(self, segment: bytes | None) -> None:
         when = self.process.now() + self._latency()
+        if self._throttled_window_bytes():
+            when += _THROTTLED_LATENCY_S
         self._outbox.append((when, segment))
         self._outbox_bytes += len(segment or b"")
         if not self._is_transmit_scheduled:

@@ -49,6 +49,8 @@ class World:
         self.extra_latencies_s: dict[tuple[str, str], float] = {}
         #: Until when packets are held back, by source, destination, and whether they're on the bus.
         self.packets_held_until: dict[tuple[str, str, bool], float] = {}
+        #: The bandwidth from one address to another, for all connections except those of the bus.
+        self.throttled_bytes_per_s: dict[tuple[str, str], int] = {}
         self.latency_s = 0.0002
         #: The probability that a TCP segment arrives in two parts.
         self.segment_split_probability = 0.0
