@@ -334,9 +334,7 @@ def _failover(turn: GossipTurn, request: commands.Failover) -> commands.CommandR
             "This replica has none of its shard's data. Wait for it to sync, or use "
             "CLUSTER FAILOVER TAKEOVER to promote it without the data"
         )
-    manual_failover.start(
-        turn, force=request.force, empty_at_offset=request.primary_empty_at_offset
-    )
+    manual_failover.start(turn, force=request.force)
     return OK
 
 

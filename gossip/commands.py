@@ -106,8 +106,6 @@ class Failover:
 
     force: bool = False
     takeover: bool = False
-    #: An offset at which the primary is known to have no keys, so there is nothing to wait for.
-    primary_empty_at_offset: int | None = None
 
 
 @frozen

@@ -122,8 +122,6 @@ class ManualFailover:
     replica_id: NodeId | None = None
     #: On the replica, the offset at which the primary paused.
     primary_offset: int | None = None
-    #: On the replica, an offset at which the primary had no keys. It counts as reached.
-    primary_empty_at_offset: int | None = None
     can_start_election: bool = False
 
 

@@ -30,16 +30,14 @@ TIMEOUT_MS: Final = 5_000
 PRIMARY_EXTRA_PAUSE_MS: Final = 500
 
 
-def start(turn: GossipTurn, *, force: bool, empty_at_offset: int | None) -> None:
+def start(turn: GossipTurn, *, force: bool) -> None:
     """Start a manual failover on this replica."""
     state = turn.state
     end_manual_failover(turn, reasons.ManualFailoverEndReason.REPLACED)
     # An earlier automatic attempt must not delay this one.
     end_election(turn, reasons.ElectionEndReason.SUPERSEDED)
     state.election_retry_at = None
-    state.manual_failover = ManualFailover(
-        turn.now + TIMEOUT_MS, primary_empty_at_offset=empty_at_offset, can_start_election=force
-    )
+    state.manual_failover = ManualFailover(turn.now + TIMEOUT_MS, can_start_election=force)
     turn.emit(events.ManualFailoverStarted(state.myself.node_id))
     primary = state.primary_of(state.myself)
     if force and turn.config.runs_elections:
@@ -93,16 +91,14 @@ def on_replication_progress(turn: GossipTurn) -> None:
     manual = turn.state.manual_failover
     if manual is None or manual.can_start_election or manual.primary_offset is None:
         return
-    if _has_caught_up(turn, manual.primary_offset, manual.primary_empty_at_offset):
+    if _has_caught_up(turn, manual.primary_offset):
         manual.can_start_election = True
         turn.emit(events.OffsetReached(manual.primary_offset))
         elect(turn)
 
 
-def _has_caught_up(turn: GossipTurn, primary_offset: int, empty_at_offset: int | None) -> bool:
+def _has_caught_up(turn: GossipTurn, primary_offset: int) -> bool:
     offset, primary = turn.local_data.replication_offset(), turn.state.primary_of(turn.state.myself)
-    if empty_at_offset is not None:
-        return max(offset, empty_at_offset) >= primary_offset
     # Offsets are only comparable within a history. If the primary has restarted with less data and
     # this replica hasn't noticed yet, its offset is higher although it has none of the new writes.
     return offset >= primary_offset and not (

@@ -53,6 +53,7 @@ from ...slots.table import SlotTable
 from ..data.effects import PropagationTarget
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
+from ..dispatch.gate import Gate
 from ..dispatch.process import Process
 from ..durable.members import ShardMembers
 from ..durable.shard import Shard
@@ -66,8 +67,9 @@ from ..replication.replica import PrimaryAddress, ReplicaDataState
 from ..replication.state import Replication
 from . import log as cluster_log
 from .clients import ClusterClients
+from .guard import DataGuard
 from .history import SAVED_HISTORY_VAR, ShardHistory
-from .interfaces import ClusterListener, ClusterRuntime, DataGuard, Planning
+from .interfaces import ClusterListener, ClusterRuntime, Planning
 from .open_slots import OpenSlotSender
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
 from .replicas import find_member_at, is_replication_link_of
@@ -77,8 +79,6 @@ from .trimming import SlotTrimmer
 
 #: How long slot ownership may take to settle after startup or a promotion.
 _OWNERSHIP_SETTLE_MS: Final = 2000
-#: How long a node without a data guard waits after it has failed to set keys aside.
-_SET_ASIDE_RETRY_MS: Final = 60_000
 #: How long a command may run before other nodes may consider this one failing.
 _HEARTBEATS_WHILE_BUSY_MAX_MS: Final = 10_000
 
@@ -94,6 +94,7 @@ class Cluster:
     def __init__(
         self,
         context: NodeContext,
+        gate: Gate,
         switches: DebugSwitches,
         clients: ClusterClients,
         maintenance: MaintenanceNotifier,
@@ -128,8 +129,6 @@ class Cluster:
         self.history = ShardHistory(context, persistence, replication, self.core.state)
         self.topology_replies = TopologyReplies(self.core)
         self.routing_state = router.RoutingState(SlotTable(), self.core.node_id)
-        #: Whether this replica's data came from a previous primary. Only valid until it is in sync.
-        self.has_previous_primary_data = False
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
         self.slot_trimmer = SlotTrimmer(context)
@@ -138,7 +137,7 @@ class Cluster:
         self.listeners: list[ClusterListener] = []
         #: None without `cluster-join`.
         self.planning: Planning | None = None
-        self.data_guard: DataGuard | None = None
+        self.data_guard = DataGuard(context, gate, persistence, replication, self.core.state)
         self.routing = Routing(context, self.core, self.routing_state)
         #: Called after this node has taken over the slots of a lost shard, without its data.
         self.on_lost_shard_taken_over: Callable[[], None] | None = None
@@ -162,37 +161,10 @@ class Cluster:
             context.config.on_change(name, self._on_config_changed)
         context.config.on_change("tls-replication", self._on_replication_transport_changed)
 
-    def attach_planner(self, planning: Planning, guard: DataGuard) -> None:
-        """Set the planner and the data guard of a node with `cluster-join`."""
-        self.planning, self.data_guard = planning, guard
-
-    def prepare_to_discard_foreign_keys(self, reason: str, slots: Collection[int]) -> bool:
-        """Set aside the keys in some slots of other nodes, and return whether they may be deleted.
-
-        They are normally left over from a migration. But a node can't tell them from the keys of an
-        unfinished key-by-key migration whose importing mark it has lost, which have no other copy.
-        """
-        if self.data_guard is not None:
-            return self.data_guard.prepare_to_discard_keys(reason, slots)
-        if set(self._context.keyspace.non_empty_slots()).isdisjoint(slots):
-            return True
-        log = self._context.log
-        if not self._context.config.cluster_set_aside:
-            log.warning(f"Discarding keys because {reason}, and cluster-set-aside is no.")
-            return True
-        try:
-            path = self._persistence.files.set_aside_slots(slots)
-        except OSError as failure:
-            log.warning(f"Cannot set aside keys of other nodes' slots: {failure.strerror}.")
-            return False
-        log.warning(
-            f"Discarding keys because {reason}. They were set aside in {path} in the data "
-            "directory. List them with 'clustrio dump FILE'. After an unfinished key-by-key "
-            "migration, this may be their only copy: run 'clustrio cluster restore HOST:PORT FILE "
-            "--skip-existing', which also brings back any of them that clients have deleted. "
-            "Otherwise, they are outdated copies from a migration, and you can delete the file."
-        )
-        return True
+    def attach_planner(self, planning: Planning) -> None:
+        """Set the planner of a node with `cluster-join`."""
+        self.planning = planning
+        self.data_guard.other_primaries_histories = planning.other_primaries_histories
 
     def _apply_stored_state(self) -> None:
         """Apply the state that the gossip core has read from nodes.conf."""
@@ -276,14 +248,14 @@ class Cluster:
         cluster member, keys in other nodes' slots are normally left over from a handover, and
         the owner has newer data. They are set aside once slot ownership has settled.
 
-        `metadata` is the file's metadata. Not every file identifies its writer, so a node with a
-        data guard always sets such keys aside instead of opening slots, which would block the
+        `metadata` is the file's metadata. Not every file identifies its writer, so a node with
+        `cluster-join` always sets such keys aside instead of opening slots, which would block the
         planner.
         """
         if self.core.state.myself.is_replica:
             return
         my_id = self.routing_state.my_id
-        is_ours = self.data_guard is not None or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
+        is_ours = self.planning is not None or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
         table, log = self.routing_state.table, self._context.log
         filled_slots = self._context.keyspace.non_empty_slots()
         if not filled_slots:
@@ -418,9 +390,6 @@ class Cluster:
             runtime.save_nodes_conf(outputs.state_to_save, outputs.must_fsync)
         if changes := outputs.node_state_changes:
             for change in changes:
-                if isinstance(change, BecomeReplica):
-                    self._set_aside_foreign_keys_before_following(change.primary_id)
-            for change in changes:
                 self._apply_change(change)
             self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
         if outputs.state_to_save is not None:
@@ -517,6 +486,7 @@ class Cluster:
         else:
             table.assign_all(slots, owner_id)
         self.routing.refresh_fast_path_slots(slots)
+        self.data_guard.invalidate_copies(slots)
         self._clients.reset_slot_stats(slots)
         self._clients.redirect_blocked_clients(self.routing_state, self.routing)
         if owner_id == self.routing_state.my_id:
@@ -539,6 +509,7 @@ class Cluster:
         self, migrating: dict[int, NodeId], importing: dict[int, NodeId]
     ) -> None:
         table = self.routing_state.table
+        self.data_guard.invalidate_copies(importing)
         self.slot_trimmer.propagate_pending(importing.keys() - table.importing.keys())
         self._maintenance_notifications.announce_migrating(
             migrating.keys() - table.migrating.keys()
@@ -597,18 +568,27 @@ class Cluster:
         if self.durable_shard.controls_slot_ownership:
             return
         lost = list(slots_in(bitmap_to_mask(slots)))
-        guard, reason = self.data_guard, "another node has taken their slots"
+        self._discard_slot_keys("another node has taken their slots", lost)
+
+    def _discard_slot_keys(self, reason: str, slots: list[int]) -> int:
+        """Delete the keys in other nodes' slots and return their number, or postpone that."""
+        guard = self.data_guard
         # The guard can only save keys that are completely loaded.
-        if guard is None or (
-            not self._loading.is_active and guard.prepare_to_discard_keys(reason, lost)
-        ):
-            self.slot_trimmer.delete_slot_keys(lost)
-            if self.slot_trimmer.pending_slot_count:
-                # Otherwise, a snapshot without these keys would have the offset of a copy that
-                # still has them.
-                self._replication.bump_offset_for_pending_change()
-        else:
+        if self._loading.is_active or not guard.prepare_to_discard_keys(reason, slots):
+            if guard.is_saving:
+                guard.call_after_saving(self._on_foreign_keys_saved)
             self._schedule_foreign_key_check()
+            return 0
+        count = self.slot_trimmer.delete_slot_keys(slots)
+        if self.slot_trimmer.pending_slot_count:
+            # Otherwise, a snapshot without these keys would have the offset of a copy that still
+            # has them.
+            self._replication.bump_offset_for_pending_change()
+        return count
+
+    def _on_foreign_keys_saved(self) -> None:
+        if self.core.state.myself.is_primary and self.may_expire_and_evict:
+            self.drop_foreign_keys()
 
     def _replication_address(self, ip: str, port: int, other_port: int) -> PrimaryAddress:
         """Return the address to replicate from. `port` has the same transport as the bus."""
@@ -646,11 +626,8 @@ class Cluster:
         return self._replication_address(node.ip, node.port, node.pport)
 
     def _become_replica(self, primary_id: NodeId, address: PrimaryAddress) -> None:
-        had_previous_primary_data = (
-            self.has_previous_primary_data and not self._replication.is_synced
-        )
+        self.data_guard.record_followed_primary(self.routing_state.primary_id)
         is_same_node = primary_id == self.routing_state.primary_id
-        self.has_previous_primary_data = had_previous_primary_data or not is_same_node
         self.routing_state.primary_id = primary_id
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         owner = self.routing_state.table.owner
@@ -671,15 +648,6 @@ class Cluster:
             self._followed_shard_id = shard_id
             self._replication.replicate_from(address.host, address.port, is_same_node=is_same_node)
 
-    def has_keys_in_primary_slots(self) -> bool:
-        """Return whether this replica has keys in its primary's slots.
-
-        A replica that has changed shards has none until its first full sync.
-        """
-        # The view only names the primary if its address is known.
-        owner, primary_id = self.routing_state.table.owner, self.core.state.myself.replica_of
-        return any(owner(slot) == primary_id for slot in self._context.keyspace.non_empty_slots())
-
     def _become_primary(self) -> None:
         self.routing_state.primary_id = None
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
@@ -690,9 +658,9 @@ class Cluster:
             self._replication.move_branch_to_current_term()
         self._schedule_foreign_key_check()
 
-    def _schedule_foreign_key_check(self, delay_ms: int = _OWNERSHIP_SETTLE_MS) -> None:
+    def _schedule_foreign_key_check(self) -> None:
         """Schedule a check for keys in other nodes' slots, to run once ownership has settled."""
-        self._foreign_key_check_due_ms = self._context.clock.monotonic_ms + delay_ms
+        self._foreign_key_check_due_ms = self._context.clock.monotonic_ms + _OWNERSHIP_SETTLE_MS
 
     def _drop_foreign_keys_if_due(self) -> None:
         is_settled = self.routing_state.is_cluster_state_ok and not self._loading.is_active
@@ -722,33 +690,10 @@ class Cluster:
         """Set aside and delete the keys in `unowned_slots_with_keys`, which clients can't see."""
         if not (foreign := self.unowned_slots_with_keys()):
             return
-        if self.prepare_to_discard_foreign_keys("their slots belong to other nodes", foreign):
-            count = self.slot_trimmer.delete_slot_keys(foreign)
+        if count := self._discard_slot_keys("their slots belong to other nodes", foreign):
             self._context.log.warning(
                 f"Removed {count} keys in {len(foreign)} slots that belong to other nodes"
             )
-        elif self.data_guard is None:
-            self._schedule_foreign_key_check(_SET_ASIDE_RETRY_MS)
-        else:
-            # The guard has its own backoff.
-            self._schedule_foreign_key_check()
-
-    def _set_aside_foreign_keys_before_following(self, primary_id: NodeId) -> None:
-        """Save the keys that a full sync would erase, if this node has just lost its last slot.
-
-        Call this before the routing table changes, so that the slots that were just handed over
-        don't count. A data guard makes its own check before the full sync.
-        """
-        table = self.routing_state.table
-        owners = table.owners()
-        if self.routing_state.my_id in owners and not (self.data_guard or self._loading.is_active):
-            # A former replica continues this node's imports. The shard ID alone doesn't identify
-            # one, because a node keeps it after a soft reset.
-            is_same_shard = self._replication.lineage.shard_id == self.core.state.myself.shard_id
-            is_former_replica = is_same_shard and primary_id not in owners
-            abandoned_imports = () if is_former_replica else table.importing
-            slots = {*self.unowned_slots_with_keys(), *abandoned_imports}
-            self.prepare_to_discard_foreign_keys("this node has lost its last slot", slots)
 
     # --- leaving -----------------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """The interfaces that `Cluster` calls: the runtime, listeners, and the planner."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from ...gossip.commands import Request
@@ -49,30 +49,6 @@ class ClusterListener(Protocol):
         """Handle this node becoming a replica."""
 
 
-class DataGuard(Protocol):
-    """Prevents a `cluster-join` node from deleting the last copy of a key (`node/planning`)."""
-
-    def prepare_to_discard_keys(
-        self, reason: str, slots: Collection[int] | None = None, source: History | None = None
-    ) -> bool:
-        """Call this right before automatically discarding the keys in some slots, or all keys.
-
-        Keys with writes that may exist nowhere else are saved to a file. Returns False if that
-        failed, in which case the caller must keep them. `reason` completes "because ..." in the
-        log, and `source` is the history of the data that replaces the keys.
-        """
-
-    def awaits_old_primary_status(self) -> bool:
-        """Return whether this node has changed shards, and may soon hear from its old primary."""
-
-    def on_disk_error(self, failure: OSError) -> None:
-        """Back off, because a snapshot from the primary or a set-aside file couldn't be written."""
-
-    @property
-    def is_backing_off_after_disk_error(self) -> bool:
-        """Whether it is too early to request a snapshot or to set keys aside again."""
-
-
 class Planning(Protocol):
     """The planner of a node with `cluster-join` (`node/planning`)."""
 
@@ -90,6 +66,12 @@ class Planning(Protocol):
 
     def split_cluster_evidence(self) -> str | None:
         """Return evidence that one name leads clients to two separate clusters, or None."""
+
+    def other_primaries_histories(self) -> list[History]:
+        """Return the data histories that the other running primaries have reported."""
+
+    def awaits_statuses(self) -> bool:
+        """Return whether a node that hasn't sent its status may soon do so."""
 
     def tick(self) -> None: ...
 

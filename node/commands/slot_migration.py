@@ -296,9 +296,11 @@ def _syncslots_establish(
     if source_id == cluster.routing_state.my_id:
         raise CommandError(b"ERR Source node is target node itself")
     name = names[b"NAME"]
-    slot_migration.establish_import(
+    if not slot_migration.establish_import(
         session, name, source_id, ranges, is_requested=_SYNCSLOTS_TASK_KEYWORD in names
-    )
+    ):
+        slot_migration.retry_after_set_aside(session, args)
+        return b""
     return (
         bulk(cluster.durable_shard.shard_id.encode())
         if cluster.durable_shard.is_durable_mode_on

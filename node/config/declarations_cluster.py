@@ -366,8 +366,8 @@ class ClusterDirectives(DirectiveSection):
     cluster_set_aside = boolean(
         True,
         "Save the keys that may exist nowhere else to a file in the set-aside directory before "
-        "discarding them. This applies to keys that a node finds in other nodes' slots and, with "
-        "cluster-join, to writes that a failover has rolled back. With `no`, which suits caches, "
+        "discarding them. This applies to keys that a node finds in other nodes' slots, and to "
+        "writes that a failover has rolled back. With `no`, which suits caches, "
         "the node only logs a warning. (Experimental. Not available in Redis.)",
     )
     cluster_await_restore = boolean(

@@ -94,7 +94,6 @@ class IgnoredDirectives(DirectiveSection):
     lazyfree_lazy_user_flush = boolean(False)
     list_compress_depth = integer(0)
     sanitize_dump_payload = enum("no", ("no", "yes", "clients"))
-    rdb_del_sync_files = boolean(False)
     loading_process_events_interval_bytes = integer(512 * 1024, traits=_HIDDEN, minimum=1024)
     syslog_enabled = boolean(False, traits=_IMMUTABLE)
     syslog_ident = string("redis", traits=_IMMUTABLE)

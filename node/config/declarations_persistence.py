@@ -69,6 +69,11 @@ class SnapshotDirectives(DirectiveSection):
     dbfilename = string(
         "dump.rdb", "Name of the snapshot file.", Trait.PROTECTED, validate=_validate_dbfilename
     )
+    rdb_del_sync_files = boolean(
+        False,
+        "Don't leave a new snapshot file behind after a full sync, if there are no save points and "
+        "no AOF. Cluster nodes without save points never leave one.",
+    )
     rdb_save_incremental_fsync = boolean(True, "Call fsync incrementally while saving.")
     rdb_key_save_delay = integer(
         0, "Microseconds to pause after each saved key, for tests.", Trait.HIDDEN, minimum=INT_MIN

@@ -10,7 +10,7 @@ A node with the compiled core doesn't parse most commands here, and gets them as
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from io import BytesIO
 from itertools import filterfalse
 from typing import Final
@@ -360,3 +360,12 @@ def _parse_length_line_at(buffer: bytes, position: int, type_byte: int) -> tuple
     if number > _DECLARED_LENGTH_MAX:
         raise ValueError(position)
     return number, end + 2
+
+
+def read_entries(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Yield the complete commands and annotations in some data. Raises AofFormatError."""
+    reader = AofReader(with_annotations=True)
+    for chunk in chunks:
+        yield from reader.feed(chunk)
+    while entries := reader.finish():
+        yield from entries

@@ -17,6 +17,7 @@ from ...gossip import commands
 from ...gossip.epoch_reservations import EPOCH_IN_USE_ERROR
 from ..callbacks import do_nothing
 from ..cluster.cluster import Cluster
+from ..dispatch.chore_waits import ChoreWait
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
@@ -201,6 +202,8 @@ class SlotMigrationCoordinator:
             return
         moved = set(slots)
         for job in self.job_log.jobs:
+            if job.state is JobState.GRANTED and owner_id == job.target_id:
+                self._cluster.data_guard.record_exported_slots(moved.intersection(job.slots))
             if job.has_ended or job is self._job_changing_slot_owner or moved.isdisjoint(job.slots):
                 continue
             if job.direction is MigrationDirection.IMPORT:
@@ -406,10 +409,11 @@ class SlotMigrationCoordinator:
         ranges: Sequence[tuple[int, int]],
         *,
         is_requested: bool = False,
-    ) -> None:
+    ) -> bool:
         """Start an import from a source. Raise CommandError if that isn't possible.
 
         `is_requested` means that the source is responding to an import request from this node.
+        Return False if old keys in the slots are being set aside; see `retry_after_set_aside`.
         """
         check_can_start_migration(self._cluster, self._context.config)
         job = (self._find_requested_import if is_requested else self._new_import_job)(
@@ -422,8 +426,10 @@ class SlotMigrationCoordinator:
                 b"ERR Slot is already being imported on the target by a different migration"
             )
         check_importable(self._cluster, job)
-        reason = "it is about to import their slots"
-        if not self._cluster.prepare_to_discard_foreign_keys(reason, slots):
+        guard = self._cluster.data_guard
+        if not guard.prepare_to_discard_keys("it is about to import their slots", slots):
+            if guard.is_saving and ChoreWait.can_wait(session):
+                return False
             raise CommandError(
                 b"ERR The target cannot save its old keys in these slots; see its log"
             )
@@ -443,6 +449,13 @@ class SlotMigrationCoordinator:
         self._context.log.notice(
             f"Slot migration {name} of {job.ranges_text} from {source_id} started"
         )
+        return True
+
+    def retry_after_set_aside(self, session: Session, args: list[bytes]) -> None:
+        """Run a source's request again once this node has finished setting keys aside."""
+        wait = ChoreWait(self._clients, session)
+        self._cluster.data_guard.call_after_saving(wait.resume_client)
+        wait.park_client(args)
 
     def _find_requested_import(
         self, name: str, source_id: str, ranges: Sequence[tuple[int, int]]

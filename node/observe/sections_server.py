@@ -200,9 +200,10 @@ def cluster_info(parts: NodeParts) -> Sequence[InfoField]:
 
 
 def cluster_mode_and_plan_info(context: NodeContext, parts: NodeParts) -> Sequence[InfoField]:
-    """Report whether cluster mode is enabled, the plan (`cluster-join`) and the last backup."""
+    """Report whether cluster mode is enabled, the plan, set-aside files and the last backup."""
     found = parts.get(Cluster)
     plan = [] if found is None or found.planning is None else found.planning.info_fields()
+    set_aside = [] if found is None else found.data_guard.info_fields()
     backup_s = None if found is None else found.last_backup_unix_s
     backup = [] if backup_s is None else [("cluster_last_backup_time", backup_s)]
-    return [("cluster_enabled", int(context.config.cluster_enabled)), *plan, *backup]
+    return [("cluster_enabled", int(context.config.cluster_enabled)), *plan, *set_aside, *backup]

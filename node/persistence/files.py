@@ -1,8 +1,10 @@
 """The interface to snapshots and the append-only file, implemented by the runtime."""
 
 import errno
-from collections.abc import Collection
+from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
+
+from .snapshot import KeySelection
 
 
 class DataFiles(Protocol):
@@ -48,8 +50,25 @@ class DataFiles(Protocol):
     def aof_total_appended_bytes(self) -> int:
         """Return the total size of all data ever added to the AOF."""
 
-    def set_aside_slots(self, slots: Collection[int]) -> str:
-        """Write the keys of some slots to a set-aside file, and return its path. Raises OSError."""
+
+#: Receives the path of the file, the error, or None if the work was canceled.
+SetAsideCallback = Callable[[str | OSError | None], None]
+
+
+class SetAsideStorage(Protocol):
+    """The files containing keys that this node has set aside."""
+
+    def save_in_background(self, selection: KeySelection, on_end: SetAsideCallback) -> None:
+        """Start writing some keys to a new file. No other snapshot may be running."""
+
+    def paths(self) -> Sequence[str]:
+        """Return the paths of the files that still exist, oldest first."""
+
+    def file_sizes(self) -> Sequence[int]:
+        """Return the size in bytes of each file that still exists."""
+
+    def aof_commands_after(self, offset: int) -> Iterator[list[list[bytes]]]:
+        """Yield batches of the AOF's commands after an offset, or raise LookupError."""
 
 
 class NoFiles:
@@ -84,6 +103,16 @@ class NoFiles:
 
     aof_total_appended_bytes = aof_buffer_bytes
 
-    def set_aside_slots(self, slots: Collection[int]) -> str:
-        """Raise OSError, because there is no disk."""
-        raise OSError(errno.EROFS, "this node has no files")
+    def save_in_background(self, selection: KeySelection, on_end: SetAsideCallback) -> None:
+        """Fail, because there is no disk."""
+        on_end(OSError(errno.EROFS, "this node has no files"))
+
+    def paths(self) -> tuple[()]:
+        """Return nothing, because there are no set-aside files."""
+        return ()
+
+    file_sizes = paths
+
+    def aof_commands_after(self, offset: int) -> Iterator[list[list[bytes]]]:
+        """Raise LookupError, because there is no AOF."""
+        raise LookupError(offset)

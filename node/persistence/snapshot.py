@@ -17,11 +17,12 @@ An aborted snapshot still visits its remaining keys, without writing them. Other
 snapshot would treat those keys as already saved.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from typing import Any, Final, TypeAlias
 
 from attrs import define
 
+from ...slots.hashing import key_slot
 from ..core import Store
 from ..core.store.saving import SnapshotItem
 from ..data.database import Database
@@ -39,6 +40,9 @@ SPOOL_UNREAD_BYTES_MAX: Final = 1024 * 1024
 #: Limit on the total size of deleted values waiting to be written. For values larger than this, the
 #: limit is about two values.
 _RETAINED_DELETED_BYTES_MAX: Final = 4 * 1024 * 1024
+
+#: The contents of a partial snapshot: for each slot, some of its keys, or None for all of them.
+KeySelection: TypeAlias = Mapping[int, Collection[bytes] | None]
 
 
 @define(eq=False)
@@ -64,7 +68,11 @@ class _DatabaseSaver:
         self.database = database
         #: The number of the database in the file; SWAPDB doesn't change it.
         self.database_index = index
-        self.long_string_encoder = snapshot.layout.long_string_encoder
+        # A partial snapshot needs the name of each key that changes, so the core can't encode it.
+        is_complete = snapshot.selection is None
+        self.long_string_encoder = snapshot.layout.long_string_encoder if is_complete else None
+        #: The individually selected keys that the cursor hasn't visited yet, by slot.
+        self.selected_keys_left: dict[int, Iterator[bytes]] = {}
         #: Maps each slot that may have unsaved keys to the cursor's position in it.
         self.cursor_by_unsaved_slot: dict[int, int] = {}
         #: Whether the keys were flushed, so that only the snapshot uses this database.
@@ -139,9 +147,11 @@ class Snapshot:
         layout: SnapshotLayout,
         spool: Spool,
         large_value_bytes: int = LARGE_VALUE_BYTES,
+        selection: KeySelection | None = None,
     ) -> None:
         self._context, self.keyspace = context, context.keyspace
         self.layout, self.spool = layout, spool
+        self.selection = selection
         self._large_value_threshold_bytes = large_value_bytes
         self.database_savers: list[_DatabaseSaver] = []
         self._large_values: list[_LargeValue] = []
@@ -171,9 +181,9 @@ class Snapshot:
         ):
             assert database.saver is None, "the previous snapshot has not ended"
             if count := database.key_count():
-                self.append_encoded_keys(
-                    database.index, layout.encode_size_hint(count, database.volatile_key_count), 0
-                )
+                if selection is None:
+                    size_hint = layout.encode_size_hint(count, database.volatile_key_count)
+                    self.append_encoded_keys(database.index, size_hint, 0)
                 self.keys_total += count
                 saver = _DatabaseSaver(self, database, database.index)
                 saver.cursor_by_unsaved_slot = dict.fromkeys(
@@ -262,6 +272,8 @@ class Snapshot:
         # Unlike `reversed`, `popitem` doesn't have to scan past deleted entries.
         slot, start = saver.cursor_by_unsaved_slot.popitem()
         saver.cursor_by_unsaved_slot[slot] = start
+        if self._save_next_selected_key(saver, slot):
+            return
         next_cursor = self._save_next_keys(saver, slot, start)
         # A key that is written in pieces remains unsaved, so its slot must remain listed.
         if next_cursor or self._unsaved_large_values:
@@ -278,12 +290,32 @@ class Snapshot:
         if saver.is_flushed:
             self._context.lazy_free.enqueue_removed_keys(database.remove_keys_of_slots())
 
+    def _selected_keys(self, slot: int) -> Collection[bytes] | None:
+        """Return the keys of a slot that belong in the file, or None if all of them do."""
+        if self.is_aborted:
+            return ()
+        return None if self.selection is None else self.selection.get(slot, ())
+
+    def _is_selected(self, key: bytes) -> bool:
+        keys = self._selected_keys(key_slot(key))
+        return keys is None or key in keys
+
+    def _save_next_selected_key(self, saver: _DatabaseSaver, slot: int) -> bool:
+        """Save one of a slot's individually selected keys. Return False if none are left."""
+        database, keys = saver.database, self._selected_keys(slot)
+        key = next(saver.selected_keys_left.setdefault(slot, iter(keys)), None) if keys else None
+        if key is not None and database.is_unsaved(key):
+            item = key, database.get_even_if_expired(key), database.expiry(key)
+            if self._write_or_queue_key(saver, item) is None:
+                database.mark_saved(key)
+        return key is not None
+
     def _save_next_keys(self, saver: _DatabaseSaver, slot: int, start: int) -> int:
         database = saver.database
-        if self.is_aborted:
+        if self._selected_keys(slot) is not None:
             return database.mark_batch_saved(slot, start)
         encoded, count, others, next_cursor = database.read_snapshot_batch(
-            slot, start, saver.long_string_encoder, self.chunk_bytes, True
+            slot, start, self.layout.long_string_encoder, self.chunk_bytes, True
         )
         if count:
             self.append_encoded_keys(saver.database_index, encoded, count)
@@ -376,7 +408,7 @@ class Snapshot:
     ) -> None:
         """Save a key before it changes. A failure aborts the snapshot, but not the command."""
         try:
-            large = None if self.is_aborted else self._write_or_queue_key(saver, item)
+            large = self._write_or_queue_key(saver, item) if self._is_selected(item[0]) else None
             if large is not None:
                 (self._write_remaining_chunks if may_change else self._retain_value)(large)
         except Exception as failure:
@@ -387,7 +419,11 @@ class Snapshot:
     ) -> bool:
         """Return whether a write must wait for a large value. If so, call `resume` later."""
         saver = database.saver
-        if self.is_aborted or not isinstance(saver, _DatabaseSaver) or not database.is_unsaved(key):
+        if not (
+            isinstance(saver, _DatabaseSaver)
+            and database.is_unsaved(key)
+            and self._is_selected(key)
+        ):
             return False
         value = database.get_even_if_expired(key)
         if value_size(value) <= self._large_value_threshold_bytes or not _is_mutable(

@@ -13,7 +13,7 @@ from ..dispatch.session import Session
 from ..dispatch.transaction import effective_requests
 from ..formats.rdb.layout import SnapshotLayout
 from ..values.numbers import parse_integer
-from .snapshot import LARGE_VALUE_BYTES, Snapshot
+from .snapshot import LARGE_VALUE_BYTES, KeySelection, Snapshot
 from .spool import SpillFunction, Spool, no_spill
 
 #: The fraction of time that a snapshot is guaranteed under any load.
@@ -53,6 +53,7 @@ class SnapshotScheduler:
         layout: SnapshotLayout,
         on_step: Callable[[], object],
         large_value_bytes: int = LARGE_VALUE_BYTES,
+        selection: KeySelection | None = None,
     ) -> Snapshot:
         """Start a snapshot between two commands. `on_step` should call `take` and `wake`."""
         while self.current_snapshot is not None:
@@ -60,7 +61,7 @@ class SnapshotScheduler:
             self._step(bool)
         context = self._context
         snapshot = self.current_snapshot = Snapshot(
-            context, layout, Spool(self.spill_to_disk), large_value_bytes
+            context, layout, Spool(self.spill_to_disk), large_value_bytes, selection
         )
         self._on_step, self._gate.snapshot_postpone_check = on_step, self._block_until_value_saved
         # Like a Redis child process, ignore later changes to the setting.

@@ -24,7 +24,7 @@ from .aof_positions import (
     parse_position_line,
     position_from_rdb_aux_fields,
 )
-from .files import DataFiles, NoFiles
+from .files import DataFiles, NoFiles, SetAsideStorage
 from .loading import LoadingState
 from .snapshot import Snapshot
 from .snapshot_scheduler import SnapshotScheduler
@@ -49,10 +49,11 @@ _FLUSHED_KEYS_MAXMEMORY_DIVISOR: Final = 32
 
 
 class BackgroundSaveKind(Enum):
-    """The kind of background run. The values match the names that Redis uses."""
+    """The kind of background run."""
 
     SNAPSHOT = "RDB"
     REWRITE = "AOF"
+    SET_ASIDE = "set-aside"
 
 
 class AofState(Enum):
@@ -157,6 +158,7 @@ class Persistence:
         self.aof_write_error: str | None = None
         self.aof_sync_error: str | None = None
         self.files: DataFiles = NoFiles()
+        self.set_aside_files: SetAsideStorage = NoFiles()
         #: The AOF position that has been synced to disk, in the same units as
         #: `files.aof_total_appended_bytes`.
         self.fsynced_aof_position = 0
@@ -217,6 +219,17 @@ class Persistence:
             and self.background_save.kind is BackgroundSaveKind.REWRITE
         )
 
+    @property
+    def deletes_sync_files(self) -> bool:
+        """Whether the snapshot of a full sync must not remain as this node's first RDB file.
+
+        Without save points, nothing would update the file. After a restart of a cluster, it would
+        outrank the nodes that start empty, and bring back keys that were deleted long ago.
+        """
+        config = self._context.config
+        is_requested = config.rdb_del_sync_files and not config.appendonly
+        return not config.save and (config.cluster_enabled or is_requested)
+
     # --- snapshots ------------------------------------------------------------------------------
 
     @property
@@ -267,6 +280,8 @@ class Persistence:
         """Record the start of a snapshot or rewrite."""
         now_ms = self._context.clock.now_ms
         self.background_save = BackgroundSave(kind, is_for_replicas, now_ms)
+        if kind is BackgroundSaveKind.SET_ASIDE:
+            return
         if kind is BackgroundSaveKind.SNAPSHOT:
             self._dirty_at_save_start = self._context.keyspace.effects.dirty
         stats = self._stats_of(kind)

@@ -35,7 +35,7 @@ _HISTORY_LINE_PREFIX: Final = b"#HISTORY:"
 _WRITTEN_OFFSET_LINE_PREFIX: Final = b"#WRITES:"
 WRITTEN_OFFSET_LINE_FORMAT: Final = _WRITTEN_OFFSET_LINE_PREFIX + b"%d\r\n"
 _RECORD_PATTERN: Final = re.compile(rb"([0-9a-z]{0,40}):([0-9]{1,18}):([!-~]*)")
-_WRITTEN_OFFSET_PATTERN: Final = re.compile(rb"#(?:WRITES|HISTORY:[0-9a-z]*):([0-9]{1,18})(?::|$)")
+_WRITTEN_OFFSET_PATTERN: Final = re.compile(rb"#(?:WRITES|(?:HISTORY|OFFSET):[0-9a-z]*):([0-9]{1,18})(?::|$)")
 #: The least number of bytes that the protocol adds to each argument of a command.
 _MIN_FRAMING_BYTES_PER_ARG: Final = 6
 
@@ -152,9 +152,12 @@ class HistoryReader:
         self.command_bytes_after_record = 0
 
 
-def commands_after_offset(entries: Iterable[list[bytes]], offset: int) -> Iterator[list[bytes]]:
+def commands_after_offset(
+    entries: Iterable[list[bytes]], offset: int
+) -> Iterator[list[list[bytes]]]:
     """Yield the commands of an AOF's incremental files that may come after an offset.
 
+    They are yielded in batches. Earlier batches are empty, so that the caller can pause the search.
     Raise LookupError if the files don't go back that far.
     """
     is_reached = False
@@ -163,11 +166,10 @@ def commands_after_offset(entries: Iterable[list[bytes]], offset: int) -> Iterat
         if not args[0].startswith(b"#"):
             batch.append(args)
         elif (found := _WRITTEN_OFFSET_PATTERN.match(args[0])) is not None:
-            if int(found[1]) <= offset:
-                is_reached = True
-            elif is_reached:
-                yield from batch
+            is_later = int(found[1]) > offset
+            is_reached = is_reached or not is_later
+            yield batch if is_later and is_reached else []
             batch = []
     if not is_reached:
         raise LookupError(offset)
-    yield from batch
+    yield batch

@@ -1,6 +1,6 @@
 """The planner's view of a server, and the commands that implement each step."""
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from typing import Final, TypeAlias
 
 from ...gossip import commands
@@ -11,7 +11,7 @@ from ...gossip.state import ALL_SLOTS, Node
 from ...slots.address import Address
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import History
-from ...slots.planner.shape import Location, NodeReport, Step, StepKind
+from ...slots.planner.shape import Location, Member, NodeReport, Step, StepKind
 from ...slots.slotset import SlotSet
 from ..cluster.cluster import Cluster
 from ..cluster.options import bus_port
@@ -23,7 +23,6 @@ from ..persistence.status import Persistence
 from ..protocol_events import PlanStepStarted
 from ..replication.shutdown import Shutdown
 from ..replication.state import Replication
-from .guard import NodeDataGuard
 from .restoring import RestoreFence
 
 #: Resolves a host name, then calls the callback with its addresses and any error message.
@@ -51,7 +50,6 @@ class NodePlannerHost:
         loading: LoadingState,
         persistence: Persistence,
         shutdown: Shutdown,
-        guard: NodeDataGuard,
         fence: RestoreFence,
         resolve_host: HostResolver,
     ) -> None:
@@ -63,7 +61,8 @@ class NodePlannerHost:
         self._loading = loading
         self._persistence = persistence
         self._shutdown = shutdown
-        self.data_guard = guard
+        #: The planner's latest view of the cluster.
+        self.cluster_members: Collection[Member] = ()
         self.restore_fence = fence
         self._resolve_host = resolve_host
         #: Called with the resolved addresses of all host names, and an error message for failed
@@ -86,7 +85,7 @@ class NodePlannerHost:
         self._measure_memory()
         machine = config.cluster_machine or config.host_name
         key_count, members = self._cluster.total_key_count(), self._cluster.shard_members
-        set_aside = self.data_guard.set_aside_files.paths()
+        set_aside = self._persistence.set_aside_files.paths()
         # Replicas must receive the deletions of moved keys before they leave an emptied shard.
         is_moving = (
             self._migration.is_migrating or self._cluster.slot_trimmer.pending_slot_count > 0
@@ -113,7 +112,7 @@ class NodePlannerHost:
             set_aside_file_count=len(set_aside),
             is_serving=self._cluster.routing_state.is_cluster_state_ok,
             data_history=self._history_for_status(),
-            full_sync_disk_error=_to_printable_text(self.data_guard.disk_error),
+            full_sync_disk_error=_to_printable_text(self._cluster.data_guard.disk_error),
         )
         return LocalStatus(self._loading.is_active, self._shutdown.is_in_progress, report)
 
@@ -320,20 +319,21 @@ class NodePlannerHost:
 
     def _take_over_lost_primary(self, lost_primary_id: str) -> None:
         has_connected = any(
-            node.primary_id == lost_primary_id and node.is_in_sync
-            for node in self.data_guard.cluster_members
+            node.primary_id == lost_primary_id and node.is_in_sync for node in self.cluster_members
         )
         self._run_cluster_commands(commands.Failover(force=True, takeover=True))
         if not (has_connected or self._step_error):
             self._context.request_stats.unverified_promotions += 1
 
     def _leave_shard(self) -> None:
+        guard = self._cluster.data_guard
+        guard.record_followed_primary(self._cluster.my_primary_id)
         # A primary discards no keys, but needs the command to leave its empty durable shard.
-        if self._gossip_state.myself.is_primary or self.data_guard.prepare_to_discard_keys(
+        if self._gossip_state.myself.is_primary or guard.prepare_to_discard_keys(
             "it is leaving its shard"
         ):
             self._run_cluster_commands(commands.Replicate(None))
-        else:
+        elif not guard.is_saving:
             self._step_error = "it cannot set its keys aside"
 
     def _start_slot_migration(self, step: Step) -> None:

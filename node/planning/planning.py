@@ -1,4 +1,4 @@
-"""Runs a node's planner and reports its plan. See `cluster.ports.Planning`."""
+"""Runs a node's planner and reports its plan. See `cluster.interfaces.Planning`."""
 
 from typing import Final
 from zlib import crc32
@@ -11,8 +11,9 @@ from ...gossip.planner.messages import Identity, Probe, Undecided
 from ...gossip.planner.wire import MAX_STRING_CHARS, decode, to_json
 from ...slots.address import Address
 from ...slots.hashing import REPLICAS_MAX, SHARDS_MAX
+from ...slots.history import History
 from ...slots.planner.rules import PlannerInput, next_step
-from ...slots.planner.shape import Plan, PlanState, Shape
+from ...slots.planner.shape import NodeAvailability, Plan, PlanState, Shape
 from ..cluster.options import node_name
 from ..dispatch.context import NodeContext
 from ..dispatch.session import Session
@@ -97,16 +98,29 @@ class NodePlanning:
 
     def tick(self) -> None:
         now_ms, planner = self._context.clock.monotonic_ms, self._planner
-        guard = self._host.data_guard
         if now_ms < self._next_tick_ms:
             return
         planner.tick(now_ms)
-        guard.cluster_members = planner.members
+        self._host.cluster_members = planner.members
         self._next_tick_ms = now_ms + planner.max_tick_delay_ms
         self._log_plan(now_ms)
 
     def wake(self) -> None:
         self._next_tick_ms = 0
+
+    def other_primaries_histories(self) -> list[History]:
+        return [
+            node.self_report.data_history or ()
+            for node in self._host.cluster_members
+            if node.is_primary and node.is_up and node.node_id != self._host.node_id
+        ]
+
+    def awaits_statuses(self) -> bool:
+        members = self._host.cluster_members
+        return len(members) < 2 or any(
+            NodeAvailability.UP < node.availability < NodeAvailability.UNRESPONSIVE
+            for node in members
+        )
 
     def _log_plan(self, now_ms: int) -> None:
         plan, log = self._displayed_plan(), self._context.log
@@ -257,7 +271,6 @@ class NodePlanning:
     def info_fields(self) -> list[tuple[str, int | str]]:
         plan = self._displayed_plan()
         restore = "awaited" if self.awaits_restore else "none"
-        set_aside_sizes = self._host.data_guard.set_aside_files.file_sizes()
         return [
             ("cluster_node_name", node_name(self._context.config)),
             ("cluster_shape", self._shape_text()),
@@ -268,6 +281,4 @@ class NodePlanning:
             ("cluster_plan_steps", self._host.executed_step_count),
             ("cluster_plan_reassigned_slots", self._host.reassigned_slot_count),
             ("cluster_restore", "unknown" if self._planner.declaration is None else restore),
-            ("cluster_set_aside_files", len(set_aside_sizes)),
-            ("cluster_set_aside_bytes", sum(set_aside_sizes)),
         ]

@@ -238,7 +238,7 @@ class Server:
                 self.log.notice("No cluster configuration found, I'm a new node")
             cluster = self.machine.enable_cluster_mode(self.bus, stored, self.gossip_rng)
             if self.config.cluster_join:
-                planning.start_planning(self.machine, self.bus, self.persistence.set_aside_files)
+                planning.start_planning(self.machine, self.bus)
         except (NodesFileError, DurableModeRequiredError) as failure:
             raise CannotListenError(str(failure)) from None
         except OSError as failure:

@@ -265,7 +265,7 @@ def test_primary_that_restarts_with_lost_writes_is_replaced_by_replica(
             assert node.call_int("DBSIZE") == len(keys)
 
 
-def test_primary_restarted_empty_does_not_wipe_its_replica() -> None:
+def test_replica_that_cannot_take_over_from_empty_primary_sets_its_keys_aside() -> None:
     for load in ("swapdb", "disabled"):
         options = {"repl-diskless-load": load, "cluster-replica-no-failover": "yes"}
         with running_shard(("clustrio", "clustrio"), options) as (primary, replica, nodes):
@@ -277,13 +277,12 @@ def test_primary_restarted_empty_does_not_wipe_its_replica() -> None:
             primary.kill()
             primary.restart()
 
-            def not_refused(p: Node = primary, r: Node = replica) -> str:
-                has_asked = "sync_full:0" not in p.call_str("INFO", "stats")
-                is_refused = "restarted without its data" in r.log()
-                return "" if has_asked and is_refused else "not yet"
+            def not_saved(node: Node = replica, name: str = f"-{count}-keys.rdb") -> str:
+                return "" if name in node.log() else "not yet"
 
-            wait_until("refused", not_refused, nodes)
-            assert replica.call_int("DBSIZE") == count > 0
+            wait_until("set aside", not_saved, nodes)
+            wait_until_replica_in_sync(primary, replica, nodes)
+            assert replica.call_int("DBSIZE") == 0 < count
 
 
 def test_former_primary_accepts_full_sync_from_empty_successor() -> None:

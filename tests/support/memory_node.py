@@ -10,7 +10,7 @@ Replies are plain values: status lines are `str`, bulk strings `bytes`, integers
 doubles `float`, and errors `Failure`. A command that fails in any other way fails the test.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
@@ -95,7 +95,6 @@ class MemoryFiles:
         self.sync_aof: Callable[[], bool] = nothing.sync_aof
         self.aof_total_appended_bytes: Callable[[], int] = nothing.aof_total_appended_bytes
         self.aof_buffer_bytes: Callable[[], int] = nothing.aof_buffer_bytes
-        self.set_aside_slots: Callable[[Collection[int]], str] = lambda _: "set-aside/keys.rdb"
 
 
 class _RaisingLog:

@@ -6,7 +6,7 @@
 them while clients are modifying the data.
 """
 
-from collections.abc import Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Protocol
 
 from ...core.store.saving import LongStringEncoder, SnapshotItem
@@ -56,12 +56,11 @@ def encode_dataset(
     layout: SnapshotLayout,
     slots: Collection[int] | None = None,
     chunk_bytes: int = 1 << 16,
-    keys: Container[bytes] | None = None,
 ) -> Iterator[bytes]:
-    """Yield a file in chunks of about `chunk_bytes`. `slots` and `keys` restrict its keys."""
+    """Yield a file in chunks of about `chunk_bytes`. `slots` restricts its keys."""
     parts: list[bytes] = []
     size = 0
-    for part in _encode_dataset_chunks(keyspace, layout, slots, chunk_bytes, keys):
+    for part in _encode_dataset_chunks(keyspace, layout, slots, chunk_bytes):
         parts.append(part)
         size += len(part)
         if size >= chunk_bytes:
@@ -78,7 +77,6 @@ def _encode_dataset_chunks(
     layout: SnapshotLayout,
     slots: Collection[int] | None,
     chunk_bytes: int,
-    keys: Container[bytes] | None,
 ) -> Iterator[bytes]:
     chosen = [
         (database, slot_numbers)
@@ -99,11 +97,6 @@ def _encode_dataset_chunks(
     )
     for database, slot_numbers in chosen:
         yield layout.encode_select_db(database.index)
-        if keys is not None:
-            for item in (item for slot in slot_numbers for item in database.items_of_slot(slot)):
-                if item[0] in keys:
-                    yield from layout.encode_key_chunks(database, item)
-            continue
         yield layout.encode_size_hint(
             sum(map(database.count_keys_in_slot, slot_numbers)), database.volatile_key_count
         )

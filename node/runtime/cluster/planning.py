@@ -2,7 +2,6 @@
 
 from ...config import Config
 from ...machine import Machine
-from ...planning.guard import NodeDataGuard, SetAsideStorage
 from ...planning.host import NodePlannerHost
 from ...planning.planning import NodePlanning
 from ...planning.restoring import RestoreFence
@@ -23,11 +22,10 @@ def check_bus_is_protected(config: Config) -> None:
         )
 
 
-def start_planning(machine: Machine, bus: Bus, set_aside: SetAsideStorage) -> None:
+def start_planning(machine: Machine, bus: Bus) -> None:
     """Start the planner. Raise ValueError if nodes.conf is corrupt."""
     assert machine.cluster is not None
-    guard = machine.parts.construct(NodeDataGuard, set_aside)
     host = machine.parts.construct(
-        NodePlannerHost, guard, machine.parts.construct(RestoreFence), bus.resolve_all_addresses
+        NodePlannerHost, machine.parts.construct(RestoreFence), bus.resolve_all_addresses
     )
-    machine.cluster.attach_planner(machine.parts.construct(NodePlanning, host), guard)
+    machine.cluster.attach_planner(machine.parts.construct(NodePlanning, host))

@@ -12,7 +12,7 @@ from attrs import define
 
 from ...formats.rdb.layout import SnapshotLayout
 from ...machine import Machine
-from ...persistence.snapshot import Snapshot
+from ...persistence.snapshot import KeySelection, Snapshot
 from ...persistence.status import BackgroundSaveKind
 from ...platforms import files, threads
 from ..system.disk import Disk
@@ -80,11 +80,16 @@ class BackgroundSaver:
 
         self._submit_job_to_thread(run, work, callback)
 
-    def stream_snapshot(self, layout: SnapshotLayout, on_step: Callable[[], None]) -> Snapshot:
+    def stream_snapshot(
+        self,
+        layout: SnapshotLayout,
+        on_step: Callable[[], None],
+        selection: KeySelection | None = None,
+    ) -> Snapshot:
         """Start the snapshot. The caller must consume its bytes and then call `finish`."""
         run = self._current_run
         assert run is not None
-        run.snapshot = self._machine.snapshots.start_snapshot(layout, on_step)
+        run.snapshot = self._machine.snapshots.start_snapshot(layout, on_step, selection=selection)
         self._machine.persistence.track_snapshot_progress(run.snapshot)
         return run.snapshot
 
@@ -95,6 +100,8 @@ class BackgroundSaver:
         install: Callable[[str], None],
         *,
         incremental_fsync: bool,
+        selection: KeySelection | None = None,
+        keeps_reserve: bool = False,
     ) -> None:
         """Start the snapshot and write it to a temporary file.
 
@@ -105,13 +112,15 @@ class BackgroundSaver:
         # Use an absolute path, in case CONFIG SET dir changes the working directory.
         path = files.absolute_path(path)
         try:
-            run.file = FileWriter(self._disk, path, incremental_fsync=incremental_fsync)
+            run.file = FileWriter(
+                self._disk, path, incremental_fsync=incremental_fsync, keeps_reserve=keeps_reserve
+            )
         except OSError as failure:
             # Report the error asynchronously, after the command has replied, like any other
             # failure.
             self._submit_job_to_thread(run, tuple, partial(self.finish, failure))
             return
-        self.stream_snapshot(layout, partial(self._submit_batches, run, install))
+        self.stream_snapshot(layout, partial(self._submit_batches, run, install), selection)
 
     def _submit_batches(self, run: _SnapshotRun, install: Callable[[str], None]) -> None:
         """Pass the encoded data to the writer thread."""

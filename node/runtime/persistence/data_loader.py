@@ -133,7 +133,7 @@ class DataLoader:
         cluster = machine.cluster
         assert cluster is not None
         cluster.durable_shard.on_log_discarded()
-        snapshot = self._set_aside_files.save_keys(None)
+        snapshot = self._set_aside_files.save_loaded_keys()
         corrupt = config.appenddirname if config.appendonly else config.dbfilename
         # The lock file is in the AOF's directory, and must not be moved with it.
         self.aof_files.file_lock.release()

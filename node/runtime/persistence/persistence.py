@@ -7,7 +7,7 @@ threads. Only one snapshot or rewrite runs at a time.
 import contextlib
 import errno
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -60,7 +60,8 @@ class ServerPersistence:
         self._is_started = False
         #: The AOF and replication offsets at the start of the last rewrite.
         self._offsets_at_rewrite_start = (0, 0)
-        self.set_aside_files = SetAsideFiles(machine, self.aof_files)
+        self.set_aside_files = SetAsideFiles(machine, self.aof_files, self.background_saver)
+        self._persistence_state.set_aside_files = self.set_aside_files
         self._loader = DataLoader(machine, self.aof_files, self.set_aside_files, log)
         self._syncer = AofSyncer(machine, plane, self.aof_files)
         self._persistence_state.set_data_files(self)
@@ -143,7 +144,7 @@ class ServerPersistence:
 
     def save_now(self) -> bool:
         """Write a snapshot for SAVE, blocking all clients."""
-        if self._persistence_state.background_save is not None:
+        if self._persistence_state.is_saving or self._persistence_state.is_rewriting:
             return False
         return self._save_in_foreground()
 
@@ -330,10 +331,6 @@ class ServerPersistence:
     def stop_saving(self) -> None:
         """Stop the snapshot or rewrite that is running."""
         self.background_saver.cancel_run()
-
-    def set_aside_slots(self, slots: Collection[int]) -> str:
-        """Write the keys of some slots to a set-aside file, and return its path. Raises OSError."""
-        return self.set_aside_files.save_keys(slots)
 
     def flush_aof(self) -> None:
         """Write all pending data to the AOF, even if the disk blocks."""
@@ -547,9 +544,9 @@ class ServerPersistence:
         if state.aof_state is AofState.WAITS_FOR_REWRITE and not force:
             log.warning("Writing initial AOF, can't exit.")
             return False
-        if state.background_save is not None:
+        if state.is_rewriting:
             log.warning("The AOF is being rewritten. Stopping the rewrite.")
-            self.background_saver.cancel_run()
+        self.background_saver.cancel_run()
         if self.aof_files.incremental_file_descriptor is not None:
             log.notice("Calling fsync() on the AOF file.")
             self._write_end_of_aof()

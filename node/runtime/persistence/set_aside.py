@@ -6,27 +6,28 @@ node never deletes them.
 
 import os
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from datetime import UTC, datetime
+from functools import partial
 from itertools import count
 from typing import Final
 
-from ....slots.hashing import key_slot
-from ...data.keyspace import Keyspace
-from ...formats.aof_reader import AofFormatError, AofReader
+from ...formats.aof_reader import AofFormatError, read_entries
 from ...formats.rdb.layout import encode_dataset
 from ...machine import Machine
-from ...persistence.status import AofState
+from ...persistence.files import SetAsideCallback
+from ...persistence.snapshot import KeySelection
+from ...persistence.status import AofState, BackgroundSaveKind
 from ...persistence.stored_history import commands_after_offset
 from ...platforms import files
 from ...protocol_events import PersistenceStep
 from .aof_files import AofFiles
+from .background import BackgroundSaver, SnapshotCanceledError, describe_failure
 from .snapshots import install_snapshot, rdb_layout, write_file
 
 _DIRECTORY: Final = "set-aside"
 _CHUNK_BYTES: Final = 64 * 1024
-#: Older versions didn't put the number of keys in the name.
-_SNAPSHOT_NAME_PATTERN: Final = re.compile(r"[0-9T.-]{1,32}Z(-[0-9]{1,20}-keys?)?\.rdb")
+_SNAPSHOT_NAME_PATTERN: Final = re.compile(r"[0-9T.-]{1,32}Z-[0-9]{1,20}-keys?\.rdb")
 #: A partial file left by a crash is overwritten by the next attempt.
 _TEMPORARY_FILE_PATH: Final = os.path.join(_DIRECTORY, "partial.tmp")
 
@@ -34,36 +35,69 @@ _TEMPORARY_FILE_PATH: Final = os.path.join(_DIRECTORY, "partial.tmp")
 class SetAsideFiles:
     """The files that one node has set aside. Paths are relative to `dir`."""
 
-    def __init__(self, machine: Machine, aof: AofFiles) -> None:
+    def __init__(self, machine: Machine, aof: AofFiles, saver: BackgroundSaver) -> None:
         self._machine, self._aof, self._disk = machine, aof, aof.disk
+        self._saver = saver
         self._files_may_exist = True
 
-    def save_keys(
-        self, slots: Collection[int] | None, keys: Collection[bytes] | None = None
-    ) -> str:
-        """Write the keys that match both filters, and return the path. Raises OSError.
+    def save_in_background(self, selection: KeySelection, on_end: SetAsideCallback) -> None:
+        """Start writing some keys to a new file. No other snapshot may be running."""
+        state, path = self._machine.persistence, ""
 
-        Like SAVE, this blocks the node.
-        """
-        machine, disk = self._machine, self._disk
-        slot_filter = None if slots is None else frozenset(slots)
-        key_count = _count_keys(machine.keyspace, slot_filter, keys)
-        candidates = (
-            _set_aside_path(unix_ms, key_count) for unix_ms in count(machine.clock.now_ms)
-        )
-        path = next(each for each in candidates if not files.exists(each))
-        self._files_may_exist = True
-        disk.make_directory(_DIRECTORY)
-        chunks = encode_dataset(
-            machine.keyspace, rdb_layout(machine, is_partial=True), slot_filter, keys=keys
-        )
-        write_file(disk, _TEMPORARY_FILE_PATH, chunks, incremental_fsync=True)
-        install_snapshot(disk, path, _TEMPORARY_FILE_PATH)
-        machine.observers.notify(PersistenceStep.KEYS_SET_ASIDE)
+        def install(temporary: str) -> None:
+            nonlocal path
+            assert state.background_save is not None
+            assert state.background_save.snapshot is not None
+            path = self._install(temporary, state.background_save.snapshot.keys_done)
+
+        def finish(failure: BaseException | None) -> None:
+            state.record_background_save_end()
+            if failure is None:
+                self._on_saved()
+                on_end(path)
+            elif isinstance(failure, SnapshotCanceledError):
+                on_end(None)
+            else:
+                on_end(OSError(0, describe_failure(failure)))
+
+        self._saver.start_run(BackgroundSaveKind.SET_ASIDE, finish)
+        try:
+            self._disk.make_directory(_DIRECTORY)
+        except OSError as failure:
+            self._saver.finish(failure)
+        else:
+            self._saver.write_snapshot_file(
+                rdb_layout(self._machine, is_partial=True),
+                _TEMPORARY_FILE_PATH,
+                install,
+                incremental_fsync=True,
+                selection=selection,
+                keeps_reserve=True,
+            )
+
+    def save_loaded_keys(self) -> str:
+        """Write all keys of a node that isn't serving yet, and return the path. Raises OSError."""
+        keyspace = self._machine.keyspace
+        self._disk.make_directory(_DIRECTORY)
+        chunks = encode_dataset(keyspace, rdb_layout(self._machine, is_partial=True))
+        write_file(self._disk, _TEMPORARY_FILE_PATH, chunks, incremental_fsync=True)
+        path = self._install(_TEMPORARY_FILE_PATH, keyspace.key_count())
+        self._on_saved()
         return path
 
-    def aof_commands_after(self, offset: int) -> Iterator[list[bytes]]:
-        """Yield the commands in the AOF that may come after a replication offset.
+    def _install(self, temporary: str, key_count: int) -> str:
+        """Give a synced file an unused name, and return its path. Raises OSError."""
+        paths = (_set_aside_path(ms, key_count) for ms in count(self._machine.clock.now_ms))
+        path = next(each for each in paths if not files.exists(each))
+        install_snapshot(self._disk, path, temporary)
+        return path
+
+    def _on_saved(self) -> None:
+        self._files_may_exist = True
+        self._machine.observers.notify(PersistenceStep.KEYS_SET_ASIDE)
+
+    def aof_commands_after(self, offset: int) -> Iterator[list[list[bytes]]]:
+        """Yield batches of the commands in the AOF that may come after a replication offset.
 
         Raise LookupError if the AOF doesn't have all of them.
         """
@@ -80,12 +114,8 @@ class SetAsideFiles:
 
     def _aof_entries(self) -> Iterator[list[bytes]]:
         for increment in list(self._aof.manifest.incremental_files):
-            reader = AofReader(with_annotations=True)
             with files.open_for_reading(self._aof.path_in_aof_directory(increment.name)) as file:
-                while chunk := file.read(_CHUNK_BYTES):
-                    yield from reader.feed(chunk)
-            while entries := reader.finish():
-                yield from entries
+                yield from read_entries(iter(partial(file.read, _CHUNK_BYTES), b""))
 
     def move_corrupt_files(self, snapshot: str, path: str) -> str:
         """Move a corrupt file or directory, and return its new path. Raises OSError."""
@@ -136,24 +166,6 @@ class SetAsideFiles:
             except OSError:
                 continue  # An operator has just deleted the file.
         return sizes
-
-
-def _count_keys(
-    keyspace: Keyspace, slots: Collection[int] | None, keys: Collection[bytes] | None
-) -> int:
-    """Return the number of keys that match both filters."""
-    databases = (*keyspace.existing_databases(), *keyspace.import_staging_databases)
-    if keys is not None:
-        matching_keys = (key for key in keys if slots is None or key_slot(key) in slots)
-        return sum(
-            each.get_even_if_expired(key) is not None for key in matching_keys for each in databases
-        )
-    return sum(
-        each.count_keys_in_slot(slot)
-        for each in databases
-        for slot in each.non_empty_slots()
-        if slots is None or slot in slots
-    )
 
 
 def _set_aside_path(unix_ms: int, key_count: int) -> str:

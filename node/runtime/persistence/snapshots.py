@@ -3,6 +3,7 @@
 SAVE does this in the foreground. `background.py` uses the same building blocks.
 """
 
+import errno
 import os
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -17,7 +18,7 @@ from ...machine import Machine
 from ...observe.data_size import measure_memory_usage
 from ...persistence.aof_buffer import timestamp_line
 from ...platforms import clocks, files, process
-from ..system.disk import Disk
+from ..system.disk import Disk, spare_disk_bytes
 
 #: With `rdb-save-incremental-fsync`, the file is synced after every this many bytes.
 _INCREMENTAL_FSYNC_BYTES: Final = 4 * 1024 * 1024
@@ -90,14 +91,19 @@ def snapshot_chunks(machine: Machine, *, is_aof_base: bool = False) -> Iterator[
 class FileWriter:
     """Writes a new file; the caller closes its descriptor. All methods raise OSError."""
 
-    def __init__(self, disk: Disk, path: str, *, incremental_fsync: bool) -> None:
+    def __init__(
+        self, disk: Disk, path: str, *, incremental_fsync: bool, keeps_reserve: bool = False
+    ) -> None:
         self._disk, self.path = disk, path
+        self._keeps_reserve = keeps_reserve
         self._incremental_fsync = incremental_fsync
         self.descriptor = disk.create(path)
         self._unsynced_bytes = 0
 
     def write(self, chunk: bytes) -> None:
         """Append a piece."""
+        if self._keeps_reserve and len(chunk) > spare_disk_bytes(os.path.dirname(self.path)):
+            raise OSError(errno.ENOSPC, "The disk would have too little free space")
         self._disk.write_all(self.descriptor, chunk)
         self._unsynced_bytes += len(chunk)
         if self._incremental_fsync and self._unsynced_bytes >= _INCREMENTAL_FSYNC_BYTES:

@@ -10,12 +10,11 @@ import math
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing
-from typing import Final, NoReturn
+from typing import Final
 
 import trio
 
-from ....gossip.commands import Failover
-from ....slots.history import History, history_up_to, includes_all_writes
+from ....slots.history import history_up_to
 from ...data.keyspace import Keyspace
 from ...dispatch.context import NodeContext
 from ...extensions.declaring import declared_flags
@@ -85,7 +84,7 @@ class FullSyncReceiver:
                 size_bytes = transfer.total_bytes or 0
             else:
                 size_bytes = await self._receive_to_file(path, chunks)
-                self._validate_small_snapshot(path, resync)
+                self._validate_small_snapshot(path)
                 self.is_snapshot_on_disk = True
                 # Clients are still served from the old data during the fsync.
                 file = path if await self._truncate_and_fsync(path, size_bytes) else None
@@ -99,7 +98,8 @@ class FullSyncReceiver:
             load = self._load_and_swap if keeps_old_data else self._load_in_place
             async with aclosing(source) as parts:
                 file = await load(parts, size_bytes, resync, file)
-            if file is not None:
+            is_kept = not machine.persistence.deletes_sync_files or files.exists(rdb_path)
+            if file is not None and is_kept:
                 await self._install_as_rdb_file(file, path, rdb_path)
         finally:
             self.is_snapshot_on_disk = False
@@ -140,7 +140,7 @@ class FullSyncReceiver:
             yield
         except OSError as failure:
             cluster = self._machine.cluster
-            if cluster is not None and cluster.data_guard is not None:
+            if cluster is not None:
                 cluster.data_guard.on_disk_error(failure)
             raise LinkError(
                 f"Cannot write the snapshot received from master: {failure.strerror}"
@@ -211,8 +211,8 @@ class FullSyncReceiver:
 
         return receive_counted
 
-    def _validate_small_snapshot(self, path: str, resync: FullResync) -> None:
-        """Reject a small snapshot that is corrupt, or whose primary has lost its data.
+    def _validate_small_snapshot(self, path: str) -> None:
+        """Reject a small snapshot that is corrupt.
 
         The old data still exists at this point, and must not be deleted for such a snapshot.
         """
@@ -221,69 +221,32 @@ class FullSyncReceiver:
             return
         probe = Keyspace(machine.keyspace.database_count, False, machine.clock, machine.rng)
         with files.open_for_reading(path) as file, _translate_corruption_errors():
-            sink, reader = self._make_reader(probe, lambda _: None)
+            _, reader = self._make_reader(probe, lambda _: None)
             reader.feed(file.read())
             reader.finish()
-        if not sink.loaded_count and self._must_reject_empty_snapshot(resync):
-            self._reject_empty_primary(resync)
-
-    def _must_reject_empty_snapshot(self, resync: FullResync) -> bool:
-        """Return whether an empty snapshot must not replace this node's data.
-
-        An empty snapshot is accepted if the primary has deleted everything, if the local data
-        came from a former primary (possibly this node) and is therefore outdated, or if the local
-        data belongs to another shard.
-        """
-        machine, cluster = self._machine, self._machine.cluster
-        if cluster is None or machine.replication.durable_hooks is not None:
-            return False
-        if includes_all_writes(
-            self._history_of_primary(resync), machine.replication.lineage.history
-        ):
-            return False
-        # A node that can set its keys aside only takes over if it is at least as far in the stream.
-        should_fail_over = (
-            cluster.replication_offset() >= resync.offset
-            and not machine.config.cluster_replica_no_failover
-        )
-        return (
-            machine.config.cluster_refuse_stale_primary
-            and (should_fail_over or cluster.data_guard is None)
-            and cluster.has_keys_in_primary_slots()
-            and (machine.replication.is_synced or not cluster.has_previous_primary_data)
-            and machine.replication.ids.replid != resync.replid
-        )
-
-    def _history_of_primary(self, resync: FullResync) -> History:
-        return history_up_to(
-            self._machine.replication.full_sync_source_lineage(resync), resync.offset
-        )
 
     async def _set_aside_diverged_writes(self, resync: FullResync) -> None:
         """Set aside the writes that the primary doesn't have. Raises LinkError if that fails."""
-        guard = None if self._machine.cluster is None else self._machine.cluster.data_guard
-        if guard is None:
+        cluster, replication = self._machine.cluster, self._machine.replication
+        if cluster is None:
             return
-        with trio.move_on_after(self._machine.config.cluster_node_timeout / 1000):
-            while guard.awaits_old_primary_status():  # noqa: ASYNC110
-                await trio.sleep(_POLL_INTERVAL_S)
-        # This node may have been promoted in the meantime.
-        await trio.lowlevel.checkpoint_if_cancelled()
-        reason = "a full sync is about to replace them"
-        if not guard.prepare_to_discard_keys(reason, source=self._history_of_primary(resync)):
-            raise LinkError("The full sync is postponed until the old data can be set aside.")
-
-    def _reject_empty_primary(self, resync: FullResync) -> NoReturn:
-        cluster = self._machine.cluster
-        if cluster is not None and not self._machine.config.cluster_replica_no_failover:
-            # This replica won't sync, so it can't catch up with the primary. If it waited for that,
-            # each attempt would only pause the primary's writes again.
-            cluster.run_command(Failover(primary_empty_at_offset=resync.offset))
-        raise LinkError(
-            "The primary has restarted without its data. This replica keeps its own data and "
-            "requests a failover (unless cluster-replica-no-failover is set). To replicate the "
-            "empty primary instead, set cluster-refuse-stale-primary to no."
-        )
+        if replication.history_in_own_shard() is None and cluster.total_key_count():
+            # This node has changed shards, and its old primary may report that it has the keys.
+            with trio.move_on_after(self._machine.config.cluster_node_timeout / 1000):
+                while cluster.planning and cluster.planning.awaits_statuses():  # noqa: ASYNC110
+                    await trio.sleep(_POLL_INTERVAL_S)
+        guard, reason = cluster.data_guard, "a full sync is about to replace them"
+        source = history_up_to(replication.full_sync_source_lineage(resync), resync.offset)
+        while True:
+            # This node may have been promoted in the meantime.
+            await trio.lowlevel.checkpoint_if_cancelled()
+            if guard.prepare_to_discard_keys(reason, source=source):
+                return
+            if not guard.is_saving:
+                raise LinkError("The full sync is postponed until the old data can be set aside.")
+            saved = trio.Event()
+            guard.call_after_saving(saved.set)
+            await saved.wait()
 
     def _make_reader(
         self, keyspace: Keyspace, load_function: Callable[[bytes], object]
@@ -367,8 +330,6 @@ class FullSyncReceiver:
         try:
             with machine.parts[NodeContext].load_compressor.using_keyspace(new_keyspace):
                 sink, file = await self._load(chunks, new_keyspace, functions, file)
-                if not sink.loaded_count and self._must_reject_empty_snapshot(resync):
-                    self._reject_empty_primary(resync)
                 await self._set_aside_diverged_writes(resync)
         except BaseException:
             # A keyspace contains reference cycles, so dropping it doesn't free its keys.

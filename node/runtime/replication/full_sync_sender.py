@@ -15,7 +15,7 @@ from ...formats.rdb import RdbDialect, RdbLayout
 from ...formats.rdb.layout import encode_dataset
 from ...persistence.snapshot import Snapshot
 from ...persistence.status import BackgroundSaveKind
-from ...platforms import files, sockets
+from ...platforms import files, sockets, threads
 from ...replication.primary import ConnectedReplica, ReplicaState
 from ..clients.connection import Connection
 from ..clients.dataplane import DataPlane
@@ -168,8 +168,8 @@ class FullSyncSender:
         )
         if is_diskless:
             is_complete = await self._send_diskless(peers)
-        elif is_complete := await self._save_snapshot_file(peers):
-            await self._send_snapshot_file(peers)
+        else:
+            is_complete = await self._send_through_file(peers)
         if not is_complete:
             self._log.warning("Background transfer terminated with an error")
             self._disconnect_replicas(peers)
@@ -235,6 +235,17 @@ class FullSyncSender:
         self._snapshot_progress_event = trio.Event()
         with trio.move_on_after(_SNAPSHOT_DUE_POLL_INTERVAL_S):
             await self._snapshot_progress_event.wait()
+
+    async def _send_through_file(self, peers: list[ConnectedReplica]) -> bool:
+        path, state = self._machine.config.dbfilename, self._machine.persistence
+        is_new, save_count = not files.exists(path), state.rdb_save_stats.count
+        if not await self._save_snapshot_file(peers):
+            return False
+        await self._send_snapshot_file(peers)
+        # An operator may have saved a snapshot in the meantime.
+        if is_new and state.deletes_sync_files and state.rdb_save_stats.count == save_count:
+            await threads.run_in_thread(self._persistence.disk.unlink_ignoring_errors, path)
+        return True
 
     async def _save_snapshot_file(self, peers: list[ConnectedReplica]) -> bool:
         """Save a snapshot and return whether it succeeded. Stop early if it's no longer needed."""

@@ -160,3 +160,12 @@ class Disk:
             self.unlink_ignoring_errors(temporary)
             raise
         return descriptor
+
+
+def spare_disk_bytes(directory: str) -> int:
+    """Return the free space beyond a reserve of 5% of the volume, or at most 1 GB. Raises OSError.
+
+    The reserve is for the files that a node can't run without, such as nodes.conf and the AOF.
+    """
+    free_bytes, total_bytes = files.free_and_total_bytes(directory)
+    return free_bytes - min(total_bytes // 20, 1024**3)

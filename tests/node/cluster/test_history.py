@@ -2,7 +2,6 @@
 may change.
 """
 
-from collections.abc import Collection, Iterator
 from random import Random
 
 import pytest
@@ -13,11 +12,7 @@ from clustrio.gossip.messages import HistoryTipExtension, NodeFlag
 from clustrio.gossip.nodes_conf import StoredCluster, StoredNode
 from clustrio.gossip.state import ALL_SLOTS, mask_to_bitmap
 from clustrio.node.cluster.cluster import Cluster
-from clustrio.node.dispatch.context import NodeContext
-from clustrio.node.dispatch.gate import Gate
-from clustrio.node.migration.coordinator import SlotMigrationCoordinator
 from clustrio.node.persistence.stored_history import HistoryRecord, parse_history_record
-from clustrio.node.planning.guard import NodeDataGuard
 from clustrio.node.replication.lineage import PrimaryHistoryReply, parse_primary_history_reply
 from clustrio.node.replication.replica import FullResync, LinkError, LinkState, PartialResync
 from clustrio.slots.hashing import key_slot
@@ -29,8 +24,6 @@ from clustrio.slots.history import (
     history_up_to,
     includes_all_writes,
 )
-from clustrio.slots.planner.shape import Member, NodeAvailability, NodeReport
-from clustrio.slots.slotset import SlotSet
 
 from ...support.clustered_node import SilentBus, node_serving_slots
 from ...support.histories import LONGEST_RECORD, REPLID, handshake_with_history_reply
@@ -240,51 +233,16 @@ def test_fuzzed_psync_replies_abort_handshake_or_leave_valid_history(seed: int) 
 # --- full syncs -----------------------------------------------------------------------------------
 
 
-class SetAsideInMemory:
-    """The set-aside files of a node that has no AOF."""
-
-    def __init__(self) -> None:
-        self._paths: list[str] = []
-
-    def save_keys(
-        self, slots: Collection[int] | None, keys: Collection[bytes] | None = None
-    ) -> str:
-        self._paths.append(f"set-aside/{len(self._paths)}.rdb")
-        return self._paths[-1]
-
-    def paths(self) -> list[str]:
-        return self._paths
-
-    def file_sizes(self) -> list[int]:
-        return [1] * len(self._paths)
-
-    def aof_commands_after(self, offset: int) -> Iterator[list[bytes]]:
-        raise LookupError(offset)
-
-
-@pytest.mark.parametrize(("source_offset", "file_count"), [(100, 0), (99, 1)])
+@pytest.mark.parametrize(("source_offset", "may_discard"), [(100, True), (99, False)])
 def test_full_sync_sets_aside_data_missing_on_source_despite_stale_status(
-    source_offset: int, file_count: int
+    source_offset: int, may_discard: bool
 ) -> None:
-    node, cluster = restarted_primary(history_entry(STORED_RECORD))
-    parts, files = node.machine.parts, SetAsideInMemory()
-    guard = NodeDataGuard(
-        parts[NodeContext],
-        parts[Gate],
-        cluster,
-        parts[SlotMigrationCoordinator],
-        node.machine.replication,
-        files,
-    )
+    _, cluster = restarted_primary(history_entry(STORED_RECORD))
+    guard, source = cluster.data_guard, history_up_to(STORED_RECORD.lineage, source_offset)
     # The source sent this status before it restarted, when it still had every write of its branch.
-    status = NodeReport(data_history=STORED_RECORD.lineage)
-    guard.cluster_members = [
-        Member(PEER_ID, "source", PEER_ID, SlotSet.full(), NodeAvailability.UP, status)
-    ]
-    assert guard.prepare_to_discard_keys(
-        "of a full sync", source=history_up_to(STORED_RECORD.lineage, source_offset)
-    )
-    assert len(files.paths()) == file_count
+    guard.other_primaries_histories = lambda: [STORED_RECORD.lineage]
+    assert guard.prepare_to_discard_keys("of a full sync", source=source) == may_discard
+    assert guard.is_saving != may_discard
 
 
 # --- expiration and eviction ----------------------------------------------------------------------

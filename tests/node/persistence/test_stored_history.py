@@ -218,7 +218,7 @@ def test_rdb_without_history_derives_it_from_replication_id() -> None:
 def keys_deleted_after_offset(offset: int) -> bytes:
     lines = b"a #HISTORY:c:100: b #TS:1 c #WRITES:200 #WRITES:x d #HISTORY:c:300: e".split()
     entries = [[line] if line.startswith(b"#") else [b"DEL", line] for line in lines]
-    return b"".join(args[1] for args in commands_after_offset(entries, offset))
+    return b"".join(args[1] for batch in commands_after_offset(entries, offset) for args in batch)
 
 
 @pytest.mark.parametrize(
@@ -234,4 +234,4 @@ def test_commands_after_raises_for_offset_before_first_history_annotation() -> N
     with pytest.raises(LookupError):
         keys_deleted_after_offset(99)
     with pytest.raises(LookupError):
-        list(commands_after_offset([[b"DEL", b"a"], [offset_line(BRANCH_X, 5).rstrip()]], 100))
+        list(commands_after_offset([[b"DEL", b"a"], [offset_line(BRANCH_X, 500).rstrip()]], 100))

@@ -73,6 +73,7 @@ def test_replica_does_not_leave_shard_whose_primary_is_silent(
     cluster = simulate.classic(2, 1, 0, repl_diskless_sync_delay=0, cluster_node_timeout=5000)
     primary, other, *_ = cluster.nodes
     newest, lagging = sorted(primary.replicas, key=lambda node: node.node_id)
+    cluster.run(2)
     other.replicas[0].kill()
     cluster.hold_packets(primary, lagging, 20, is_bus=False)
     keys = cluster.write_keys(5, TAG)
@@ -126,7 +127,7 @@ def test_outdated_clone_does_not_depose_healthy_primary(simulate: SimulatedClust
     cluster, primary, _ = start(simulate)
     disk = copy.deepcopy(primary.disk)
     keys = cluster.write_keys(5, TAG)
-    clone = cluster.add_node()
+    clone = cluster.add_node(cluster_announce_ip="10.0.0.5")
     clone.swap_disk(disk)
     cluster.run(5)
     assert not cluster.log_lines_containing("Starting a failover election")
@@ -241,7 +242,7 @@ def test_durable_member_sets_aside_committed_writes_that_a_reverted_disk_rolls_b
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
     options = {"cluster_durable": "yes", "appendfsync": "always", "cluster_node_timeout": 1000}
-    cluster = simulate(shards=1, replicas=2, formed=True, **options)
+    cluster = simulate(shards=1, replicas=2, **options)
     cluster.write_keys(3, "old")
     cluster.run(1)
     primary = cluster.owner_of_key("key")

@@ -182,7 +182,7 @@ def test_target_keeps_keys_of_half_moved_slot_if_it_cannot_set_them_aside(
         # A file is in the way of the directory.
         each.disk.link("set-aside", each.disk.lookup_or_raise("nodes.conf"))
     node = start_cleanup(cluster)
-    assert cluster.run_until_logged("Cannot set aside", 10)
+    assert cluster.run_until_logged("until it can save them", 10)
     cluster.run(10)
     assert KEY in node.string_values()
 
@@ -195,7 +195,7 @@ def test_target_tries_again_to_set_aside_keys_after_disk_error(
     disk = cluster.nodes[1].disk
     disk.link("set-aside", disk.lookup_or_raise("nodes.conf"))
     target = restart_target(cluster)
-    assert cluster.run_until_logged("Cannot set aside", 10)
+    assert cluster.run_until_logged("until it can save them", 10)
     disk.unlink("set-aside")
     assert cluster.run_until(lambda: KEY not in target.string_values(), 70)
     assert restorable_keys(target, tmp_path) == {KEY}
@@ -301,5 +301,5 @@ def test_target_that_gives_its_last_slot_to_an_empty_primary_sets_aside_imported
     move_one_key(source, target)
     assert empty.call("CLUSTER", "SETSLOT", last_slot, "IMPORTING", target.node_id) == b"OK"
     assert empty.call("CLUSTER", "SETSLOT", last_slot, "NODE", empty.node_id) == b"OK"
-    assert cluster.run_until(lambda: not target.is_primary, 5)
+    assert cluster.run_until(lambda: not (target.is_primary or target.string_values()), 5)
     assert restorable_keys(target, tmp_path) == {KEY}

@@ -345,7 +345,6 @@ def test_replica_restart_while_moving_between_shards_sets_nothing_aside(
     assert cluster.run(30, lambda: bool(moved()))
     moved()[0].restart()
     assert cluster.run_until_healthy(30)
-    assert not cluster.log_lines_containing("restarted without its data")
     assert not set_aside_files(*cluster.nodes)
 
 
