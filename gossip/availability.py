@@ -63,6 +63,9 @@ def enter_phase(turn: GossipTurn, phase: Phase) -> None:
         return
     state.availability.phase = phase
     if phase is Phase.SERVING:
+        if old is Phase.REJOINING and not no_failover_promises.has_majority_of_promises(turn):
+            # The voters may have refused their promises because they still have a FAIL flag.
+            turn.must_broadcast_pong |= not state.is_large_cluster
         no_failover_promises.on_serving_resumed(state)
     if Phase.FENCED in (old, phase):
         state.fencing.election_seen_at = None
@@ -101,6 +104,7 @@ def _next_phase(turn: GossipTurn) -> Phase:
         if not state.slot_owners or _is_awaiting_startup_replies(turn):
             return Phase.STARTING
         availability.last_in_minority_at = now
+        state.data_wait = None
         no_failover_promises.on_minority(state)
         return Phase.AWAITING_MAJORITY
     if availability.must_compare_data_with_replicas:
@@ -113,6 +117,8 @@ def _next_phase(turn: GossipTurn) -> Phase:
     if availability.serves_clients:
         return availability.phase
     if state.unconfirmed_claims:
+        return Phase.REJOINING
+    if now < state.fencing.own_replica_stands_until:
         return Phase.REJOINING
     if state.manual_failover is not None and state.manual_failover.replica_id is not None:
         # The replica may already have won, even if its claim hasn't arrived.

@@ -33,6 +33,7 @@ from . import (
     outputs,
     planner_transport,
     reasons,
+    replica_lag,
     replica_migration,
     roles,
     succession,
@@ -236,6 +237,7 @@ TICK_HANDLERS: Final[tuple[Callable[[GossipTurn], None], ...]] = (
     former_voters.on_tick,
     claims.on_tick,
     fencing.on_tick,
+    replica_lag.on_tick,
     collisions.on_tick,
     _ensure_replicating_primary,
     manual_failover.on_tick,
@@ -321,6 +323,8 @@ def _resolve_sender(
         return None
     sender = state.find_member(header.sender)
     if sender is not None:
+        if links.close_if_from_clone(turn, sender, link, header):
+            return None
         links.attach_inbound_link(turn, sender, link)
         return sender
     _on_unknown_sender(turn, link, message, header)
@@ -346,7 +350,10 @@ def _on_unknown_sender(
 def record_header_epoch_and_offset(turn: GossipTurn, sender: Node, header: messages.Header) -> None:
     """Update the current epoch and the sender's replication offset from a header."""
     epochs.raise_current_epoch(turn, header.current_epoch)
+    if header.cluster_ok and not sender.reports_cluster_ok:
+        failure.on_serving_again(turn, sender)
     sender.reports_cluster_ok = header.cluster_ok
+    replica_lag.record_offset(sender, header)
     if header.replica_of == sender.replica_of:
         sender.replication_offset = header.replication_offset
     if header.cluster_ok:
@@ -379,6 +386,7 @@ def _on_failover_auth_request(
     request = cast("messages.FailoverAuthRequest", message)
     election.on_rival_candidate(turn, sender, request)
     voting.on_vote_request(turn, link, sender, request)
+    fencing.on_vote_request(turn, sender, request.header)
 
 
 def _on_failover_auth_ack(

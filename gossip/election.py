@@ -15,7 +15,7 @@
   retries immediately in a new epoch, but first lets a sibling that asked earlier finish.
 * Until the node timeout has elapsed (see `fast_failure`), only a replica that was keeping up with
   its primary may stand. Any other replica is missing writes that the primary may still come back
-  with.
+  with (see `replica_lag`).
 * A replica that is still loading its primary's data doesn't stand or accept a win, because it would
   be promoted with an incomplete dataset.
 * The new epoch is persisted before votes are requested, and the win before it's announced.
@@ -30,7 +30,7 @@ State transitions:
 from typing import Final
 
 from ..slots.history import NO_TIP
-from . import events, failure, no_failover_promises, open_slots, reasons, succession
+from . import events, failure, no_failover_promises, open_slots, reasons, replica_lag, succession
 from .epochs import EpochGrant, EpochGrantReason, greatest_epoch, mark_vote_used, take_config_epoch
 from .failover_attempts import election_node_timeout_ms, end_election
 from .failover_state import Election
@@ -48,9 +48,6 @@ DELAY_PER_SHARD_MS: Final = 100
 #: after 2 to 4 steps.
 DELAY_STEPS_AFTER_SIBLING_REQUEST: Final = 5
 MAX_EARLY_RETRIES: Final = 20
-#: A replica counts as keeping up with its primary if it received data within this interval before
-#: the FAIL.
-IN_SYNC_WINDOW_MS: Final = 1_000
 
 
 def on_tick(turn: GossipTurn) -> None:
@@ -168,15 +165,10 @@ def _is_data_too_old(turn: GossipTurn) -> bool:
 
 
 def is_behind_primary(turn: GossipTurn, primary: Node) -> bool:
-    """Return whether this replica is missing writes and lost contact before the failure."""
-    silence_ms = turn.local_data.primary_link_down_or_idle_ms()
-    if silence_ms is None:
+    """Return whether this replica may be missing too many writes for a fast failover."""
+    if turn.local_data.primary_link_down_or_idle_ms() is None:
         return True
-    failed_ms = turn.now - (primary.failed_at or turn.now)
-    return (
-        turn.local_data.replication_offset() < primary.replication_offset
-        and silence_ms > failed_ms + IN_SYNC_WINDOW_MS
-    )
+    return replica_lag.is_too_far_behind(primary, turn.local_data.replication_offset())
 
 
 def is_outranked_by_newer_data(turn: GossipTurn, primary: Node) -> bool:
@@ -317,6 +309,7 @@ def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     state.current_epoch = greatest_epoch(turn) + 1
     election.epoch, election.votes_requested_at = state.current_epoch, turn.now
     election.has_rival = election.is_overtaken_by_other_shard = False
+    election.requested_at_offset = turn.local_data.replication_offset()
     election.votes.clear()
     election.quorum = state.quorum
     mark_vote_used(turn, election.epoch)
@@ -403,6 +396,13 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
         # Both candidates may detect the split simultaneously, so the one from the later shard
         # waits.
         election.starts_at += DELAY_PER_SHARD_MS * election.failed_primary_rank if is_split else 0
+        return
+    primary = state.primary_of(state.myself)
+    has_advanced = turn.local_data.replication_offset() > election.requested_at_offset
+    if may_retry and has_advanced and primary is not None and primary.is_fast_failure:
+        # The voters may have refused because this replica was still applying the last writes.
+        election.epoch, election.starts_at = None, now
+        election.early_retries += 1
         return
     if waited_ms > 2 * election_node_timeout_ms(turn):
         # As in Redis, this is measured from the scheduled start of this attempt.

@@ -270,6 +270,13 @@ class DataMissed:
 
 
 @frozen
+class AwaitingData:
+    """This restarted primary doesn't serve, because other members may have newer data."""
+
+    node_ids: tuple[NodeId, ...]
+
+
+@frozen
 class WaitExpired:
     """This node serves without having heard from members that may have newer data."""
 
@@ -447,6 +454,7 @@ Event: TypeAlias = (
     | BecameReplica
     | BecamePrimary
     | DataMissed
+    | AwaitingData
     | WaitExpired
     | FailoverNotStarted
     | ElectionScheduled

@@ -49,6 +49,15 @@ class Availability:
         return self.phase is Phase.SERVING or self.phase is Phase.FENCED
 
 
+@define(eq=False)
+class DataWait:
+    """A restarted primary's wait for a node that may have newer data; see `succession`."""
+
+    started_at: int
+    #: The nodes that the last `AwaitingData` event named.
+    reported_ids: tuple[NodeId, ...] = ()
+
+
 class ShardNodeDataReport(NamedTuple):
     """What a node of this shard has reported about its data; see `succession`."""
 
@@ -102,6 +111,8 @@ class Election:
     #: The epoch of the election, or None until this node has requested votes.
     epoch: int | None = None
     votes_requested_at: int = 0
+    #: The replication offset in the vote request.
+    requested_at_offset: int = 0
     votes: set[NodeId] = Factory(set)
     #: The quorum at the time of the vote request. It doesn't shrink if voters disappear.
     quorum: int = 0
@@ -139,3 +150,15 @@ class FencingState:
     #: When the epoch last increased while writes were held. For a while afterward, only replies
     #: from replicas count as contact.
     election_seen_at: int | None = None
+    #: Until when a replica may win the election that it has started.
+    own_replica_stands_until: int = 0
+
+
+@define(eq=False)
+class OffsetAnnouncements:
+    """The replication offsets that a primary has last sent; see `replica_lag`."""
+
+    next_check_at: int = 0
+    offset_sent_to_replicas: int = 0
+    offset_sent_to_voters: int = 0
+    sent_to_voters_at: int = 0

@@ -14,8 +14,9 @@
   other voters (or a fixed subset, in a large cluster), so that a majority can form without waiting
   for the regular pings.
 * A reply clears PFAIL. For a slot owner, FAIL lasts at least twice the timeout, and is then cleared
-  only if the node still owns slots. For other nodes, FAIL is cleared by a reply, or when they
-  announce that they have won slots.
+  only if the node still owns slots. If all nodes run Clustrio, it also ends when the owner resumes
+  serving. For other nodes, FAIL is cleared by a reply, or when they announce that they have won
+  slots.
 
 State transitions:
 
@@ -256,6 +257,21 @@ def clear_failure_of_new_voter(turn: GossipTurn, node: Node) -> None:
     """Clear the failure of a node that has won slots, so it can't trigger another election."""
     turn.state.failure_reports.pop(node, None)
     if node.is_failed:
+        _clear_failure(turn, node)
+
+
+def on_serving_again(turn: GossipTurn, node: Node) -> None:
+    """Clear the FAIL of a slot owner that has regained a majority and resumed serving.
+
+    Otherwise, a replica that only now connects to it would be elected, and roll back its new
+    writes. Redis and Valkey keep the flag, so in a mixed cluster that election ends the outage.
+    """
+    state = turn.state
+    has_replied = node.failed_at is not None and node.replied_to_us_at > node.failed_at
+    has_requested_votes = state.election is not None and state.election.epoch is not None
+    if not (node.slot_mask and node.is_failed and has_replied) or has_requested_votes:
+        return
+    if all(each.supports_data_history or each.is_failing for each in state.other_members()):
         _clear_failure(turn, node)
 
 

@@ -19,7 +19,7 @@ accepting writes or waiting for a replica's reply, and replicas acknowledge the 
 often enough to satisfy it. If they don't, the primary pings them, and then the voters.
 
 A primary also holds back writes while other nodes report a successor that it can't reach to confirm
-the claim (see `claims.must_confirm_claim`).
+the claim (see `claims.must_confirm_claim`), and while one of its replicas stands for election.
 
 Writes are delayed rather than rejected, because an overloaded machine causes the same silence. They
 run once contact is restored, are redirected if there's a successor, or fail with CLUSTERDOWN after
@@ -30,10 +30,11 @@ instead.
 import heapq
 from typing import Final
 
-from . import availability, fast_failure, former_voters, no_failover_promises
+from . import availability, fast_failure, former_voters, manual_failover, no_failover_promises
 from .failover_state import Phase
-from .failure import MAX_VOTERS_TO_NOTIFY
+from .failure import FAIL_UNDO_TIME_FACTOR, MAX_VOTERS_TO_NOTIFY
 from .heartbeat import TICK_MS
+from .messages import Header
 from .packets import send_ping
 from .state import ClusterState, Node
 from .turn import GossipTurn
@@ -47,6 +48,8 @@ _HEALTHY_REPLICA_SILENCE_MAX_MS: Final = TICK_MS + REPLICA_ACK_INTERVAL_MS
 _FAST_FAILOVER_REPLY_TIMEOUT_MS: Final = 250
 #: Lower bound for very short node timeouts. Regular pings are too infrequent for a lower limit.
 _MIN_SILENCE_LIMIT_MS: Final = 400
+#: How long to hold back writes for an election in which this primary has refused its vote.
+_OPPOSED_ELECTION_MS: Final = 1_000
 
 
 def silence_limit_ms(turn: GossipTurn) -> int:
@@ -78,6 +81,23 @@ def on_tick(turn: GossipTurn) -> None:
         since = max(since, fence.role_unconfirmed_since - _HEALTHY_REPLICA_SILENCE_MAX_MS)
     if fence.last_contact_at < since:
         _ping_silent_nodes(turn, since)
+
+
+def on_vote_request(turn: GossipTurn, candidate: Node, header: Header) -> None:
+    """Hold back writes if the candidate is our replica, since its claim may never reach us."""
+    state, myself, fence = turn.state, turn.state.myself, turn.state.fencing
+    # A manual failover has its own pause.
+    if candidate.replica_of != myself.node_id or state.manual_failover is not None:
+        return
+    # A primary only grants or defers its vote if the election is forced.
+    has_voted = myself.we_voted_to_replace_in_epoch == header.current_epoch
+    wait_ms = _OPPOSED_ELECTION_MS
+    if has_voted or candidate.node_id in state.deferred_vote_requests:
+        wait_ms = manual_failover.TIMEOUT_MS + manual_failover.PRIMARY_EXTRA_PAUSE_MS
+    if turn.config.fences_writes:
+        fence.own_replica_stands_until = max(fence.own_replica_stands_until, turn.now + wait_ms)
+    if _is_subject_to_fencing(turn):
+        _update_fencing(turn)
 
 
 def unfence_if_possible(turn: GossipTurn) -> None:
@@ -155,6 +175,7 @@ def _update_fencing(turn: GossipTurn) -> None:
         since is not None and now - since >= _FAST_FAILOVER_REPLY_TIMEOUT_MS
         for since in unconfirmed_times
     )
+    is_overdue |= now < fence.own_replica_stands_until
     _set_fenced(turn, is_fenced=is_overdue or now - fence.last_contact_at >= silence_limit_ms(turn))
 
 
@@ -171,10 +192,20 @@ def _is_fast_failover_ruled_out(
         _has_replica_acked_since(turn, node, since) for node in replicas
     ):
         return True
+    if _may_still_be_marked_as_failed(turn):
+        return False
     return (
         turn.config.prefers_restart_to_failover
         or not fast_failure.is_fast_failure_enabled_everywhere(turn)
     )
+
+
+def _may_still_be_marked_as_failed(turn: GossipTurn) -> bool:
+    """Return whether a FAIL from this primary's last outage could still cause an election."""
+    status = turn.state.availability
+    returned_at = max(status.started_at or 0, status.last_in_minority_at or 0)
+    # The flag is only cleared by the first reply after it has expired.
+    return turn.now - returned_at < (FAIL_UNDO_TIME_FACTOR + 1) * turn.config.node_timeout_ms
 
 
 def _has_replica_acked_since(turn: GossipTurn, replica: Node, since: int) -> bool:

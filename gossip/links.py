@@ -17,7 +17,7 @@ from typing import Final
 from attrs import evolve
 
 from . import inputs, reasons
-from .messages import NodeFlag, NodeId, PlanMessage
+from .messages import Header, NodeFlag, NodeId, PlanMessage
 from .packets import send_ping
 from .state import Link, Node
 from .turn import GossipTurn
@@ -26,6 +26,8 @@ FIRST_BACKOFF_MS: Final = 100
 MIN_CONNECT_TIMEOUT_MS: Final = 500
 #: Upper bound on the connect timeout for slow nodes, unless half the node timeout is longer.
 MAX_CONNECT_TIMEOUT_MS: Final = 2_000
+#: How long a member's old address must be silent before it's believed to have moved.
+OLD_ADDRESS_SILENCE_MS: Final = 1_000
 
 
 def on_accepted(turn: GossipTurn, event: inputs.LinkAccepted) -> None:
@@ -135,6 +137,26 @@ def record_activity(turn: GossipTurn, node: Node, link: Link) -> None:
         node.data_received_at = turn.now
     if node.outbound_link is None and node.reconnect_at is not None:
         node.reconnect_at = None
+
+
+def close_if_from_clone(turn: GossipTurn, node: Node, link: Link, header: Header) -> bool:
+    """Close a link from a second process with a serving primary's ID. Return whether it is one.
+
+    A process that was started from a copy of the primary's directory would otherwise take its place
+    on the bus, and ask to be replaced because its data is outdated. If the primary has really
+    moved, its old links are closed or silent.
+    """
+    old = node.inbound_link
+    if old is None or (old.peer_ip, node.cport) == (link.peer_ip, header.cport) or old is link:
+        return False
+    is_serving = node.slot_mask and node.reports_cluster_ok and node.is_linked
+    is_answering = turn.now - (node.ping_sent_at or turn.now) < OLD_ADDRESS_SILENCE_MS
+    if header.cluster_ok or not (is_serving and is_answering):
+        return False
+    turn.close_link(link, reasons.LinkCloseReason.CLONE)
+    if node.ping_sent_at is None:
+        send_ping(turn, node)
+    return True
 
 
 def attach_inbound_link(turn: GossipTurn, node: Node, link: Link) -> None:

@@ -71,6 +71,7 @@ class VoteRefusal(enum.Enum):
     UNKNOWN_PRIMARY = "the candidate's primary is unknown"
     PRIMARY_UP = "the candidate's primary has not failed"
     VOTED_RECENTLY = "this node has just voted for another replica of the same primary"
+    BEHIND = "the candidate lags behind its primary, which may restart within the node timeout"
     STALE_SLOTS = "the owner of a claimed slot has a greater config epoch"
     NO_MAJORITY = "this node is in a minority itself"
     PROMISED = (
@@ -93,7 +94,7 @@ class NoElectionReason(enum.Enum):
     DATA_TOO_OLD = "the data is older than cluster-replica-validity-factor allows"
     OUTRANKED = "another node of the shard has newer data"
     AWAITING_MEMBER = "a node of the shard that hasn't reported its data yet may have newer data"
-    BEHIND = "this node was not following its primary, which may restart within the node timeout"
+    BEHIND = "this node lags behind its primary, which may restart within the node timeout"
     HALF_DATA = "the full sync is not complete yet"
     NO_MAJORITY = "a majority of the voters cannot be reached"
     RETRY_LATER = "the last attempt was too recent"
@@ -140,3 +141,4 @@ class LinkCloseReason(enum.Enum):
     REPLACED = "the peer has reconnected"
     REMOVED = "the node was removed"
     WRONG_IDENTITY = "another node answers at this address"
+    CLONE = "a primary with the same ID is serving at another address"

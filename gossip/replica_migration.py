@@ -4,12 +4,15 @@ A replica only migrates if the cluster is ok, its own primary has more than
 `cluster-migration-barrier` working replicas, and the target owns slots, has had replicas before
 (MIGRATE_TO) and has had none for 5 s. Among the replicas of the primaries with the most replicas,
 the one with the smallest ID migrates, which ensures that only one moves at a time.
+
+The replica may have its shard's newest data, so it only leaves a primary that has just replied.
 """
 
 from typing import Final
 
 from . import reasons
 from .messages import NodeFlag, NodeId
+from .packets import send_ping
 from .roles import become_replica
 from .state import Node
 from .turn import GossipTurn
@@ -18,6 +21,8 @@ from .turn import GossipTurn
 CHECK_INTERVAL_TICKS: Final = 5
 #: Enough for a new primary's own replicas to announce themselves after a failover.
 ORPHAN_DELAY_MS: Final = 5_000
+#: Slightly more than the interval between checks.
+RECENT_REPLY_MS: Final = 700
 
 
 def on_tick(turn: GossipTurn) -> None:
@@ -46,8 +51,12 @@ def on_tick(turn: GossipTurn) -> None:
     candidates = [
         r for replicas in working.values() if len(replicas) == max_replica_count for r in replicas
     ]
-    if min(candidates) == myself.node_id:
+    if min(candidates) != myself.node_id or primary.is_failing or not primary.reports_cluster_ok:
+        return
+    if turn.now - primary.replied_to_us_at <= RECENT_REPLY_MS:
         become_replica(turn, target, reasons.RoleChangeReason.MIGRATION)
+    elif primary.ping_sent_at is None:
+        send_ping(turn, primary)
 
 
 def _working_replicas(turn: GossipTurn) -> dict[NodeId, list[NodeId]]:

@@ -32,6 +32,7 @@ def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeRe
     """Make this node a replica, or change its primary."""
     myself = turn.state.myself
     open_slots.clear_open_slots(turn)
+    turn.state.fencing.own_replica_stands_until = 0
     turn.state.availability.must_compare_data_with_replicas = myself.requests_replacement = False
     set_replica_of(turn, myself, primary.node_id)
     end_manual_failover(turn, reasons.ManualFailoverEndReason.DONE)

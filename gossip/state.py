@@ -25,10 +25,12 @@ from .electorate import select_voters
 from .failover_state import (
     Availability,
     Collision,
+    DataWait,
     Election,
     EpochReservation,
     FencingState,
     ManualFailover,
+    OffsetAnnouncements,
     PromiseRequest,
     ShardNodeDataReport,
 )
@@ -159,6 +161,8 @@ class Node(NodeHeartbeatFields):
     suspects_on_refused_connect: bool = False
     prefers_restart_to_failover: bool = False
     replication_offset: int = 0
+    #: On a primary, the offset that a replica needs for a fast failover; see `replica_lag`.
+    announced_offset: int = 0
     #: What a node of our shard last reported about its data, in its current role.
     data_report: ShardNodeDataReport | None = None
     supports_data_history: bool = False
@@ -324,6 +328,8 @@ class ClusterState:
     election_retry_at: int | None = None
     manual_failover: ManualFailover | None = None
     fencing: FencingState = Factory(FencingState)
+    offset_announcements: OffsetAnnouncements = Factory(OffsetAnnouncements)
+    data_wait: DataWait | None = None
     #: The last reported reason for not starting a failover, so that it is not repeated.
     no_election_reason: NoElectionReason | None = None
     ticks: int = 0

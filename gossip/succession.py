@@ -2,7 +2,7 @@
 
 The nodes of a shard put the newest tip of their data history (see `slots.history`) in their
 heartbeats to each other. The reachable copy with the greatest rank serves, and a restarted primary
-is just another candidate, which wins ties. Redis, Valkey and older versions report no tips, and are
+is just another candidate, which wins ties. Redis and Valkey report no tips, and are
 compared by replication offset. Replicas with `cluster-replica-no-failover` are ignored.
 
 A node may also have to wait for a member whose data is unknown. Waiting only trades an outage
@@ -11,6 +11,8 @@ against a rollback:
 * A replica doesn't wait if it, or another reachable replica, was connected when the primary failed.
 * Otherwise, a node waits until each member has reported its tip or has been silent for the node
   timeout. If the last report of a silent member outranks the node, it waits for ten timeouts.
+* No wait lasts longer than ten timeouts, even if a member answers pings but never finishes loading,
+  or a replica with newer data can't get elected.
 * With `cluster-give-up never`, it waits until every member has reported.
 
 If a replica outranks its restarted primary, the primary sends a FAIL message about itself. Redis
@@ -23,7 +25,8 @@ from typing import Final
 
 from ..slots import history
 from . import events, outputs
-from .failover_state import Phase, ShardNodeDataReport
+from .failover_attempts import election_node_timeout_ms
+from .failover_state import DataWait, Phase, ShardNodeDataReport
 from .messages import Fail, Heartbeat, HistoryTipExtension, MessageFlag, NodeFlag
 from .state import ClusterState, Node
 from .turn import GossipTurn
@@ -35,6 +38,8 @@ _NEWER_DATA_WAIT_TIMEOUT_FACTOR: Final = 10
 _FAIL_RESEND_INTERVAL_MS: Final = 500
 #: A primary is flagged FAIL within two node timeouts and this long of its last message.
 _FAILURE_DETECTION_MARGIN_MS: Final = 1_000
+#: Shorter waits are part of every restart, and aren't reported.
+_REPORT_WAIT_AFTER_MS: Final = 1_000
 
 
 # ---- reports -------------------------------------------------------------------------------------
@@ -187,14 +192,27 @@ def _must_wait_for_data_report(turn: GossipTurn, node: Node, *, is_strict: bool)
 
 def must_wait_for_newer_data(turn: GossipTurn) -> bool:
     """Return whether this node must wait for a member that may have newer data."""
+    primary = turn.state.primary_of(turn.state.myself)
+    if primary is not None and _is_past_deadline(turn, primary.failed_at or turn.now):
+        return False
+    return bool(_awaited_members(turn))
+
+
+def _is_past_deadline(turn: GossipTurn, waiting_since: int) -> bool:
+    limit_ms = _NEWER_DATA_WAIT_TIMEOUT_FACTOR * election_node_timeout_ms(turn)
+    return turn.now - waiting_since > limit_ms and not turn.config.waits_for_all_shard_nodes
+
+
+def _awaited_members(turn: GossipTurn) -> list[Node]:
     has_connected = _was_any_replica_following(turn)
     if has_connected and turn.state.myself.is_replica:
-        return False
+        return []
     is_strict = turn.config.waits_for_all_shard_nodes and not has_connected
-    return any(
-        _must_wait_for_data_report(turn, node, is_strict=is_strict)
+    return [
+        node
         for node in _eligible_shard_members(turn.state)
-    )
+        if _must_wait_for_data_report(turn, node, is_strict=is_strict)
+    ]
 
 
 def sibling_wait_limit_ms(turn: GossipTurn) -> int:
@@ -224,15 +242,31 @@ def data_comparison_phase(turn: GossipTurn) -> Phase | None:
         replicas = (
             node for node in _eligible_shard_members(state) if node.replica_of == myself.node_id
         )
-        if any(_has_reported_data(node) and peer_has_newer_data(turn, node) for node in replicas):
-            _request_own_replacement(turn)
-            return Phase.YIELDING_TO_REPLICA
-        if must_wait_for_newer_data(turn):
-            return Phase.COMPARING_DATA
+        newer = [n for n in replicas if _has_reported_data(n) and peer_has_newer_data(turn, n)]
+        # An election gets the full time, even if the replica's report came late.
+        if state.data_wait is None or (newer and not myself.requests_replacement):
+            state.data_wait = DataWait(turn.now)
+        if not _is_past_deadline(turn, state.data_wait.started_at):
+            _report_wait(turn, state.data_wait, newer or _awaited_members(turn))
+            if newer:
+                _request_own_replacement(turn)
+                return Phase.YIELDING_TO_REPLICA
+            if must_wait_for_newer_data(turn):
+                return Phase.COMPARING_DATA
+        elif newer:
+            turn.emit(events.WaitExpired(tuple(node.node_id for node in newer)))
         report_members_not_waited_for(turn)
     myself.requests_replacement = False
     turn.request_local_action(outputs.StartHistoryBranch())
     return None
+
+
+def _report_wait(turn: GossipTurn, wait: DataWait, awaited: list[Node]) -> None:
+    node_ids = tuple(node.node_id for node in awaited)
+    is_long = turn.now - wait.started_at >= _REPORT_WAIT_AFTER_MS
+    if is_long and node_ids and node_ids != wait.reported_ids:
+        wait.reported_ids = node_ids
+        turn.emit(events.AwaitingData(node_ids))
 
 
 def _request_own_replacement(turn: GossipTurn) -> None:

@@ -4,6 +4,7 @@ A vote is denied, with a reason, unless all of the following are true:
 
 * This node is a voter and hasn't voted in this epoch.
 * The candidate's primary has failed or lost data, or the failover is forced (FORCEACK).
+* Before the node timeout, the candidate has reached its primary's offset (see `replica_lag`).
 * This node hasn't voted for another replica of the same primary within twice the node timeout. This
   prevents two replicas from winning in quick succession.
 * None of the claimed slots belongs to a node with a greater epoch.
@@ -17,7 +18,7 @@ Unlike in Redis, a candidate with a stale view is sent the updates it has missed
 minority doesn't vote.
 """
 
-from . import events, no_failover_promises, reasons
+from . import events, no_failover_promises, reasons, replica_lag
 from .claims import send_updates
 from .failover_attempts import election_node_timeout_ms
 from .messages import FailoverAuthAck, FailoverAuthRequest, Header, MessageFlag
@@ -94,6 +95,8 @@ def _vote_refusal_reason(
     is_manual = bool(header.message_flags & MessageFlag.FORCEACK)
     if not primary.must_be_replaced and not is_manual:
         return reasons.VoteRefusal.PRIMARY_UP
+    if not is_manual and replica_lag.is_too_far_behind(primary, header.replication_offset):
+        return reasons.VoteRefusal.BEHIND
     if not is_manual and voted_for_other_replica(turn, primary, candidate):
         return reasons.VoteRefusal.VOTED_RECENTLY
     if is_stale_claim(turn, header.slots, header.config_epoch):

@@ -20,6 +20,7 @@ from ...gossip.reasons import (
     FailureSource,
     HandshakeEndReason,
     ManualFailoverEndReason,
+    NoElectionReason,
 )
 from ..dispatch.context import Log
 from ..persistence.stored_history import KEEP_LOADED_DATA_HINT
@@ -32,6 +33,7 @@ _NOTICE_LEVEL_EVENTS: Final = (
     events.BecameReplica,
     events.ConfigEpochTaken,
     events.DataMissed,
+    events.AwaitingData,
     events.WaitExpired,
     events.ElectionEnded,
     events.ElectionScheduled,
@@ -116,10 +118,24 @@ def _format_failure_event(event: Event, core: GossipCore) -> str | None:
             return f"Marking node {_format_node(core, node_id)} as failing (quorum reached)."
         case events.NodeFailed(node_id, _):
             return f"FAIL message received about {_format_node(core, node_id)}"
+        case events.AwaitingData(node_ids):
+            names = ", ".join(_format_node(core, node_id) for node_id in node_ids)
+            return (
+                f"Waiting for {names}, which may have newer data. Unless cluster-give-up is never, "
+                "this takes at most ten node timeouts. To serve now and roll back any newer "
+                "writes, run CONFIG SET cluster-give-up auto cluster-refuse-stale-primary no, and "
+                "restore both settings afterward."
+            )
+        case events.FailoverNotStarted(NoElectionReason.AWAITING_MEMBER as reason):
+            return (
+                f"Currently unable to failover: {reason.value}. To take over now and roll back any "
+                "newer writes, run CLUSTER FAILOVER FORCE."
+            )
         case events.WritesHeld(True):
             return (
-                "Holding back writes: a replica doesn't answer, and the voters don't rule out "
-                "that this primary has been replaced."
+                "Holding back writes: this primary may have been replaced, because a replica "
+                "doesn't answer or stands for election. Writes resume once that is ruled out. If "
+                "this lasts, check the network to the replicas and the other primaries."
             )
         case events.WritesHeld(False):
             return "No longer holding back writes."

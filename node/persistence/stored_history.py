@@ -35,7 +35,9 @@ _HISTORY_LINE_PREFIX: Final = b"#HISTORY:"
 _WRITTEN_OFFSET_LINE_PREFIX: Final = b"#WRITES:"
 WRITTEN_OFFSET_LINE_FORMAT: Final = _WRITTEN_OFFSET_LINE_PREFIX + b"%d\r\n"
 _RECORD_PATTERN: Final = re.compile(rb"([0-9a-z]{0,40}):([0-9]{1,18}):([!-~]*)")
-_WRITTEN_OFFSET_PATTERN: Final = re.compile(rb"#(?:WRITES|(?:HISTORY|OFFSET):[0-9a-z]*):([0-9]{1,18})(?::|$)")
+_WRITTEN_OFFSET_PATTERN: Final = re.compile(
+    rb"#(?:WRITES|(?:HISTORY|OFFSET):[0-9a-z]*):([0-9]{1,18})(?::|$)"
+)
 #: The least number of bytes that the protocol adds to each argument of a command.
 _MIN_FRAMING_BYTES_PER_ARG: Final = 6
 

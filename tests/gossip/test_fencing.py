@@ -81,7 +81,8 @@ def test_without_fast_failover_writes_stop_before_node_timeout(
     option: dict[str, bool], phase_ms: int
 ) -> None:
     world = make_cluster(3, 1, **option)
-    world.run(phase_ms)
+    # A primary that has only just started is fenced sooner.
+    world.run(3 * NODE_TIMEOUT_MS + phase_ms)
     world.cut("A")
     assert (
         NODE_TIMEOUT_MS // 4

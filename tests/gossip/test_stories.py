@@ -44,7 +44,11 @@ def test_gossip_scenarios_cover_every_event_and_reason() -> None:
                     seen_reasons.add(value)
     # Only a bug makes an assertion fail. `sim/nodes/test_assertions.py` plants one.
     assert set(get_args(events.Event)) - kinds == {events.AssertionFailed}
-    assert set(REASONS) - seen_reasons == set()
+    # These need real data, and are covered by `sim/nodes/test_avoidable_losses.py`.
+    assert set(REASONS) - seen_reasons == {
+        reasons.LinkCloseReason.CLONE,
+        reasons.VoteRefusal.BEHIND,
+    }
 
 
 def test_every_gossip_event_class_is_in_event_union() -> None:

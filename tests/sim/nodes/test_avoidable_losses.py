@@ -70,11 +70,13 @@ def test_lagging_replica_is_not_elected_before_node_timeout(
 def test_replica_does_not_leave_shard_whose_primary_is_silent(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulate.classic(2, 1, 0, repl_diskless_sync_delay=0, cluster_node_timeout=5000)
-    primary, other, *_ = cluster.nodes
+    cluster = simulate.classic(2, 0, 1, repl_diskless_sync_delay=0, cluster_node_timeout=5000)
+    primary, other, *_, spare = cluster.nodes
     newest, lagging = sorted(primary.replicas, key=lambda node: node.node_id)
     cluster.run(2)
-    other.replicas[0].kill()
+    cluster.replicate(spare, other)
+    cluster.run(1)
+    spare.kill()
     cluster.hold_packets(primary, lagging, 20, is_bus=False)
     keys = cluster.write_keys(5, TAG)
     cluster.run(2.5)
@@ -89,7 +91,6 @@ def test_primary_that_serves_again_is_not_replaced_because_of_its_old_failure(
     cluster, primary, replica = start(simulate, cluster_node_timeout=4000, appendfsync="always")
     primary.kill()
     replica.restart()
-    assert cluster.run_until(lambda: replica.has_opened_ports and not replica.gossip_state.is_ok)
     assert cluster.run_until_logged("Currently unable to failover", 10)
     cluster.hold_packets(replica, primary, 3, is_bus=False)
     primary.start()

@@ -138,7 +138,7 @@ def test_undone_flushall_reaches_replica_of_standalone_primary(
     assert cluster.run_until(lambda: replica.string_values() == {"key": b"precious"}, 5)
 
 
-@pytest.mark.parametrize("kind", ["managed"])
+@pytest.mark.parametrize("kind", ["classic", "managed"])
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
 @pytest.mark.parametrize("is_authoritative", [False, True])
 def test_restored_backup_is_set_aside_unless_it_is_made_authoritative(

@@ -1,8 +1,11 @@
 """A replica with outdated data isn't elected while a node with newer data may still serve."""
 
+from pathlib import Path
+
 import pytest
 
 from .conftest import SimulatedClusterFactory
+from .test_last_copy import restorable_keys
 
 TIMEOUT_MS = 1000
 
@@ -127,8 +130,8 @@ def test_give_up_never_prevents_electing_stale_replica_over_newer_one(
     assert not stale.string_values()
 
 
-def test_restarted_replica_replaces_empty_primary_that_has_higher_offset(
-    simulate: SimulatedClusterFactory,
+def test_restarted_replica_follows_emptied_primary_and_sets_its_keys_aside(
+    simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
     cluster = simulate.classic(1, 0, 0, cluster_node_timeout=TIMEOUT_MS, appendonly="no")
     primary, *_, replica = cluster.nodes
@@ -141,8 +144,9 @@ def test_restarted_replica_replaces_empty_primary_that_has_higher_offset(
     cluster.write_keys(1, "{b}temporary")
     assert primary.call("FLUSHALL") == b"OK"
     replica.start()
-    assert cluster.run_until(lambda: replica.is_primary, 15)
-    assert cluster.missing_keys(keys + cluster.write_keys(3, "{b}new")) == []
+    assert cluster.run_until(lambda: replica.is_settled and not replica.string_values(), 15)
+    assert primary.is_primary
+    assert restorable_keys(replica, tmp_path) == set(keys)
 
 
 def test_manual_failover_does_not_count_an_offset_from_before_the_primary_restarted(

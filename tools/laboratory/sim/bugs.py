@@ -20,6 +20,7 @@ from ....gossip import (
     manual_failover,
     no_failover_promises,
     packets,
+    replica_lag,
     roles,
     succession,
     voting,
@@ -283,6 +284,7 @@ def keep_fail_flag_after_restart(replace: PatchFunction) -> None:
         return answer
 
     replace(may_recover, recover)
+    replace(failure.on_serving_again, always_false)
 
 
 def early_fail_takes_cluster_down(replace: PatchFunction) -> None:
@@ -293,6 +295,7 @@ def early_fail_takes_cluster_down(replace: PatchFunction) -> None:
 def promote_lagging_replica_early(replace: PatchFunction) -> None:
     """Promote a replica that is missing its primary's data while the primary restarts."""
     replace(election.is_behind_primary, always_false)
+    replace(replica_lag.is_too_far_behind, always_false)
 
 
 def serve_before_replica_returns(replace: PatchFunction) -> None:

@@ -466,7 +466,7 @@ class FaultEpisodeRunner:
             self.faults.send_operator_command(replica, "CLUSTER", "FAILOVER")
             if cluster.run_until(lambda: replica.is_primary, 5):
                 self._require_writes_resume(tag, cluster.now, "a manual failover")
-            elif not self.migration_operator.can_migrate and peer.outbound_link is link:
+            elif peer.outbound_link is link:
                 # As in Redis, the request is lost if an earlier fault has left its link stalled.
                 raise NotConverged("progress", f"the manual failover to {replica} didn't happen")
 

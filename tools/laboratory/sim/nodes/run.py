@@ -81,6 +81,8 @@ class Run(Cluster):
     def on_exit(self, process: Process) -> None:
         if isinstance(process.host, Node) and process.host.is_loaded:
             self._checks.on_exit(process.host)
+        elif isinstance(process.host, Node) and not process.host.is_powered_on:
+            self._checks.on_power_failure_before_loading(process.host)
 
     def simulate(self, *, keeps_log: bool) -> RunOutcome:
         """Run all phases, and return the outcome."""

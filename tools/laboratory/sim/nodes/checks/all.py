@@ -55,9 +55,7 @@ class InvariantChecks:
     def _check_last_replica_stays(self, node: Node) -> None:
         """Check that the planner doesn't reduce a shard to a single copy of its data."""
         primary = node.primary
-        if primary is None or not (
-            primary.has_opened_ports and primary.gossip_state.myself.slot_mask
-        ):
+        if primary is None or not (primary.has_opened_ports and self._truly_owned_slots(primary)):
             return
         has_replicated_data = (
             node.server_state_machine.replication.is_link_up
@@ -69,6 +67,20 @@ class InvariantChecks:
             self.violation_reporter.fail_job(
                 "last replica", f"{node} leaves {primary} without a replica"
             )
+
+    def _truly_owned_slots(self, primary: Node) -> int:
+        """Return the slots of a primary, without those that have moved while it was cut off."""
+        myself = primary.gossip_state.myself
+        mask = myself.slot_mask
+        for node in self._cluster.nodes:
+            if node.is_loaded and node.gossip_state.myself.config_epoch > myself.config_epoch:
+                mask &= ~node.gossip_state.myself.slot_mask
+        return mask
+
+    def on_power_failure_before_loading(self, node: Node) -> None:
+        """Record that the unsynced writes of a node's previous process may be lost."""
+        if self.slot_owner_checks is not None and not self._settings.syncs_every_write:
+            self.slot_owner_checks.on_unsynced_writes_lost(node)
 
     def on_step(self, node: Node) -> None:
         """Check a node that has run until it would block."""

@@ -47,7 +47,7 @@ class LossCause(Enum):
     INTERRUPTED_MIGRATION = "a fault during a slot migration"
 
 
-#: With `cluster-join`, a node that still has writes lost in any other way must set them aside.
+#: A node that still has writes lost in any other way must set them aside.
 _CAUSES_ALLOWING_LAST_COPY_LOSS: Final = (None, LossCause.INTERRUPTED_MIGRATION)
 
 
@@ -218,7 +218,7 @@ class WriteLedger:
             if len(held) < len(found):
                 duplicate = Counter(found).most_common(1)[0][0].decode()
                 self._reporter.fail_job("duplicate write", f"{node} has applied {duplicate} twice")
-            if self._settings.kind is ClusterKind.MANAGED and (
+            if self._settings.kind is not ClusterKind.DURABLE and (
                 dropped := self._writes_at_last_inspection[node, tag] - held
             ):
                 self._check_last_copy_not_erased(node, tag, dropped)
@@ -234,6 +234,9 @@ class WriteLedger:
         }
         if erased:
             erased -= stored_writes.tokens_in_set_aside_files(self.disk_by_node_id.values())
+        if erased and self.has_disk_fault(node) and not self._settings.has_aof:
+            # A node without persistence doesn't wait for its disk.
+            erased = erased if node.server_state_machine.config.save else set()
         for other in self._cluster.nodes if erased else ():
             if other is not node and other.is_loaded:
                 # A node that is down, or that has just dropped them too, is judged separately.
@@ -280,8 +283,7 @@ class WriteLedger:
         """Check that a node's AOF has its acknowledged writes, and has synced them in time."""
         machine, now = node.server_state_machine, self._cluster.now
         is_complete = machine.persistence.aof_state is AofState.ON and not node.process.is_paused
-        # Otherwise, tokens can hide in the compressed payloads of RESTORE commands.
-        if not is_complete or self.has_disk_fault(node) or machine.config.rdbcompression:
+        if not is_complete or self.has_disk_fault(node):
             return
         # A write that the node has only just received may be waiting for the end of its pass.
         held = set().union(
@@ -332,6 +334,15 @@ class WriteLedger:
                 return
             stored = {each for each in stored if self.writes[each].acknowledged_at_s < synced_s}
         self._expected_on_disk[node.disk][tag] = stored
+
+    def expect_only_synced_writes(self, node: Node) -> None:
+        """Stop expecting the writes that were too recent to survive a power failure."""
+        for stored in self._expected_on_disk[node.disk].values():
+            # The next process doesn't sync the AOF before it has loaded it.
+            newest_s = max((self.writes[each].acknowledged_at_s for each in stored), default=0)
+            limit_s = newest_s - _UNSYNCED_WINDOW_S
+            recent = {each for each in stored if self.writes[each].acknowledged_at_s >= limit_s}
+            stored.difference_update(recent)
 
     def _check_loaded_writes(self, node: Node) -> None:
         for tag in TRACKED_TAGS:

@@ -16,6 +16,7 @@ from ......gossip import events
 from ......gossip.failover_state import Phase
 from ......gossip.reasons import ManualFailoverEndReason, RoleChangeReason
 from ......node.protocol_events import MigrationStepped, ProtocolEvent
+from ......slots.history import includes_all_writes
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process
@@ -59,13 +60,12 @@ class _RivalClaimant:
 class _Owner:
     node: Node
     node_id: str
+    shard_id: str
     epoch: int
     owned_since: float
     process: Process
     #: Why the owner may be missing writes once it has restarted.
     exit_loss_cause: LossCause | None = None
-    #: The shard from which the slot was migrated, if its last owner was in another shard.
-    migrated_from_shard_id: str | None = None
     key_migration: KeyMigrationState = KeyMigrationState.NONE
     rivals: dict[str, _RivalClaimant] = Factory(dict)
 
@@ -120,10 +120,11 @@ class SlotOwnerChecks:
             myself.config_epoch,
             len(state.unadvertised_slots),
             is_healthy,
+            is_healthy and state.availability.phase is Phase.SERVING,
         )
         if claims != (last := self._last_claims_by_node.get(node, ())):
             self._last_claims_by_node[node] = claims
-            if is_healthy and last and not last[-1]:
+            if claims[-1] and last and not last[-1]:
                 self._check_replaced_primary_not_serving(node)
             if is_healthy and self._states_at_clean_shutdown.pop(node.node_id, None) is not None:
                 if node.node_id in self._losslessly_replaced_ids and myself.slot_mask:
@@ -175,6 +176,14 @@ class SlotOwnerChecks:
         for owner in self._owners.values():
             if owner.node_id == node.node_id:
                 owner.exit_loss_cause = LossCause.REVERTED_DISK
+
+    def on_unsynced_writes_lost(self, node: Node) -> None:
+        """Record a power failure between the exit of a process and the loading of its files."""
+        self._ledger.expect_only_synced_writes(node)
+        for owner in self._owners.values():
+            if owner.node is node:
+                owner.exit_loss_cause = owner.exit_loss_cause or LossCause.UNSYNCED
+                self.interrupt_key_migrations()
 
     def check_owners_and_rivals(self) -> None:
         """Audit the owners, and start the fencing window of each rival that a majority rejects."""
@@ -322,7 +331,6 @@ class SlotOwnerChecks:
             self._record_migration(tag, old.node)
             self.promotion_checks.check_target_replicas_have_keys(node, tag)
         elif isinstance(reason, Promotion) and reason.former_primary_id == old.node_id:
-            new.migrated_from_shard_id = old.migrated_from_shard_id
             # A primary that restarted has already lost writes, even if it agrees to the failover.
             reason = reason._replace(is_planned=reason.is_planned and old.exit_loss_cause is None)
             cause = self.promotion_checks.check_promoted_replica(
@@ -330,30 +338,20 @@ class SlotOwnerChecks:
             )
             if not reason.is_forced:
                 self._give_up_never_checks.check_no_avoidable_rollback(node, tag, missing)
+            self.promotion_checks.check_fast_failover_loss(node, missing, old.owned_since)
             if reason.is_planned:
                 rival.paused_until = reason.started_at_s + _CLIENT_PAUSE_S
-            elif not (reason.is_forced or self._may_still_be_marked_as_failed(old.node)):
+            elif not reason.is_forced:
                 rival.fencing_window_s = _FENCING_WINDOW_S
         else:
             cause = self._indirect_transfer_loss_cause(node, tag, old, missing, reason)
         if cause not in (None, LossCause.LOST_DISK, LossCause.TAKEOVER):
             # A node may fail to receive a write, but has no reason to drop one.
             missing -= ledger.writes_seen_since_load[node, tag]
-        if cause is not None:
+        # Without a rollback, deletions and TTLs must survive too.
+        if cause is not None and (missing or not _has_whole_history(node, old)):
             ledger.permit_loss(tag, missing, cause)
         ledger.check_owner_has_required_writes(node, tag)
-
-    def _may_still_be_marked_as_failed(self, primary: Node) -> bool:
-        """Return whether a primary that opts out of fast failover has only just restarted.
-
-        It only holds back writes after the node timeout. But a FAIL flag lasts for two timeouts, so
-        its earlier outage can still cause an election.
-        """
-        return (
-            primary.has_opened_ports
-            and primary.cluster_part.core.config.prefers_restart_to_failover
-            and self._cluster.now - primary.started_at < 2 * self._settings.node_timeout_s
-        )
 
     def _has_served_since_restart_during_handover(self, source: _Owner) -> bool:
         granting = self._handover_processes.get(source.node)
@@ -379,10 +377,7 @@ class SlotOwnerChecks:
         """Explain why a node has won a slot without getting it from its true owner."""
         if self._is_disk_gone(old):
             return LossCause.LOST_DISK
-        if node.gossip_state.myself.shard_id == old.migrated_from_shard_id:
-            self._ledger.fail_if_losses_forbidden(f"{node} took back the migrated slot {tag}")
-            return LossCause.INTERRUPTED_MIGRATION
-        if isinstance(reason, Promotion):
+        if isinstance(reason, Promotion) and node.gossip_state.myself.shard_id == old.shard_id:
             # Two replicas of one primary were elected in turn.
             return LossCause.FAILOVER
         if missing:
@@ -392,7 +387,7 @@ class SlotOwnerChecks:
         return None
 
     def _record_migration(self, tag: str, source: Node) -> None:
-        shard_id = self._owners[tag].migrated_from_shard_id = source.gossip_state.myself.shard_id
+        shard_id = source.gossip_state.myself.shard_id
         for node in self._cluster.nodes:
             if node.is_loaded and node.gossip_state.myself.shard_id != shard_id:
                 # It may have dropped these writes when its shard last gave the slot away.
@@ -448,9 +443,18 @@ class SlotOwnerChecks:
 
 
 def _owner_record_for(node: Node) -> _Owner:
+    myself = node.gossip_state.myself
     return _Owner(
-        node, node.node_id, node.gossip_state.myself.config_epoch, node.world.now, node.process
+        node, myself.node_id, myself.shard_id, myself.config_epoch, node.world.now, node.process
     )
+
+
+def _has_whole_history(node: Node, old: _Owner) -> bool:
+    """Return whether a node has received every write of a slot's previous owner."""
+    if old.node.process is not old.process or not old.node.gossip_state.myself.is_primary:
+        return False
+    ours, theirs = (n.server_state_machine.replication.lineage.history for n in (node, old.node))
+    return includes_all_writes(ours, theirs)
 
 
 def _migration_state(node: Node) -> object:

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from ......gossip import events
 from ......gossip.reasons import RoleChangeReason
 from ......node.protocol_events import MigrationStepped, ProtocolEvent, SyncStep
+from ......slots.history import NO_TIP, is_ahead
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process
@@ -19,6 +20,8 @@ from .stored_writes import TRACKED_TAGS
 _HANDOVER_TIMEOUT_S: Final = 5.0
 #: How long a restarted node may need to connect to the others.
 _RECONNECT_GRACE_S: Final = 0.3
+#: The writes that a failover before the node timeout may roll back.
+_FAST_FAILOVER_LOSS_S: Final = 1.0
 
 
 class Promotion(NamedTuple):
@@ -48,6 +51,9 @@ class PromotionChecks:
         self._manual_failover_started_at: dict[Node, float] = {}
         self._is_election_manual_by_node: dict[Node, bool] = {}
         self._is_failover_forced_by_node: dict[Node, bool] = {}
+        self._election_scheduled_at: dict[Node, float] = {}
+        #: The candidates that last requested votes before the node timeout.
+        self._fast_candidates: set[Node] = set()
         #: For each candidate, the writes that its siblings had when it scheduled its election.
         self._sibling_writes_at_election: dict[Node, dict[tuple[Node, str], set[bytes]]] = {}
         #: The shards with which each process has been in sync.
@@ -86,7 +92,12 @@ class PromotionChecks:
                 self._is_failover_forced_by_node[node] = may_be_forced and (
                     manual is None or manual.can_start_election
                 )
+            case events.VotesAsked():
+                self._on_votes_requested(node)
+            case events.ElectionEnded() | events.BecameReplica():
+                self._fast_candidates.discard(node)
             case events.ElectionScheduled():
+                self._election_scheduled_at[node] = now
                 election = node.gossip_state.election
                 self._is_election_manual_by_node[node] = election is not None and election.is_manual
                 siblings = self._replicas_of(node.gossip_state.myself.replica_of)
@@ -102,6 +113,34 @@ class PromotionChecks:
                         peer.ip: now - peer.idle_ms(machine.clock.unfrozen_now_ms) / 1000
                         for peer in machine.replication.replicas
                     }
+
+    def _on_votes_requested(self, node: Node) -> None:
+        """Check a candidate against the reports that it has received, even during other faults."""
+        state = node.gossip_state
+        primary = state.primary_of(state.myself)
+        if primary is None or state.manual_failover is not None:
+            return
+        if primary.is_fast_failure and not primary.requests_replacement:
+            self._fast_candidates.add(node)
+        # A sibling with newer data only gets the time for one election.
+        waited_s = self._cluster.now - self._election_scheduled_at.get(node, -inf)
+        if waited_s >= 2 * max(self._settings.node_timeout_s, 1):
+            return
+        own_tip = node.cluster_part.history_tip() or NO_TIP
+        for sibling in state.replicas_of(primary):
+            tip = None if sibling.data_report is None else sibling.data_report.history_tip
+            if tip is not None and not sibling.is_failing and is_ahead(tip, own_tip):
+                text = f"{node} requested votes, although {sibling.ip} has reported newer data"
+                self._reporter.fail_job("promotion", text)
+
+    def check_fast_failover_loss(self, node: Node, missing: set[bytes], owned_since: float) -> None:
+        """Check that a failover before the node timeout has lost at most a second of writes."""
+        times = [self._ledger.writes[each].acknowledged_at_s for each in missing]
+        times = [each for each in times if each >= owned_since]
+        lost_s = max(times) - min(times) if times else 0
+        if node in self._fast_candidates and lost_s > _FAST_FAILOVER_LOSS_S:
+            text = f"{node} was elected before the node timeout without {lost_s:.2f} s of writes"
+            self._reporter.fail_job("promotion", text)
 
     def classify_promotion(self, node: Node, event: events.BecamePrimary) -> Promotion:
         """Classify a promotion."""

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from ......node.core import HashValue, ZSetValue
 from ......node.formats.rdb import ReadOptions, SnapshotReader, SnapshotSink, has_rdb_signature
+from ......node.formats.rdb.payload import decode_value_untrusted
 from ......slots.hashing import key_slot
 from ..cluster import Node
 from ..system.disk import Disk
@@ -23,6 +24,10 @@ TRACKED_TAGS: Final = tuple(TRACKED_SLOTS)
 UNTRACKED_KEY_MARKER: Final = "~"
 WRITE_TOKEN_BYTES: Final = 7
 _WRITE_TOKEN_PATTERN: Final = re.compile(rb"<\d{5}>")
+#: A RESTORE of a tracked key, up to the start of its payload.
+_RESTORE_PATTERN: Final = re.compile(
+    rb"RESTORE(?:-ASKING)?\r\n\$\d+\r\n\{[^~\r]*\r\n\$\d+\r\n\d+\r\n\$(\d+)\r\n"
+)
 _HASH_TAG_LENGTH: Final = 3
 _AOF_MANIFEST_LINE_PATTERN: Final = re.compile(r"file (\S+) seq \d+ type [bi]")
 
@@ -111,8 +116,26 @@ def tokens_in_aof(disk: Disk, *, is_synced: bool) -> set[bytes]:
     """Return the tokens in the AOF; with `is_synced`, those that survive any power failure."""
     files = map(bytes, aof_file_contents(disk, is_synced=is_synced))
     return set().union(
-        *(_tokens_in_snapshot(d) if has_rdb_signature(d[:9]) else find_tokens(d) for d in files)
+        *(
+            _tokens_in_snapshot(d) if has_rdb_signature(d[:9]) else _tokens_in_commands(d)
+            for d in files
+        )
     )
+
+
+def _tokens_in_commands(data: bytes) -> set[bytes]:
+    """Return the tokens in a file of commands, including those in compressed payloads."""
+    tokens = set(find_tokens(data))
+    for found in _RESTORE_PATTERN.finditer(data):
+        payload = data[found.end() : found.end() + int(found[1])]
+        if len(payload) == int(found[1]):
+            tokens |= _tokens_in_payload(payload)
+    return tokens
+
+
+@lru_cache(1024)
+def _tokens_in_payload(payload: bytes) -> set[bytes]:
+    return set(find_tokens(_flatten_value(decode_value_untrusted(payload))))
 
 
 def tokens_in_set_aside_files(disks: Iterable[Disk]) -> set[bytes]:
