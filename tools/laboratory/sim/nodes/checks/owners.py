@@ -338,7 +338,9 @@ class SlotOwnerChecks:
             )
             if not reason.is_forced:
                 self._give_up_never_checks.check_no_avoidable_rollback(node, tag, missing)
-            self.promotion_checks.check_fast_failover_loss(node, missing, old.owned_since)
+            # Writes that the primary itself has lost in a restart don't count.
+            kept = stored_writes.tokens_in_memory(old.node, tag) if old.node.is_loaded else missing
+            self.promotion_checks.check_fast_failover_loss(node, missing & kept, old.owned_since)
             if reason.is_planned:
                 rival.paused_until = reason.started_at_s + _CLIENT_PAUSE_S
             elif not reason.is_forced:
