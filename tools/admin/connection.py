@@ -330,7 +330,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
                 f"{self.address} does not answer: "
                 f"{_describe_failure(failure, self.connection_options)}",
                 "check that the node is running and that the address, port and --tls option are "
-                "correct",
+                "correct, and that its bind setting includes this address",
             ) from None
         except BaseException:
             self.close()

@@ -161,7 +161,7 @@ def find_problems(
     ]
     found += [_non_member_replica_problem(name) for shard in shards for name in shard.non_members]
     uncovered = cluster.uncovered_slots()
-    if _is_single_empty_node(cluster):
+    if is_single_empty_node(cluster):
         text = f"{cluster.nodes[0].name} is not in a cluster yet: it has no slots and no peers"
         create = cluster.hint_command_line("create", "NEW_HOST:PORT")
         hint = f"start the other nodes, and create a cluster from all their addresses: {create}"
@@ -196,7 +196,7 @@ def is_self_managing(cluster: Cluster) -> bool:
     )
 
 
-def _is_single_empty_node(cluster: Cluster) -> bool:
+def is_single_empty_node(cluster: Cluster) -> bool:
     """Return whether the cluster is a single empty node, which an operator has yet to set up."""
     node, *others = cluster.nodes
     if others or node.nodes_line.slots or not node.is_reachable or is_self_managing(cluster):

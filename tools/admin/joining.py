@@ -76,6 +76,16 @@ def require_can_meet(new: Connection, member: Connection, address: Address) -> N
             f"{new.address} cannot reach {address}, which is a loopback address",
             "give all nodes by addresses that work from every machine, or all by 127.0.0.1",
         )
+    if is_loopback(new.address.host) and not is_loopback(resolve_host(address.host)):
+        settings = read_settings(new, ("bind", "cluster-announce-ip"))
+        hosts = [host.removeprefix("-") for host in settings.get("bind", "").split()]
+        # An announced address may belong to a proxy that forwards to the loopback interface.
+        announced = settings.get("cluster-announce-ip", "").split()
+        if hosts and all(map(is_loopback, hosts + announced)):
+            raise AdminError(
+                f"{new.address} only listens on {hosts[0]}, so {address} cannot reach it",
+                "restart it with --bind and this machine's external address",
+            )
     ours, theirs = _secret_fingerprints(member), _secret_fingerprints(new)
     if ours and theirs and ours.isdisjoint(theirs):
         raise AdminError(

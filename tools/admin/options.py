@@ -313,6 +313,11 @@ def parse_new_node_address(text: str, access: ConnectionOptions) -> Address:
     address = parse_address(text)
     if has_tls_scheme(text) and access.tls is None:
         raise UsageError(f"{address} requires TLS, but the cluster's address doesn't: add --tls")
+    if parse_url(text).password not in (None, access.password):
+        raise UsageError(
+            f"the password for {address} differs from the cluster's: all nodes must accept the "
+            "same user and password"
+        )
     return address
 
 

@@ -16,7 +16,13 @@ from attrs import define
 from ...slots import plan_fix
 from ...slots.slotset import SlotSet
 from ..common.wire import Argument
-from .diagnosis import collect_node_views, format_slot_ranges, open_slots, unowned_or_disputed_slots
+from .diagnosis import (
+    collect_node_views,
+    format_slot_ranges,
+    is_single_empty_node,
+    open_slots,
+    unowned_or_disputed_slots,
+)
 from .failures import AdminError
 from .moving import SlotMover
 from .screen import CommandOutput, format_count
@@ -201,6 +207,12 @@ def finish_interrupted_migrations(
     Raise AdminError if a slot has no owner or several owners. The check is retried briefly, because
     the result of an automatic migration may not have reached all nodes yet.
     """
+    if is_single_empty_node(cluster):
+        # Don't suggest `fix`, which would turn the node into a separate cluster.
+        raise AdminError(
+            f"{cluster.seed} is not in a cluster yet",
+            "give the address of a member, or add this node to a cluster with 'meet'",
+        )
 
     def not_ready_reason() -> str:
         invalid_slots = unowned_or_disputed_slots(cluster)

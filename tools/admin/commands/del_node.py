@@ -88,8 +88,10 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             _reset_node(node, options.timeout, screen)
             wait_for_agreement(cluster, options.timeout, screen)
             screen.print_result(f"{node.name} was reset: stop it, or add it to a cluster", "green")
-        elif node.nodes_line.slots:
-            screen.print_result(f"next: reassign its slots: {cluster.hint_command_line('fix')}")
+        else:
+            screen.print_result("it could not be reset: only restart it with an empty directory")
+            if node.nodes_line.slots:
+                screen.print_result(f"next: reassign its slots: {cluster.hint_command_line('fix')}")
         return CommandResult(True, {**fields, **move_stats_json(moved)})
 
 
@@ -131,6 +133,11 @@ def _plan_drain(
     finish_interrupted_migrations(cluster, finisher, screen, is_dry_run=options.dry_run)
     if not cluster.member_by_id(node.node_id).nodes_line.slots:
         return []
+    if len(cluster.active_primaries) == 1:
+        raise AdminError(
+            f"{node.name} is the only primary, so no other node can take its slots",
+            f"promote a replica, or add another primary first: {cluster.add_node_command_line()}",
+        )
     moves = plan_drain(cluster.primaries_for_planning(), node.node_id)
     require_safe_moves(cluster, moves, options)
     show_moves(cluster, moves, screen)

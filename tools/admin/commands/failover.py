@@ -16,7 +16,7 @@ from attrs import frozen
 from ....node.client.nodes import myself_line
 from ...local.node_names import NODE_FORMS
 from ..diagnosis import is_in_sync
-from ..failures import AdminError, UsageError
+from ..failures import AdminError, UnreachableError, UsageError, join_hint_lines
 from ..options import (
     add_address_argument,
     add_confirmation_options,
@@ -74,7 +74,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             options.address = [options.node]
     require_one_address(options)
     done: list[Json] = []
-    with open_cluster(options) as cluster:
+    with _open_cluster(options) as cluster:
         failovers = _plan_failovers(cluster, options, screen)
         for failover in failovers:
             _require_safe_failover(cluster, failover.replica, options)
@@ -103,6 +103,18 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 f"loss; to see how to spread them again, run: {cluster.hint_command_line('check')}"
             )
     return CommandResult(True, {"dry_run": options.dry_run, "failovers": done})
+
+
+def _open_cluster(options: argparse.Namespace) -> Cluster:
+    """Connect to the cluster. If its only address is a dead NODE, suggest adding another one."""
+    try:
+        return open_cluster(options)
+    except UnreachableError as failure:
+        if options.address != [options.node]:
+            raise
+        command = command_line_with_overrides(options, address=["MEMBER_HOST:PORT"])
+        hint = f"if it is down, give the address of a running member first: {command}"
+        raise UnreachableError(failure.text, join_hint_lines(failure.hint, hint)) from None
 
 
 def _plan_failovers(

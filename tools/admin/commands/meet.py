@@ -75,6 +75,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     if options.new is None and options.address:
         *options.address, options.new = options.address
+    if options.replica and len(options.address) > 1 and ":" in options.address[0]:
+        raise UsageError("too many arguments: to choose the primary, use --replica-of NODE")
     require_one_address(options)
     options.replica |= options.primary is not None
     with open_cluster(options) as cluster:
@@ -126,10 +128,12 @@ def _add_node(
 ) -> CommandResult:
     new = node.address
     known = _find_existing_member(cluster, node, options)
-    if known is None:
-        candidate = require_empty(node)
-    else:
+    if known is not None:
         candidate = JoinCandidate(node, known.node_id, known.nodes_line.bus_port)
+    elif half_joined := _find_half_joined(cluster, node):
+        candidate = half_joined
+    else:
+        candidate = require_empty(node)
     primary = _choose_primary(cluster, options, node, known) if options.replica else None
     role = f"replica of {primary.name}" if primary else "primary without slots"
     if known is not None:
@@ -195,6 +199,33 @@ def _find_existing_member(
             "give the address of a member, or use 'create' to make a new cluster from empty nodes",
         )
     return known
+
+
+def _find_half_joined(cluster: Cluster, new: Connection) -> JoinCandidate | None:
+    """Return the new node if it only lists members of this cluster, but they don't list it.
+
+    A `meet` that timed out leaves such a node behind. So does removing a node while it is down:
+    raise AdminError if it still has a role or keys.
+    """
+    lines = read_cluster_nodes(new)
+    own = myself_line(lines)
+    # A node that is still in its handshake is listed under a temporary ID.
+    is_member = [
+        any(
+            "handshake" in line.flags or member.node_id == line.node_id
+            for member in cluster.matching_members(str(line.address))
+        )
+        for line in lines.values()
+        if line is not own and "noaddr" not in line.flags
+    ]
+    if not (is_member and all(is_member)) or cluster.matching_members(own.node_id):
+        return None
+    if own.is_replica or own.slots or new.info("keyspace"):
+        raise AdminError(
+            f"{new.address} was removed from this cluster, but still has its old role or keys",
+            "restart it with an empty directory (--dir), then run the command again",
+        )
+    return JoinCandidate(new, own.node_id, own.bus_port)
 
 
 def describe_role(cluster: Cluster, node: Member) -> str:

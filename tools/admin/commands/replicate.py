@@ -32,7 +32,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     require_one_address(options)
     with open_cluster(options) as cluster:
-        node, primary = cluster.find(options.node), cluster.find_primary(options.primary)
+        node, target = cluster.find(options.node), cluster.find(options.primary)
+        if cluster.primary_of(target) is node:
+            raise AdminError(
+                f"{target.name} is a replica of {node.name}",
+                f"to swap their roles, run: {cluster.hint_command_line('failover', target.name)}",
+            )
+        primary = cluster.find_primary(options.primary)
         require_reachable([node], "as a replica")
         if node is primary:
             raise AdminError(f"{node.name} cannot replicate itself", "choose another primary")

@@ -16,6 +16,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from ....slots.hashing import SLOT_COUNT
 from ....slots.plan_fix import FinishMigration, SlotRepair
 from ....slots.plan_moves import SlotMove
 from ....slots.plan_reshard import plan_reshard, plan_reshard_specific_slots
@@ -64,6 +65,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
+    if (requested := options.slots or options.until or 0) > SLOT_COUNT:
+        raise UsageError(f"a cluster has only {SLOT_COUNT} slots, not {requested}")
     with open_cluster(options) as cluster:
         _prompt_for_missing_options(cluster, options, screen)
         target = cluster.find(options.to)

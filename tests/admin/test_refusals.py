@@ -1,0 +1,107 @@
+"""Common mistakes are reported with their actual cause, and a failed `meet` can be repeated."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from clustrio.slots.address import Address
+from clustrio.tools.admin.connection import Connection, ConnectionOptions
+from clustrio.tools.admin.failures import AdminError
+from clustrio.tools.admin.joining import require_can_meet
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.ports import ReservedClusterPorts
+
+from .hints import HintRunner, make_cluster
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def shard() -> Iterator[LocalCluster]:
+    with make_cluster(1, 1) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def empty() -> Iterator[Node]:
+    with make_cluster(1, formed=False) as cluster:
+        yield cluster.node(1)
+
+
+@pytest.fixture
+def dead() -> Iterator[str]:
+    ports = ReservedClusterPorts(1, None, relayed=False)
+    yield f"127.0.0.1:{ports.node_ports[0].port}"
+    ports.close()
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "message"),
+    [
+        ("reshard {empty} --to {empty} --slots 1", 1, "is not in a cluster yet"),
+        ("rebalance {empty}", 1, "is not in a cluster yet"),
+        ("reshard {primary} --to {primary} --slots 20000", 2, "only 16384 slots"),
+        ("meet {primary} {empty} --replica {primary}", 2, "use --replica-of"),
+        ("meet {primary} redis://:other@{empty}", 2, "same user and password"),
+        ("failover {dead}", 1, "MEMBER_HOST:PORT {dead}"),
+        ("replicate {primary} {primary} {replica}", 1, "failover {primary} {replica}"),
+        ("del-node {primary} {primary}", 1, "add another primary first"),
+    ],
+)
+def test_refusal_explains_the_mistake(
+    operator: HintRunner,
+    shard: LocalCluster,
+    empty: Node,
+    dead: str,
+    line: str,
+    code: int,
+    message: str,
+) -> None:
+    primary, replica = (node.address for node in shard.nodes)
+    names = {"primary": primary, "replica": replica, "empty": empty.address, "dead": dead}
+    result = operator.run(*line.format(**names).split(), "--yes").assert_exit_code(code)
+    assert message.format(**names) in result.err
+
+
+def test_node_bound_to_loopback_cannot_meet_another_machine(empty: Node) -> None:
+    with (
+        Connection(Address(empty.host, empty.port), ConnectionOptions()) as connection,
+        pytest.raises(AdminError, match="only listens on"),
+    ):
+        require_can_meet(connection, connection, Address("192.0.2.1", 6379))
+
+
+def test_meet_resumes_if_only_the_new_node_lists_the_cluster(operator: HintRunner) -> None:
+    with make_cluster(2, formed=False) as cluster:
+        seed, new = cluster.nodes
+        operator.run("create", seed.address).assert_exit_code()
+        operator.run("meet", seed.address, new.address).assert_exit_code()
+        # A firewall in front of the new node's bus port leaves the same state.
+        with new.kill():
+            seed.call("CLUSTER", "FORGET", new.node_id)
+            seed.call("CLUSTER", "SAVECONFIG")
+            seed.restart()
+        assert seed.node_id in new.cluster_nodes()
+        assert new.node_id not in seed.cluster_nodes()
+        operator.run("meet", seed.address, new.address).assert_exit_code()
+        assert new.node_id in seed.cluster_nodes()
+
+
+def test_meet_rejects_empty_primary_of_another_cluster(
+    operator: HintRunner, shard: LocalCluster
+) -> None:
+    with make_cluster(1) as other:
+        refused = operator.run("meet", shard.node(1).address, other.add_node().address)
+        assert "already belongs to a cluster" in refused.assert_exit_code(1).err
+
+
+def test_meet_recognizes_node_that_was_removed_while_it_was_down(operator: HintRunner) -> None:
+    with make_cluster(1, 1) as cluster:
+        seed = cluster.node(1).address
+        with cluster.kill(2) as lost:
+            removed = operator.run("del-node", seed, lost.address, "--allow-no-replica")
+        refused = operator.run("meet", seed, lost.address).assert_exit_code(1)
+        assert "was removed from this cluster" in refused.err
+        assert "empty directory" in removed.assert_exit_code().out
+        operator.run("meet", seed, lost.wipe().address).assert_exit_code()
