@@ -144,6 +144,55 @@ def test_plugin_failover_example_passes_with_anyio(pytester: pytest.Pytester) ->
     pytester.runpytest_subprocess(*PYTEST_OPTIONS, *alone).assert_outcomes(passed=2)
 
 
+PASSWORD_TESTS: Final = """
+import pytest
+import redis
+from clustrio import Server
+from clustrio.tools.pytest_cluster import sentinels
+
+OPTIONS = {"requirepass": "p@ss/ word"}
+redis_sentinel_proc = sentinels.redis_sentinel_proc(1, 1, options=OPTIONS)
+
+@pytest.fixture(scope="session")
+def redis_server_proc():
+    with Server(options=OPTIONS) as server:
+        yield server
+
+def assert_requires_password(node):
+    with pytest.raises(redis.AuthenticationError):
+        redis.Redis(port=node.port, retry=None).ping()
+
+def test_url(redis_cluster_url, redis_cluster_proc):
+    assert redis.RedisCluster.from_url(redis_cluster_url).incr("key") == 1
+    assert_requires_password(redis_cluster_proc.node(1))
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("repeat", range(2))
+async def test_server(redis_client, async_redis_client, redis_server, repeat):
+    assert redis_client.incr("key") == 1
+    assert await async_redis_client.incr("key") == 2
+    assert_requires_password(redis_server)
+
+def test_sentinel(redis_sentinel, redis_sentinel_proc):
+    assert_requires_password(redis_sentinel_proc.wait_for_failover(redis_sentinel_proc.kill()))
+    assert redis_sentinel.incr("key") == 1
+"""
+
+
+@pytest.mark.nightly
+def test_fixtures_work_with_a_password(pytester: pytest.Pytester) -> None:
+    skip_unless_installed("pytest_asyncio")
+    pytester.makeini(ASYNCIO_INI)
+    pytester.makepyfile(
+        PASSWORD_TESTS,
+        test_sync=FAILOVER_SYNC,
+        test_asyncio=FAILOVER_ASYNCIO,
+        test_trio=FAILOVER_TRIO,
+    )
+    password = "--redis-cluster-options", "requirepass=p@ss/word"
+    pytester.runpytest_subprocess(*PYTEST_OPTIONS, *password).assert_outcomes(passed=7)
+
+
 # --- one cluster per session, reset for each test -------------------------------------------------
 
 

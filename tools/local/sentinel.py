@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from ...node.config.syntax import quote_arg
 from ...node.platforms import children
 from ..common.wire import Argument, LocalConnection, Reply
 from .directories import ClusterDirectory
@@ -34,7 +35,14 @@ def _quote_path(path: Path) -> str:
 class SentinelNode:
     """A server process: the primary, a replica or a sentinel."""
 
-    def __init__(self, name: str, port: int, directory: Path, args: Sequence[str]) -> None:
+    def __init__(
+        self,
+        name: str,
+        port: int,
+        directory: Path,
+        args: Sequence[str],
+        password: str | None = None,
+    ) -> None:
         self.name = name
         #: The port that clients connect to.
         self.port = port
@@ -42,6 +50,7 @@ class SentinelNode:
         self.directory = directory
         self.is_paused = False
         self._args = list(args)
+        self._password = password
         self._process: children.Process | None = None
 
     def __repr__(self) -> str:
@@ -76,7 +85,9 @@ class SentinelNode:
 
     def call(self, *args: Argument) -> Reply:
         """Run a command. Raise CallError for an error reply, or OSError if there is no reply."""
-        with contextlib.closing(LocalConnection(self.port, timeout_s=5.0)) as caller:
+        with contextlib.closing(
+            LocalConnection(self.port, timeout_s=5.0, password=self._password)
+        ) as caller:
             return caller.call(*args)
 
     def log(self) -> str:
@@ -131,6 +142,10 @@ class LocalSentinel:
         commands = [sentinel] if isinstance(sentinel[0], str) else sentinel
         self._sentinel_commands = [tuple(map(str, command)) for command in commands]
         self._options = dict(options or {})
+        self._password = self._options.get("requirepass") or None
+        if self._password:
+            self._options["requirepass"] = quote_arg(self._password)
+            self._options.setdefault("masterauth", quote_arg(self._password))
         self._start_timeout_s = start_timeout_s
         self._exit_stack = contextlib.ExitStack()
 
@@ -172,16 +187,19 @@ class LocalSentinel:
         # Use a configuration file, so that changes made by the sentinels survive a restart.
         (directory / "redis.conf").write_text("\n".join(lines) + "\n", "utf-8", newline="\n")
         args = [*self._server_command, str(directory / "redis.conf")]
-        self._launch(SentinelNode(f"node {len(self.nodes)}", port, directory, args), self.nodes)
+        node = SentinelNode(f"node {len(self.nodes)}", port, directory, args, self._password)
+        self._launch(node, self.nodes)
 
     def _add_sentinel(self, directory: Path, port: int, primary_port: int) -> None:
         directory.mkdir()
         down_after, failover_timeout = self._down_and_failover_timeouts_ms
+        password = self._password
+        login = f"sentinel auth-pass {self.name} {quote_arg(password)}\n" if password else ""
         (directory / "sentinel.conf").write_text(
             f"port {port}\nbind {HOST}\ndir {_quote_path(directory)}\n"
             f"sentinel monitor {self.name} {HOST} {primary_port} {self._quorum}\n"
             f"sentinel down-after-milliseconds {self.name} {down_after}\n"
-            f"sentinel failover-timeout {self.name} {failover_timeout}\n",
+            f"sentinel failover-timeout {self.name} {failover_timeout}\n{login}",
             "utf-8",
             newline="\n",
         )
@@ -234,7 +252,7 @@ class LocalSentinel:
         """Return a `redis.sentinel.Sentinel` for these sentinels."""
         from redis.sentinel import Sentinel
 
-        settings: dict[str, Any] = {"socket_timeout": 5.0} | options
+        settings: dict[str, Any] = {"socket_timeout": 5.0, "password": self._password} | options
         return Sentinel(self.sentinel_addresses, **settings)
 
     def client(self, **options: Any) -> "redis.Redis":

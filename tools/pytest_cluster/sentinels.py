@@ -20,10 +20,12 @@ def redis_sentinel_proc(
     name: str = "mymaster",
     down_after_ms: int = 1_000,
     executable: Sequence[str] = (),
+    options: dict[str, str] | None = None,
 ) -> Callable[..., Iterator["LocalSentinel"]]:
     """Create a session-scoped fixture that provides a running `LocalSentinel`.
 
-    `executable` is a command to run instead of Clustrio for the primary and the replicas.
+    `executable` is a command to run instead of Clustrio for the primary and the replicas, and
+    `options` are their redis.conf directives.
     """
 
     @pytest.fixture(scope="session")
@@ -38,6 +40,7 @@ def redis_sentinel_proc(
             name=name,
             down_after_ms=down_after_ms,
             server=executable or CLUSTRIO_SERVER_COMMAND,
+            options=options,
         ) as servers:
             yield servers
 
