@@ -26,7 +26,7 @@ def test_refused_connections_trigger_failover_before_node_timeout() -> None:
         cluster.isolate(second, rejects=True)
         cluster.wait_for_failover(second)
         assert second.myself().slots
-        cluster.heal()
+        cluster.heal(second)
         cluster.wait_for(lambda: not second.myself().slots)
 
 

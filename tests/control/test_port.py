@@ -124,6 +124,13 @@ def test_control_cli_throttles_and_heals_node_and_reports_errors(
     assert "clustrio up" in capsys.readouterr().err
 
 
+def test_heal_command_discards_injected_errors(cluster: RemoteCluster, local: LocalCluster) -> None:
+    owner = local.primary_of("unset")
+    assert cli.main(["inject-error", "unset", "TRYAGAIN", "--name", "tested"]) == 0
+    cluster.heal(owner.number)
+    assert owner.call("GET", "unset") is None
+
+
 def test_throttle_command_freezes_node_repeatedly_as_its_help_states(
     cluster: RemoteCluster,
     local: LocalCluster,

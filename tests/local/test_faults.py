@@ -77,6 +77,25 @@ def test_fault_is_undone_when_its_with_block_exits(shared: LocalCluster, name: s
     shared.wait_for_ok()
 
 
+@pytest.mark.parametrize("name", FAULTS)
+def test_heal_removes_every_fault_of_a_node(shared: LocalCluster, name: str) -> None:
+    inject, is_in_effect = FAULTS[name]
+    with inject(shared):
+        assert is_in_effect(shared)
+        shared.heal(2)
+        assert not is_in_effect(shared)
+    shared.wait_for_ok()
+
+
+def test_heal_only_affects_the_given_nodes_or_links(shared: LocalCluster) -> None:
+    with shared.fill_disk(1) as node:
+        shared.heal(2)
+        shared.heal(1, 2)
+        assert command_fails(node, "SAVE")
+        shared.heal()
+        assert not command_fails(node, "SAVE")
+
+
 def test_fill_disk_is_undone_when_its_with_block_exits(shared: LocalCluster) -> None:
     with shared.fill_disk(1) as node:
         assert command_fails(node, "SAVE")

@@ -93,13 +93,21 @@ def test_network_faults_can_change_while_the_server_is_stopped(
     server: Server, stopped: str
 ) -> None:
     with FAULTS[stopped](server):
-        server.disconnect()
+        outage = server.disconnect()
         with pytest.raises(NodeDownError, match=r"call (resume|restart)\(\) first"):
             server.advance_clock(1)
     assert_request_fails(server)
     with FAULTS[stopped](server):
-        server.heal()
+        outage.undo()
     assert long_timeout_client(server).ping()
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_server_heal_removes_every_fault(server: Server, fault: str) -> None:
+    FAULTS[fault](server)
+    server.heal()
+    server.advance_clock(0)  # Raises an error unless the server is running.
+    assert long_timeout_client(server).get("key") is None
 
 
 @pytest.mark.parametrize("fault", FAULTS)

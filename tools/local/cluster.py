@@ -923,7 +923,29 @@ class LocalCluster:
         )
 
     def heal(self, a: PartitionSide | None = None, b: PartitionSide | None = None) -> None:
-        """Remove the network faults between `a` and `b`.
+        """Remove all injected faults from the nodes in `a` or, by default, from all nodes.
+
+        This restores their links, frees their disks, discards injected errors, resumes paused nodes
+        and restarts killed or stopped ones. It doesn't wait for the cluster to recover. With `b`,
+        it only removes the network faults between `a` and `b`.
+        """
+        a = list(a) if isinstance(a, Iterator) else a
+        self.restore_links(a, b)
+        if b is not None:
+            return
+        indexes = self._indexes_on_partition_side(self.nodes if a is None else a)
+        for node in (each for each in self.nodes if each.index in indexes):
+            self.resume(node)
+            if has_full_disk := node.index in self._full_disk_node_indexes:
+                self.free_disk(node)
+            if node.is_running and self._has_scripted_replies:
+                self.engine.set_scripted_reply(node.index, None)
+            # A full disk can make a node exit. Don't hide any other unexpected exit.
+            if has_full_disk or not node.is_started:
+                self._restart_if_down(node)
+
+    def restore_links(self, a: PartitionSide | None = None, b: PartitionSide | None = None) -> None:
+        """Remove the network faults between `a` and `b`. Internal to this package.
 
         If `b` is omitted, restore all links of `a`. If both are omitted, restore all links.
         """
@@ -1178,7 +1200,7 @@ class LocalCluster:
             raise LocalServerError(
                 "cannot reset after removing one of the original nodes: start a new cluster"
             )
-        self.heal()
+        self.restore_links()
         self.free_disk()
         self.clear_injected_errors()
         self._slots_awaiting_failover.clear()

@@ -358,9 +358,12 @@ class Server:
         return fault
 
     def heal(self) -> None:
-        """Remove the network faults: undo `disconnect()` and `slow()`."""
+        """Remove all injected faults, resuming or restarting the server if necessary."""
+        self.clear_injected_errors()
         self._set_link_delay(None)
         self._set_refusing_clients(False)
+        self.resume()
+        self._restart_if_down()
 
     def _set_refusing_clients(self, is_down: bool) -> None:
         self._refuses_clients = is_down and self._node_thread is not None

@@ -340,7 +340,7 @@ class FaultRunner:
     def heal_all(self) -> None:
         """Remove all faults and restart stopped nodes. Slot migrations may remain unfinished."""
         self._should_stop.set()
-        self._cluster.heal()
+        self._cluster.restore_links()
         self._cluster.free_disk()
         for node in self._cluster.nodes:
             self._cluster.resume(node)

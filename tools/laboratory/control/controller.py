@@ -19,6 +19,7 @@ from ....slots.slotset import SlotSet
 from ...common.wire import CallError
 from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
+from ...local.faults import Fault
 from ...local.node import Node
 from ...observe.event_log import Event, EventLog, NewNode
 from ...observe.plans import ClusterPlanReply, parse_plan
@@ -100,6 +101,7 @@ class Controller:
         self._publish_events = publish
         self._fault_by_node: dict[int, str] = {}
         self._throttles: dict[int, NodeThrottle] = {}
+        self._injected_errors_by_node: dict[int, list[Fault[Node]]] = {}
         self._lock = threading.Lock()
 
     def execute(self, action: Action) -> int:
@@ -149,11 +151,7 @@ class Controller:
             raise HttpError(409, text, "run 'clustrio cluster shape' to see why")
         match action.kind:
             case "heal":
-                if fault is None:
-                    raise HttpError(
-                        409, f"nothing is wrong with node {number}", "there is no fault to remove"
-                    )
-                return self._heal(node, number, fault)
+                return self._remove_all_faults(node, fault)
             case "restart":
                 if fault is not None:
                     self._heal(node, number, fault)
@@ -187,6 +185,19 @@ class Controller:
                 self._throttles[number] = NodeThrottle(self._cluster, node, action.freeze_ms)
         return seq
 
+    def _remove_all_faults(self, node: Node, fault: str | None) -> int:
+        errors = self._injected_errors_by_node.pop(node.number, [])
+        if fault is not None:
+            seq = self._heal(node, node.number, fault)
+        elif errors:
+            seq = self._publish_events(lambda event_log, now: [])
+        else:
+            text = f"nothing is wrong with node {node.number}"
+            raise HttpError(409, text, "there is no fault to remove")
+        for error in errors:
+            error.undo()
+        return seq
+
     def _heal(self, node: Node, number: int, fault: str) -> int:
         seq = self._publish_events(
             lambda event_log, now: event_log.record_fault_removed(now, number)
@@ -203,7 +214,7 @@ class Controller:
                     for other, its_fault in self._fault_by_node.items()
                     if its_fault == "isolate"
                 ]
-                self._cluster.heal(node)
+                self._cluster.restore_links(node)
                 _set_replication_allowed(node, is_allowed=True)
                 for other in others:
                     # The link between two isolated nodes belongs to both faults.
@@ -396,9 +407,10 @@ class Controller:
         return node.node_id in parse_plan(node.call_list("CLUSTER", "PLAN")).spare_ids
 
     def _inject_reply(self, action: InjectReply) -> int:
-        self._cluster.inject_error(
+        error = self._cluster.inject_error(
             action.reply, key=action.key, times=action.repeat_count, command=action.command
         )
+        self._injected_errors_by_node.setdefault(error.node.number, []).append(error)
         return self._publish_events(
             lambda event_log, now: event_log.record_scripted_reply(
                 now, action.key, action.reply, action.repeat_count

@@ -178,7 +178,7 @@ class SoakedCluster:
     def _recover(self) -> None:
         """Remove all faults, and wait until the cluster is healthy and acknowledges writes."""
         self._has_recovered, nodes, counts = False, self._cluster.nodes, self.tally.counts
-        self._cluster.heal()
+        self._cluster.restore_links()
         for node in nodes:
             self._cluster.resume(node)
         self._restart_exited_nodes()
