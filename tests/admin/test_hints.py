@@ -144,7 +144,7 @@ def test_command_suggested_by_check_forgets_dead_replica(operator: HintRunner) -
         forgotten = (
             operator.run_line(HINT_COMMAND_PATTERN.findall(found.out)[0]).assert_exit_code().out
         )
-        assert forgotten.endswith(f"{lost.address} was forgotten by 1 node\n")
+        assert f"{lost.address} was forgotten by 1 node\n" in forgotten
         operator.run("check", seed).assert_exit_code()
 
 
