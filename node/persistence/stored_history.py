@@ -35,7 +35,9 @@ _HISTORY_LINE_PREFIX: Final = b"#HISTORY:"
 _WRITTEN_OFFSET_LINE_PREFIX: Final = b"#WRITES:"
 WRITTEN_OFFSET_LINE_FORMAT: Final = _WRITTEN_OFFSET_LINE_PREFIX + b"%d\r\n"
 _RECORD_PATTERN: Final = re.compile(rb"([0-9a-z]{0,40}):([0-9]{1,18}):([!-~]*)")
-_WRITTEN_OFFSET_PATTERN: Final = re.compile(
+_WRITTEN_OFFSET_PATTERN: Final = re.compile(rb"#(?:WRITES|HISTORY:[0-9a-z]*):([0-9]{1,18})(?::|$)")
+#: Also matches the positions that a durable shard writes instead of #WRITES lines.
+_ANY_OFFSET_PATTERN: Final = re.compile(
     rb"#(?:WRITES|(?:HISTORY|OFFSET):[0-9a-z]*):([0-9]{1,18})(?::|$)"
 )
 #: The least number of bytes that the protocol adds to each argument of a command.
@@ -167,7 +169,7 @@ def commands_after_offset(
     for args in entries:
         if not args[0].startswith(b"#"):
             batch.append(args)
-        elif (found := _WRITTEN_OFFSET_PATTERN.match(args[0])) is not None:
+        elif (found := _ANY_OFFSET_PATTERN.match(args[0])) is not None:
             is_later = int(found[1]) > offset
             is_reached = is_reached or not is_later
             yield batch if is_later and is_reached else []

@@ -197,6 +197,8 @@ def test_restore_fails_if_restored_keys_are_evicted(cluster: LocalCluster, tmp_p
         first.call("SET", f"{{b}}{number}", "x" * 100_000)
     run_admin("backup", first.address, tmp_path).assert_exit_code()
     flush_keys_and_functions(cluster)
+    # A larger backlog would still hold the values, and count toward the limit below.
+    first.call("CONFIG", "SET", "repl-backlog-size", "1mb")
     limit = int(first.info("memory")["used_memory"]) + 1_000_000
     first.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-random")
     try:

@@ -25,7 +25,11 @@ def test_primary_behind_rejecting_firewall_loses_at_most_550_ms_of_writes(
     cluster.run(1)
     cut_at = cluster.now
     cluster.cut(cluster.nodes, [primary], "reject")
-    cluster.run(4)
+    cluster.run(2)
+    # Replicas that have heard of the last writes would wait for the node timeout.
+    for replica in primary.replicas[:1]:
+        assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    cluster.run(2)
     assert len([node for node in cluster.nodes if node.owns_key("log")]) == 2
     # A write that is still waiting when the firewall is removed must not be acknowledged either.
     waiting = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "APPEND", "log", "late,"))
