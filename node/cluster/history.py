@@ -75,7 +75,11 @@ class ShardHistory:
             self._persistence.loaded_stream_position,
         )
         lineage.replace_history(loaded.record)
-        if not loaded.has_stored_history and self._has_shard_keys():
+        # If Redis has continued this primary's AOF, it has also given the shard a new ID.
+        is_continued = loaded.command_bytes_after_record and self._has_keys_in(
+            self._state.myself.slot_mask
+        )
+        if is_continued or (not loaded.has_stored_history and self._has_shard_keys()):
             lineage.assign_to_shard(self.shard_id())
         has_unknown_keys = self._context.keyspace.key_count() and not lineage.history
         if (
@@ -84,7 +88,11 @@ class ShardHistory:
             or self._persistence.loaded_expired_keys
         ):
             branch, position = branch_id_of(replication.new_replid()), None
-            lineage.add_writes_of_unknown_origin(max(loaded.command_bytes_after_record, 1), branch)
+            # Without a position to count from, the size only reflects the time of the last rewrite.
+            # It must not let a replica outrank its primary.
+            is_unranked = self._context.keyspace.is_replica and not loaded.record.lineage
+            size_bytes = 1 if is_unranked else max(loaded.command_bytes_after_record, 1)
+            lineage.add_writes_of_unknown_origin(size_bytes, branch)
         if loaded.has_stored_history and self._is_restored_backup():
             self._context.log.warning(
                 "This primary has loaded older data than it had saved. If a replica with newer "
@@ -115,7 +123,9 @@ class ShardHistory:
         """Return whether data without a stored history appears to belong to this node's shard."""
         state = self._state
         primary = state.primary_of(state.myself)
-        mask = ALL_SLOTS if primary is None else primary.slot_mask
+        return self._has_keys_in(ALL_SLOTS if primary is None else primary.slot_mask)
+
+    def _has_keys_in(self, mask: int) -> bool:
         return any(mask >> slot & 1 for slot in self._context.keyspace.non_empty_slots())
 
     def history_for_skipping_sync(self, *, has_functions: bool) -> History | None:

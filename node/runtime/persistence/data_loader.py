@@ -27,10 +27,10 @@ from .temporary_files import remove_stale_temporary_files
 _LOADING_SLICE_S: Final = 0.005
 #: If loading takes less than this, it finishes before the node accepts connections.
 _LOAD_BEFORE_SERVING_MAX_S: Final = 0.03
-#: How long a primary with unreadable files waits to detect that it has been replaced. This is long
+#: How long a node with unreadable files waits to hear of another copy of its data. This is long
 #: enough to connect to the other nodes, but doesn't delay a failover much.
-_OWN_DEMOTION_WAIT_S: Final = 2.0
-_DEMOTION_POLL_INTERVAL_S: Final = 0.05
+_OTHER_COPY_WAIT_S: Final = 2.0
+_OTHER_COPY_POLL_INTERVAL_S: Final = 0.05
 #: The names of all metadata fields are within this many bytes of the start of a snapshot.
 _METADATA_MAX_BYTES: Final = 4096
 
@@ -110,20 +110,21 @@ class DataLoader:
         machine, cluster = self._machine, self._machine.cluster
         if cluster is None:
             return False
-        if cluster.my_primary_id is not None:
+        if _has_other_copy(cluster):
             return True
-        if not cluster.core.state.replicas_of(cluster.core.state.myself):
+        state = cluster.core.state
+        if state.myself.is_primary and not state.replicas_of(state.myself):
             return False
         # Clients and replicas must not see the incomplete data.
         machine.loading.begin(0, "corrupt files")
         on_slow_or_done()
-        with trio.move_on_after(_OWN_DEMOTION_WAIT_S):
-            while not (cluster.my_primary_id or _would_yield_if_empty(cluster)):  # noqa: ASYNC110
-                await trio.sleep(_DEMOTION_POLL_INTERVAL_S)
+        with trio.move_on_after(_OTHER_COPY_WAIT_S):
+            while not _has_other_copy(cluster):  # noqa: ASYNC110
+                await trio.sleep(_OTHER_COPY_POLL_INTERVAL_S)
             return True
         self._log.warning(
-            "This primary cannot load its files (see above) and is exiting. Repair the files, "
-            "or restart the node after a replica has taken over."
+            "This node cannot load its files (see above) and is exiting. Repair the files, "
+            "or restart the node once another node serves its shard."
         )
         return False
 
@@ -245,6 +246,16 @@ class DataLoader:
             # memory.
             database.clear()
         self._machine.parts[NodeContext].compression.discard_dictionary()
+
+
+def _has_other_copy(cluster: Cluster) -> bool:
+    """Return whether this node could sync with another one if it started empty."""
+    if cluster.my_primary_id is None:
+        return _would_yield_if_empty(cluster)
+    if cluster.durable_shard.is_durable_mode_on:
+        return True  # A member that has lost its log can't be elected.
+    primary = cluster.core.state.find_member(cluster.my_primary_id)
+    return bool(primary and primary.data_report and primary.data_report.is_current)
 
 
 def _would_yield_if_empty(cluster: Cluster) -> bool:

@@ -28,6 +28,7 @@ from ...persistence.aof_positions import is_position_line
 from ...persistence.replay import CommandReplayer, ReplayError
 from ...platforms import files
 from ..system.disk import Disk
+from .snapshots import write_file
 
 #: The chunk size. A chunk takes a few milliseconds to load.
 _CHUNK_BYTES: Final = 64 * 1024
@@ -240,7 +241,7 @@ class _AofReplayer:
             or (positions is not None and positions.has_pending_commands)
         ):
             # A corrupt length or position makes acknowledged writes look like a torn write.
-            self._truncate_corrupt_tail(reader.last_command_end_offset)
+            self._truncate_ambiguous_tail(reader.last_command_end_offset)
         elif positions is not None and positions.last_stream_position is not None:
             if positions.has_pending_commands or reader.incomplete_command_bytes:
                 if not self._can_truncate:
@@ -310,6 +311,27 @@ class _AofReplayer:
         log.warning(f"Truncating the AOF {path} at offset {offset}")
         self._truncate(offset)
         log.warning(f"AOF {path} loaded anyway because aof-load-truncated is enabled")
+
+    def _truncate_ambiguous_tail(self, offset: int) -> None:
+        """Truncate a corrupt file that appears incomplete, as Redis does, but save its tail."""
+        config = self._machine.config
+        is_durable = config.cluster_durable or self._position_annotation_reader is not None
+        if is_durable or not (self._can_truncate and config.aof_load_truncated):
+            self._truncate_corrupt_tail(offset)
+            return
+        end = self._transaction_start_offset if self._command_replayer.in_transaction else offset
+        path = f"{self._path}.tail-{self._machine.clock.now_ms}"
+        try:
+            self._file.seek(end)
+            chunks = iter(lambda: self._file.read(_CHUNK_BYTES), b"")
+            write_file(self._disk, path, chunks, incremental_fsync=True)
+            self._disk.sync_directory(os.path.dirname(path))
+        except OSError as failure:
+            self._machine.log.warning(f"Cannot write {path}: {failure.strerror}")
+            self._truncate_corrupt_tail(offset)
+        else:
+            self._machine.log.warning(f"The unreadable end of the AOF was saved in {path}")
+            self._truncate_incomplete_tail(end)
 
     def _truncate_corrupt_tail(self, offset: int) -> None:
         """Truncate a file that is corrupt at `offset`, if the configuration allows it."""

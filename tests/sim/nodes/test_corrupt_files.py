@@ -1,5 +1,6 @@
 """A copy whose files are corrupt, edited or restored never silently replaces an intact one."""
 
+import re
 from copy import deepcopy
 from random import Random
 from typing import Any
@@ -158,6 +159,64 @@ def test_restored_backup_is_set_aside_unless_it_is_made_authoritative(
     loser, value = (replica, b"mistake") if is_authoritative else (primary, b"precious")
     assert value in set_aside_data(loser)
     assert cluster.log_lines_containing(AUTHORITATIVE_STEP)
+
+
+def test_only_copy_with_corrupt_length_starts_and_keeps_the_rest_of_the_file(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, **FAST)
+    (node,) = cluster.nodes
+    cluster.call("SET", "key", "value")
+    cluster.call("SET", "large", "x" * 1000)
+    cluster.call("SET", "last", "precious")
+    stop(cluster, node)
+    edit_aof(node, b"$1000", b"$9000")
+    node.start()
+    assert cluster.run_until_logged("rewrite finished successfully", 5)
+    assert node.string_values() == {"key": b"value"}
+    assert any(b"precious" in data for data in aof_files(node).values())
+
+
+@both_kinds
+def test_replica_keeps_unreadable_files_while_its_primary_is_down(
+    simulate: SimulatedClusterFactory, kind: str
+) -> None:
+    cluster, primary, replica = start_pair(simulate, kind)
+    cluster.call("SET", "key", "precious")
+    stop(cluster, replica, primary)
+    edit_aof(replica, b"SET", b"SAT")
+    replica.start()
+    assert cluster.run_until(lambda: replica.process.exit_code == 1, 5)
+    edit_aof(replica, b"SAT", b"SET")
+    replica.start()
+    assert cluster.run_until(lambda: replica.string_values() == {"key": b"precious"}, 5)
+
+
+def replace_aof_as_redis(node: Node, commands: bytes) -> None:
+    for path, data in aof_files(node).items():
+        if path.endswith(".aof"):
+            data[:] = commands if "incr" in path else b""
+
+
+@pytest.mark.parametrize("is_rewritten", [True, False])
+def test_stale_replica_does_not_take_over_after_redis_wrote_the_aofs(
+    simulate: SimulatedClusterFactory, is_rewritten: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic", aof_use_rdb_preamble="no")
+    cluster.call("SET", "key", "old")
+    replica.call("BGREWRITEAOF")
+    assert cluster.run_until_logged("rewrite finished successfully")
+    stop(cluster, replica, primary)
+    command = b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$3\r\n%b\r\n"
+    (log,) = [bytes(data) for path, data in aof_files(primary).items() if "incr" in path]
+    replace_aof_as_redis(primary, (b"" if is_rewritten else log) + command % b"new")
+    replace_aof_as_redis(replica, command % b"old" * 100)
+    for node in cluster.nodes:  # Redis gives the shard a new ID.
+        data = node.disk.files["/data/nodes.conf"]
+        data[:], count = re.subn(rb"(shard-id:\w+) \w+", rb"\1 " + b"a" * 40, data)
+        assert count == 2
+    recover(cluster)
+    assert primary.string_values() == replica.string_values() == {"key": b"new"}
 
 
 def test_first_start_with_appendonly_loads_the_snapshot(simulate: SimulatedClusterFactory) -> None:
