@@ -242,8 +242,9 @@ def test_merging_two_clusters_sets_aside_keys_of_losing_shard(
 def test_durable_member_sets_aside_committed_writes_that_a_reverted_disk_rolls_back(
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
-    options = {"cluster_durable": "yes", "appendfsync": "always", "cluster_node_timeout": 1000}
-    cluster = simulate(shards=1, replicas=2, **options)
+    cluster = simulate(
+        shards=1, replicas=2, cluster_durable="yes", appendfsync="always", cluster_node_timeout=1000
+    )
     cluster.write_keys(3, "old")
     cluster.run(1)
     primary = cluster.owner_of_key("key")

@@ -5,6 +5,7 @@ primary.
 import pytest
 
 from clustrio.gossip.failover_state import Phase
+from clustrio.gossip.replica_lag import ANNOUNCE_INTERVAL_MS
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster
 from clustrio.tools.laboratory.sim.nodes.history import Workload
 
@@ -29,6 +30,8 @@ def test_primary_behind_rejecting_firewall_loses_at_most_550_ms_of_writes(
     # Replicas that have heard of the last writes would wait for the node timeout.
     for replica in primary.replicas[:1]:
         assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+        # The manual change has paused the planner.
+        assert replica.call("CLUSTER", "SHAPE", shards, replicas) == b"OK"
     cluster.run(2)
     assert len([node for node in cluster.nodes if node.owns_key("log")]) == 2
     # A write that is still waiting when the firewall is removed must not be acknowledged either.
@@ -106,13 +109,16 @@ def count_pings(cluster: Cluster, seconds: float) -> int:
     return total() - before
 
 
-def test_writes_cause_no_extra_cluster_bus_pings(simulate: SimulatedClusterFactory) -> None:
+def test_writes_only_cause_the_pings_that_announce_offsets_to_replicas(
+    simulate: SimulatedClusterFactory,
+) -> None:
     cluster = simulate()
     idle_count = count_pings(cluster, 10)
     Workload(cluster, [f"log:{number}" for number in range(12)], per_second=60)
     busy_count = count_pings(cluster, 10)
     print(f"{idle_count} pings when idle, {busy_count} with writes")
-    assert busy_count < 1.1 * idle_count
+    replica_count = 3
+    assert busy_count <= idle_count + replica_count * 10_000 / ANNOUNCE_INTERVAL_MS
     assert not cluster.log_lines_containing("Holding back writes")
 
 

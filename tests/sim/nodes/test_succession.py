@@ -10,10 +10,11 @@ from .test_last_copy import restorable_keys
 TIMEOUT_MS = 1000
 
 
-def test_restarted_primary_waits_for_newer_replica_that_cannot_be_elected(
-    simulate: SimulatedClusterFactory,
+@pytest.mark.parametrize("give_up", ["auto", "never"])
+def test_cluster_give_up_limits_wait_for_newer_replica_that_cannot_be_elected(
+    simulate: SimulatedClusterFactory, tmp_path: Path, give_up: str
 ) -> None:
-    cluster = simulate(appendonly="no", cluster_node_timeout=TIMEOUT_MS)
+    cluster = simulate(appendonly="no", cluster_give_up=give_up, cluster_node_timeout=TIMEOUT_MS)
     primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     cluster.write_keys(1)
@@ -22,7 +23,13 @@ def test_restarted_primary_waits_for_newer_replica_that_cannot_be_elected(
     cluster.cut([replica], others)
     cluster.cut(others, [replica])
     primary.restart()
-    cluster.run(12)
+    cluster.run(9)
+    assert primary.not_ready_reason
+    cluster.run(3)
+    if give_up == "auto":
+        assert primary.gossip_state.is_ok
+        assert restorable_keys(replica, tmp_path) == {"key:0"}
+        return
     assert primary.not_ready_reason
     assert "CLUSTER FAILOVER TAKEOVER" in primary.plan_state_and_reason[1]
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
