@@ -24,6 +24,7 @@ from clustrio.node.formats.rdb import (
 from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.snapshot import SPOOL_UNREAD_BYTES_MAX, Snapshot
 from clustrio.node.persistence.spool import MEMORY_LIMIT_BYTES, Spool
+from clustrio.slots.hashing import key_slot
 
 from ...support.memory_node import (
     MemoryClient,
@@ -72,6 +73,44 @@ def test_snapshot_blocks_only_client_that_modifies_large_value(node: MemoryNode,
     assert steps > 2
     assert decode_replies(node.machine.run_backlog(writer.session))[1] == "PONG"
     assert finish_and_digest(snapshot) == before
+
+
+@pytest.mark.parametrize("step_count", [0, 2, 4, 7, 11, 16, 24])
+@pytest.mark.parametrize("change", ["write", "delete", "flush"])
+def test_partial_snapshot_has_exactly_the_old_values_of_selected_keys(
+    change: str, step_count: int
+) -> None:
+    node, expected = node_without_effect_recording(cluster_enabled="yes"), MemoryNode()
+    writes: list[list[str | bytes]] = []
+    for prefix in (b"{all}", b"{some}in", b"{some}out", b"{none}"):
+        batch: list[list[str | bytes]] = [
+            ["APPEND", prefix + b"text", "x"],
+            ["INCR", prefix + b"number"],
+            ["HINCRBY", prefix + b"hash", "field", "1"],
+            ["RPUSH", prefix + b"large", *_ELEMENTS[:1500]],
+        ]
+        assert node.send(*batch) == [1, 1, 1, 1500]
+        if prefix in (b"{all}", b"{some}in"):
+            expected.send(*batch)
+        writes += [*batch, ["SET", prefix + b"new", "x"]]
+    keys = [b"{some}in" + name for name in (b"text", b"large", b"new", b"number", b"hash")]
+    snapshots, selection = node.machine.snapshots, {key_slot(b"all"): None, key_slot(b"some"): keys}
+    snapshot = snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple, selection=selection)
+    for _ in range(step_count):
+        snapshot.step()
+    if change == "flush":
+        assert node.call("FLUSHALL") == "OK"
+    for write in writes:
+        if change == "delete":
+            node.send(["DEL", write[1]])
+        node.send(write)
+        while node.session.current_wait is not None:
+            snapshot.step()
+        node.machine.run_backlog(node.session)
+    assert node.call("DBSIZE") == len(writes)
+    assert finish_and_digest(snapshot) == data_digest(expected.machine.keyspace)
+    # The skipped keys must not count as saved in the next snapshot.
+    assert finish_and_digest(start_snapshot(node)) == data_digest(node.machine.keyspace)
 
 
 def test_aborting_snapshot_releases_waiting_client(node: MemoryNode) -> None:
