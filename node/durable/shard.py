@@ -45,6 +45,7 @@ from .storage import (
 _SUCCESSOR_TIMEOUT_MS: Final = 2_000
 #: Members wait for one node timeout before voting; the second timeout allows for the election.
 _NODE_TIMEOUTS_PER_ELECTION: Final = 2
+_QUORUM_WARNING_INTERVAL_MS: Final = 60_000
 
 
 class Shard:
@@ -90,6 +91,8 @@ class Shard:
         self._last_data_from_primary_ms = 0
         #: When this node was last the primary, or when it started.
         self._last_was_primary_ms = self.read_monotonic_ms()
+        #: The earliest time for the next warning that the shard has no primary.
+        self._next_quorum_warning_ms = NEVER
         #: Whether this node is creating a shard whose first record isn't in the AOF yet.
         self.is_creating_shard = False
         #: Requests an immediate `tick()`; see `set_tick_scheduler()`.
@@ -326,6 +329,19 @@ class Shard:
         member.set_disk_writable(is_writable=not self._persistence.rejects_writes)
         self.driver.apply_outputs(member.tick(self.read_monotonic_ms()))
         self._cluster.update_health_if_changed()
+        self._warn_if_leaderless()
+
+    def _warn_if_leaderless(self) -> None:
+        if not self.is_leaderless:
+            self._next_quorum_warning_ms = NEVER
+        elif (now_ms := self.read_monotonic_ms()) >= self._next_quorum_warning_ms:
+            self._next_quorum_warning_ms = now_ms + _QUORUM_WARNING_INTERVAL_MS
+            self._context.log.warning(
+                "Durable shard: this node is waiting for a quorum to elect a primary. Restart or "
+                "reconnect the missing members. If that is impossible or doesn't help, run "
+                "CLUSTER FAILOVER TAKEOVER on the member with the newest log (see 'clustrio "
+                "cluster check'), which can lose acknowledged writes."
+            )
 
     # --- queries ----------------------------------------------------------------------------------
 

@@ -55,6 +55,10 @@ def test_blocked_plan_advises_restarting_missing_members_before_takeover(
         node.kill()
     assert cluster.run_until(lambda: primary.plan_state_and_reason[0] == "blocked", 8)
     assert "restart the missing nodes" in primary.plan_state_and_reason[1]
+    assert cluster.run_until(lambda: bool(cluster.log_lines_containing("waiting for a quorum")), 8)
+    cluster.run(0.5)
+    (warning,) = cluster.log_lines_containing("waiting for a quorum")
+    assert "CLUSTER FAILOVER TAKEOVER" in warning
     for node in replicas:
         node.start()
     assert not cluster.run_until(
