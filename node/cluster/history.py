@@ -58,7 +58,10 @@ class ShardHistory:
         # Before the comparison, a write such as FLUSHDB doesn't get a term above the replicas'.
         if state.availability.must_compare_data_with_replicas:
             return NO_TERM
-        return state.myself.config_epoch, self._start_count
+        return self._own_term()
+
+    def _own_term(self) -> Term:
+        return self._state.myself.config_epoch, self._start_count
 
     def update_shard_id(self, followed_id: NodeId | None) -> None:
         """Keep the history's shard ID up to date, since a shard can be renamed."""
@@ -92,7 +95,8 @@ class ShardHistory:
             # It must not let a replica outrank its primary.
             is_unranked = self._context.keyspace.is_replica and not loaded.record.lineage
             size_bytes = 1 if is_unranked else max(loaded.command_bytes_after_record, 1)
-            lineage.add_writes_of_unknown_origin(size_bytes, branch)
+            term = self._own_term() if self._has_loaded_redis_aof_as_primary() else NO_TERM
+            lineage.add_writes_of_unknown_origin(size_bytes, branch, term)
         if loaded.has_stored_history and self._is_restored_backup():
             self._context.log.warning(
                 "This primary has loaded older data than it had saved. If a replica with newer "
@@ -109,6 +113,21 @@ class ShardHistory:
             replication.begin_history_branch()
             if self._state.replicas_of(self._state.myself):
                 replication.ensure_backlog()
+
+    def _has_loaded_redis_aof_as_primary(self) -> bool:
+        """Return whether this primary's data can't be compared, but is presumably the newest."""
+        config, loaded = self._context.config, self._persistence.loaded_history_reader
+        if loaded.has_stored_history or loaded.record.lineage or loaded.is_file_corrupt:
+            return False
+        # A snapshot may be of any age, and so may Redis's files once this node has saved its own.
+        may_be_old = (
+            not config.appendonly
+            or self._persistence.loaded_aux_fields.get(b"aof-base") == b"0"
+            or SAVED_HISTORY_VAR in self._state.extra_vars
+        )
+        if may_be_old or config.cluster_durable:
+            return False
+        return self._has_keys_in(self._state.myself.slot_mask)
 
     def _is_restored_backup(self) -> bool:
         """Return whether this primary has loaded older data than it is known to have saved."""

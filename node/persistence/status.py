@@ -357,7 +357,7 @@ class Persistence:
 
     def on_corrupt_aof_loaded(self) -> None:
         """Discard the data's position and history, so that it only outranks an empty copy."""
-        self.loaded_history_reader = HistoryReader()
+        self.loaded_history_reader = HistoryReader(is_file_corrupt=True)
         self.on_unverified_commands_loaded()
 
     def on_aof_synced(self) -> None:

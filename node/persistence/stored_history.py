@@ -86,8 +86,9 @@ def _is_written_offset_line(line: bytes) -> bool:
 class HistoryReader:
     """Works out the history of the data that is being loaded from a snapshot or an AOF."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_file_corrupt: bool = False) -> None:
         self.record = HistoryRecord()
+        self.is_file_corrupt = is_file_corrupt
         #: False for the files of Redis and of standalone servers, which name no shard.
         self.has_stored_history = False
         #: The approximate size of the commands that the record doesn't account for.

@@ -64,9 +64,11 @@ class Lineage:
         """Attribute all further writes to a branch."""
         self.branch_tips = with_branch(self.history, term, branch)
 
-    def add_writes_of_unknown_origin(self, size_bytes: int, branch: str) -> None:
+    def add_writes_of_unknown_origin(
+        self, size_bytes: int, branch: str, term: Term = NO_TERM
+    ) -> None:
         """Account for data of unknown origin. `branch` must be random, so no copy covers it."""
-        self.continue_on_branch(NO_TERM, branch)
+        self.continue_on_branch(term, branch)
         self.last_write_offset += size_bytes
 
     def detach_from_origin(self, branch: str) -> None:

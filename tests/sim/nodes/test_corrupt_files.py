@@ -219,6 +219,24 @@ def test_stale_replica_does_not_take_over_after_redis_wrote_the_aofs(
     assert primary.string_values() == replica.string_values() == {"key": b"new"}
 
 
+@pytest.mark.parametrize("is_from_redis", [True, False])
+def test_primary_without_history_only_outranks_its_replica_if_its_aof_is_intact(
+    simulate: SimulatedClusterFactory, is_from_redis: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic", aof_use_rdb_preamble="no")
+    cluster.call("SET", "key", "first")
+    stop(cluster, replica)
+    primary.kill()
+    if is_from_redis:
+        replace_aof_as_redis(primary, b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nother\r\n")
+    else:
+        edit_aof(primary, b"first", b"other")
+    recover(cluster)
+    expected = {"key": b"other" if is_from_redis else b"first"}
+    assert primary.string_values() == replica.string_values() == expected
+    assert (b"first" in set_aside_data(replica)) == is_from_redis
+
+
 def test_first_start_with_appendonly_loads_the_snapshot(simulate: SimulatedClusterFactory) -> None:
     cluster = simulate.classic(0, appendonly="no", save="3600 1", **FAST)
     (node,) = cluster.nodes
