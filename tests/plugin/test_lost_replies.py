@@ -267,3 +267,23 @@ def test_report_explains_stranded_item_and_lists_unretried_lines(pytester: pytes
     assert "is still in the destination list" in text
     assert "At index 0 diff" in text
     assert re.findall(r"Not retried: (\w+) at app.py", text) == ["INCRBY"]
+
+
+WORKER_TESTS: Final = """
+import multiprocessing, time, unittest
+
+class Case(unittest.TestCase):
+    def test_count(self):
+        worker = multiprocessing.Process(target=time.sleep, args=(600,), daemon=True)
+        worker.start()
+        app.count(redis.from_url(os.environ["REDIS_URL"]))
+        worker.kill()
+        worker.join()
+
+def test_no_worker_is_left():
+    assert not multiprocessing.active_children()
+"""
+
+
+def test_failed_unittest_rerun_leaves_no_processes(pytester: pytest.Pytester) -> None:
+    run(pytester, WORKER_TESTS, "--redis-faults", "--clustrio-port=0").assert_outcomes(passed=2)

@@ -62,6 +62,18 @@ def time_limit(seconds: float, run: Run, origins: Origins) -> Iterator[None]:
                 _stop_workers(earlier, origins)
 
 
+@contextlib.contextmanager
+def stopping_workers_on_failure(run: Run, origins: Origins) -> Iterator[None]:
+    """Stop the workers that the block has started if `run` fails, so that pytest can exit.
+
+    `time_limit()` only detects exceptions, and unittest catches those of its tests.
+    """
+    earlier = {*threading.enumerate(), *multiprocessing.active_children()}
+    yield
+    if not run.has_passed:
+        _stop_workers(earlier, origins)
+
+
 def _cancel_test_tasks(origins: Origins) -> Origin | None:
     """Cancel the asyncio tasks that run test functions, and return where one was waiting.
 
@@ -84,6 +96,7 @@ def _stop_workers(earlier: set[Any], origins: Origins) -> None:
     """Stop the new processes, and the new threads that are running the code under test."""
     for process in set(multiprocessing.active_children()) - earlier:
         process.kill()
+        process.join(_REPEAT_INTERVAL_S)
     frames = sys._current_frames()
     for thread in set(threading.enumerate()) - earlier:
         if thread.ident in frames and not thread.name.startswith("clustrio"):

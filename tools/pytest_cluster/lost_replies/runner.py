@@ -21,7 +21,7 @@ from ...local.node_server import EmbeddableServer
 from ...local.system_load import timeout_scale_factor
 from .data import SavedData
 from .findings import FINDINGS, Cause, Verdict, cause_of, explain, headline, judge
-from .hangs import time_limit
+from .hangs import stopping_workers_on_failure, time_limit
 from .options import ACCEPT_MARKER
 from .origins import Line, Origins
 from .recording import Recorder, Run, Site, Write
@@ -135,7 +135,8 @@ class FaultRunner:
         with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings(record=True):
             patch.setattr(threading, "excepthook", lambda e: run.thread_errors.append(e.exc_value))
             patch.setattr(item, "_report_sections", [])
-            _run_keeping_shared_fixtures(item)
+            with stopping_workers_on_failure(run, self._origins):
+                _run_keeping_shared_fixtures(item)
         self._run = self._reported_run
         return run
 
