@@ -246,7 +246,10 @@ def _cache_with_one_key() -> MemoryNode:
 
 
 def _exceed_limit(node: MemoryNode) -> None:
-    node.machine.keyspace.budget.limit_bytes = node.machine.keyspace.budget.used_bytes - 1
+    budget = node.machine.keyspace.budget
+    budget.limit_bytes = budget.used_bytes - 1
+    # All nodes in this process share a heap, which earlier tests may have fragmented.
+    budget.fragmentation_limit_bytes = 1 << 40
 
 
 @pytest.mark.parametrize(
