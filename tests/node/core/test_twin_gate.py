@@ -243,18 +243,22 @@ def _draw_pipeline(rng: Random) -> Iterator[Request]:
             yield _draw_request(rng)
 
 
+@pytest.fixture(params=["compiled", "python"] if IS_COMPILED else ["python"])
+def each_loop(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "python":
+        monkeypatch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
+
+
 def test_generated_requests_cover_all_core_commands_with_keys() -> None:
     assert {rule.full_name for rule in _RULES} == _CORE_COMMANDS
 
 
 @pytest.mark.parametrize("rounds", [2500, pytest.param(25_000, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("mode", ["cluster", "standalone"])
-@pytest.mark.parametrize("loop", ["compiled", "python"] if IS_COMPILED else ["python"])
+@pytest.mark.usefixtures("each_loop")
 def test_requests_that_skip_the_gate_behave_as_if_they_had_not(
-    loop: str, mode: str, rounds: int, seed: int, monkeypatch: pytest.MonkeyPatch
+    mode: str, rounds: int, seed: int
 ) -> None:
-    if loop == "python":
-        monkeypatch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
     make: Callable[..., Subject] = partial(Subject, is_cluster=mode == "cluster")
     fast, reference = make(is_reference=False), make(is_reference=True)
     rng = Random(f"{seed} {mode}")
@@ -270,3 +274,49 @@ def test_requests_that_skip_the_gate_behave_as_if_they_had_not(
             assert ours == theirs, f"round {number}: {requests}\n{ours!r}\n{theirs!r}"
     gated = [each.node.session.context.request_stats.gated_requests for each in (fast, reference)]
     assert gated[0] < 0.9 * gated[1]
+
+
+# --- cases that random requests rarely reach ------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("state", "pipeline"),
+    [
+        ("migrating", "MGET {a}1 {a}2"),
+        ("migrating", "SPUBLISH {a}2 1|MOVE {a}1 1|COPY {a}1 {a}1 DB 1"),
+        ("importing", "ASKING|MGET {a}1 {a}2"),
+        ("importing", "ASKING|MOVE {a}1 1"),
+        ("importing", "EVAL redis.call('ASKING');return(redis.call('GET','{a}1')) 0"),
+        ("importing replica", "ASKING|GET {a}1|READONLY|GET {a}1|GET {a}2"),
+    ],
+)
+@pytest.mark.usefixtures("each_loop")
+def test_open_slot_is_routed_as_in_the_gate(state: str, pipeline: str) -> None:
+    seen = []
+    for is_reference in (False, True):
+        subject = Subject(is_cluster=True, is_reference=is_reference)
+        assert subject.pair is not None
+        cluster, own, other = subject.pair.b.cluster, subject.pair.b.id, subject.pair.a.id
+        cluster._on_slots_moved([_SLOT], own if state == "migrating" else other)
+        if state == "importing replica":
+            cluster._become_replica(other, PrimaryAddress("127.0.0.1", 7000))
+            subject.machine.replication.gate_checks.set_role_on_bus(is_primary=False)
+        if state == "migrating":
+            cluster._on_open_slots_changed({_SLOT: other}, {})
+        else:
+            cluster._on_open_slots_changed({}, {_SLOT: other})
+        subject.machine.keyspace.database(0).set(b"{a}1", b"1")
+        seen.append(subject.run(0, [each.encode().split() for each in pipeline.split("|")], 0))
+    assert seen[0] == seen[1]
+
+
+@pytest.mark.usefixtures("each_loop")
+def test_writes_stop_when_one_of_two_required_replicas_lags() -> None:
+    node = Subject(is_cluster=False, is_reference=False).node
+    for port in (7001, 7002):
+        attach_replica(node, port)
+        node.advance(4000)
+    assert node.call("CONFIG", "SET", "min-replicas-to-write", "2") == "OK"
+    assert node.call("SET", "key", "1") == "OK"
+    node.advance(4000)
+    assert node.send_undecoded(("SET", "key", "2")).startswith(b"-NOREPLICAS")
