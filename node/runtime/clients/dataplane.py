@@ -126,6 +126,8 @@ class DataPlane(DataPlaneBase):
         self.is_waiting_for_trio = False
         #: The session whose long-running command has called `serve_during_long_command`.
         self._long_command_session: Session | None = None
+        #: Called in each pass during a long-running command, when no chore can run.
+        self.long_command_callbacks: list[Callable[[], object]] = []
         #: Called with each new connection. An embedded server uses it to inject latency.
         self.on_connection: Callable[[Connection], None] | None = None
 
@@ -379,6 +381,10 @@ class DataPlane(DataPlaneBase):
     def run_one_pass(self, events: list[tuple[int, int]]) -> None:
         """Run one pass for the given events, without polling."""
         with FATAL_ON_ERROR:
+            if self.is_in_long_command:  # The clock must not advance.
+                self._serve_ready_sockets(events)
+                self._send_replies()
+                return
             self._update_cached_time()
             self._finish_pass_in_python(
                 *self._request_loop.read_and_run_requests(events, self._sessions_core_may_serve())
@@ -415,6 +421,8 @@ class DataPlane(DataPlaneBase):
                 [event for event in self.poller.poll(0) if event[0] != session.descriptor]
             )
             self._send_replies()
+            for callback in self.long_command_callbacks:
+                callback()
             self.flush_woken_clients()
         finally:
             self._long_command_session = outer_session

@@ -156,6 +156,8 @@ class TlsHandshakeQueue:
             high_backlog=CHORE_HIGH_BACKLOG_DISABLED,
             share=_CPU_SHARE,
         )
+        # An operator must be able to connect and kill a busy script.
+        plane.long_command_callbacks.append(partial(self._serve_waiting_peers, lambda: True))
 
     def __len__(self) -> int:
         return len(self._handshakes)

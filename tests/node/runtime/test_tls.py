@@ -90,6 +90,30 @@ async def test_server_serves_tls_and_plaintext_clients(
         assert len(server.tls.handshake_queue) == 0
 
 
+async def test_new_tls_client_can_kill_a_busy_script(
+    tmp_path: Path, certificates: Certificates, port: int
+) -> None:
+    context = certificates.client_context(certificates.client)
+
+    async def run_and_kill_script() -> None:
+        async with await connect(port, context) as busy, await connect(port, context) as spare:
+            assert await send_and_receive(spare, b"PING\r\n", 7) == b"+PONG\r\n"
+            await busy.send_all(b'EVAL "while true do end" 0\r\n')
+            try:
+                with trio.fail_after(20):
+                    while await send_and_receive(spare, b"PING\r\n", 7) == b"+PONG\r\n":
+                        pass
+                    async with await connect(port, context) as new:
+                        assert await send_and_receive(new, b"SCRIPT KILL\r\n", 5) == b"+OK\r\n"
+            finally:
+                await spare.send_all(b"SCRIPT KILL\r\n")  # A failure must not hang the test.
+                assert b"Script killed" in await busy.receive_some()
+
+    async with running_tls_server(tmp_path, certificates, port, "busy-reply-threshold 1"):
+        # The script blocks this thread's event loop.
+        await trio.to_thread.run_sync(lambda: trio.run(run_and_kill_script))
+
+
 async def test_large_value_round_trips_over_tls(
     tmp_path: Path, certificates: Certificates, port: int
 ) -> None:
