@@ -281,7 +281,7 @@ def test_replica_that_cannot_take_over_from_empty_primary_sets_its_keys_aside() 
                 return "" if name in node.log() else "not yet"
 
             wait_until("set aside", not_saved, nodes)
-            wait_until_replica_in_sync(primary, replica, nodes)
+            wait_until_replica_in_sync(replica, primary, nodes)
             assert replica.call_int("DBSIZE") == 0 < count
 
 
