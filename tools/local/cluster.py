@@ -898,9 +898,7 @@ class LocalCluster:
         if silenced:
             undo.callback(self._cut_links(node, silenced))
         if rejects:
-            self._record_change(
-                f"node {node.number} was cut off by a firewall that rejects connections"
-            )
+            self._record_change(f"node {node.number} was cut off by a rejecting firewall")
             set_firewall = partial(self.relay.set_rejecting_firewall, node.index)
             if not set_firewall(is_on=True, one_way=one_way):
                 undo.callback(set_firewall, is_on=False)
