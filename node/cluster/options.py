@@ -27,7 +27,7 @@ GOSSIP_DIRECTIVES: Final = (
     "cluster-secret",
     "cluster-refuse-stale-primary",
     "cluster-give-up",
-    "cluster-suspect-on-refusal",
+    "cluster-fast-failover",
     "appendonly",
     "appendfsync",
     "cluster-require-full-coverage",
@@ -67,7 +67,7 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         require_full_coverage=config.cluster_require_full_coverage,
         replaces_primary_with_less_data=config.cluster_refuse_stale_primary,
         waits_for_all_shard_nodes=bool(config.cluster_join) and config.cluster_give_up == "never",
-        suspects_on_refused_connect=config.cluster_suspect_on_refusal != "no",
+        suspects_on_refused_connect=config.cluster_fast_failover != "no",
         prefers_restart_to_failover=_prefers_restart_to_failover(config),
     )
 
@@ -92,7 +92,7 @@ def _prefers_restart_to_failover(config: Config) -> bool:
     replicated yet.
     """
     syncs_always = config.appendonly and config.appendfsync == "always"
-    return config.cluster_durable or (syncs_always and config.cluster_suspect_on_refusal == "auto")
+    return config.cluster_durable or (syncs_always and config.cluster_fast_failover == "auto")
 
 
 def bus_port(config: Config) -> int:

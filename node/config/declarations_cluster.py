@@ -404,7 +404,7 @@ class ClusterDirectives(DirectiveSection):
         "Publish the events of notify-keyspace-events on all nodes. Set it on all nodes. (Not "
         "available in Redis.)",
     )
-    cluster_suspect_on_refusal = enum(
+    cluster_fast_failover = enum(
         "auto",
         ("auto", "yes", "no"),
         "Mark a node as possibly failing as soon as its port refuses connections, so that a "

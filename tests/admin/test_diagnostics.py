@@ -63,7 +63,7 @@ def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: Local
 
 def test_check_suggests_takeover_only_if_automatic_failover_is_impossible() -> None:
     # Rule out elections from the start, so that the nodes keep their roles even on a busy machine.
-    options = {"cluster-suspect-on-refusal": "no"}
+    options = {"cluster-fast-failover": "no"}
     with LocalCluster(
         3, 1, node_timeout_ms=600_000, options=options, _internal=NO_RELAY_OPTIONS
     ) as cluster:

@@ -51,19 +51,19 @@ def test_primary_behind_one_way_firewall_pauses_writes() -> None:
     ("settings", "suspects", "is_awaited"),
     [
         ({}, True, False),
-        ({"cluster_suspect_on_refusal": "no"}, False, False),
+        ({"cluster_fast_failover": "no"}, False, False),
         ({"appendonly": True}, True, False),
         ({"appendfsync": "always"}, True, False),
         ({"appendonly": True, "appendfsync": "always"}, True, True),
         (
-            {"appendonly": True, "appendfsync": "always", "cluster_suspect_on_refusal": "yes"},
+            {"appendonly": True, "appendfsync": "always", "cluster_fast_failover": "yes"},
             True,
             False,
         ),
-        ({"cluster_durable": True, "cluster_suspect_on_refusal": "yes"}, True, True),
+        ({"cluster_durable": True, "cluster_fast_failover": "yes"}, True, True),
     ],
 )
-def test_gossip_config_derives_suspect_on_refusal_and_prefers_restart(
+def test_gossip_config_derives_fast_failover_and_prefers_restart(
     settings: dict[str, object], suspects: bool, is_awaited: bool
 ) -> None:
     config = MemoryNode().machine.config

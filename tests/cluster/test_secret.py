@@ -72,7 +72,7 @@ def test_cluster_secret_directive_is_validated_redacted_and_rewritten() -> None:
 
 @pytest.mark.slow
 def test_cluster_secret_can_be_added_rotated_and_removed_without_outage() -> None:
-    options = {"cluster-suspect-on-refusal": "yes"}
+    options = {"cluster-fast-failover": "yes"}
     with LocalCluster(
         2,
         0,
@@ -152,8 +152,8 @@ def test_bus_handshake_disconnect_is_only_logged_the_second_time(tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_secret_mismatch_does_not_trigger_suspect_on_refusal() -> None:
-    options = {"cluster-secret": NEW, "cluster-suspect-on-refusal": "yes"}
+def test_secret_mismatch_does_not_trigger_fast_failover() -> None:
+    options = {"cluster-secret": NEW, "cluster-fast-failover": "yes"}
     with LocalCluster(
         4, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY_OPTIONS
     ) as cluster:

@@ -45,7 +45,7 @@ def control() -> Iterator[ControlPort]:
     cluster = LocalCluster(
         mode="processes",
         node_timeout_ms=2000,
-        options={"cluster-suspect-on-refusal": "auto"},
+        options={"cluster-fast-failover": "auto"},
         _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
     with cluster, ControlPort(cluster) as control:

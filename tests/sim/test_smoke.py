@@ -48,8 +48,8 @@ def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", read_seeds(), ids=lambda seed: str(seed.number))
 def test_gossip_simulation_passes_regression_seeds(seed: RegressionSeed) -> None:
-    # With `suspect_on_refusal`, these seeds would produce different runs from those that failed.
-    outcome = Run(options_from_seed(seed.number, {"suspect_on_refusal": False})).run()
+    # With `fast_failover`, these seeds would produce different runs from those that failed.
+    outcome = Run(options_from_seed(seed.number, {"fast_failover": False})).run()
     if seed.is_unfixed and outcome.verdict is not Verdict.OK:
         pytest.xfail(outcome.summary_line)
     assert outcome.verdict is Verdict.OK, f"{outcome.summary_line}\n{outcome.details}"

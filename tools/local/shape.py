@@ -22,7 +22,7 @@ from .ports import Ports as Ports
 
 SLOT_COUNT: Final = 16_384
 NODES_CONF_FILE: Final = "nodes.conf"
-_SUSPECT_ON_REFUSAL_DIRECTIVE: Final = "cluster-suspect-on-refusal"
+_FAST_FAILOVER_DIRECTIVE: Final = "cluster-fast-failover"
 _ZONES: Final = ("zone-a", "zone-b", "zone-c")
 
 
@@ -234,12 +234,12 @@ def node_directives(
         ]
     if presets:
         # Behave like Redis Cluster, which always waits for the node timeout before failing over.
-        options.append((_SUSPECT_ON_REFUSAL_DIRECTIVE, "no"))
+        options.append((_FAST_FAILOVER_DIRECTIVE, "no"))
     # External servers would refuse to start with this directive.
     options = [
         each
         for each in (*options, *extra)
-        if not plan.server_command or each[0] != _SUSPECT_ON_REFUSAL_DIRECTIVE
+        if not plan.server_command or each[0] != _FAST_FAILOVER_DIRECTIVE
     ]
     return server_directives(
         ports.port, plan.directory, options, keeps_data=keeps_data, presets=presets

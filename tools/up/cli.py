@@ -181,7 +181,7 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
                 directory=options.dir,
                 fresh=options.fresh,
                 node_timeout_ms=options.node_timeout,
-                options={"cluster-suspect-on-refusal": "auto", **_directives_from_options(options)},
+                options={"cluster-fast-failover": "auto", **_directives_from_options(options)},
                 _internal=InternalOptions(
                     clients_bypass_relay=True,
                     reports_gossip_events=True,

@@ -42,7 +42,7 @@ CLUSTRIO_ONLY_DIRECTIVES = {
     *("cluster-allow-cross-slot", "cluster-refuse-stale-primary", "cluster-share-keyspace-events"),
     *("cluster-forward", "cluster-replicas-vote", "http-port", "rdb-dialect", "tls-http"),
     *("cluster-durable", "cluster-durable-witness", "cluster-read-leases"),
-    *("cluster-suspect-on-refusal", "miss-ratio-curve", "rdb-skip-refused-keys"),
+    *("cluster-fast-failover", "miss-ratio-curve", "rdb-skip-refused-keys"),
     "value-compression",
     *("cluster-join", "cluster-shards", "cluster-replicas", "cluster-machine"),
     *(

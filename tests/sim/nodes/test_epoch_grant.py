@@ -55,7 +55,7 @@ def test_scale_out_keeps_majority_writes_if_migrating_nodes_are_isolated(
 ) -> None:
     # With these settings, the source isn't fenced yet when it stops waiting for the new replica.
     cluster = simulate(
-        shards=2, replicas=1, spares=2, cluster_node_timeout=8000, cluster_suspect_on_refusal="no"
+        shards=2, replicas=1, spares=2, cluster_node_timeout=8000, cluster_fast_failover="no"
     )
     keys = cluster.write_keys(20)
     cluster.run(0.5)

@@ -58,7 +58,7 @@ def test_fencing_does_not_delay_failover_of_crashed_primary(
 def test_silently_partitioned_primary_stops_writes_before_election(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulate(cluster_node_timeout=2000, cluster_suspect_on_refusal="no")
+    cluster = simulate(cluster_node_timeout=2000, cluster_fast_failover="no")
     for _ in range(4):
         cluster.run(2.1)
         primary = cluster.owner_of_key("log")

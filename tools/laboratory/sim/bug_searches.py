@@ -146,7 +146,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "two_manual_failovers": BugSearch("manual", 20),
     "wait_for_gossip_quorum": BugSearch("failure", 40),
     "no_backoff": BugSearch("reconnects", 20),
-    "never_suspect_unpinged_peer": BugSearch("failure", 10, {"suspect_on_refusal": False}),
+    "never_suspect_unpinged_peer": BugSearch("failure", 10, {"fast_failover": False}),
     "trust_wrong_identity": BugSearch("identity", 20),
     "vote_before_sync": BugSearch("durability", 10),
     "vote_twice": BugSearch("votes", 10),

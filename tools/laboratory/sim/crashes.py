@@ -52,7 +52,7 @@ def crash_options(seed: int, fixed: Mapping[str, object]) -> RunOptions:
         replicas_vote=primary_count == 1,
         node_timeout_ms=timeout_ms,
         ping_interval_ms=timeout_ms // 2,
-        suspect_on_refusal=True,
+        fast_failover=True,
         uses_wire_format=rng.random() < 0.02,
         write_interval_ms=50,
         full_sync_ms=rng.choice((100, 300)),

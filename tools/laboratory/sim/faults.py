@@ -141,7 +141,7 @@ class FaultInjector:
         process = self._random_live_process()
         if process is None:
             return
-        closes_links = self.world.options.suspect_on_refusal and self.rng.random() < 0.3
+        closes_links = self.world.options.fast_failover and self.rng.random() < 0.3
         self._kill(process, power_loss=not closes_links)
         process.has_power = False
 

@@ -42,7 +42,7 @@ def large_cluster_options(
         fault_length_ms=timeout_ms,
         faults=(),
         kill_fraction=0.1,
-        suspect_on_refusal=True,
+        fast_failover=True,
         redis_like_count=0,
         prefers_restart_count=0,
         starts_connected=True,

@@ -86,7 +86,7 @@ class RunOptions:
     #: Whether to skip the safety phase, so that the kill phase hits an undisturbed cluster.
     skips_faults: bool = False
     replicas_vote: bool = False
-    suspect_on_refusal: bool = False
+    fast_failover: bool = False
     #: The number of nodes, counting from the last, that ignore refusals as Redis does.
     redis_like_count: int = 0
     #: The number of nodes, counting from the first, that prefer a restart to an early failover.
@@ -159,10 +159,10 @@ def options_from_seed(seed: int, overrides: Mapping[str, object] | None = None) 
         skips_faults=rng.random() < 0.05,
     )
     overrides = overrides or {}
-    if overrides.get("suspect_on_refusal", rng.random() < 0.8):
+    if overrides.get("fast_failover", rng.random() < 0.8):
         options = evolve(
             options,
-            suspect_on_refusal=True,
+            fast_failover=True,
             redis_like_count=rng.choice((0,) * 9 + (1,)),
             prefers_restart_count=rng.choice((0,) * 8 + (1, 3)),
             faults=(*options.faults, *rng.sample(CONNECTION_REFUSAL_FAULTS, rng.randrange(2))),

@@ -57,7 +57,7 @@ def playground_options(seed: int, size: int, replicas: int, timeout_ms: int) -> 
         replication_lag_ms=10,
         full_sync_ms=600,
         faults=(),
-        suspect_on_refusal=True,
+        fast_failover=True,
         redis_like_count=0,
         prefers_restart_count=0,
     )
