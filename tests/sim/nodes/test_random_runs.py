@@ -66,6 +66,20 @@ def test_cluster_simulation_without_faults_loses_no_writes() -> None:
     assert not outcome.loss_counts
 
 
+@pytest.mark.nightly
+def test_forks_leave_their_run_unchanged_and_can_be_replayed_alone() -> None:
+    def run(**options: object) -> RunOutcome:
+        fixed = {"faults": ("migrate",), "kind": "classic", "bug": None, "episodes": 1}
+        return run_job(SimulationJob(1, None, tuple((fixed | options).items())))
+
+    forked = run(forks=2)
+    assert forked.fingerprint == run().fingerprint
+    assert len({fork.fingerprint for fork in forked.forks.values()}) > 1
+    name, last = forked.forks.popitem()
+    assert last.fault_counts.total() > 0
+    assert run(fork=name).fingerprint == last.fingerprint
+
+
 def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
     first, second, *rest = COVERAGE_REQUIRED_EVENT_NAMES
     outcomes = [RunOutcome(0, event_counts=Counter(names)) for names in ([second], rest)]

@@ -104,7 +104,7 @@ def run_jobs(
             failures[result.failed_checker] += 1
             print(result.summary_line, flush=True)
             if result.details:
-                print(result.details)
+                print(result.details, flush=True)
         if time.monotonic() - reported_at > PROGRESS_INTERVAL_SECONDS:
             reported_at = time.monotonic()
             rate = 60 * done / (reported_at - started_at)

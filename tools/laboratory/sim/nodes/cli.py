@@ -13,6 +13,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any, Final
 
+from attrs import evolve
+
 from .....node.platforms import UnsupportedError, forking, shell
 from ..bug_injection import Bug, inject_bugs
 from ..durable.bugs import BUGS as DURABLE_BUGS
@@ -20,6 +22,7 @@ from ..parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from ..verdict import Verdict
 from .episodes import EPISODE_DESCRIPTIONS
 from .faults import FAULT_DESCRIPTIONS
+from .forks import FORK_EVENTS, ForkOptions
 from .isolation import preload_server, run_in_simulated_child
 from .run import Run, RunOutcome
 from .swarm import ClusterKind, Settings, settings_from_seed
@@ -48,6 +51,11 @@ def add_arguments(parser: ArgumentParser) -> None:
         choices=[kind.value for kind in ClusterKind],
         help="use only this kind of cluster (default: chosen by the seed)",
     )
+    add = parser.add_argument
+    add("--episodes", type=int, metavar="N", help="end each run after at most N episodes")
+    add("--forks", type=int, metavar="N", help="fork each run up to N times per kind of rare event")
+    add("--fork-at", nargs="+", choices=FORK_EVENTS, help="fork only at these events")
+    add("--fork", metavar="NAME", help="replay one fork of a run")
 
 
 def run(options: Namespace) -> int:
@@ -59,8 +67,10 @@ def run(options: Namespace) -> int:
     seed = parse_seed(options.seed)
     kind = ClusterKind.DURABLE.value if options.bug else options.kind
     overrides = {"faults": options.faults, "kind": kind, "bug": options.bug}
+    overrides |= {"episodes": options.episodes, "fork": options.fork}
+    fork_options = {"forks": options.forks, "fork-at": options.fork_at}
     jobs = [
-        SimulationJob(seed + number, None, tuple(overrides.items()))
+        SimulationJob(seed + number, None, tuple((overrides | fork_options).items()))
         for number in range(options.runs)
     ]
     if sys.flags.hash_randomization:
@@ -71,6 +81,7 @@ def run(options: Namespace) -> int:
             str(options.runs),
             "--jobs",
             str(options.jobs),
+            *("--forks", str(options.forks or 0), "--fork-at", *(options.fork_at or FORK_EVENTS)),
         ]
         command = [sys.executable, "-m", "clustrio", *args, *["--trace"] * options.trace]
         return subprocess.call(command, env={**os.environ, "PYTHONHASHSEED": "0"})
@@ -97,9 +108,10 @@ def _settings_for_job(job: SimulationJob) -> Settings:
         [name for name in names if overrides["faults"] is None or name in overrides["faults"]]
         for names in (FAULT_DESCRIPTIONS, EPISODE_DESCRIPTIONS)
     )
-    return settings_from_seed(
+    settings = settings_from_seed(
         job.seed, faults, episodes, overrides["kind"] and ClusterKind(overrides["kind"])
     )
+    return evolve(settings, max_episodes=overrides.get("episodes") or settings.max_episodes)
 
 
 def uncovered_event_kinds(outcomes: Sequence[RunOutcome]) -> list[str]:
@@ -112,7 +124,7 @@ def uncovered_event_kinds(outcomes: Sequence[RunOutcome]) -> list[str]:
 
 
 def _format_event_and_loss_counts(outcomes: Sequence[RunOutcome]) -> str:
-    """Return the counts of protocol events and permitted losses."""
+    """Return the counts of protocol events, faults and permitted losses."""
     events = sum((each.event_counts for each in outcomes), Counter[str]())
     losses = sum((each.loss_counts for each in outcomes), Counter[str]())
     lines = [
@@ -120,6 +132,10 @@ def _format_event_and_loss_counts(outcomes: Sequence[RunOutcome]) -> str:
         "Protocol events:",
         *(f"{events[name]:9,}  {name}" for name in COVERAGE_REQUIRED_EVENT_NAMES),
     ]
+    forks = [fork for each in outcomes for fork in each.forks.values()]
+    faults = sum((each.fault_counts for each in (*outcomes, *forks)), Counter[str]())
+    lines += ["", f"Of {faults.total():,} faults in these runs and their {len(forks):,} forks:"]
+    lines += [f"{count:9,}  {activity}" for activity, count in sorted(faults.items())]
     writes = sum(each.write_count for each in outcomes)
     lines += ["", f"Of {writes:,} acknowledged writes, {losses.total():,} were lost with a cause:"]
     lines += [f"{count:9,}  {cause}" for cause, count in losses.most_common()]
@@ -132,23 +148,34 @@ def _cli_args_for_job(job: SimulationJob) -> list[str]:
     args = ["sim", "cluster", "--seed", str(job.seed)]
     if overrides["faults"] is not None:
         args += ["--faults", ",".join(overrides["faults"]) or "none"]
-    if overrides["kind"] is not None:
-        args += ["--kind", overrides["kind"]]
-    return args if overrides["bug"] is None else [*args, "--bug", overrides["bug"]]
+    for name in ("kind", "bug", "episodes", "fork"):
+        if overrides.get(name) is not None:
+            args += [f"--{name}", str(overrides[name])]
+    return args
 
 
 def run_job(job: SimulationJob, *, keeps_log: bool = False) -> RunOutcome:
-    """Run one seed in a child process."""
-    bug = dict(job.option_overrides)["bug"]
+    """Run one seed in a child process. It also fails if one of its forks does."""
+    overrides: dict[str, Any] = dict(job.option_overrides)
+    bug, topics = overrides["bug"], overrides.get("fork-at") or tuple(FORK_EVENTS)
+    forks = ForkOptions(overrides.get("forks") or 0, topics, overrides.get("fork"))
 
     def simulate() -> RunOutcome:
         with ExitStack() as stack:
             if bug is not None:
                 stack.enter_context(inject_bugs(BUGS[str(bug)]))
-            return Run(job.seed, _settings_for_job(job)).simulate(keeps_log=keeps_log)
+            return Run(job.seed, _settings_for_job(job), forks, keeps_log=keeps_log).simulate()
 
     outcome = run_in_simulated_child(simulate)
+    replay = f"Replay it with: clustrio {shell.join(_cli_args_for_job(job))}"
+    lines = [outcome.details]
     if outcome.verdict is not Verdict.OK and not keeps_log:
-        replay = f"Replay it with: clustrio {shell.join(_cli_args_for_job(job))} --trace"
-        outcome.details = f"{outcome.details}\n{replay}".strip()
+        lines.append(f"{replay} --trace")
+    for name, fork in outcome.forks.items():
+        if fork.verdict is not Verdict.OK:
+            lines += [f"A fork of {fork.summary_line}", f"{replay} --fork {name} --trace"]
+            if outcome.verdict is Verdict.OK:
+                outcome.verdict, outcome.failed_checker = fork.verdict, fork.failed_checker
+                outcome.failure_message = f"in the fork {name}"
+    outcome.details = "\n".join(lines).strip("\n")
     return outcome

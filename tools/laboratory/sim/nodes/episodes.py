@@ -30,8 +30,10 @@ _EPISODE_REGISTRY: Final[
 ] = {}
 #: The weight of an episode with one or two random faults.
 _RANDOM_FAULTS_WEIGHT: Final = 9
-#: A forgotten node is banned for a minute.
-_FORGET_BAN_S: Final = 62
+#: How long a dense run waits for a healthy cluster before it injects random faults instead.
+_DENSE_RUN_PATIENCE_S: Final = 0.5
+#: The cluster can't recover unless these episodes are played to their end.
+_INDIVISIBLE_EPISODES: Final = ("empty-disks", "replace-machine")
 
 
 def _register_episode(weight: float, *, needs_healthy_cluster: bool = False) -> Callable[[F], F]:
@@ -59,8 +61,22 @@ class FaultEpisodeRunner:
         self._node_timeout_s = settings.node_timeout_s
         self._rng = Random(f"episodes {cluster.seed}")
         self.faults = FaultInjector(cluster, settings, checks)
-        self.migration_operator = SlotMigrationOperator(cluster, settings, checks, load)
         self.triggers = FaultTriggers(cluster, self.faults, load)
+        self.migration_operator = SlotMigrationOperator(
+            cluster, settings, checks, load, self.triggers.on_step
+        )
+        self._current_episode = ""
+
+    @property
+    def can_be_abandoned(self) -> bool:
+        """Whether a fork may take over from the current episode."""
+        return not self.faults.is_stopped and self._current_episode not in _INDIVISIBLE_EPISODES
+
+    def abandon(self) -> None:
+        """Undo the arrangements of the current episode, to which a fork never returns."""
+        self._checks.ledger.expect_faults()
+        self._client_load.is_paused = self.migration_operator.should_leave_slot_open = False
+        self.faults.end_faults_of_episode()
 
     def run_random_episode(self, *, prefers_healthy_start: bool = False) -> bool:
         """Play one random episode. Return False if it doesn't apply to this cluster."""
@@ -74,7 +90,10 @@ class FaultEpisodeRunner:
         method, _, needs_healthy_cluster = _EPISODE_REGISTRY.get(
             name, (FaultEpisodeRunner._inject_random_faults, 0, False)
         )
-        if needs_healthy_cluster and not self._wait_for_recovery():
+        is_hurried = self._settings.is_dense and not prefers_healthy_start
+        if needs_healthy_cluster and not self._wait_for_recovery(
+            _DENSE_RUN_PATIENCE_S * is_hurried
+        ):
             method, name, needs_healthy_cluster = (
                 FaultEpisodeRunner._inject_random_faults,
                 "",
@@ -93,7 +112,7 @@ class FaultEpisodeRunner:
         ):
             self.faults.reshape(primary)
         self._cluster.log_line("app", f"== episode: {name or 'random faults'} in {tag}")
-        started_s = self._cluster.now
+        started_s, self._current_episode = self._cluster.now, name
         method(self, tag, primary)
         return self._cluster.now > started_s
 
@@ -366,7 +385,7 @@ class FaultEpisodeRunner:
         self._write_until_success(tag, cluster.now, 6 * self._node_timeout_s + 3)
         if old_disk is not None and self._settings.has_aof and rng.random() < 0.4:
             self._client_load.pause()
-            cluster.run(_FORGET_BAN_S)
+            cluster.run(self._settings.ban_s + 2)
             self._client_load.is_paused = False
             primary.swap_disk(old_disk)
 

@@ -5,10 +5,12 @@ cluster in a state from which only an operator could recover it.
 """
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Any, Final, TypeVar
 
+from .....node.protocol_events import MigrationStepped, ProtocolEvent
 from .checks import stored_writes
 from .checks.all import InvariantChecks
 from .clients import Argument, SimCoroutine
@@ -16,7 +18,7 @@ from .cluster import Cluster, Node
 from .data_loss_guard import DataLossGuard
 from .swarm import ClusterKind, Settings
 from .system.disk import Disk
-from .system.world import FirewallAction
+from .system.world import FirewallAction, Process
 
 F = TypeVar("F", bound=Callable[..., None])
 
@@ -50,9 +52,31 @@ class FaultInjector:
         #: While this is set, faults that were scheduled earlier are skipped.
         self.is_stopped = False
         self._active_count = 0
-        #: The nodes that are down, and whose restart is already taken care of.
+        #: The nodes that are down, and that the current episode will restart.
         self.nodes_awaiting_restart: list[Node] = []
+        self._scheduled_restarts: list[Node] = []
+        #: The number of injected faults, by what the affected shard was doing.
+        self.counts: Counter[str] = Counter()
+        #: The IDs of both primaries, for each process that is in the middle of a handover.
+        self._handovers: dict[Process, tuple[str, str]] = {}
+        cluster.event_observers.append(self._on_event)
         cluster.spawn(self._restart_exited_nodes())
+
+    def _on_event(self, node: Node, event: ProtocolEvent) -> None:
+        match event:
+            case MigrationStepped("failover-paused" | "prepared", source_id, target_id):
+                self._handovers[node.process] = source_id, target_id
+            case MigrationStepped("success" | "failed" | "cancelled"):
+                self._handovers.pop(node.process, None)
+
+    def _activity_of_shard(self, node: Node) -> str:
+        state = node.gossip_state
+        primary_id = state.myself.replica_of or node.node_id
+        if any(each.is_alive and primary_id in ids for each, ids in self._handovers.items()):
+            return "hit a shard during the handover of an atomic migration"
+        if state.migrating_to or state.importing_from:
+            return "hit a shard with an open slot"
+        return "hit other shards"
 
     def filter_enabled_faults(self, kinds: Iterable[str]) -> list[str]:
         """Return those of some faults that this run uses."""
@@ -68,6 +92,7 @@ class FaultInjector:
         """Apply a fault to a node, or to its link to a peer, unless that is impossible."""
         if self.is_stopped or not node.has_opened_ports or node.process.is_paused:
             return
+        self.counts[self._activity_of_shard(node)] += 1
         if kind not in _LINK_FAULTS:
             _FAULT_METHODS[kind](self, node)
             return
@@ -80,6 +105,15 @@ class FaultInjector:
     def have_all_ended(self) -> bool:
         """Whether all faults have ended, and all nodes are running."""
         return not self._active_count and all(node.is_up for node in self._cluster.nodes)
+
+    def end_faults_of_episode(self) -> None:
+        """Make the faults end by themselves that an abandoned episode would have ended."""
+        self.nodes_awaiting_restart.clear()
+        if self._cluster.firewall_rules:
+            self._schedule_fault_end(self.random_duration_s(), self._cluster.heal)
+        for node in self._cluster.nodes:
+            if node.process.is_paused:
+                self._schedule_fault_end(self.random_duration_s(), node.resume)
 
     def random_duration_s(self) -> float:
         """Draw the length of a fault."""
@@ -99,7 +133,10 @@ class FaultInjector:
     def _restart_exited_nodes(self) -> SimCoroutine[None]:
         while True:
             for node in self._cluster.nodes:
-                if not node.is_up and node not in self.nodes_awaiting_restart:
+                if (
+                    not node.is_up
+                    and node not in self.nodes_awaiting_restart + self._scheduled_restarts
+                ):
                     code = node.process.exit_code
                     is_unreadable = node.disk in self._ledger.unreadable_disks
                     if code and not (is_unreadable or self._ledger.has_disk_fault(node)):
@@ -111,11 +148,11 @@ class FaultInjector:
 
     def _restart_after(self, seconds: float, node: Node) -> None:
         def start() -> None:
-            self.nodes_awaiting_restart.remove(node)
+            self._scheduled_restarts.remove(node)
             if not node.is_up:
                 node.start()
 
-        self.nodes_awaiting_restart.append(node)
+        self._scheduled_restarts.append(node)
         self._schedule_fault_end(seconds, start)
 
     def _try_permit_power_loss(self, node: Node) -> bool:

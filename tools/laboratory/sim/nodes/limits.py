@@ -7,6 +7,7 @@ The changes last until the process exits, so only use this inside
 from random import Random
 from typing import Any, Final
 
+from .....gossip.members import forget_node
 from .....node.cluster import trimming
 from .....node.core import Codec
 from .....node.core.store.dictionaries import train
@@ -36,6 +37,11 @@ def vary_limits(cluster: Cluster) -> None:
     cluster.segment_split_probability = rng.choice([0, 0.2])
     for node in cluster.nodes:
         node.thread_delay_s = rng.choice([0.001, 0.005])
+
+
+def set_ban(seconds: int) -> None:
+    """Set how long a forgotten node is banned, because simulating a minute is expensive."""
+    forget_node.__kwdefaults__ = {"ban_ms": 1000 * seconds}
 
 
 def compress_all_values(cluster: Cluster) -> None:

@@ -1,5 +1,7 @@
 """An operator who keeps moving the busiest slots between shards, and starts over after faults."""
 
+from collections.abc import Callable
+from enum import StrEnum
 from random import Random
 
 from .checks.all import InvariantChecks
@@ -10,12 +12,28 @@ from .load import ClientLoad
 from .swarm import ClusterKind, Settings
 
 
+class OperatorStep(StrEnum):
+    """A command of a key-by-key migration that the operator is about to send."""
+
+    IMPORTING = "SETSLOT IMPORTING"
+    MIGRATING = "SETSLOT MIGRATING"
+    MIGRATE = "MIGRATE"
+    NODE_ON_TARGET = "SETSLOT NODE on the target"
+    NODE_ON_SOURCE = "SETSLOT NODE on the source"
+
+
 class SlotMigrationOperator:
     """Migrates one slot at a time, atomically or, in a classic cluster, also key by key."""
 
     def __init__(
-        self, cluster: Cluster, settings: Settings, checks: InvariantChecks, load: ClientLoad
+        self,
+        cluster: Cluster,
+        settings: Settings,
+        checks: InvariantChecks,
+        load: ClientLoad,
+        on_step: Callable[[OperatorStep, Node, Node], None],
     ) -> None:
+        self._on_step = on_step
         self._cluster, self._settings, self._client_load = cluster, settings, load
         self._slot_owner_checks = checks.slot_owner_checks
         self._rng = Random(f"operator {cluster.seed}")
@@ -137,14 +155,17 @@ class SlotMigrationOperator:
     def _try_migrating_keys(self, tag: str, source: Node, target: Node) -> SimCoroutine[bool]:
         source_id, target_id = source.node_id, target.node_id
         if not target.owns_key(tag):
+            self._on_step(OperatorStep.IMPORTING, target, source)
             if not (yield from self._setslot(target, tag, "IMPORTING", source_id)):
                 return False
+            self._on_step(OperatorStep.MIGRATING, source, target)
             if source.owns_key(tag) and not (
                 yield from self._setslot(source, tag, "MIGRATING", target_id)
             ):
                 return False
             if not (yield from self._move_keys(tag, source, target)):
                 return False
+        self._on_step(OperatorStep.NODE_ON_TARGET, target, source)
         if not (yield from self._setslot(target, tag, "NODE", target_id)):
             return False
         if source.owns_key(tag) and source.server_state_machine.keyspace.count_keys_in_slot(
@@ -159,6 +180,7 @@ class SlotMigrationOperator:
                 and TRACKED_SLOTS[tag] in node.gossip_state.importing_from
             ):
                 yield from self._setslot(node, tag, "STABLE")
+        self._on_step(OperatorStep.NODE_ON_SOURCE, source, target)
         return (yield from self._setslot(source, tag, "NODE", target_id))
 
     def _move_keys(self, tag: str, source: Node, target: Node) -> SimCoroutine[bool]:
@@ -169,6 +191,7 @@ class SlotMigrationOperator:
             if isinstance(keys, Exception):
                 return False
             arguments: list[Argument] = [target.ip, PORT, "", 0, 400, "REPLACE", "KEYS", *keys]
+            self._on_step(OperatorStep.MIGRATE, source, target)
             reply = yield from ask(source.ip, "MIGRATE", *arguments)
             if self._slot_owner_checks and (
                 isinstance(reply, NoReplyError) or "IOERR" in str(reply)

@@ -1,30 +1,34 @@
 """One random run: form a cluster, play episodes under load, let it recover, and check it."""
 
+import pickle
 import signal
 import traceback
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from random import Random
 from typing import Final, NoReturn
 
 from attrs import Factory, define
 
+from .....node.platforms.forking import call_in_child  # The real one, even after the switch.
 from .....node.protocol_events import SyncStep
 from .....node.runtime.clients.containment import FailedAssertionError
-from ..verdict import NotConverged, SimulationOutcome, Violation
+from ..verdict import NotConverged, SimulationOutcome, Verdict, Violation
 from . import limits
 from .checks import stored_writes
 from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_SLOTS, TRACKED_TAGS
 from .cluster import Cluster, Node
 from .episodes import FaultEpisodeRunner
+from .forks import Fork, ForkOptions, Forks
 from .history import linearizability_violations
 from .load import APPEND_KEY_SUFFIXES, ClientLoad
 from .swarm import ClusterKind, Settings
 from .system.world import Process
 
 _UNTRACKED_KEY_COUNT: Final = 8
-#: A run plays episodes until it has reached either limit. Time is measured in node timeouts.
-_MAX_EPISODES: Final = 10
+#: A run starts no further episode after this many node timeouts.
 _RUN_LENGTH_IN_NODE_TIMEOUTS: Final = 40
 _DEFAULT_CONFIG_RUN_NODE_TIMEOUTS: Final = 3
 #: The time for recovery. It covers the minute for which a forgotten node is banned, and the minute
@@ -41,6 +45,14 @@ _LIVELOCK_THRESHOLD: Final = 30
 #: More slots than the operator of a classic cluster migrates in one run.
 _MAX_MIGRATED_SLOTS: Final = 100
 _CPU_LIMIT_S: Final = 120
+#: How long a fork runs after its faults. Runs with a longer node timeout don't fork.
+_MAX_FORK_LENGTH_S: Final = 3
+#: The share of the forks that also wait for a recovery, which takes several times as long.
+_RECOVERING_FORK_SHARE: Final = 0.25
+
+
+class _ForkReplayed(BaseException):
+    """Ends a run whose only purpose was to reach one fork."""
 
 
 @define(eq=False)
@@ -52,12 +64,21 @@ class RunOutcome(SimulationOutcome):
     event_counts: Counter[str] = Factory(Counter)
     #: The number of acknowledged writes that were lost for each permitted cause.
     loss_counts: Counter[str] = Factory(Counter)
+    fault_counts: Counter[str] = Factory(Counter)
+    #: The outcome of each fork, by name.
+    forks: dict[str, "RunOutcome"] = Factory(dict)
 
 
 class Run(Cluster):
     """A cluster that runs one seed."""
 
-    def __init__(self, seed: int, settings: Settings) -> None:
+    _load: ClientLoad
+    _episodes: FaultEpisodeRunner
+    _forks: Forks
+
+    def __init__(
+        self, seed: int, settings: Settings, fork_options: ForkOptions, *, keeps_log: bool
+    ) -> None:
         layout = settings.layout
         shards, replicas = (
             (layout.node_count, 0) if layout.replica_counts else layout.alternating_shapes[0]
@@ -65,7 +86,8 @@ class Run(Cluster):
         spares = layout.node_count - shards * (replicas + 1)
         super().__init__(seed, shards, replicas, spares, **settings.directives)
         self.latency_s = settings.latency_s
-        self._settings = settings
+        self._settings, self._fork_options, self._keeps_log = settings, fork_options, keeps_log
+        limits.set_ban(settings.ban_s)
         self._checks = InvariantChecks(self, settings)
         self.outcome = RunOutcome(seed)
         if not settings.uses_defaults:
@@ -84,8 +106,14 @@ class Run(Cluster):
         elif isinstance(process.host, Node) and not process.host.is_powered_on:
             self._checks.on_power_failure_before_loading(process.host)
 
-    def simulate(self, *, keeps_log: bool) -> RunOutcome:
-        """Run all phases, and return the outcome."""
+    def simulate(self) -> RunOutcome:
+        """Run all phases, and return the outcome; in the replay of a fork, that of the fork."""
+        try:
+            return self._record_outcome(self._run_phases)
+        except _ForkReplayed:
+            return self.outcome.forks.popitem()[1]
+
+    def _record_outcome(self, run: Callable[[], None]) -> RunOutcome:
         # Windows has no such timer, but it can't run this simulator either.
         signal.signal(signal.SIGPROF, _on_cpu_limit)  # type: ignore[attr-defined,unused-ignore]
         timer = signal.ITIMER_PROF  # type: ignore[attr-defined,unused-ignore]
@@ -93,14 +121,18 @@ class Run(Cluster):
         outcome, ledger = self.outcome, self._checks.ledger
         with outcome.capture_verdict():
             try:
-                self._run_phases()
+                run()
+                # Any violation that the checks have just reported is raised by the next event.
+                self.run(0)
+                outcome.failed_checker = "passed"
+                outcome.failure_message = f"{len(ledger.writes)} acknowledged writes"
             finally:
                 # A crash explains any other failure, so it takes precedence.
                 self._check_crashes()
         outcome.simulated_ms, outcome.fingerprint = int(self.now * 1000), self.fingerprint
         outcome.write_count = len(ledger.writes)
         outcome.loss_counts.update({cause.value: n for cause, n in ledger.loss_counts.items()})
-        if keeps_log:
+        if self._keeps_log:
             outcome.details = "\n".join([*self.log, outcome.details]).rstrip()
         return outcome
 
@@ -113,10 +145,13 @@ class Run(Cluster):
         # Some rules depend on whether a node has any keys, so leave some shards empty.
         self.write_keys(self.rng.choice([0, _UNTRACKED_KEY_COUNT, _UNTRACKED_KEY_COUNT]))
         self._checks.start()
-        load = ClientLoad(self, settings, self._checks)
+        load = self._load = ClientLoad(self, settings, self._checks)
         load.start()
-        episodes = FaultEpisodeRunner(self, settings, self._checks, load)
+        episodes = self._episodes = FaultEpisodeRunner(self, settings, self._checks, load)
         self.outcome.event_counts = episodes.triggers.event_counts
+        self.outcome.fault_counts = episodes.faults.counts
+        if settings.node_timeout_s < _MAX_FORK_LENGTH_S:
+            self._forks = Forks(self, episodes, self._fork_options, self._run_fork)
         timeouts = (
             _DEFAULT_CONFIG_RUN_NODE_TIMEOUTS
             if settings.uses_defaults
@@ -124,23 +159,43 @@ class Run(Cluster):
         )
         ends_s = self.now + min(timeouts * settings.node_timeout_s, 45)
         played = 0
-        while played < _MAX_EPISODES and self.now < ends_s:
+        while played < settings.max_episodes and self.now < ends_s:
             played += episodes.run_random_episode(
                 prefers_healthy_start=not played and not settings.uses_defaults
             )
             self.run(0.01)
-        episodes.faults.is_stopped = episodes.migration_operator.is_paused = True
-        self.log_line("app", "== no more faults")
-        load.pause()
-        self._wait_for_recovery(episodes)
-        self._check_data(load)
-        _require_no_violations("shape", self._shape_errors())
+        self._recover_and_check()
         if settings.has_aof:
             _require_no_violations("complete AOF", self._differences_after_restart())
-        # Any violation that the checks have just reported is raised by the next event.
-        self.run(0)
-        self.outcome.failed_checker = "passed"
-        self.outcome.failure_message = f"{len(self._checks.ledger.writes)} acknowledged writes"
+        if self._fork_options.only is not None:
+            raise NotConverged("replay", f"this run has no fork {self._fork_options.only!r}")
+
+    def _recover_and_check(self) -> None:
+        self._episodes.faults.is_stopped = self._episodes.migration_operator.is_paused = True
+        self.log_line("app", "== no more faults")
+        self._load.pause()
+        self._wait_for_recovery(self._episodes)
+        self._check_data(self._load)
+        _require_no_violations("shape", self._shape_errors())
+
+    def _run_fork(self, fork: Fork) -> None:
+        play = partial(self._play_fork, fork)
+        pickled, status = call_in_child(lambda: pickle.dumps(self._record_outcome(play)))
+        died = RunOutcome(self.seed, Verdict.UNSAFE, "crash", f"the fork died with status {status}")
+        self.outcome.forks[fork.name] = pickle.loads(pickled) if pickled else died
+        if self._fork_options.only is not None:
+            raise _ForkReplayed
+
+    def _play_fork(self, fork: Fork) -> None:
+        rng = Random(f"fork {self.seed} {fork.name}")
+        self.outcome.forks.clear()
+        self.outcome.fault_counts.clear()
+        self.log_line("app", f"== fork {fork.name} on {fork.node}")
+        self._forks.inject_burst(fork, rng)
+        self.run(min(2 * self._settings.node_timeout_s + 0.7, _MAX_FORK_LENGTH_S))
+        self._checks.check_all_nodes()
+        if rng.random() < _RECOVERING_FORK_SHARE:
+            self._recover_and_check()
 
     def _wait_for_recovery(self, episodes: FaultEpisodeRunner) -> None:
         """Wait until the cluster reports that it is healthy, and has done so for a moment."""

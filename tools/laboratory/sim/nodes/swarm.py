@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from attrs import frozen
 
+from .....gossip.members import BAN_DURATION_MS
 from .cluster import CLASSIC_CLUSTER_DIRECTIVES
 
 Shape = tuple[int, int]
@@ -66,6 +67,7 @@ _DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
 #: of any kind.
 _DEFAULT_SETTINGS_EVERY_NTH_SEED: Final = 11
 _MAX_FAULT_KINDS: Final = 16
+_SHORT_BAN_S: Final = 10
 
 
 @frozen
@@ -80,6 +82,14 @@ class Settings:
     uses_defaults: bool
     uses_scripts: bool
     compresses_values: bool
+    #: Whether the run hardly waits for recoveries, and so has more faults and fewer calm episodes.
+    is_dense: bool
+    max_episodes: int
+
+    @property
+    def ban_s(self) -> int:
+        """How long a forgotten node is banned."""
+        return BAN_DURATION_MS // 1000 if self.uses_defaults else _SHORT_BAN_S
 
     @property
     def kind(self) -> ClusterKind:
@@ -147,6 +157,7 @@ def settings_from_seed(
             directives["cluster_replicas_vote"] = "yes"
     if not uses_defaults:
         directives |= _random_directives(rng, layout, has_aof=has_aof)
+    is_dense = not uses_defaults and Random(f"density {seed}").random() < 0.5
     return Settings(
         layout,
         directives,
@@ -155,6 +166,8 @@ def settings_from_seed(
         uses_defaults=uses_defaults,
         uses_scripts=rng.random() < 0.5,
         compresses_values=not uses_defaults and rng.random() < 0.2,
+        is_dense=is_dense,
+        max_episodes=30 if is_dense else 10,
     )
 
 

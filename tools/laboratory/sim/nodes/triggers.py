@@ -1,7 +1,7 @@
 """Counts protocol events, and injects faults and requests at the moment they happen."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum
 from random import Random
 from typing import Final
@@ -23,6 +23,7 @@ from .checks.stored_writes import TRACKED_TAGS
 from .cluster import Cluster, Node
 from .faults import FaultInjector
 from .load import ClientLoad
+from .operators import OperatorStep
 
 #: These happen all the time, so they are counted, but attract no faults.
 _ROUTINE_EVENT_NAMES: Final = {
@@ -72,6 +73,7 @@ COVERAGE_REQUIRED_EVENT_NAMES: Final = (
     *(step.value for step in (*SyncStep, *PersistenceStep)),
     *(f"migration: {state}" for state in _MIGRATION_STATES),
     *(f"plan: {kind}" for kind in _PLANNER_STEP_KINDS),
+    *OperatorStep,
 )
 #: The steps of a migration at which a fault is most likely to do harm.
 RISKY_MIGRATION_EVENT_NAMES: Final = tuple(
@@ -113,6 +115,8 @@ class FaultTriggers:
         self._fault_budget = 0
         self._probability_by_event: dict[str, float] = {}
         self._fault_kinds: Sequence[str] = ()
+        #: Called with the name of each event, its node, and the other node that it involves.
+        self.observers: list[Callable[[str, Node, Node | None], None]] = []
         cluster.event_observers.append(self._on_event)
 
     def arm(self, budget: int, names: Sequence[str] = (), kinds: Sequence[str] = ()) -> None:
@@ -132,11 +136,20 @@ class FaultTriggers:
         }
 
     def _on_event(self, node: Node, event: ProtocolEvent) -> None:
-        cluster, rng, name = self._cluster, self._rng, event_name(event)
-        if name is None:
-            return
+        if (name := event_name(event)) is not None:
+            is_handover = isinstance(event, _HANDOVER_EVENT_TYPES)
+            self.on_step(
+                name, node, self._other_node_in_event(node, event), is_handover=is_handover
+            )
+
+    def on_step(
+        self, name: str, node: Node, peer: Node | None, *, is_handover: bool = False
+    ) -> None:
+        """Count an event or an operator's step, and maybe inject a fault."""
+        cluster, rng = self._cluster, self._rng
         self.event_counts[name] += 1
-        is_handover = isinstance(event, _HANDOVER_EVENT_TYPES)
+        for observer in self.observers:
+            observer(name, node, peer)
         owner = node.primary or node
         for tag in (
             filter(owner.owns_key, TRACKED_TAGS) if is_handover and rng.random() < 0.5 else ()
@@ -149,10 +162,12 @@ class FaultTriggers:
         ):
             self._fault_budget -= 1
             node.log_action(f"a fault strikes at '{name}'")
-            self._inject_fault(node, self._other_node_in_event(node, event))
+            self._inject_fault(
+                node, peer or rng.choice(node.replicas or self._faults.other_nodes(node))
+            )
 
-    def _other_node_in_event(self, node: Node, event: ProtocolEvent) -> Node:
-        """Return the other node that an event involves, or a likely one."""
+    def _other_node_in_event(self, node: Node, event: ProtocolEvent) -> Node | None:
+        """Return the other node that an event involves, or else the node's primary."""
         peer_id: str | None = None
         match event:
             case ShardMessageSent():
@@ -161,9 +176,10 @@ class FaultTriggers:
                 peer_id = event.to
             case MigrationStepped(_, source_id, target_id):
                 peer_id = target_id if source_id == node.node_id else source_id
-        others = [each for each in self._cluster.nodes if each is not node]
-        peer = self._cluster.node_with_id(peer_id) or node.primary
-        return peer if peer in others and peer else self._rng.choice(node.replicas or others)
+            case KeysMigrated():
+                peer_id = next(iter(node.gossip_state.migrating_to.values()), None)
+        peer = (self._cluster.node_with_id(peer_id) if peer_id else None) or node.primary
+        return None if peer is node else peer
 
     def _inject_fault(self, node: Node, peer: Node) -> None:
         cluster, faults, rng = self._cluster, self._faults, self._rng

@@ -132,6 +132,10 @@ class WriteLedger:
         """Permit no loss at all during an operation without faults."""
         self._lossless_operation = operation
         yield
+        self.expect_faults()
+
+    def expect_faults(self) -> None:
+        """End the effect of `forbid_losses`."""
         self._lossless_operation = ""
 
     def fail_if_losses_forbidden(self, loss: str) -> None:
