@@ -683,7 +683,9 @@ class Cluster:
         return [
             slot
             for slot in self._context.keyspace.non_empty_slots()
-            if table.owner(slot) not in (None, my_id) and slot not in table.importing
+            if table.owner(slot) not in (None, my_id)
+            and slot not in table.importing
+            and not self._context.keyspace.hidden_slots >> slot & 1
         ]
 
     def drop_foreign_keys(self) -> None:

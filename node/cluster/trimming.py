@@ -55,6 +55,8 @@ class SlotTrimmer:
     def delete_slot_keys(self, slots: Iterable[int]) -> int:
         """Delete all keys in the given slots and return how many were deleted."""
         slots = list(slots)
+        for listener in self._context.keyspace.slot_deletion_listeners:
+            listener(slots)
         count = sum(
             self._delete_from_database(each, slots)
             for each in self._context.keyspace.existing_databases()

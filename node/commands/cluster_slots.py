@@ -54,7 +54,7 @@ def count_keys_in_slot(session: Session, args: list[bytes], cluster: Cluster) ->
     slot = parse_int_or_raise(args[2])
     if not 0 <= slot < SLOT_COUNT:
         raise CommandError(b"ERR Invalid slot")
-    return integer(session.db.count_keys_in_slot(slot))
+    return integer(0 if session.db.is_slot_hidden(slot) else session.db.count_keys_in_slot(slot))
 
 
 @command("CLUSTER GETKEYSINSLOT slot:integer count", CLUSTER_READ_FLAGS)
@@ -66,7 +66,9 @@ def get_keys_in_slot(session: Session, args: list[bytes], cluster: Cluster) -> b
         raise NOT_AN_INTEGER
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError(b"ERR Invalid slot or number of keys")
-    return bulk_array(session.db.keys_of_slot(slot, count))
+    return bulk_array(
+        [] if session.db.is_slot_hidden(slot) else session.db.keys_of_slot(slot, count)
+    )
 
 
 @command(

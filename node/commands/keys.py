@@ -234,7 +234,7 @@ def copy(call: Call) -> None:
 @since("1.0.0", tips="request_policy:all_shards response_policy:agg_sum")
 def dbsize(session: Session, args: list[bytes]) -> bytes:
     """Returns the number of keys in the database."""
-    return integer(session.db.key_count())
+    return integer(session.db.visible_key_count())
 
 
 def _check_flush_mode(args: list[bytes]) -> None:

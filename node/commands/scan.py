@@ -31,7 +31,7 @@ def keys(session: Session, args: list[bytes]) -> bytes:
     now_ms = db.clock.now_ms
     found = [
         key
-        for slot in db.non_empty_slots(first, end)
+        for slot in db.visible_slots(first, end)
         for key, _, expire_at_ms in db.items_of_slot(slot)
         if matches(key) and (expire_at_ms is None or expire_at_ms >= now_ms)
     ]

@@ -21,6 +21,7 @@ from .store.pages import (
     release_empty_page,
 )
 from .store.removed import RemovedKeys
+from .store.scanning import scan_members
 from .store.snapshot import (
     checksum,
     decode_listpack,
@@ -100,5 +101,6 @@ __all__ = [
     "page_stats",
     "register_histogram",
     "release_empty_page",
+    "scan_members",
     "union",
 ]

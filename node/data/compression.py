@@ -438,7 +438,7 @@ class Compression:
     # --- the chore --------------------------------------------------------------------------------
 
     def _databases(self) -> list[Database]:
-        return [*self._keyspace.existing_databases(), *self._keyspace.import_staging_databases]
+        return self._keyspace.existing_databases()
 
     @property
     def _can_advance_training(self) -> bool:

@@ -7,9 +7,10 @@ a database, and always through these methods.
 
 from collections.abc import Callable, Iterator, Sequence
 from enum import Flag, auto
+from itertools import filterfalse
 from typing import Any, Final
 
-from ...slots.hashing import key_slot
+from ...slots.hashing import SLOT_COUNT, key_slot
 from ..core import TRACK_FREQUENCY, AdaptivePolicy, HashValue, MemoryBudget, RemovedKeys, Store
 from ..values.memory import DEFAULT_SAMPLE_COUNT, value_size
 from .clock import Clock
@@ -142,7 +143,7 @@ class Database(Store):
     # --- callbacks from Store ---------------------------------------------------------------------
 
     def _on_expired(self, key: bytes) -> None:
-        if not (self.is_replica or self.clock.are_clients_paused):
+        if not (self.is_replica or self.clock.are_clients_paused or self.is_hidden(key)):
             self.remove_expired(key)
 
     def _on_value_unpacked(self, key: bytes) -> None:
@@ -201,7 +202,7 @@ class Database(Store):
 
     def expire_fields(self, key: bytes) -> bool:
         """Delete a hash's expired fields. Return False if this node may not delete them."""
-        if not self.may_delete_expired():
+        if not self.may_delete_expired() or self.is_hidden(key):
             return False
         self.remove_expired_fields(key)
         return True
@@ -300,6 +301,10 @@ class Database(Store):
         """Return whether `key` exists and hasn't expired."""
         return self.lookup_no_touch(key) is not None
 
+    def is_hidden(self, key: bytes) -> bool:
+        """Return whether a key belongs to a hidden slot. See `Keyspace.hide_slots`."""
+        return self.hidden_slot_flags is not None and self.is_slot_hidden(key_slot(key))
+
     def is_unexpired(self, key: bytes) -> bool:
         """Return whether `key` exists and hasn't expired, without deleting it if it has."""
         expire_at_ms = self.expiry(key)
@@ -336,15 +341,19 @@ class Database(Store):
 
     # --- the whole database ----------------------------------------------------------------------
 
-    def items(self) -> Iterator[tuple[bytes, Value, int | None]]:
+    def visible_slots(self, first: int = 0, end: int = SLOT_COUNT) -> Iterator[int]:
+        """Iterate over the slots in a range that have keys and aren't hidden."""
+        return filterfalse(self.is_slot_hidden, self.non_empty_slots(first, end))
+
+    def items(self, *, only_visible: bool = False) -> Iterator[tuple[bytes, Value, int | None]]:
         """Yield (key, value, expiration time). Don't modify the database while iterating."""
-        for slot in self.non_empty_slots():
+        for slot in self.visible_slots() if only_visible else self.non_empty_slots():
             yield from self.items_of_slot(slot)
 
-    def unexpired_items(self) -> Iterator[tuple[bytes, Value]]:
+    def unexpired_items(self, *, only_visible: bool = True) -> Iterator[tuple[bytes, Value]]:
         """Yield (key, value) for unexpired keys. Don't modify the database while iterating."""
         now_ms = self.clock.now_ms
-        for key, value, expire_at_ms in self.items():
+        for key, value, expire_at_ms in self.items(only_visible=only_visible):
             if expire_at_ms is None or expire_at_ms >= now_ms:
                 yield key, value
 

@@ -160,11 +160,7 @@ class Defrag:
         aside = (
             () if self._loading_keyspace is None else self._loading_keyspace.existing_databases()
         )
-        for database in (
-            *self._keyspace.existing_databases(),
-            *self._keyspace.import_staging_databases,
-            *aside,
-        ):
+        for database in (*self._keyspace.existing_databases(), *aside):
             while self._move_batch(database):
                 yield
         self._last_pass_ended_ms = self._clock.monotonic_ms

@@ -83,7 +83,7 @@ class ExpiryCycle:
         volatile_count = 0
         for database in self._keyspace.existing_databases() if self._may_run() else ():
             count = len(database.replica_local_ttl_keys or ())
-            count = count if database.is_replica else database.volatile_key_count
+            count = count if database.is_replica else database.visible_key_count(True)
             if count:
                 cursor = self._cursors.setdefault(database, _ExpiryCursor())
                 cursor.keys_left_in_sample, cursor.batches_left_in_sample = (
@@ -108,7 +108,7 @@ class ExpiryCycle:
             database = next(iter(due))
             cursor = due.pop(database)
             self._run_batch(database, cursor)
-            if database.volatile_key_count and (
+            if database.visible_key_count(True) and (
                 (cursor.keys_left_in_sample > 0 and cursor.batches_left_in_sample > 0)
                 or (
                     cursor.decayed_expired_count >= 1

@@ -24,6 +24,8 @@ _BATCH_SIZE: Final = 128
 _CHORE_TIME_SHARE: Final = 0.25
 #: The number of hashes to check for existence on each tick.
 _HASHES_CHECKED_PER_TICK: Final = 1000
+#: How long a hash in a hidden slot waits until its expired fields are checked again.
+_HIDDEN_HASH_RETRY_MS: Final = 1000
 #: The backlog of the sweep is measured in units of this many entries.
 _SWEEP_BACKLOG_UNIT_ENTRIES: Final = 512
 
@@ -94,6 +96,9 @@ class FieldExpiryCycle:
         return False
 
     def _expire_fields_of_key(self, db: Database, key: bytes) -> None:
+        if db.is_hidden(key):
+            db.schedule_field_expiry(key, db.clock.now_ms + _HIDDEN_HASH_RETRY_MS)
+            return
         count_before = db.expired_field_count
         db.remove_expired_fields(key, _BATCH_SIZE)
         self._keyspace.actively_expired_fields += db.expired_field_count - count_before

@@ -1,8 +1,12 @@
 """A node's databases, their shared state, and operations that span every database."""
 
+from collections.abc import Callable, Collection
+from functools import reduce
+from operator import or_
 from typing import Final
 
 from ...slots.randomness import RandomGenerator
+from ...slots.slotset import SlotSet
 from ..core import (
     NO_EVICTION,
     TRACK_IDLE_TIME_ONLY,
@@ -52,8 +56,12 @@ class Keyspace:
         #: The number of keys and hash fields deleted by active expiration rather than by a command.
         self.actively_expired_keys = self.actively_expired_fields = 0
         self._databases: dict[int, Database] = {}
-        #: Keys that are not visible yet (slots being imported). Snapshots contain them, too.
-        self.import_staging_databases: list[Database] = []
+        #: The bitmask of the slots that any holder hides. See `hide_slots`.
+        self.hidden_slots = 0
+        self._hidden_slots_by_holder: dict[object, int] = {}
+        self._hidden_slot_flags: bytes | None = None
+        #: Called with the slots whose keys are about to be deleted together.
+        self.slot_deletion_listeners: list[Callable[[Collection[int]], None]] = []
         self.is_replica = False
         #: Memory accounting for all keys.
         self.budget = MemoryBudget()
@@ -82,7 +90,24 @@ class Keyspace:
         if database is None:
             database = self._databases[index] = self.new_database(index, self.effects)
             _set_role(database, self.is_replica)
+            database.set_hidden_slots(self._hidden_slot_flags)
         return database
+
+    def hide_slots(self, holder: object, mask: int) -> None:
+        """Set the bitmask of the slots that `holder` hides. A mask of 0 removes the holder.
+
+        Keys in hidden slots are saved and replicated like any others, but they aren't listed or
+        counted for clients, don't expire and aren't evicted. Routing must reject requests for them.
+        """
+        self._hidden_slots_by_holder[holder] = mask
+        if not mask:
+            del self._hidden_slots_by_holder[holder]
+        hidden_slots = reduce(or_, self._hidden_slots_by_holder.values(), 0)
+        if hidden_slots != self.hidden_slots:
+            self.hidden_slots = hidden_slots
+            self._hidden_slot_flags = SlotSet(hidden_slots).flags() if hidden_slots else None
+            for database in self._databases.values():
+                database.set_hidden_slots(self._hidden_slot_flags)
 
     def new_database(self, index: int, effects: Effects) -> Database:
         """Create a database with the shared settings, without making it visible."""
@@ -140,7 +165,7 @@ class Keyspace:
 
     def measure_field_ttl_index(self) -> int:
         """Correct the memory that is counted for the indexes of field TTLs, and return it."""
-        databases = (*self._databases.values(), *self.import_staging_databases)
+        databases = self._databases.values()
         size_bytes = sum(
             each.volatile_hashes.bytes_toward_maxmemory(each.key_count()) for each in databases
         )
@@ -169,7 +194,7 @@ class Keyspace:
         self._access_metric = access_metric
         self.adaptive_policy = (self.adaptive_policy or AdaptivePolicy()) if is_adaptive else None
         self._lfu_factor, self._lfu_decay_minutes = lfu_factor, lfu_decay_minutes
-        for database in (*self._databases.values(), *self.import_staging_databases):
+        for database in self._databases.values():
             self._configure_access_tracking(database)
 
     def copy_access_metric_from(self, other: "Keyspace") -> None:
@@ -182,7 +207,7 @@ class Keyspace:
     def set_reuse_sample(self, reuse: ReuseSample | None) -> None:
         """Report key accesses to `reuse`, or stop reporting them if it's None."""
         self._reuse_sample = reuse
-        for database in (*self._databases.values(), *self.import_staging_databases):
+        for database in self._databases.values():
             self._configure_access_tracking(database)
 
     def _configure_access_tracking(self, database: Database) -> None:
@@ -197,7 +222,7 @@ class Keyspace:
     def use_codec(self, codec: Codec) -> None:
         """Let all databases compress their values with `codec`."""
         self.codec = codec
-        for database in (*self._databases.values(), *self.import_staging_databases):
+        for database in self._databases.values():
             database.codec = codec
 
     def pause_access_tracking(self, is_paused: bool) -> None:
@@ -208,7 +233,7 @@ class Keyspace:
     def set_collection_accounting(self, is_enabled: bool) -> None:
         """Start or stop measuring the memory of collections."""
         self._tracks_collection_sizes = is_enabled
-        for database in (*self._databases.values(), *self.import_staging_databases):
+        for database in self._databases.values():
             database.set_collection_accounting(is_enabled)
 
     def measure_extension_metadata(self) -> int:

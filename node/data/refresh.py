@@ -14,8 +14,7 @@ def add_refresh_chore(keyspace: Keyspace, chores: Chores) -> None:
     """Register the chore. It calls `Database.refresh_keys` until no database has stale keys."""
 
     def stale_databases() -> list[Database]:
-        databases = (*keyspace.existing_databases(), *keyspace.import_staging_databases)
-        return [each for each in databases if each.stale_fields]
+        return [each for each in keyspace.existing_databases() if each.stale_fields]
 
     def step(is_time_up: Callable[[], bool]) -> bool:
         for database in stale_databases():

@@ -150,7 +150,7 @@ def require_access_to_all_keys(*, writes: bool = False) -> None:
 
 def key_names() -> Iterator[bytes]:
     """Iterate over all keys in the database. Consume the iterator before the next `yield`."""
-    return (key for key, _ in _database().unexpired_items())
+    return (key for key, _ in _database().unexpired_items(only_visible=False))
 
 
 def peek(key: bytes) -> Any:
@@ -164,8 +164,10 @@ def peek(key: bytes) -> Any:
 
 
 def filter_expired_keys(keys: Iterable[bytes]) -> list[bytes]:
-    """Return the given keys that have expired but haven't been deleted yet."""
+    """Return the given keys that are still stored, but have expired or are in hidden slots."""
     database = _database()
+    if database.hidden_slot_flags is not None:
+        return [key for key in keys if database.is_hidden(key) or not database.is_unexpired(key)]
     if not database.volatile_key_count:
         return []
     return [key for key in keys if not database.is_unexpired(key)]
@@ -175,6 +177,6 @@ def delete_keys(keys: Iterable[bytes]) -> None:
     """Delete arbitrary keys from the client's database on this node."""
     database = _database()
     for key in keys:
-        if database.delete(key):
+        if not database.is_hidden(key) and database.delete(key):
             database.record_change(key, "g", b"del")
             database.effects.propagate_instead(database.index, (b"DEL", key))

@@ -8,6 +8,9 @@ times in a transaction or pipeline, they may only see the last change. When the 
 have changed (FLUSHALL, loading, a full sync), they receive a change without a key, followed by one
 change for each existing key.
 
+Keys that a slot migration hides are reported too, so that its handover needs no work per key. Like
+expired keys, a query drops them with `filter_expired_keys`.
+
 A metadata value with `prefixes` receives keys in batches, which is much faster. See `KeyIndex`.
 """
 
@@ -217,7 +220,7 @@ class KeyChangeWatchers:
         key_callbacks = [each for each in listeners if each.watches_individual_keys]
         for database in databases:
             self._invoke_callbacks(listeners, database, None, None)
-            items = iter(database.unexpired_items())
+            items = iter(database.unexpired_items(only_visible=False))
             while values := dict(islice(items, _KEYS_PER_REPORT_BATCH)):
                 if len(key_callbacks) < len(listeners):
                     self._update_indexes(database, values)

@@ -82,7 +82,10 @@ class KeyspaceNotifications:
                 return
         elif not (pubsub.channels.subscribers_by_name or pubsub.patterns.subscribers_by_name):
             return
-        for event in batch.events:
+        events, keyspace = batch.events, self._context.keyspace
+        if keyspace.hidden_slots:
+            events = tuple(each for each in events if not keyspace.database(0).is_hidden(each.key))
+        for event in events:
             if event.event_class in self._event_classes:
                 for channel, message in _channel_messages_for_event(event, self._channel_flags):
                     self._publish(channel, message)

@@ -256,7 +256,8 @@ class SlotMigrationCoordinator:
             staged = self._imports.pop(job, None)
             self._source_sessions.pop(job, None)
             if staged is not None:
-                staged.discard_staged_keys(self._cluster.slot_trimmer)
+                staged.close()
+                self._cluster.slot_trimmer.delete_slot_keys(job.slots)
         text = f"Slot migration {job.name} of {job.ranges_text}: {state.value}. {message}"
         (self._context.log.notice if state is JobState.SUCCESS else self._context.log.warning)(
             text.strip()
@@ -442,7 +443,7 @@ class SlotMigrationCoordinator:
             self.job_log.add(job)
         self.set_active_job_state(job, JobState.RECEIVING)
         job.last_ack_ms = job.updated_ms
-        self._imports[job] = SlotImport(self._context, self._eviction, slots)
+        self._imports[job] = SlotImport(self._context, self._eviction, self._gate, session, slots)
         self._source_sessions[job] = session
         session.start_feature(ImportSessionFeature(self, job))
         job.stop_callback = lambda: close_after_next_request(session)
@@ -513,7 +514,7 @@ class SlotMigrationCoordinator:
         """
         job = self.import_job_of(session)
         source = self._valkey_import_handlers[job] = ValkeyImportHandler(
-            self, self._gate, self._imports[job], session
+            self, self._imports[job], session
         )
 
         def interpret(args: list[bytes]) -> bytes:
@@ -578,7 +579,7 @@ class SlotMigrationCoordinator:
     def finish_import(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
         """End an import and merge its keys into the keyspace."""
         del self._source_sessions[job]
-        job.key_count = self._imports.pop(job).merge_into_keyspace()
+        job.key_count = self._imports.pop(job).close()
         job.stop_callback = do_nothing
         self._end_job(job, state, message)
 

@@ -148,6 +148,11 @@ class SlotExport:
         """Whether all slots have been read once."""
         return not self._unread_slots and not self._unread_keys
 
+    @property
+    def has_unsent_changes(self) -> bool:
+        """Whether `next_chunk` has anything left to send."""
+        return bool(self.dirty_count) or not self.has_read_all_slots
+
     def next_chunk(self, scale: int = 1) -> list[bytes]:
         """Return the arguments of the next chunk, or an empty list if everything has been sent.
 

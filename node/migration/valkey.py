@@ -16,11 +16,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 
 from ..data.propagation import encode_command
-from ..dispatch.gate import Gate
-from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import Session
-from ..errors import SYNTAX_ERROR, CommandError, unknown_command
-from ..values.numbers import parse_integer
+from ..errors import CommandError
 from .exports import DELETED_KEY_PAYLOAD, RAW_STRING_MARKER, SELECT_DB_MARKER
 from .imports import SlotImport
 from .jobs import STEP_RETRY_TIMEOUT_MS
@@ -84,11 +81,8 @@ class ImportTarget(Protocol):
 class ValkeyImportHandler:
     """Processes a Valkey source's commands after its first ACK, bypassing the gate."""
 
-    def __init__(
-        self, target: ImportTarget, gate: Gate, staged: SlotImport, session: Session
-    ) -> None:
+    def __init__(self, target: ImportTarget, staged: SlotImport, session: Session) -> None:
         self._coordinator = target
-        self._gate = gate
         self._slot_import = staged
         self._session = session
         self._last_ack_sent_ms = 0
@@ -101,14 +95,13 @@ class ValkeyImportHandler:
             PAUSED_CONTROL_MESSAGE: lambda: session.push(encode_control_message(REQUEST_FAILOVER)),
             FAILOVER_GRANTED: lambda: target.take_slots_with_reserved_epoch(session),
         }
-        staged.bind_session_to_staged_keys(session)
 
     def handle_request(self, args: list[bytes]) -> bytes:
         """Process one command. There is never a reply; an error ends the migration."""
         try:
             name = parse_control_message(args)
             if name is None:
-                self._dispatch_request(args)
+                self._slot_import.run_source_command(args)
             elif name != ACK_CONTROL_MESSAGE:
                 self._handle_control_message(name)
         except CommandError as failure:
@@ -123,7 +116,7 @@ class ValkeyImportHandler:
     def _on_snapshot_end(self) -> None:
         # After the snapshot, Valkey 9.1 sends writes as if database 0 were selected, regardless of
         # the snapshot's last database. (A Valkey target applies them to that last database.)
-        self._slot_import.select_staged_db(self._session, 0)
+        self._slot_import.select_database(0)
         self._epoch_deadline_ms = (
             self._session.context.clock.unfrozen_now_ms + STEP_RETRY_TIMEOUT_MS
         )
@@ -136,30 +129,6 @@ class ValkeyImportHandler:
             self._session.push(encode_control_message(REQUEST_PAUSE))
         elif is_last_try:
             raise CommandError(reason.encode())
-
-    def _dispatch_request(self, args: list[bytes]) -> None:
-        if args[0].upper() == SELECT_DB_MARKER:
-            index = parse_integer(args[1]) if len(args) == 2 else None
-            if index is None:
-                raise SYNTAX_ERROR
-            self._slot_import.select_staged_db(self._session, index)
-            return
-        command = self._gate.commands_by_original_name.get(args[0].upper())
-        if command is None:
-            raise unknown_command(args)
-        command = self._gate.resolve_subcommand(command, args)
-        if not command.spec.accepts_arg_count(len(args)) or not self._writes_only_imported_slots(
-            command, args
-        ):
-            raise CommandError(b"ERR A command changes keys outside the slots of this migration")
-        self._slot_import.run_source_command(self._session, command, args)
-
-    def _writes_only_imported_slots(self, command: Command, args: list[bytes]) -> bool:
-        """Return whether a command only writes to keys in the slots being imported."""
-        if Flag.WRITE not in command.flags or Trait.MIGRATES_KEYS in command.traits:
-            return False
-        keys = () if command.key_finder is None else command.key_finder(args)
-        return bool(keys) and all(map(self._slot_import.is_importing_slot_of, keys))
 
     def on_tick(self, now_ms: int) -> None:
         """Send an ACK to the source once per second, and check whether the epoch is granted."""

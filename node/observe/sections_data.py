@@ -255,10 +255,9 @@ def keyspace_info(context: NodeContext) -> Sequence[InfoField]:
     now_ms = context.clock.now_ms
     fields: list[InfoField] = []
     for database in context.keyspace.existing_databases():
-        keys = database.key_count()
-        if keys or database.volatile_key_count:
+        if keys := database.visible_key_count():
             text = (
-                f"keys={keys},expires={database.volatile_key_count},"
+                f"keys={keys},expires={database.visible_key_count(True)},"
                 f"avg_ttl={_average_ttl_ms(database, now_ms)},"
                 f"subexpiry={count_volatile_hashes(database)}"
             )
@@ -275,14 +274,14 @@ def keysizes_info(context: NodeContext) -> Sequence[InfoField]:
             row: Counter[int]()
             for row in (*_LENGTH_HISTOGRAM_NAMES.values(), *memory_rows.values())
         }
-        for key, value, _ in islice(database.items(), _KEYSIZES_SAMPLE_COUNT):
+        for key, value, _ in islice(database.items(only_visible=True), _KEYSIZES_SAMPLE_COUNT):
             kind = type_name(value)
             if kind not in _LENGTH_HISTOGRAM_NAMES:
                 continue  # An extension type.
             counts[_LENGTH_HISTOGRAM_NAMES[kind]][len(value).bit_length()] += 1
             if kind in memory_rows:
                 counts[memory_rows[kind]][database.estimate_key_bytes(key, value).bit_length()] += 1
-        scale = max(1.0, database.key_count() / _KEYSIZES_SAMPLE_COUNT)
+        scale = max(1.0, database.visible_key_count() / _KEYSIZES_SAMPLE_COUNT)
         for row, by_bits in counts.items():
             if by_bits:
                 text = ",".join(
@@ -305,7 +304,10 @@ def _average_ttl_ms(database: Database, now_ms: int) -> int:
     """Estimate the average TTL from a sample of keys."""
     if not database.volatile_key_count:
         return 0
-    expiries = (expire_at_ms for _, _, expire_at_ms in islice(database.items(), _TTL_SAMPLES))
+    expiries = (
+        expire_at_ms
+        for _, _, expire_at_ms in islice(database.items(only_visible=True), _TTL_SAMPLES)
+    )
     sample = [
         max(0, expire_at_ms - now_ms) for expire_at_ms in expiries if expire_at_ms is not None
     ]

@@ -175,10 +175,7 @@ class Snapshot:
         self._rdb_version_scan = self._scan_values_for_rdb_version()
         self._signature_section: SpoolSection | None = spool.reserve_section()
         spool.add(layout.encode_metadata_and_functions(self.keyspace.existing_databases()))
-        for database in (
-            *self.keyspace.existing_databases(),
-            *self.keyspace.import_staging_databases,
-        ):
+        for database in self.keyspace.existing_databases():
             assert database.saver is None, "the previous snapshot has not ended"
             if count := database.key_count():
                 if selection is None:

@@ -89,10 +89,7 @@ class _RandomWorkload:
         """Delete the values that Redis can't load, since an occasional command comes from any
         family.
         """
-        for database in (
-            *self.keyspace.existing_databases(),
-            *self.keyspace.import_staging_databases,
-        ):
+        for database in self.keyspace.existing_databases():
             for key, value, _ in [*database.items()]:
                 if isinstance(value, Value):
                     database.remove_even_if_expired(key)
@@ -167,7 +164,7 @@ class _RandomWorkload:
     def _start_or_finish_import(self) -> None:
         """Start importing a slot, or finish the current import."""
         if self._import is not None:
-            self._import.merge_into_keyspace()
+            self._import.close()
             self._import = None
             return
         # Use an empty slot, so that each key appears only once in the file.
@@ -177,7 +174,13 @@ class _RandomWorkload:
         ):
             tag = b"{%d}" % self.random.getrandbits(30)
         parts = self.machine.parts
-        self._import = SlotImport(parts[NodeContext], parts[Eviction], [key_slot(tag)])
+        self._import = SlotImport(
+            parts[NodeContext],
+            parts[Eviction],
+            self.machine.gate,
+            self.node.session,
+            [key_slot(tag)],
+        )
         values = [self.node.session.db.get_even_if_expired(key) for key in self._some_keys()]
         for number, value in enumerate(values):
             self._import.store_chunk([b"%b%d" % (tag, number), b"0", encode_value(value)])

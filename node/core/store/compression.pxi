@@ -169,7 +169,7 @@ cdef list sample_values(Store store, int attempts):
     cdef list values = []
     cdef Entry *entry
     for _ in range(attempts if store.count else 0):
-        entry = store.random_entry_ref().entry
+        entry = store.random_entry_ref(False).entry
         if not entry.shape & OBJECT and expanded_size(entry) >= COMPRESSIBLE_MIN_BYTES:
             values.append(contents_of(entry))
     return values

@@ -199,11 +199,10 @@ cdef class AccessStats(Table):
         cdef uint32_t sampled[SAMPLE_BATCH_MAX]
         cdef int remaining = samples, tries = 32 * samples, count, index
         if self.adaptive_policy is not None:
-            self._begin_census((self.volatile_key_count if only_volatile else self.count), samples)
-        while remaining > 0 and tries > 0 and (
-                self.volatile_key_count if only_volatile else self.count) > 0:
+            self._begin_census(self.count_visible(only_volatile), samples)
+        while remaining > 0 and tries > 0 and self.count_visible(only_volatile):
             tries -= 1
-            entry_ref = self.random_entry_ref()
+            entry_ref = self.random_entry_ref(True)
             if only_volatile and not tries:
                 self._find_volatile(&entry_ref)
             slot = self.table_at(&entry_ref)
@@ -256,12 +255,14 @@ cdef class AccessStats(Table):
             self.rank_version, self.pool_count = self.adaptive_policy.rank_version, 0
 
     cdef void _find_volatile(self, EntryRef *entry_ref) noexcept:
-        """Advance to the next key that has a TTL. At least one such key must exist."""
+        """Advance to the next visible key that has a TTL. At least one such key must exist."""
         cdef SlotIterator walk = walk_from(&self.slots[entry_ref.slot], entry_ref.hash)
         cdef uint64_t table_word
         while not (table_word := next_word(&walk)) >> VOLATILE_SHIFT & 1:
             if not table_word:
-                entry_ref.slot = (entry_ref.slot + 1) % SLOT_COUNT
+                entry_ref.slot = self.next_visible_slot(entry_ref.slot + 1)
+                if entry_ref.slot == SLOT_COUNT:
+                    entry_ref.slot = self.next_visible_slot(0)
                 walk = walk_from(&self.slots[entry_ref.slot], 0)
         entry_ref.hash, entry_ref.index = <uint32_t>(table_word >> HASH_SHIFT), walk.index - 1u
 
@@ -287,6 +288,12 @@ cdef class AccessStats(Table):
         self.pool[position].rank, self.pool[position].table_word = rank, table_word
         self.pool[position].slot, self.pool[position].access = (
             entry_ref.slot, entry_ref.entry.access)
+
+    def set_hidden_slots(self, bytes flags):
+        if flags is not None and len(flags) != SLOT_COUNT:
+            raise ValueError("there must be one flag for each slot")
+        self.hidden_slot_flags, self.pool_count = flags, 0
+        self.recount_hidden()
 
     def pick_eviction_victim(self, int order, bint only_volatile, int samples):
         cdef EntryRef entry_ref = self.choose_victim(order, only_volatile, samples)

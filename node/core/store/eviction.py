@@ -1,6 +1,7 @@
 """Key access statistics and the selection of keys to evict."""
 
 import zlib
+from itertools import compress
 from typing import Any, Final
 
 from ....slots.hashing import SLOT_COUNT, key_slot
@@ -53,11 +54,30 @@ class AccessStats:
         self._access_stamps: dict[bytes, int] = {}
         #: The number of keys that have a TTL.
         self.volatile_key_count = 0
+        #: One byte per slot, which is 1 if the slot is hidden, or None if no slot is.
+        self.hidden_slot_flags: bytes | None = None
         self._random_state = (seed & (1 << 64) - 1) | 1
         #: Eviction candidates as (rank, key, stamp), with the best candidate last.
         self._eviction_candidates: list[tuple[int, bytes, int]] = []
         self._sampling_slot = 0
         self._keys_left_to_sample: list[bytes] = []
+
+    # --- hidden slots ----------------------------------------------------------------------------
+
+    def set_hidden_slots(self, flags: bytes | None) -> None:
+        """Set the slots that SCAN, `random_key`, `find_expired` and eviction skip."""
+        self.hidden_slot_flags = flags
+        self._eviction_candidates, self._keys_left_to_sample = [], []
+
+    def is_slot_hidden(self, slot: int) -> bool:
+        """Return whether a slot is hidden."""
+        return self.hidden_slot_flags is not None and self.hidden_slot_flags[slot] != 0
+
+    def visible_key_count(self, only_volatile: bool = False) -> int:
+        """Return the number of keys outside hidden slots, or of those among them with a TTL."""
+        tables = self._expiries if only_volatile else self._values
+        count = self.volatile_key_count if only_volatile else sum(map(len, tables))
+        return count - sum(map(len, compress(tables, self.hidden_slot_flags or ())))
 
     # --- access statistics -----------------------------------------------------------------------
 
@@ -251,6 +271,8 @@ class AccessStats:
     ) -> int | None:
         slot = key_slot(key)
         expire_at_ms = self._expiries[slot].get(key)
+        if self.is_slot_hidden(slot):
+            return None
         if key not in self._values[slot] or (only_volatile and expire_at_ms is None):
             return None
         if self.adaptive_policy is not None:
@@ -277,6 +299,8 @@ class AccessStats:
         for _ in range(SLOT_COUNT + 1):
             if not self._keys_left_to_sample:
                 self._sampling_slot = (self._sampling_slot + 1) % SLOT_COUNT
+                if self.is_slot_hidden(self._sampling_slot):
+                    continue
                 source = self._expiries if only_volatile else self._values
                 keys_of_slot = list(source[self._sampling_slot])
                 # The keys are ordered by age. Interleave them so that each sample covers all ages.

@@ -1,4 +1,4 @@
-"""Keys removed from a database but not yet freed. The compiled version is in `table.pxi`."""
+"""Keys removed from a database but not yet freed. The compiled version is in `removed.pxi`."""
 
 from typing import Any
 

@@ -24,7 +24,7 @@ cdef int reply_scan(
         found = ScanResults.__new__(ScanResults)
         found.set_pattern(call.args[pattern])
         _, first, last = matcher_and_slot_range(copy_to_bytes(&call.args[pattern]))
-    first, last = store.next_non_empty_slot(max(slot, first)), <uint32_t>min(<int64_t>last, end)
+    first, last = store.next_visible_slot(max(slot, first)), <uint32_t>min(<int64_t>last, end)
     if first != slot:
         threshold, slot = 0, first
     entries.size = 0
@@ -34,7 +34,7 @@ cdef int reply_scan(
         count -= (entries.size - before) // sizeof(Entry *)
         if threshold:
             break
-        slot = store.next_non_empty_slot(slot + 1)
+        slot = store.next_visible_slot(slot + 1)
     call.reply_array(2)
     call.reply_bulk(integer_to_slice(threshold * SLOT_COUNT + slot if slot < last else 0))
     return reply_matching_keys(
@@ -84,6 +84,23 @@ cdef int reply_collection_scan(
     call.reply_bulk(integer_to_slice(cursor))
     call.reply_array(found.count)
     return add(call.replies, found.texts.at, found.texts.size) if found.count else 0
+
+
+def scan_members(Collection value not None, uint64_t cursor, uint64_t count):
+    cdef ScanResults found = ScanResults.__new__(ScanResults)
+    cdef list texts = []
+    cdef const char *at
+    cdef size_t size
+    found.omits_values = value.kind() == SET
+    cursor = value.gather(cursor, count, found)
+    at = found.texts.at
+    for _ in range(found.count):
+        size, at = 0, at + 1
+        while at[0] != 13:  # The carriage return after the length of a bulk string.
+            size, at = size * 10 + (at[0] - 48), at + 1
+        texts.append(PyBytes_FromStringAndSize(at + 2, size))
+        at += size + 4
+    return cursor, texts
 
 
 cdef class SlotItems:

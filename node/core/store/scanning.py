@@ -40,7 +40,10 @@ def reply_scan(call: Call, cursor: int, end: int, count: int, pattern: int, kind
     cursor, first = 0, slot
     # Each slot yields at least one key, except possibly the partly scanned first one. One more slot
     # is needed for the next cursor.
-    for slot in store.non_empty_slots(first, min(end, last), min(count, SLOT_COUNT) + 2):
+    slot_count = SLOT_COUNT if store.hidden_slot_flags else min(count, SLOT_COUNT) + 2
+    for slot in store.non_empty_slots(first, min(end, last), slot_count):
+        if store.is_slot_hidden(slot):
+            continue
         if count <= 0:
             cursor = slot
             break
@@ -63,6 +66,21 @@ def reply_scan(call: Call, cursor: int, end: int, count: int, pattern: int, kind
     call.reply_bulk(b"%d" % cursor)
     call.reply_array(len(keys))
     call.reply_bulks(keys)
+
+
+def scan_members(value: Scannable, cursor: int, count: int) -> tuple[int, list[bytes]]:
+    """Return the next cursor and the strings of one HSCAN, SSCAN or ZSCAN step.
+
+    The collection must not have a compact encoding.
+    """
+    cursor, members = value.scan(cursor, count)
+    if isinstance(value, set):
+        return cursor, members
+    texts: list[bytes] = []
+    for member in members:
+        found = value[member]
+        texts += member, found if type(found) is bytes else format_double_17g(found)
+    return cursor, texts
 
 
 def reply_collection_scan(

@@ -128,11 +128,13 @@ cdef bint read_rdb_string(const unsigned char **at, const unsigned char *end, Bu
 
 
 cdef (size_t, size_t) load_small_keys(
-        Store store, const unsigned char *data, size_t size, int64_t oldest_ms) except *:
+        Store store, const unsigned char *data, size_t size, int64_t oldest_ms, int only_slot,
+        list strings, list others) except *:
     """Load strings and small collections, and return the number of bytes and keys read."""
     cdef const unsigned char *at = data
     cdef const unsigned char *end = data + size
     cdef const unsigned char *here
+    cdef const unsigned char *body
     cdef Buffer spaces[4]
     cdef Collection collection
     cdef int type_number, index
@@ -160,7 +162,7 @@ cdef (size_t, size_t) load_small_keys(
                     or (expire_at_ms != NO_EXPIRY and expire_at_ms < oldest_ms)
                     or not read_rdb_string(&here, end, &spaces[0], &key)):
                 break
-            collection = None
+            collection, body = None, here
             if type_number != TYPE_STRING:
                 collection = read_small_collection(
                     type_number, &here, end, store.encoding_limits, &spaces[1])
@@ -169,8 +171,16 @@ cdef (size_t, size_t) load_small_keys(
             elif not read_rdb_string(&here, end, &spaces[1], &value) or value.size > STRING_MAX:
                 break
             entry_ref, spaces[3].size = store.find(key.at, key.size), 0
-            if entry_ref.entry != NULL:
+            if entry_ref.entry != NULL or (only_slot >= 0 and <int>entry_ref.slot != only_slot):
                 break
+            if strings is not None and collection is None and expire_at_ms == NO_EXPIRY:
+                strings.append(copy_to_bytes(&key))
+                strings.append(copy_to_bytes(&value))
+            elif others is not None:
+                if collection is not None:
+                    value = Slice(<const char *>body, here - body)
+                others.append((copy_to_bytes(&key), max(expire_at_ms, 0), type_number,
+                               copy_to_bytes(&value)))
             if collection is None:
                 store.write(&entry_ref, key.at, key.size, value.at, value.size, expire_at_ms, 0)
             elif collection.pack(&spaces[3]):

@@ -168,6 +168,7 @@ cdef class Store(SnapshotStore):
         cdef PyObject *freed = NULL
         cdef int64_t stamp = <int64_t>(old.access >> 8) if old != NULL else -1
         cdef char *at
+        cdef int64_t more_volatile = flags & VOLATILE
         cdef bint is_memory_full = False
         if self.codec is not None and not kind & (OBJECT | COMPRESSED | ALREADY_ENCODED):
             return write_with_codec(
@@ -180,7 +181,7 @@ cdef class Store(SnapshotStore):
             if entry == NULL:
                 raise MemoryError
         if old != NULL:
-            self.volatile_key_count -= old.shape & VOLATILE
+            more_volatile -= old.shape & VOLATILE
             if old.shape & OBJECT:
                 freed = reference_of(old).value
                 before += reference_of(old).size
@@ -195,7 +196,6 @@ cdef class Store(SnapshotStore):
         if flags & VOLATILE:
             memcpy(at, &expire_at_ms, 8)
             at += 8
-            self.volatile_key_count += 1
         if flags & LONG_KEY:
             memcpy(at, &long_size, 8)
             at += 8
@@ -205,7 +205,6 @@ cdef class Store(SnapshotStore):
             try:
                 self._insert(entry_ref, entry)
             except MemoryError:
-                self.volatile_key_count -= flags & VOLATILE
                 deallocate(entry)
                 raise
         else:
@@ -214,6 +213,7 @@ cdef class Store(SnapshotStore):
             if entry != old:
                 deallocate(old)
         entry_ref.entry = entry
+        self.count_volatile(entry_ref.slot, more_volatile)
         if kind == OBJECT:
             after += reference_of(entry).size
         elif kind & COMPRESSED:
@@ -358,7 +358,7 @@ cdef class Store(SnapshotStore):
             memcpy(<char *>(entry + 1) + (0 if was_volatile else 8),
                    <char *>(old + 1) + (8 if was_volatile else 0),
                    size - (8 if was_volatile else 16))
-            self.volatile_key_count += -1 if was_volatile else 1
+            self.count_volatile(entry_ref.slot, -1 if was_volatile else 1)
             self.table_at(entry_ref).table_words[entry_ref.index] = make_table_word(
                 entry_ref.hash, entry)
             deallocate(old)
@@ -402,12 +402,11 @@ cdef class Store(SnapshotStore):
             self.secret[0], self.secret[1] = other.secret[0], other.secret[1]
             other._detach(slot, &table)
             self.slots[slot] = table
-            self.count += table.count
-            self.groups[slot // GROUP_SLOTS] += table.count
+            self.count_keys(slot, table.count)
             self.count_bytes(table_memory(&table))
             walk = walk_from(&table, 0)
             while (entry := next_entry(&walk)) != NULL:
-                self._adopt(entry)
+                self._adopt(slot, entry)
             return
         for key in other.keys_of_slot(slot):
             entry = other.find_object(key).entry
@@ -420,9 +419,9 @@ cdef class Store(SnapshotStore):
                            entry.shape & (KIND_MASK | COMPRESSED))
         other.remove_keys_of_slots([slot])
 
-    cdef inline void _adopt(self, Entry *entry) noexcept:
+    cdef inline void _adopt(self, uint32_t slot, Entry *entry) noexcept:
         self.stamp_loaded(entry, True)
-        self.volatile_key_count += entry.shape & VOLATILE
+        self.count_volatile(slot, entry.shape & VOLATILE)
         self.count_bytes(memory_of(entry))
 
     def swap_keys_with(self, Store other):
@@ -441,16 +440,21 @@ cdef class Store(SnapshotStore):
             other.tracks_collection_sizes, self.tracks_collection_sizes)
         self.access_metric, other.access_metric = other.access_metric, self.access_metric
         self.adaptive_policy, other.adaptive_policy = other.adaptive_policy, self.adaptive_policy
+        self.volatile_counts, other.volatile_counts = other.volatile_counts, self.volatile_counts
+        self.recount_hidden()
+        other.recount_hidden()
         self.pool_count = other.pool_count = 0
         self.defrag, other.defrag = other.defrag, self.defrag
         self.count_bytes(difference)
         other.count_bytes(-difference)
 
-    def load_rdb_keys(self, bytes data not None, size_t start, int64_t oldest_ms):
+    def load_rdb_keys(self, bytes data not None, size_t start, int64_t oldest_ms,
+                      int only_slot=-1, list strings=None, list others=None):
         if start > <size_t>PyBytes_GET_SIZE(data):
             return start, 0
         size, count = load_small_keys(self, <const unsigned char *>PyBytes_AS_STRING(data) + start,
-                                      PyBytes_GET_SIZE(data) - start, oldest_ms)
+                                      PyBytes_GET_SIZE(data) - start, oldest_ms, only_slot,
+                                      strings, others)
         return start + size, count
 
     # --- memory -----------------------------------------------------------------------------------

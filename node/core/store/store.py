@@ -187,11 +187,22 @@ class Store(CompressingStore):
         """Store a converted or loaded value without triggering an event."""
         self._record_write(key, self._store_value(key_slot(key), key, value), is_access=False)
 
-    def load_rdb_keys(self, data: bytes, start: int, oldest_ms: int) -> tuple[int, int]:
+    def load_rdb_keys(
+        self,
+        data: bytes,
+        start: int,
+        oldest_ms: int,
+        only_slot: int = -1,
+        strings: list[bytes] | None = None,
+        others: list[tuple[bytes, int, int, bytes]] | None = None,
+    ) -> tuple[int, int]:
         """Load consecutive small keys from a snapshot. Return the end offset and their count.
 
         Loading may stop at any key, and always stops at a key that already exists or that expired
-        before `oldest_ms`. The pure-Python store doesn't load any.
+        before `oldest_ms`, or that is outside `only_slot`. The pure-Python store doesn't load any.
+
+        The names and values of strings without a TTL are appended to `strings`. Other keys are
+        appended to `others` as (name, expiration time or 0, RDB type, string or encoded value).
         """
         return start, 0
 
@@ -318,8 +329,9 @@ class Store(CompressingStore):
         now_ms = self.clock.now_ms
         for _ in range(SLOT_COUNT):
             ends = self._expiries[slot]
+            is_checked = ends and not self.is_slot_hidden(slot)
             slot = (slot + 1) % SLOT_COUNT
-            if ends:
+            if is_checked:
                 checked += len(ends)
                 expired += [key for key, expire_at_ms in ends.items() if expire_at_ms < now_ms]
                 if checked >= max_count:
@@ -389,12 +401,14 @@ class Store(CompressingStore):
         return following, [key for order, key in remaining if order <= last]
 
     def random_key(self) -> bytes | None:
-        """Return a random key, chosen about uniformly. It may have expired."""
-        count = self.key_count()
+        """Return a random visible key, chosen about uniformly. It may have expired."""
+        count = self.visible_key_count()
         if not count:
             return None
         position = self._random_below(count)
-        for values in self._values:
+        for slot, values in enumerate(self._values):
+            if not values or self.is_slot_hidden(slot):
+                continue
             if position < len(values):
                 return next(islice(values, position, None))
             position -= len(values)

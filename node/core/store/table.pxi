@@ -6,54 +6,6 @@ cdef enum:
     EXPIRY_SCAN_WORDS_MAX = 65536
 
 
-cdef class RemovedKeys:
-    """Keys and values that were removed together, to be freed in small steps."""
-
-    cdef Slot *slots
-    cdef size_t slot_count, count
-
-    def __cinit__(self, size_t max_slots):
-        self.slots = <Slot *>calloc(max(max_slots, 1), sizeof(Slot))
-        if self.slots == NULL:
-            raise MemoryError
-
-    def __len__(self):
-        return self.count
-
-    def __dealloc__(self):
-        self._free(<size_t>-1, None)
-        free(self.slots)
-
-    cdef int _free(self, size_t count, list values) except -1:
-        while self.slot_count and self._free_from(&self.slots[self.slot_count - 1], &count, values):
-            self.slot_count -= 1
-        return 0
-
-    cdef bint _free_from(self, Slot *slot, size_t *count, list values) except -1:
-        """Free up to `count` keys from the end of a table. Return whether the table is gone."""
-        cdef Entry *entry
-        while slot.capacity:
-            if not count[0] or (slot.is_split and not self._free_from(
-                    parts_of(slot) + slot.capacity - 1, count, values)):
-                return False
-            slot.capacity -= 1
-            if not slot.is_split and slot.table_words[slot.capacity]:
-                entry = entry_of(slot.table_words[slot.capacity])
-                self.count -= 1
-                count[0] -= 1
-                if values is not None and entry.shape & OBJECT:
-                    values.append(<object>reference_of(entry).value)
-                free_entry(entry)
-        deallocate(slot.table_words)
-        return True
-
-    def free(self, size_t count):
-        """Free up to `count` keys and return their collections for the caller to free."""
-        values = []
-        self._free(count, values)
-        return values
-
-
 cdef class Table:
     """A database's entries, organized by slot. Values are opaque at this level."""
 
@@ -68,16 +20,24 @@ cdef class Table:
     cdef public ReuseSample reuse_sample
     cdef public int64_t database_hash_salt
     cdef readonly long long volatile_key_count, used_bytes
+    # The number of keys with a TTL in each slot.
+    cdef uint32_t *volatile_counts
+    cdef readonly bytes hidden_slot_flags
+    # The parts of `count`, `volatile_key_count` and `groups` that are in hidden slots.
+    cdef uint64_t hidden_count, hidden_volatile_count
+    cdef uint64_t hidden_groups[GROUPS]
 
     def __cinit__(self, *args, **options):
         self.slots = <Slot *>calloc(SLOT_COUNT, sizeof(Slot))
-        if self.slots == NULL:
+        self.volatile_counts = <uint32_t *>calloc(SLOT_COUNT, sizeof(uint32_t))
+        if self.slots == NULL or self.volatile_counts == NULL:
             raise MemoryError
 
     def __dealloc__(self):
         cdef uint32_t number
         cdef SlotIterator walk
         cdef Entry *entry
+        free(self.volatile_counts)
         if self.slots == NULL:
             return
         for number in range(SLOT_COUNT):
@@ -87,6 +47,54 @@ cdef class Table:
                     free_entry(entry)
                 free_table(&self.slots[number])
         free(self.slots)
+
+    # --- counts and hidden slots ------------------------------------------------------------------
+
+    cdef inline bint hides(self, uint32_t slot) noexcept:
+        return (self.hidden_slot_flags is not None
+                and PyBytes_AS_STRING(self.hidden_slot_flags)[slot] != 0)
+
+    cdef inline void count_keys(self, uint32_t slot, int64_t more) noexcept:
+        self.count += more
+        self.groups[slot // GROUP_SLOTS] += more
+        if self.hides(slot):
+            self.hidden_count += more
+            self.hidden_groups[slot // GROUP_SLOTS] += more
+
+    cdef inline void count_volatile(self, uint32_t slot, int64_t more) noexcept:
+        if more:
+            self.volatile_key_count += more
+            self.volatile_counts[slot] += more
+            if self.hides(slot):
+                self.hidden_volatile_count += more
+
+    cdef void recount_hidden(self) noexcept:
+        cdef uint32_t slot
+        self.hidden_count = self.hidden_volatile_count = 0
+        memset(self.hidden_groups, 0, sizeof(self.hidden_groups))
+        for slot in range(SLOT_COUNT):
+            if self.hides(slot):
+                self.hidden_count += self.slots[slot].count
+                self.hidden_groups[slot // GROUP_SLOTS] += self.slots[slot].count
+                self.hidden_volatile_count += self.volatile_counts[slot]
+
+    cdef inline uint64_t count_visible(self, bint only_volatile) noexcept:
+        if only_volatile:
+            return self.volatile_key_count - self.hidden_volatile_count
+        return self.count - self.hidden_count
+
+    def visible_key_count(self, bint only_volatile=False):
+        return self.count_visible(only_volatile)
+
+    def is_slot_hidden(self, uint32_t slot):
+        return self.hides(slot % SLOT_COUNT)
+
+    cdef uint32_t next_visible_slot(self, uint32_t slot) noexcept:
+        """Like `next_non_empty_slot`, but skip hidden slots."""
+        slot = self.next_non_empty_slot(slot)
+        while slot < SLOT_COUNT and self.hides(slot):
+            slot = self.next_non_empty_slot(slot + 1)
+        return slot
 
     # --- finding keys -----------------------------------------------------------------------------
 
@@ -202,7 +210,7 @@ cdef class Table:
         cdef Entry *entry
         for _ in range(SLOT_COUNT):
             walk = walk_from(&self.slots[number], threshold)
-            while True:
+            while not self.hides(number):
                 # This is faster than `next_word`, because gaps need no test of their own.
                 for index in range(walk.index, walk.table.capacity):
                     table_word = walk.table.table_words[index]
@@ -272,8 +280,7 @@ cdef class Table:
         """Update the counts for an added or removed key. Return the table that may now shrink."""
         cdef Slot *slot = &self.slots[entry_ref.slot]
         cdef Slot *joinable = NULL
-        self.count += more
-        self.groups[entry_ref.slot // GROUP_SLOTS] += more
+        self.count_keys(entry_ref.slot, more)
         slot.count += more
         while slot.is_split:
             if joinable == NULL and slot.count <= JOIN_THRESHOLD_KEYS:
@@ -343,7 +350,7 @@ cdef class Table:
             index += 1
         slot.table_words[index] = 0
         slot = self._count_key(entry_ref, -1)
-        self.volatile_key_count -= entry.shape & VOLATILE
+        self.count_volatile(entry_ref.slot, -<int64_t>(entry.shape & VOLATILE))
         self.count_bytes(-<int64_t>memory_of(entry))
         entry_ref.entry = NULL
         if not slot.count:
@@ -458,8 +465,10 @@ cdef class Table:
                 removed.slots[removed.slot_count] = self.slots[number]
                 removed.slot_count += 1
                 memset(&self.slots[number], 0, sizeof(Slot))
+                self.volatile_counts[number] = 0
         removed.count, self.count, self.volatile_key_count = self.count, 0, 0
         memset(self.groups, 0, sizeof(self.groups))
+        self.recount_hidden()
         self.count_bytes(-self.used_bytes)
 
     cdef void _detach(self, uint32_t number, Slot *target) noexcept:
@@ -470,9 +479,8 @@ cdef class Table:
         cdef int64_t size = table_memory(slot)
         while (entry := next_entry(&walk)) != NULL:
             size += memory_of(entry)
-            self.volatile_key_count -= entry.shape & VOLATILE
-        self.count -= slot.count
-        self.groups[number // GROUP_SLOTS] -= slot.count
+        self.count_volatile(number, -<int64_t>self.volatile_counts[number])
+        self.count_keys(number, -<int64_t>slot.count)
         self.count_bytes(-size)
         target[0] = slot[0]
         memset(slot, 0, sizeof(Slot))
@@ -483,12 +491,27 @@ cdef class Table:
         """Return a random number less than `below`, which must fit in 32 bits."""
         return next_random_below(&self.rng_state, below)
 
-    cdef EntryRef random_entry_ref(self) noexcept:
-        """Return a random key. The store must not be empty."""
+    cdef uint32_t _find_visible_slot(self, uint64_t *position) noexcept:
+        """Return the slot of the nth visible key, and make `position` relative to that slot."""
+        cdef uint32_t group = 0, number
+        while position[0] >= self.groups[group] - self.hidden_groups[group]:
+            position[0] -= self.groups[group] - self.hidden_groups[group]
+            group += 1
+        number = self.next_visible_slot(group * GROUP_SLOTS)
+        while position[0] >= self.slots[number].count:
+            position[0] -= self.slots[number].count
+            number = self.next_visible_slot(number + 1)
+        return number
+
+    cdef EntryRef random_entry_ref(self, bint only_visible) noexcept:
+        """Return a random key. There must be at least one to choose from."""
         cdef EntryRef entry_ref
-        cdef uint64_t position = self.random_below(self.count)
+        cdef uint64_t skipped = self.hidden_count if only_visible else 0
+        cdef uint64_t position = self.random_below(self.count - skipped)
         cdef uint32_t number = 0
         cdef Slot *slot
+        if skipped:
+            number = self._find_visible_slot(&position)
         while position >= self.groups[number // GROUP_SLOTS]:
             position -= self.groups[number // GROUP_SLOTS]
             number += GROUP_SLOTS
@@ -510,4 +533,4 @@ cdef class Table:
         return entry_ref
 
     def random_key(self):
-        return key_object(self.random_entry_ref().entry) if self.count else None
+        return key_object(self.random_entry_ref(True).entry) if self.count_visible(False) else None

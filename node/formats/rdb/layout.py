@@ -80,7 +80,7 @@ def _encode_dataset_chunks(
 ) -> Iterator[bytes]:
     chosen = [
         (database, slot_numbers)
-        for database in (*keyspace.existing_databases(), *keyspace.import_staging_databases)
+        for database in keyspace.existing_databases()
         if (
             slot_numbers := [
                 slot for slot in database.non_empty_slots() if slots is None or slot in slots

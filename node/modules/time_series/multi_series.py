@@ -20,6 +20,7 @@ from ....extension import (
     scratch,
     watches,
 )
+from ....extension.unstable import filter_expired_keys
 from .aggregations import Samples, aggregate_across_series
 from .options import (
     LabelFilter,
@@ -145,7 +146,7 @@ def _read_local_series(
     subcommand: bytes, selection: SeriesSelection, range_query: RangeQuery
 ) -> Generator[SeriesResult, None, None]:
     """Yield the matching series on this node."""
-    for key in _get_label_index(scratch()).find(selection.label_filters):
+    for key in _local_matching_keys(selection):
         series = series_at_other_key(key)
         if series is None:
             continue  # It has expired.
@@ -164,7 +165,8 @@ def _read_local_series(
 
 def _local_matching_keys(selection: SeriesSelection) -> list[bytes]:
     found = _get_label_index(scratch()).find(selection.label_filters)
-    return [key for key in found if series_at_other_key(key) is not None]
+    gone = {*filter_expired_keys(found)}
+    return [key for key in found if key not in gone]
 
 
 def _check_read_permissions(keys: Iterable[bytes]) -> None:

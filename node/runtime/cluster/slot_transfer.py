@@ -10,7 +10,6 @@ After CLUSTER MIGRATION IMPORT, the target has a task too, which only asks the s
 
 import math
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final
 
 import trio
@@ -25,7 +24,7 @@ from ...formats.rdb import RdbDialect
 from ...machine import Machine
 from ...migration.checks import migration_unavailable_reason
 from ...migration.coordinator import SlotMigrationCoordinator
-from ...migration.exports import PAUSED_CHUNK_SIZE_FACTOR, SlotExport
+from ...migration.exports import SlotExport
 from ...migration.handover import DURABILITY_MISMATCH_MESSAGE, DurableHandovers
 from ...migration.jobs import (
     WRITES_PAUSED_MESSAGE,
@@ -42,6 +41,7 @@ from ..clients.link import authenticate_with_cluster_secret
 from ..system.clock import update_clock
 from ..system.tls import TlsContexts, dial
 from .libraries import LibraryFetcher
+from .slot_copy import copy_keys, send_remaining_changes
 from .slot_link import (
     REPLY_TIMEOUT_S,
     SYNCSLOTS,
@@ -53,12 +53,6 @@ from .slot_link import (
 from .slot_retries import RetryBackoff, reclaim_slots
 from .valkey_transfer import ValkeyTransfer
 
-#: The slots are closed when at most this many keys must be sent again...
-_DIRTY_KEYS_BEFORE_PAUSE_MAX: Final = 64
-#: ... or after this many rounds, because some keys always change...
-_CATCH_UP_ROUNDS_MAX: Final = 8
-#: ... or if a round makes no progress, because clients change keys as fast as they are sent.
-_DIRTY_KEY_SHRINK_RATIO: Final = 0.8
 #: How long requests for the slots are held while the outcome of a handover is unknown. This isn't
 #: configurable, because reopening the slots too early would lose writes.
 _UNCONFIRMED_HANDOVER_WAIT_MAX_S: Final = 5.0
@@ -84,12 +78,6 @@ async def _try_syncslots_step(link: SlotLink, *args: bytes) -> str | None:
             raise
         return str(failure)
     return None
-
-
-async def _send_dirty_keys(export: SlotExport, link: SlotLink) -> None:
-    """Send changed keys, until the target has confirmed all of them."""
-    while export.dirty_count:
-        await link.send_chunks(partial(export.next_chunk, PAUSED_CHUNK_SIZE_FACTOR))
 
 
 class SlotSender:
@@ -268,7 +256,12 @@ class SlotSender:
                 return
             libraries = await self._send_libraries(job, link, [])
             export = migration.start_reading_slots(job)
-            await self._copy_keys(job, export, link)
+            await copy_keys(self._machine, job, export, link)
+            # There's no need to wait for a durable shard, because the record that assigns the slots
+            # follows the keys in its log.
+            if not is_durable:
+                await self._wait_for_target_replicas(job, export, link)
+                await copy_keys(self._machine, job, export, link)
             # Clients only load libraries on nodes that have slots, so the target may have missed
             # some during the copy.
             await self._send_libraries(job, link, libraries)
@@ -316,31 +309,6 @@ class SlotSender:
             await link.call(b"FUNCTION", b"RESTORE", functions.dump(), b"FLUSH")
         return libraries
 
-    async def _copy_keys(self, job: SlotMigrationJob, export: SlotExport, link: SlotLink) -> None:
-        """Send all keys once, then those that have changed, until few are left."""
-        migration = self._machine.parts[SlotMigrationCoordinator]
-        await link.send_chunks(lambda: [] if export.has_read_all_slots else export.next_chunk())
-        migration.set_active_job_state(job, JobState.STREAMING)
-        # There's no need to wait for a durable shard, because the record that assigns the slots
-        # follows the keys in its log.
-        awaits_replicas = not job.target_shard_id and await self._wait_for_target_replicas(
-            job, export, link
-        )
-        previous_dirty_count = math.inf
-        for _ in range(_CATCH_UP_ROUNDS_MAX):
-            if (
-                export.dirty_count <= _DIRTY_KEYS_BEFORE_PAUSE_MAX
-                or export.dirty_count > previous_dirty_count * _DIRTY_KEY_SHRINK_RATIO
-            ):
-                return
-            previous_dirty_count = export.dirty_count
-            await self._send_catch_up_round(
-                export, link, export.sent_key_count + export.dirty_count
-            )
-            awaits_replicas = awaits_replicas and await self._wait_for_target_replicas(
-                job, export, link
-            )
-
     async def _wait_for_target_replicas(
         self, job: SlotMigrationJob, export: SlotExport, link: SlotLink
     ) -> bool:
@@ -358,14 +326,6 @@ class SlotSender:
             "target. A failover to that replica may lose the keys."
         )
         return False
-
-    async def _send_catch_up_round(
-        self, export: SlotExport, link: SlotLink, key_count_limit: int
-    ) -> None:
-        """Send the keys that are dirty now, but not the keys that change during the round."""
-        await link.send_chunks(
-            lambda: [] if export.sent_key_count >= key_count_limit else export.next_chunk()
-        )
 
     async def _hand_over(self, job: SlotMigrationJob, export: SlotExport, link: SlotLink) -> None:
         """Close the slots, send the remaining keys, and let the target take the slots."""
@@ -431,7 +391,7 @@ class SlotSender:
             ):
                 while reason is not None:
                     # Nothing may happen between the last check for changes and the record.
-                    await _send_dirty_keys(export, link)
+                    await send_remaining_changes(export, link)
                     update_clock(self._machine.clock)
                     reason = self._machine.parts[DurableHandovers].hand_over_slots(job)
                     self._plane.flush_woken_clients()
@@ -459,7 +419,7 @@ class SlotSender:
         migration = self._machine.parts[SlotMigrationCoordinator]
         with trio.move_on_after(migration.handover_pause_max_s) as scope:
             # Nothing may happen between the last check for changes and the grant.
-            await _send_dirty_keys(export, link)
+            await send_remaining_changes(export, link)
         if scope.cancelled_caught:
             raise SlotLinkError(_HANDOVER_TIMEOUT_MESSAGE)
         if job.has_ended:

@@ -115,7 +115,7 @@ def test_slot_migration_fails_if_target_has_too_few_databases() -> None:
     )
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
     assert (values_by_database(pair.a), values_by_database(pair.b)) == (before, {})
-    assert not pair.b.machine.keyspace.import_staging_databases
+    assert not pair.b.machine.keyspace.hidden_slots
 
 
 def test_slot_migration_propagates_each_key_with_its_database() -> None:

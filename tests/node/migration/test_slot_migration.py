@@ -67,8 +67,8 @@ def test_slot_migration_moves_all_keys_and_hides_them_until_handover() -> None:
         JobState.SUCCESS,
         JobState.SUCCESS,
     )
-    assert not pair.a.machine.keyspace.import_staging_databases
-    assert not pair.b.machine.keyspace.import_staging_databases
+    assert not pair.a.machine.keyspace.hidden_slots
+    assert not pair.b.machine.keyspace.hidden_slots
 
 
 def test_slot_migration_leaves_no_reference_cycles() -> None:
@@ -211,7 +211,7 @@ def test_aborted_slot_migration_leaves_source_unchanged(name: str, is_closed: bo
     # When the connection closes, the target discards the imported keys.
     pair.b.machine.clients.disconnect(pair.link.session)
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
-    assert not pair.b.machine.keyspace.import_staging_databases
+    assert not pair.b.machine.keyspace.hidden_slots
     assert pair.b.call("DBSIZE") == 0
     if name != "flush of the source":
         assert len(stored_items(pair.a)) == 10
@@ -369,7 +369,7 @@ def test_slot_import_fails_on_corrupt_payload() -> None:
     assert pair.send_syncslots("KEYS", migrating_key(0), 0, "nonsense") == Failure(
         "ERR The payload of a key is corrupt"
     )
-    assert not pair.b.machine.keyspace.import_staging_databases
+    assert not pair.b.machine.keyspace.hidden_slots
 
 
 def test_slot_export_sends_all_keys_even_if_always_over_time_budget() -> None:

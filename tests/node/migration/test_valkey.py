@@ -53,7 +53,6 @@ def test_import_from_valkey_applies_commands_to_hidden_keys_then_takes_slots() -
     batches = pair.b.take_batches()
     propagated = [list(command.args) for batch in batches for command in batch.commands]
     assert propagated == [[str(arg).encode() for arg in command] for command in commands[1:]]
-    assert not any(batch.events or batch.touched_keys for batch in batches)
     assert send_syncslots_steps(pair, "SNAPSHOT-EOF") == [b"REQUEST-PAUSE"]
     pair.link.send(("APPEND", migrating_key(0), "w"))
     assert send_syncslots_steps(pair, "PAUSED") == [b"REQUEST-FAILOVER"]
@@ -100,7 +99,7 @@ def test_import_from_valkey_fails_on_unexpected_command(words: tuple[CommandArg,
     assert import_state(pair) is JobState.FAILED
     assert pair.link.session.is_closing_now
     assert pair.link.send(("SET", migrating_key(2), "v")) == []
-    assert not pair.b.machine.keyspace.import_staging_databases
+    assert not pair.b.machine.keyspace.hidden_slots
     assert pair.b.call("DBSIZE") == len(stored_items(pair.b))
     assert pair.b.cluster.routing_state.table.owner(0) == pair.a.id
 

@@ -13,7 +13,7 @@ from .....node.core import Codec
 from .....node.core.store.dictionaries import train
 from .....node.data.keyspace import Keyspace
 from .....node.migration import exports
-from .....node.runtime.cluster import slot_transfer
+from .....node.runtime.cluster import slot_copy
 from .....node.runtime.replication import primary_stream
 from .checks.stored_writes import token_for_write
 from .clients import SimCoroutine
@@ -22,7 +22,7 @@ from .cluster import Cluster
 #: For each limit, the small values that it can have instead of its default.
 _SHRUNKEN_LIMIT_CHOICES: Final = (
     (exports, "CHUNK_KEYS_MAX", (1, 4)),
-    (slot_transfer, "_DIRTY_KEYS_BEFORE_PAUSE_MAX", (0,)),
+    (slot_copy, "_DIRTY_KEYS_BEFORE_PAUSE_MAX", (0,)),
     (trimming, "_KEYS_PER_UNLINK_MAX", (1,)),
     (primary_stream, "_READ_BYTES", (1024,)),
 )
