@@ -7,11 +7,12 @@
    source fails over, the mark is updated to refer to its successor. A slot that is being handed
    over goes to its target even if the epochs are equal.
 4. An owner that stops claiming a slot remains its owner, but the slot is omitted from UPDATEs.
-5. A primary that loses its last slot becomes a replica of the new owner, as do its replicas. A
-   primary that loses only some of its slots deletes any remaining keys in them.
+5. A primary that loses its last slot becomes a replica of the new owner, as do its replicas,
+   unless its slot record has unfinished work. A primary that loses only some of its slots deletes
+   any remaining keys in them.
 6. A replaced primary that keeps slots, because its successor didn't know about them, takes a new
    shard ID. Otherwise, copies of different slots would be compared as versions of the same data.
-7. A successor doesn't claim open slots at first (see `open_slots`), or slots that its primary gave
+7. A successor doesn't claim the slots in the slot record at first, or slots that its primary gave
    up. If only those remain, the whole shard follows it, and no node deletes any keys.
 
 For example, suppose A, B and C are primaries, and A1 is a replica of A. While A is partitioned, A1
@@ -22,12 +23,13 @@ becomes a replica of A1.
 A claim's epoch and slots come from the same packet, and are accepted or rejected together.
 """
 
-from . import events, open_slots, outputs, reasons
+from . import events, open_slots, outputs, reasons, succession
 from .epochs import raise_current_epoch
 from .manual_failover import PRIMARY_EXTRA_PAUSE_MS
 from .messages import Update
 from .packets import send_ping
 from .roles import become_replica, record_role, resolve_chained_replication, set_shard_id
+from .slot_record import EMPTY_RECORD, marked_slots
 from .state import Link, Node, bitmap_to_mask, mask_to_bitmap, slots_in
 from .storage import new_node_id
 from .turn import GossipTurn
@@ -41,9 +43,6 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
     """Handle a slot claim, received either directly from the claimer or via an UPDATE."""
     state, myself = turn.state, turn.state.myself
     claimed = bitmap_to_mask(slots)
-    if state.provisional_slots & claimed & claimer.slot_mask:
-        state.provisional_slots &= ~(claimed & claimer.slot_mask)
-        turn.schedule_save()
     state.unclaimed_slots &= ~(claimed & claimer.slot_mask)
     state.unclaimed_slots |= claimer.slot_mask & ~claimed
     our_primary = state.shard_primary(myself)
@@ -66,6 +65,7 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
     # took from us.
     may_follow = turn.config.allow_replica_migration or taken_from_our_primary == claimed
     is_successor = claimer.shard_id == myself.shard_id
+    may_follow &= not (state.slot_record.arriving_slots or state.slot_record.release)
     may_follow = is_successor or (may_follow and turn.config.may_auto_change_shard)
     if (
         our_primary is not None
@@ -78,12 +78,14 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
             reason = reasons.RoleChangeReason.PRIMARY_LOST_LAST_SLOT
         become_replica(turn, claimer, reason)
         return
-    if taken_from_our_primary and is_successor and _has_only_released_or_migrating_slots(turn):
+    if taken_from_our_primary and is_successor and _has_only_moving_slots(turn):
         _follow_successor(turn, claimer)
         return
     is_split = taken_from_me and myself.slot_mask and is_successor
     if is_split and turn.config.may_auto_change_shard:
         set_shard_id(turn, myself, new_node_id(turn.rng))
+        # The successor answers the offers to the old shard.
+        turn.set_slot_record(state.slot_record.without_gained_slots(~myself.slot_mask))
         turn.schedule_save(sync=True)
         turn.must_broadcast_pong = True
     resolve_chained_replication(turn)
@@ -91,16 +93,28 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
         turn.request_local_action(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
 
 
-def _has_only_released_or_migrating_slots(turn: GossipTurn) -> bool:
+def _has_only_moving_slots(turn: GossipTurn) -> bool:
     """Return whether our primary, or this node, only has slots that a successor wouldn't claim."""
     state = turn.state
     our_primary = state.shard_primary(state.myself)
-    if our_primary is None or not our_primary.slot_mask or turn.config.is_durable:
+    if our_primary is None or turn.config.is_durable:
         return False
-    migrations = state.migrating_to if our_primary is state.myself else state.primary_migrating_to
-    return (
-        not our_primary.slot_mask & ~state.unclaimed_slots & ~sum(1 << slot for slot in migrations)
-    )
+    record = state.slot_record
+    moving = marked_slots(record.migrating_to) | record.released_slots | record.arriving_slots
+    return not our_primary.slot_mask & ~state.unclaimed_slots & ~moving
+
+
+def _find_successor(turn: GossipTurn, primary: Node) -> Node | None:
+    """Return a node that has replaced this shard's primary, even if it claims no slots."""
+    for node in turn.state.other_members():
+        if (
+            node.is_primary
+            and node.shard_id == primary.shard_id
+            and node.config_epoch > primary.config_epoch
+            and (node.slot_mask or succession.peer_has_newer_data(turn, node))
+        ):
+            return node
+    return None
 
 
 def _follow_successor(turn: GossipTurn, successor: Node) -> None:
@@ -148,11 +162,12 @@ def must_confirm_claim(
 def on_tick(turn: GossipTurn) -> None:
     """Stop waiting for a successor's remaining claims, and drop obsolete unconfirmed claims."""
     state, myself = turn.state, turn.state.myself
-    if state.migrating_to and _has_only_released_or_migrating_slots(turn):
-        for owner in state.slot_owners.values():
-            if owner.shard_id == myself.shard_id and owner.config_epoch > myself.config_epoch:
-                _follow_successor(turn, owner)
-                break
+    primary = state.shard_primary(myself)
+    has_migrated = state.slot_record != EMPTY_RECORD
+    if has_migrated and primary is not None and _has_only_moving_slots(turn):
+        successor = _find_successor(turn, primary)
+        if successor is not None:
+            _follow_successor(turn, successor)
     for claimer_id, since in list(state.unconfirmed_claims.items()):
         if not state.myself.slot_mask or turn.now - since > 2 * turn.config.node_timeout_ms:
             del state.unconfirmed_claims[claimer_id]
@@ -168,11 +183,14 @@ def _slots_won_by_claim(turn: GossipTurn, claimer: Node, config_epoch: int, clai
     for owner in state.slot_owners.values():
         if owner.config_epoch < config_epoch:
             won |= owner.slot_mask & newly_claimed
-            _redirect_imports_to_successor(turn, owner, claimer, newly_claimed)
     handed_over = newly_claimed & _slots_migrating_to_claimer(turn, claimer)
     if config_epoch != state.myself.config_epoch:
         handed_over &= turn.unadvertised_slot_mask
     won |= handed_over
+    release = state.slot_record.release
+    if release is not None and config_epoch > release.epoch:
+        # This node's own epoch may be even greater, but it hasn't claimed these slots with it.
+        won |= newly_claimed & release.slots & state.myself.slot_mask
     return won
 
 
@@ -186,24 +204,6 @@ def _slots_migrating_to_claimer(turn: GossipTurn, claimer: Node) -> int:
     """
     migrations = turn.state.migrating_to.items()
     return sum(1 << slot for slot, target in migrations if target == claimer.node_id)
-
-
-def _redirect_imports_to_successor(
-    turn: GossipTurn, owner: Node, claimer: Node, newly_claimed: int
-) -> None:
-    """If the source of an import has failed over, import from its successor instead."""
-    state = turn.state
-    if owner.shard_id != claimer.shard_id:
-        return
-    found = [
-        slot
-        for slot, source_id in state.importing_from.items()
-        if source_id == owner.node_id and owner.slot_mask & newly_claimed & 1 << slot
-    ]
-    for slot in found:
-        state.importing_from[slot] = claimer.node_id
-    if found:
-        turn.report_open_slots()
 
 
 def _slots_with_keys(turn: GossipTurn, mask: int) -> int:

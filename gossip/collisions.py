@@ -44,11 +44,9 @@ def on_tick(turn: GossipTurn) -> None:
     if not is_still_needed or collision.wanted_epoch <= myself.config_epoch:
         state.epoch_collision = None
         return
-    if epochs.is_epoch_frozen(turn):
-        return
     grant = (
         epoch_reservations.try_reserve_epoch(turn, collision.wanted_epoch)
-        if myself.slot_mask
+        if state.is_responsible_for_keys(myself)
         else None
     )
     if isinstance(grant, Refused):

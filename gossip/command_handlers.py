@@ -7,17 +7,21 @@ error messages match Redis.
 from collections.abc import Callable
 from typing import Final
 
+from attrs import evolve
+
 from ..slots.slotset import SlotSet
 from . import (
     commands,
     durable_shard,
+    epoch_reservations,
     epochs,
     manual_failover,
     open_slots,
     outputs,
     planner_transport,
+    polls,
     reasons,
-    slot_handover,
+    slot_ownership,
 )
 from .failover_attempts import end_election, end_manual_failover
 from .failure import count_failure_reports
@@ -26,6 +30,7 @@ from .members import forget_node, is_banned, remove_node
 from .messages import NodeId, Publish
 from .packets import broadcast_pong
 from .roles import become_primary, become_replica
+from .slot_record import Gain
 from .state import Node, slots_in
 from .storage import new_node_id
 from .turn import GossipTurn
@@ -105,6 +110,7 @@ def _stop_following_primary(turn: GossipTurn) -> None:
     end_manual_failover(turn, reasons.ManualFailoverEndReason.RESET)
     end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     if turn.state.myself.is_replica:
+        open_slots.stop_migrating(turn, leaves_shard=True)
         become_primary(turn, reasons.RoleChangeReason.COMMAND)
         turn.request_local_action(outputs.FlushData())
 
@@ -114,7 +120,10 @@ def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
     if myself.is_primary and turn.local_data.total_key_count():
         return commands.Refused("CLUSTER RESET can't be called with master nodes containing keys")
     _stop_following_primary(turn)
-    open_slots.clear_open_slots(turn)
+    open_slots.stop_migrating(turn, leaves_shard=True)
+    if not request.hard and any(node.shard_id == myself.shard_id for node in state.other_nodes()):
+        # If this node joins again, it must not decide the handovers of its former shard.
+        myself.shard_id = new_node_id(turn.rng)
     if state.assigned_slots:
         turn.assign_slots(state.assigned_slots, None)
     for node in list(state.other_nodes()):
@@ -165,17 +174,24 @@ def _set_slots_owner(
     had_imports = bool(state.importing_from)
     for slot in set(slots) & state.importing_from.keys():
         del state.importing_from[slot]
-    turn.assign_slots(SlotSet.of_flags(bytes(seen)).mask, owner)
+    _override_owner(turn, SlotSet.of_flags(bytes(seen)).mask, owner)
     if had_imports:
         turn.report_open_slots()
     return OK
+
+
+def _override_owner(turn: GossipTurn, mask: int, owner: Node | None) -> None:
+    """Assign slots for an operator, whose decision replaces that of any handover."""
+    if turn.state.myself.is_primary:
+        turn.set_slot_record(turn.state.slot_record.without_slots(mask))
+    turn.assign_slots(mask, owner)
 
 
 def _flush_slots(turn: GossipTurn, request: commands.FlushSlots) -> commands.CommandResult:
     if turn.local_data.total_key_count():
         return commands.Refused("DB must be empty to perform CLUSTER FLUSHSLOTS.")
     if turn.state.myself.slot_mask:
-        turn.assign_slots(turn.state.myself.slot_mask, None)
+        _override_owner(turn, turn.state.myself.slot_mask, None)
     turn.schedule_save_and_health_check()
     return OK
 
@@ -192,8 +208,8 @@ def _setslot_migrating(
     if slot not in state.migrating_to:
         state.unadvertised_slots.discard(slot)
     state.migrating_to[slot] = request.node_id
-    # If a power failure erased the mark, this node would recreate the keys that it has migrated.
-    turn.schedule_save(sync=True)
+    # A successor has to inherit the slot, or it would drop this mark.
+    turn.set_slot_record(state.slot_record.without_gained_slots(1 << slot))
     return _finish_setslot(turn)
 
 
@@ -257,25 +273,38 @@ def _setslot_node(turn: GossipTurn, request: commands.SetSlotNode) -> commands.C
         )
     if not turn.local_data.count_keys_in_slot(slot):
         state.migrating_to.pop(slot, None)
-    was_importing = slot in state.importing_from
-    if node is myself and was_importing and epochs.is_epoch_frozen(turn):
-        return slot_handover.HANDOVER_IN_PROGRESS_ERROR
-    if node is myself and was_importing and state.unconfirmed_claims:
-        return _MAYBE_REPLACED_ERROR
-    if node is myself:
-        state.importing_from.pop(slot, None)
-    turn.assign_slots(1 << slot, node)
+    if node is myself and slot in state.importing_from:
+        return _finish_import(turn, request)
+    if not (was_mine and node is myself and state.slot_record.gained_slots >> slot & 1):
+        _override_owner(turn, 1 << slot, node)
     if was_mine and node.config_epoch <= myself.config_epoch:
         # The new owner's epoch isn't known to be greater than ours. Sync, so that we don't claim
         # the slot again after a crash.
         turn.schedule_save(sync=True)
-    if was_mine and not myself.slot_mask and turn.config.allow_replica_migration:
+    is_emptied = was_mine and not state.is_responsible_for_keys(myself)
+    if is_emptied and turn.config.allow_replica_migration:
         become_replica(turn, node, reasons.RoleChangeReason.LOST_LAST_SLOT)
-    if node is myself and was_importing:
-        # The other nodes only accept the new owner if it has a greater epoch.
+    return _finish_setslot(turn)
+
+
+def _finish_import(turn: GossipTurn, request: commands.SetSlotNode) -> commands.CommandResult:
+    """Take an importing slot. The other nodes only accept that from a greater config epoch."""
+    state, myself, mask = turn.state, turn.state.myself, 1 << request.slot
+    if state.unconfirmed_claims:
+        return _MAYBE_REPLACED_ERROR
+    if request.is_override:
         epochs.bump_config_epoch(turn)
-        turn.report_open_slots()
-        broadcast_pong(turn)
+    elif not epoch_reservations.has_greatest_config_epoch(state):
+        grant = epoch_reservations.try_reserve_greatest_epoch(turn)
+        if isinstance(grant, commands.Refused):
+            return grant
+        epochs.take_config_epoch(turn, grant)
+    del state.importing_from[request.slot]
+    record = state.slot_record.without_slots(mask)
+    gain = Gain("", mask, max(0, myself.config_epoch - 1))
+    turn.set_slot_record(evolve(record, gains=(*record.gains, gain)))
+    turn.assign_slots(mask, myself)
+    broadcast_pong(turn)
     return _finish_setslot(turn)
 
 
@@ -429,12 +458,10 @@ _COMMAND_HANDLERS: Final[dict[type, Callable[..., commands.CommandResult]]] = {
     commands.DropPacketTypes: _drop_packet_types,
     commands.CloseLinkOnPacketDrop: _set_close_link_on_drop,
     commands.KillLinks: _kill_links,
-    commands.ProposeHandoverEpoch: slot_handover.propose_epoch,
-    commands.ReserveEpoch: slot_handover.reserve_epoch,
-    commands.FreezeOwnConfigEpoch: slot_handover.freeze_epoch,
-    commands.TakeSlots: slot_handover.take_slots,
-    commands.GiveSlots: slot_handover.give_slots,
-    commands.ReclaimSlots: slot_handover.reclaim_slots,
-    commands.RecordPrimaryOpenSlots: open_slots.record_primary_open_slots,
-    commands.RecordSlotsGivenUpByPrimary: slot_handover.record_slots_given_up_by_primary,
+    commands.SetSlotRecord: slot_ownership.set_slot_record,
+    commands.StartPoll: polls.start_poll,
+    commands.ReserveEpoch: slot_ownership.reserve_epoch,
+    commands.ClaimSlots: slot_ownership.claim_slots,
+    commands.GiveSlots: slot_ownership.give_slots,
+    commands.RecordOwnerFromPrimary: slot_ownership.record_owner_from_primary,
 }

@@ -9,6 +9,7 @@ from typing import TypeAlias
 from attrs import frozen
 
 from .messages import NodeId
+from .slot_record import SlotRecord
 
 # ---- requests ------------------------------------------------------------------------------------
 
@@ -86,6 +87,8 @@ class SetSlotNode:
 
     slot: int
     node_id: NodeId
+    #: Whether finishing an import may take a new config epoch without asking a majority.
+    is_override: bool = True
 
 
 @frozen
@@ -212,71 +215,47 @@ class KillLinks:
 
 
 @frozen
-class ProposeHandoverEpoch:
-    """Return an epoch with which the target of a handover could take the slots."""
+class SetSlotRecord:
+    """Replace the slot record. On a primary, this doesn't change the open slots."""
+
+    record: SlotRecord
+
+
+@frozen
+class StartPoll:
+    """Poll the voters, and return the number for `polls.is_endorsed`."""
 
 
 @frozen
 class ReserveEpoch:
-    """On the source or the target, ask a majority for the epoch. Refused until it's granted."""
-
-    epoch: int
-    source_id: NodeId
+    """Ask a majority for the epoch of this node's next claim. Refused until it's granted."""
 
 
 @frozen
-class FreezeOwnConfigEpoch:
-    """On the source, don't take a new epoch before this time. None lifts the restriction."""
+class ClaimSlots:
+    """Take gained slots, or take back released ones. Refused until a new epoch is granted."""
 
-    until: int | None
-
-
-@frozen
-class TakeSlots:
-    """On the target, take these slots from their owner using exactly this epoch."""
-
-    slots: tuple[int, ...]
-    source_id: NodeId
-    epoch: int
+    #: A slot mask; see `state`.
+    slots: int
+    above_epoch: int = 0
 
 
 @frozen
 class GiveSlots:
-    """On the source, give up the slots after the target has confirmed taking them."""
+    """On the source, give up released slots for good."""
 
-    slots: tuple[int, ...]
+    #: A slot mask; see `state`.
+    slots: int
     target_id: NodeId
-    #: The config epoch with which the target took them, or 0 between durable shards.
-    epoch: int = 0
 
 
 @frozen
-class RecordSlotsGivenUpByPrimary:
-    """On a replica, record that its primary has given up slots, and will delete their keys."""
+class RecordOwnerFromPrimary:
+    """On a replica, record that its primary has given up slots, or has gained them."""
 
     slot_mask: int
     new_owner_id: NodeId
     epoch: int
-
-
-@frozen
-class ReclaimSlots:
-    """On the source, keep the slots by taking a reserved epoch greater than the target's."""
-
-    slots: tuple[int, ...]
-    epoch: int
-
-
-@frozen
-class RecordPrimaryOpenSlots:
-    """On a replica, record the slots its primary is migrating, as (slot, peer ID) pairs."""
-
-    migrating_to: tuple[tuple[int, NodeId], ...]
-    importing_from: tuple[tuple[int, NodeId], ...]
-    #: Slots that the primary will take once this replica has been notified.
-    slots_primary_will_take: tuple[int, ...] = ()
-    #: The actual owners of slots for which a SETSLOT NODE on the primary has failed.
-    slot_owners: tuple[tuple[int, NodeId], ...] = ()
 
 
 Request: TypeAlias = (
@@ -305,14 +284,12 @@ Request: TypeAlias = (
     | DropPacketTypes
     | CloseLinkOnPacketDrop
     | KillLinks
-    | ProposeHandoverEpoch
-    | FreezeOwnConfigEpoch
+    | SetSlotRecord
+    | StartPoll
     | ReserveEpoch
-    | TakeSlots
+    | ClaimSlots
     | GiveSlots
-    | ReclaimSlots
-    | RecordPrimaryOpenSlots
-    | RecordSlotsGivenUpByPrimary
+    | RecordOwnerFromPrimary
 )
 
 

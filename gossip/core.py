@@ -30,8 +30,10 @@ from . import (
     links,
     manual_failover,
     messages,
+    open_slots,
     outputs,
     planner_transport,
+    polls,
     reasons,
     replica_lag,
     replica_migration,
@@ -236,6 +238,8 @@ TICK_HANDLERS: Final[tuple[Callable[[GossipTurn], None], ...]] = (
     failure.on_tick,
     former_voters.on_tick,
     claims.on_tick,
+    open_slots.on_tick,
+    polls.on_tick,
     fencing.on_tick,
     replica_lag.on_tick,
     collisions.on_tick,
@@ -406,7 +410,15 @@ def _on_update(turn: GossipTurn, link: Link, sender: Node, message: messages.Mes
 def _on_shard_message(
     turn: GossipTurn, link: Link, sender: Node, message: messages.Message
 ) -> None:
-    durable_shard.on_message(turn, link, sender, cast("messages.ShardMessage", message))
+    message = cast("messages.ShardMessage", message)
+    if link is not sender.outbound_link or not message.payload.startswith(polls.MESSAGE_PREFIX):
+        durable_shard.on_message(turn, link, sender, message)
+        return
+    heartbeat.process_role_and_slots(turn, link, sender, message.header)
+    try:
+        polls.on_message(turn, sender, message)
+    except ValueError:
+        turn.emit(events.MessageDropped(sender.node_id, reasons.DropReason.UNKNOWN_TYPE))
 
 
 def _on_ignored_message(

@@ -1,7 +1,8 @@
 """The candidate's side of a failover election.
 
-* A replica stands for election when its primary has failed and still owns slots, when the primary
-  has restarted with less data (see `succession`), or when an operator requests a manual failover.
+* A replica stands for election when its primary has failed and still owns or migrates slots, when
+  the primary has restarted with less data (see `succession`), or when an operator requests a manual
+  failover.
 * A replica doesn't stand while a reachable sibling has newer data, until that sibling has had time
   for one election. Either may first wait for a silent member (see `succession`).
 * A replica's rank is the number of siblings with newer data (or the same data and a smaller ID).
@@ -29,6 +30,8 @@ State transitions:
 
 from typing import Final
 
+from attrs import evolve
+
 from ..slots.history import NO_TIP
 from . import events, failure, no_failover_promises, open_slots, reasons, replica_lag, succession
 from .epochs import EpochGrant, EpochGrantReason, greatest_epoch, mark_vote_used, take_config_epoch
@@ -37,7 +40,8 @@ from .failover_state import Election
 from .messages import FailoverAuthAck, FailoverAuthRequest, MessageFlag, NodeFlag
 from .packets import broadcast_pong, send_pong
 from .roles import become_primary
-from .state import Node, slots_in
+from .slot_record import marked_slots
+from .state import Node, mask_to_bitmap, slots_in
 from .turn import GossipTurn
 
 MIN_DELAY_STEP_MS: Final = 50
@@ -97,13 +101,13 @@ def on_tick(turn: GossipTurn) -> None:
 
 def check_election_needed(turn: GossipTurn, primary: Node, *, manual: bool) -> bool:
     """Return whether an election is needed, and end the current one if it isn't."""
-    if not primary.slot_mask:
+    if not turn.state.is_responsible_for_keys(primary):
         end_election(turn, reasons.ElectionEndReason.RIVAL_WON)
         return False
     if not primary.must_be_replaced and not manual:
         end_election(turn, reasons.ElectionEndReason.PRIMARY_RETURNED)
         return False
-    return _inheritable_slots(turn, primary) != 0
+    return turn.state.slot_record.is_unfinished or _inheritable_slots(turn, primary) != 0
 
 
 def _inheritable_slots(turn: GossipTurn, primary: Node) -> int:
@@ -111,13 +115,12 @@ def _inheritable_slots(turn: GossipTurn, primary: Node) -> int:
 
     If the primary has stopped claiming an empty slot, it may have moved it to a node that this
     replica hasn't heard from. Claiming it with a new epoch would make that node discard the keys.
+    Slots that are still arriving are claimed after the election, by the handover.
     """
-    state = turn.state
-    return primary.slot_mask & ~sum(
-        1 << slot
-        for slot in slots_in(primary.slot_mask & state.unclaimed_slots)
-        if slot not in state.primary_migrating_to and not turn.local_data.count_keys_in_slot(slot)
-    )
+    state, record = turn.state, turn.state.slot_record
+    unclaimed = primary.slot_mask & state.unclaimed_slots & ~marked_slots(record.migrating_to)
+    empty = (slot for slot in slots_in(unclaimed) if not turn.local_data.count_keys_in_slot(slot))
+    return primary.slot_mask & ~record.arriving_slots & ~sum(1 << slot for slot in empty)
 
 
 def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionReason | None:
@@ -315,12 +318,14 @@ def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     mark_vote_used(turn, election.epoch)
     if state.is_voter(state.myself):
         election.votes.add(state.myself.node_id)
-        no_failover_promises.record_vote_to_replace(turn, primary.slot_mask)
+        no_failover_promises.record_vote_to_replace(turn, primary, primary.slot_mask)
     turn.schedule_save(sync=True)
     flags = MessageFlag.FORCEACK if _is_failover_requested(turn, primary) else MessageFlag.NONE
     if primary.is_confirmed_failed:
         failure.broadcast_fail(turn, primary)
-    turn.broadcast(FailoverAuthRequest(turn.build_header(flags)))
+    # Voters that missed the claim to a new slot would think that this replaces its source.
+    slots = mask_to_bitmap(primary.slot_mask & ~state.slot_record.arriving_slots)
+    turn.broadcast(FailoverAuthRequest(evolve(turn.build_header(flags), slots=slots)))
     turn.emit(events.VotesAsked(election.epoch))
 
 

@@ -10,11 +10,11 @@ voter **endorses** the primary by replying with a current epoch greater than E, 
 NO_ENDORSEMENT flag. It sets that flag in unsolicited PONGs, and in a reply if either:
 
 * a slot that the ping claims belongs to a node with a greater config epoch; or
-* it has voted to replace the primary within the last W (`promises.rejoin_delay_ms`).
+* it has voted to replace the primary within the last W (`promises.rejoin_delay_ms`), or earlier
+  if it knows of a winner. A successor without slots makes no claim that would reveal it.
 
 The epoch is granted once a majority of the voters, and of any former voters, has endorsed the
-primary. In a handover, the source and the target each need such a majority. The primary itself
-doesn't have to be a voter.
+primary. The primary itself doesn't have to be a voter.
 
 **Proof** that the grant can't undo an election. Suppose a node wins the primary's slots in epoch V.
 Any two majorities share a voter, which voted either:
@@ -36,6 +36,7 @@ Redis, Valkey and older versions of Clustrio never set the flag. They also refus
 epoch, so the first case holds for them too, but an earlier vote goes unreported.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from . import epochs, former_voters, no_failover_promises
@@ -75,29 +76,44 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
             return FAILOVER_IN_PROGRESS_ERROR
         epochs.raise_current_epoch(turn, epoch + 1)
         broadcast_pong(turn)
-    missing = [
-        voter
-        for voters in (list(state.voters.values()), *former_voters.former_voter_sets(state))
-        for voter in _missing_endorsers(state, voters, epoch)
-    ]
-    if not missing:
-        return EpochGrant(epoch, EpochGrantReason.RESERVATION)
+    missing = missing_endorsers(state, lambda voter: voter.endorsed_us_in_epoch > epoch)
     request = state.epoch_reservation
     is_new = epoch > request.epoch
+    request.epoch = max(epoch, request.epoch)
+    if not missing:
+        return EpochGrant(epoch, EpochGrantReason.RESERVATION)
     if is_new or turn.now - request.requested_at >= no_failover_promises.REQUEST_RETRY_MS:
-        request.epoch, request.requested_at = max(epoch, request.epoch), turn.now
-        for voter in dict.fromkeys(missing):
+        request.requested_at = turn.now
+        for voter in missing:
             if is_new or voter.ping_sent_at is None:
                 send_ping(turn, voter)
     return NO_MAJORITY_ERROR
 
 
-def _missing_endorsers(state: ClusterState, voters: list[Node], epoch: int) -> list[Node]:
-    """Return the voters that haven't endorsed this node, or none if a majority has."""
-    missing = [
-        each for each in voters if each is not state.myself and each.endorsed_us_in_epoch <= epoch
-    ]
-    return missing if 2 * len(missing) >= len(voters) else []
+def try_reserve_greatest_epoch(turn: GossipTurn, above_epoch: int = 0) -> EpochGrant | Refused:
+    """Like `try_reserve_epoch`, for an epoch greater than `above_epoch` and all config epochs."""
+    state = turn.state
+    if state.myself.is_replica:
+        return Refused("The node is no longer a primary")
+    epoch = state.epoch_reservation.epoch
+    if epoch <= max(above_epoch, *(node.config_epoch for node in state.nodes.values())):
+        epoch = max(above_epoch, epochs.greatest_epoch(turn)) + 1
+    return try_reserve_epoch(turn, epoch)
+
+
+def has_greatest_config_epoch(state: ClusterState) -> bool:
+    """Return whether this node's claims beat those of all other nodes."""
+    return all(node.config_epoch < state.myself.config_epoch for node in state.other_nodes())
+
+
+def missing_endorsers(state: ClusterState, has_endorsed: Callable[[Node], bool]) -> list[Node]:
+    """Return the current and former voters whose endorsement a majority is still missing."""
+    found: dict[Node, None] = {}
+    for voters in (list(state.voters.values()), *former_voters.former_voter_sets(state)):
+        missing = [each for each in voters if each is not state.myself and not has_endorsed(each)]
+        if 2 * len(missing) >= len(voters):
+            found |= dict.fromkeys(missing)
+    return list(found)
 
 
 def _is_election_likely_running(turn: GossipTurn) -> bool:
@@ -124,6 +140,12 @@ def _is_within_rejoin_delay(turn: GossipTurn, at: int | None) -> bool:
 def should_endorse(turn: GossipTurn, sender: Node, header: Header) -> bool:
     """Return whether the reply to a ping, which has been processed, endorses its sender."""
     if not sender.is_primary or recently_voted_to_replace(turn, sender):
+        return False
+    if no_failover_promises.may_have_voted_to_replace(sender) and any(
+        node.is_primary and node.config_epoch > sender.config_epoch
+        for node in turn.state.nodes.values()
+        if node.shard_id == sender.shard_id
+    ):
         return False
     return header.slots == sender.slots or not is_stale_claim(
         turn, header.slots, header.config_epoch

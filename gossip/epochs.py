@@ -105,8 +105,6 @@ def bump_config_epoch(turn: GossipTurn) -> bool:
     myself = turn.state.myself
     if myself.config_epoch != 0 and myself.config_epoch == greatest_epoch(turn):
         return False
-    if is_epoch_frozen(turn):
-        return False
     take_next_epoch(turn, EpochGrantReason.OVERRIDE)
     return True
 
@@ -136,6 +134,7 @@ def reset_epochs(state: ClusterState) -> None:
     """Set all of this node's epochs to 0, because it's getting a new ID."""
     state.current_epoch = state.last_vote_epoch = state.myself.config_epoch = 0
     state.epoch_collision = None
+    state.epoch_reservation.epoch = 0
 
 
 def mark_vote_used(turn: GossipTurn, epoch: int) -> None:
@@ -146,12 +145,3 @@ def mark_vote_used(turn: GossipTurn, epoch: int) -> None:
     promoted A1 also voted for B1, both would win epoch 5.
     """
     turn.state.last_vote_epoch = max(epoch, turn.state.last_vote_epoch)
-
-
-def is_epoch_frozen(turn: GossipTurn) -> bool:
-    """Return whether a slot handover currently prevents this node from taking a new epoch.
-
-    A new epoch would win back the slots that are being handed over.
-    """
-    until = turn.state.epoch_frozen_until
-    return until is not None and turn.now < until

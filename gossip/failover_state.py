@@ -93,6 +93,17 @@ class EpochReservation:
 
 
 @define(eq=False)
+class Poll:
+    """This node's latest poll; see `polls`."""
+
+    #: Both numbers are 0 until the first poll.
+    first_number: int = 0
+    number: int = 0
+    started_at: int = 0
+    sent_at: int = 0
+
+
+@define(eq=False)
 class Collision:
     """A primary that has this node's config epoch, and the epoch that this node wants instead."""
 

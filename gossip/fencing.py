@@ -115,7 +115,7 @@ def _is_subject_to_fencing(turn: GossipTurn) -> bool:
     state = turn.state
     return (
         state.availability.serves_clients
-        and state.myself.slot_mask != 0
+        and (state.myself.slot_mask != 0 or bool(state.importing_from))
         and turn.config.fences_writes
     )
 

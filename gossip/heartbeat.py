@@ -29,6 +29,7 @@ from . import (
     messages,
     no_failover_promises,
     open_slots,
+    polls,
     reasons,
     succession,
 )
@@ -225,6 +226,8 @@ def on_pong(turn: GossipTurn, link: Link, sender: Node, message: messages.Pong) 
     """Process a member's PONG, which may be unsolicited."""
     if not link.is_inbound and link is sender.outbound_link:
         link.peer_accepts_light_publish |= message.header.accepts_light_publish
+        if not message.header.message_flags & messages.MessageFlag.SUPPORTS_DATA_HISTORY:
+            polls.on_pong_without_polls(turn, sender)
         failure.on_pong(turn, sender)
         epoch_reservations.record_endorsement(turn, sender, message.header)
     _process_heartbeat(turn, link, sender, message)
@@ -251,7 +254,7 @@ def _process_heartbeat(
         sender.flags &= ~messages.NodeFlag.EXTENSIONS_SUPPORTED
     fast_failure.record_fast_failure_flags(sender, header)
     link.peer_has_planner = bool(header.message_flags & messages.MessageFlag.HAS_PLANNER)
-    _process_role_and_slots(turn, link, sender, header)
+    process_role_and_slots(turn, link, sender, header)
     if turn.state.unadvertised_slots:
         open_slots.resume_claiming_withheld_slots(turn, sender, header)
     if turn.state.is_large_cluster:
@@ -270,26 +273,27 @@ def is_stale_heartbeat(sender: Node, header: messages.Header) -> bool:
     return header.current_epoch < sender.highest_reported_current_epoch
 
 
-def _predates_slot_handover(turn: GossipTurn, sender: Node, header: messages.Header) -> bool:
-    """Return whether a heartbeat is older than a handover that was reported outside the bus."""
-    took_at = sender.took_our_slots_at
-    is_recent = took_at is not None and turn.now - took_at < turn.config.node_timeout_ms
+def _predates_reported_claim(turn: GossipTurn, sender: Node, header: messages.Header) -> bool:
+    """Return whether a heartbeat is older than a claim that a third node has reported."""
+    reported_at = sender.claim_reported_at
+    is_recent = reported_at is not None and turn.now - reported_at < turn.config.node_timeout_ms
     return is_recent and not header.replica_of and header.config_epoch < sender.config_epoch
 
 
 def has_unchanged_slots(state: ClusterState, owner: Node, header: messages.Header) -> bool:
     """Return whether a heartbeat contains nothing new about an owner's slots.
 
-    If a slot is unclaimed or provisional, its owner's next claim must be processed even though
+    If a slot is unclaimed, its owner's next claim must be processed even though
     ownership doesn't change.
     """
-    return header.slots == owner.slots and not (state.unclaimed_slots or state.provisional_slots)
+    return header.slots == owner.slots and not state.unclaimed_slots
 
 
-def _process_role_and_slots(
+def process_role_and_slots(
     turn: GossipTurn, link: Link, sender: Node, header: messages.Header
 ) -> None:
-    late = is_stale_heartbeat(sender, header) or _predates_slot_handover(turn, sender, header)
+    """Process the sender's role and its claim."""
+    late = is_stale_heartbeat(sender, header) or _predates_reported_claim(turn, sender, header)
     sender.highest_reported_current_epoch = max(
         header.current_epoch, sender.highest_reported_current_epoch
     )

@@ -158,10 +158,10 @@ def may_have_voted_to_replace(owner: Node) -> bool:
     return owner.we_voted_to_replace_in_epoch > owner.config_epoch
 
 
-def record_vote_to_replace(turn: GossipTurn, claimed: int) -> None:
-    """Record a vote for a node that claims these slots."""
-    for owner in turn.state.slot_owners.values():
-        if owner.slot_mask & claimed:
+def record_vote_to_replace(turn: GossipTurn, primary: Node, claimed: int) -> None:
+    """Record a vote for a replica of `primary` that claims these slots."""
+    for owner in (primary, *turn.state.slot_owners.values()):
+        if owner is primary or owner.slot_mask & claimed:
             owner.we_voted_to_replace_in_epoch, owner.we_voted_to_replace_at = (
                 turn.state.current_epoch,
                 turn.now,

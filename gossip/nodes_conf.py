@@ -28,6 +28,7 @@ from attrs import Factory, define, evolve, field, frozen
 from . import limits
 from .messages import NO_SLOTS, NodeFlag, NodeId, format_slots, slots_repr
 from .records import record
+from .slot_record import EMPTY_RECORD, SlotRecord, parse_slot_record
 
 
 class AuxFieldStyle(enum.Enum):
@@ -114,8 +115,7 @@ class StoredCluster:
     unclaimed_slots: bytes = field(default=NO_SLOTS, repr=slots_repr)
     #: Key-value pairs used by durable shards and the planner.
     extra_vars: tuple[tuple[str, str], ...] = ()
-    #: Slots whose owner no claim on the bus has confirmed yet; see `open_slots`.
-    provisional_slots: bytes = field(default=NO_SLOTS, repr=slots_repr)
+    slot_record: SlotRecord = EMPTY_RECORD
 
     @property
     def myself(self) -> StoredNode:
@@ -154,7 +154,7 @@ _SLOT_RANGE_PATTERN: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 #: Variables that only Clustrio uses; Redis skips them.
 _UNCLAIMED_SLOTS_VAR: Final = "not-claimed"
-_PROVISIONAL_SLOTS_VAR: Final = "provisional"
+_SLOT_RECORD_VAR: Final = "slot-record"
 _EXTRA_VAR_NAME_PATTERN: Final = re.compile(r"(?:backup|durable|history|planner)-[!-~]{1,512}")
 _EXTRA_VAR_VALUE_PATTERN: Final = re.compile(r"[!-~]+")
 _SHARD_ID_AUX: Final = "shard-id"
@@ -183,12 +183,11 @@ def encode_nodes_conf(
             for node in nodes
             for name, value in _aux_fields(node, tls_cluster=tls_cluster)
         ]
-    for name, slots in (
-        (_UNCLAIMED_SLOTS_VAR, cluster.unclaimed_slots),
-        (_PROVISIONAL_SLOTS_VAR, cluster.provisional_slots),
-    ):
-        if slots != NO_SLOTS:
-            lines.append(f"vars {name} {format_slots(slots).replace(' ', ',')}")
+    if cluster.unclaimed_slots != NO_SLOTS:
+        slots = format_slots(cluster.unclaimed_slots).replace(" ", ",")
+        lines.append(f"vars {_UNCLAIMED_SLOTS_VAR} {slots}")
+    if cluster.slot_record != EMPTY_RECORD:
+        lines.append(f"vars {_SLOT_RECORD_VAR} {cluster.slot_record.encode()}")
     lines += [
         f"vars {_require_match(_EXTRA_VAR_NAME_PATTERN, name)} "
         f"{_require_match(_EXTRA_VAR_VALUE_PATTERN, value)}"
@@ -307,7 +306,7 @@ class _NodesConfParser:
     migrating_to: dict[int, NodeId] = Factory(dict)
     importing_from: dict[int, NodeId] = Factory(dict)
     unclaimed_slots: int = 0
-    provisional_slots: int = 0
+    slot_record: SlotRecord = EMPTY_RECORD
 
     def make_error(self, reason: CorruptionReason) -> NodesConfError:
         return NodesConfError(self.line_number, reason)
@@ -327,8 +326,11 @@ class _NodesConfParser:
             self.parse_number(value, limits.MAX_EPOCH)
         elif name == _UNCLAIMED_SLOTS_VAR:
             self.unclaimed_slots = self._parse_slot_ranges(value.split(","))
-        elif name == _PROVISIONAL_SLOTS_VAR:
-            self.provisional_slots = self._parse_slot_ranges(value.split(","))
+        elif name == _SLOT_RECORD_VAR:
+            try:
+                self.slot_record = parse_slot_record(value)
+            except ValueError:
+                raise self.make_error(CorruptionReason.BAD_SLOTS) from None
         elif (aux := _parse_aux_variable(name)) is not None:
             self.node_with_aux_field(StoredNode(aux[1], "", 0, 0, NodeFlag.NONE), aux[0], value)
 
@@ -390,7 +392,7 @@ class _NodesConfParser:
                 for each in self.variables.items()
                 if _EXTRA_VAR_NAME_PATTERN.fullmatch(each[0])
             ),
-            _slot_mask_to_bitmap(self.provisional_slots),
+            self.slot_record,
         )
 
     def node_with_aux_field(self, node: StoredNode, name: str, value: str) -> StoredNode:

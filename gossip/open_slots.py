@@ -1,12 +1,8 @@
 """Preserve the migrating and importing marks of slots across failovers.
 
-A primary sends its marks to its replicas over the replication link before executing the command
-that sets them. A promoted replica continues the migrations, and nodes that were migrating slots to
-or from the old primary switch to its successor. Replicas never migrate slots themselves.
-
-When a primary is about to take a slot, its replicas assign the slot to it *provisionally*, until a
-claim on the bus settles who owns it. If the attempt fails, the primary reports the actual owner.
-The replication stream can lag far behind the bus, so such reports only affect provisional slots.
+A primary's marks reach its replicas as part of the slot record. A promoted replica continues the
+migrations, and nodes that were migrating slots to or from the old primary switch to its successor.
+Replicas never migrate slots themselves.
 
 Concurrent migrations need care. The target may already have taken a slot that this node is
 migrating, without this node having noticed. If this node then takes a new epoch (by importing
@@ -16,8 +12,8 @@ new epoch and reported its slots. If the target takes the slot after that, it do
 epoch.
 """
 
-from . import commands
 from .messages import Header, NodeId
+from .slot_record import EMPTY_RECORD
 from .state import Node, bitmap_to_mask
 from .turn import GossipTurn
 
@@ -40,66 +36,52 @@ def resume_claiming_withheld_slots(turn: GossipTurn, sender: Node, header: Heade
             turn.must_broadcast_pong = True
 
 
-def clear_open_slots(turn: GossipTurn) -> None:
-    """Clear all migrating and importing marks."""
+def stop_migrating(turn: GossipTurn, *, leaves_shard: bool) -> None:
+    """Clear this node's own marks. Its slot record stays valid unless it leaves its shard."""
     state = turn.state
-    ours = (state.migrating_to, state.importing_from)
-    inherited = (state.primary_migrating_to, state.primary_importing_from)
-    if any(ours) or any(inherited):
-        for migrations in (*ours, *inherited):
-            migrations.clear()
+    was_unfinished = state.slot_record.is_unfinished
+    state.migrating_to.clear()
+    state.importing_from.clear()
+    if leaves_shard:
+        turn.set_slot_record(EMPTY_RECORD)
+    if was_unfinished:
         turn.report_open_slots()
-
-
-def record_primary_open_slots(
-    turn: GossipTurn, request: commands.RecordPrimaryOpenSlots
-) -> commands.CommandResult:
-    """Record the slots that this replica's primary is migrating or importing."""
-    state = turn.state
-    if state.myself.is_primary:
-        # This was sent before we were promoted, so the information is already known.
-        return commands.Done()
-    state.primary_migrating_to = dict(request.migrating_to)
-    state.primary_importing_from = dict(request.importing_from)
-    primary = state.primary_of(state.myself)
-    for slot, owner_id in request.slot_owners:
-        if state.provisional_slots >> slot & 1:
-            owner = state.find_member(owner_id)
-            is_ours = owner is not None and owner.shard_id == state.myself.shard_id
-            _assign_provisionally(turn, 1 << slot, primary if is_ours else owner)
-    mask = sum(1 << slot for slot in set(request.slots_primary_will_take))
-    if primary is not None and primary.is_primary and mask & ~primary.slot_mask:
-        _assign_provisionally(turn, mask & ~primary.slot_mask, primary)
-    turn.report_open_slots()
-    return commands.Done()
-
-
-def _assign_provisionally(turn: GossipTurn, mask: int, owner: Node | None) -> None:
-    # The owner may have been replaced since the report. If so, gossip reveals its successor.
-    turn.assign_slots(mask, owner if owner and owner.is_primary else None)
-    turn.state.provisional_slots |= mask
 
 
 def inherit_open_slots(turn: GossipTurn) -> None:
     """Continue the former primary's slot migrations after this replica is promoted."""
-    state = turn.state
-    myself = state.myself
-
-    def is_peer(node_id: NodeId) -> bool:
-        node = state.find_member(node_id)
-        return node is not None and node.is_primary and node is not myself
-
-    for slot, node_id in state.primary_migrating_to.items():
-        if myself.slot_mask >> slot & 1 and is_peer(node_id):
-            state.migrating_to[slot] = node_id
-    for slot, node_id in state.primary_importing_from.items():
-        if not myself.slot_mask >> slot & 1 and is_peer(node_id):
-            state.importing_from[slot] = node_id
-    state.primary_migrating_to.clear()
-    state.primary_importing_from.clear()
+    state, myself, record = turn.state, turn.state.myself, turn.state.slot_record
+    for marks, inherited, slots in (
+        (state.migrating_to, record.migrating_to, myself.slot_mask),
+        (state.importing_from, record.importing_from, ~myself.slot_mask),
+    ):
+        for slot, peer_id in inherited:
+            if slots >> slot & 1 and (peer := _current_peer(turn, peer_id)) is not None:
+                marks[slot] = peer.node_id
     stop_claiming_migrating_slots(turn)
     turn.report_open_slots()
     turn.schedule_save()
+
+
+def _current_peer(turn: GossipTurn, node_id: NodeId) -> Node | None:
+    """Return the node that a mark names, or its successor. Return None if it is unknown."""
+    state = turn.state
+    node = state.find_member(node_id)
+    if node is None or node is state.myself:
+        return None
+    if node.is_primary and not node.is_failing:
+        return node
+    primaries = [n for n in state.other_members() if n.is_primary and n.shard_id == node.shard_id]
+    return max(primaries, key=lambda each: each.config_epoch, default=node)
+
+
+def on_tick(turn: GossipTurn) -> None:
+    """Follow the failovers that no claim reveals, such as that of a target without slots."""
+    state = turn.state
+    for peer_id in sorted({*state.migrating_to.values(), *state.importing_from.values()}):
+        peer = _current_peer(turn, peer_id)
+        if peer is not None and peer.node_id != peer_id:
+            retarget_migrations_to_successor(turn, state.nodes[peer_id], peer)
 
 
 def retarget_migrations_to_successor(turn: GossipTurn, former: Node, primary: Node) -> None:
@@ -108,12 +90,7 @@ def retarget_migrations_to_successor(turn: GossipTurn, former: Node, primary: No
     if primary is state.myself or not primary.is_primary:
         return
     touched = False
-    for migrations in (
-        state.migrating_to,
-        state.importing_from,
-        state.primary_migrating_to,
-        state.primary_importing_from,
-    ):
+    for migrations in state.migrating_to, state.importing_from:
         for slot, peer_id in migrations.items():
             if peer_id == former.node_id:
                 migrations[slot] = primary.node_id

@@ -16,7 +16,6 @@
 from itertools import islice
 from typing import Final
 
-from .epochs import is_epoch_frozen
 from .failover_state import ManualFailover
 from .liveness import GossipSection, ParsedGossipSection, build_gossip_section
 from .messages import Extension, GossipEntry, Header, Meet, MessageFlag, NodeFlag, Ping, Pong
@@ -119,15 +118,11 @@ def heartbeat_flags(turn: GossipTurn, receiver: Node | None) -> int:
         manual
         and receiver
         and are_clients_paused_for(manual, receiver)
-        and _is_paused_offset_final(turn)
+        # A running MIGRATE may still add its deletions to the stream.
+        and not turn.local_data.is_migrating_keys()
     ):
         flags |= MessageFlag.PAUSED
     return flags
-
-
-def _is_paused_offset_final(turn: GossipTurn) -> bool:
-    """Return False while a slot handover or a MIGRATE may still add its result to the stream."""
-    return not is_epoch_frozen(turn) and not turn.local_data.is_migrating_keys()
 
 
 def are_clients_paused_for(manual: ManualFailover, replica: Node) -> bool:

@@ -40,7 +40,10 @@ def on_tick(turn: GossipTurn) -> None:
     has_fast_failover = (
         config.suspects_on_refused_connect and not config.prefers_restart_to_failover
     )
-    if not (has_fast_failover and myself.slot_mask) or now < sent.next_check_at:
+    if (
+        not (has_fast_failover and (myself.slot_mask or state.importing_from))
+        or now < sent.next_check_at
+    ):
         return
     sent.next_check_at, offset = now + ANNOUNCE_INTERVAL_MS, turn.local_data.replication_offset()
     silent = [

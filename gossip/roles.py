@@ -31,10 +31,10 @@ def become_primary(turn: GossipTurn, reason: reasons.RoleChangeReason) -> None:
 def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeReason) -> None:
     """Make this node a replica, or change its primary."""
     myself = turn.state.myself
-    open_slots.clear_open_slots(turn)
     turn.state.fencing.own_replica_stands_until = 0
     turn.state.availability.must_compare_data_with_replicas = myself.requests_replacement = False
     set_replica_of(turn, myself, primary.node_id)
+    open_slots.stop_migrating(turn, leaves_shard=primary.shard_id != myself.shard_id)
     end_manual_failover(turn, reasons.ManualFailoverEndReason.DONE)
     end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     set_shard_id(turn, myself, primary.shard_id)

@@ -31,6 +31,7 @@ from .failover_state import (
     FencingState,
     ManualFailover,
     OffsetAnnouncements,
+    Poll,
     PromiseRequest,
     ShardNodeDataReport,
 )
@@ -40,6 +41,7 @@ from .liveness import LARGE_CLUSTER_THRESHOLD, Liveness
 from .messages import NO_SLOTS, FailoverAuthRequest, GossipEntry, NodeFlag, NodeId, format_slots
 from .nodes_conf import StoredNode
 from .reasons import NoElectionReason
+from .slot_record import EMPTY_RECORD, SlotRecord
 
 ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
 FAILING_FLAGS: Final = NodeFlag.PFAIL | NodeFlag.FAIL
@@ -176,7 +178,10 @@ class Node(NodeHeartbeatFields):
     we_voted_to_replace_at: int | None = None  # When we last may have done so.
     #: The node's current epoch when it last endorsed us; see `epoch_reservations`.
     endorsed_us_in_epoch: int = 0
-    took_our_slots_at: int | None = None  # When our shard last gave it slots; see `slot_handover`.
+    #: The number of our last poll that the node has endorsed; see `polls`.
+    endorsed_poll: int = 0
+    #: When a third node last reported a claim of this node; see `slot_ownership`.
+    claim_reported_at: int | None = None
     #: When we last promised not to vote for a new owner of the node's slots.
     we_promised_no_failover_at: int | None = None
     #: The number of our last question that the node answered with a promise.
@@ -280,16 +285,14 @@ class ClusterState:
     assigned_slots: int = field(default=0, repr=False)
     #: Slots whose owner has stopped claiming them, and that no other node has claimed yet.
     unclaimed_slots: int = field(default=0, repr=False)
-    #: Slots whose owner a replica only knows from its primary's marks; see `open_slots`.
-    provisional_slots: int = field(default=0, repr=False)
     current_epoch: int = 0
     #: Messages cannot raise the current epoch beyond this; see `epochs.clamp_epochs`.
     epoch_limit: int = 0
     epoch_limit_renewed_at: int = 0
     last_vote_epoch: int = 0
-    #: Don't take a config epoch without a vote before this time, because slots are being handed
-    #: over.
-    epoch_frozen_until: int | None = None
+    #: Only `GossipTurn.set_slot_record` changes it.
+    slot_record: SlotRecord = EMPTY_RECORD
+    #: The open slots of a primary. A replica only has its primary's, in the slot record.
     migrating_to: dict[int, NodeId] = Factory(dict)
     importing_from: dict[int, NodeId] = Factory(dict)
     #: Slots that this node owns, but does not claim at the moment; see `open_slots`.
@@ -297,9 +300,6 @@ class ClusterState:
     #: The nodes that are said to have won our slots, and when we first asked each to confirm that.
     #: See `claims.must_confirm_claim`.
     unconfirmed_claims: dict[NodeId, int] = Factory(dict)
-    #: On a replica, the slots that its primary is moving to other nodes.
-    primary_migrating_to: dict[int, NodeId] = Factory(dict)
-    primary_importing_from: dict[int, NodeId] = Factory(dict)
     #: Persistent key-value state for durable shards and the planner.
     extra_vars: dict[str, str] = Factory(dict)
     #: The members of this node's durable shard. They aren't removed when another node forgets them.
@@ -315,6 +315,7 @@ class ClusterState:
     own_replacement_requested_at: int = 0
     promise_request: PromiseRequest = Factory(PromiseRequest)
     epoch_reservation: EpochReservation = Factory(EpochReservation)
+    poll: Poll = Factory(Poll)
     epoch_collision: Collision | None = None
     #: When this node became a voter, as observed on a tick.
     voter_since: int | None = None
@@ -460,6 +461,10 @@ class ClusterState:
         bit = 1 << slot
         return next((node for node in self.slot_owners.values() if node.slot_mask & bit), None)
 
+    def is_responsible_for_keys(self, primary: Node) -> bool:
+        """Return whether the primary of this node's shard owns slots, or is migrating any."""
+        return bool(primary.slot_mask) or self.slot_record.is_unfinished
+
     def assign_slots(self, mask: int, owner: Node | None) -> dict[NodeId, int]:
         """Assign slots to `owner`, or unassign them. Return the mask each former owner lost."""
         lost: dict[NodeId, int] = {}
@@ -475,7 +480,6 @@ class ClusterState:
             self.assigned_slots |= mask
             self._set_slot_mask(owner, owner.slot_mask | mask if owner.slot_mask else mask)
         self.unclaimed_slots &= ~mask
-        self.provisional_slots &= ~mask
         if owner is not self.myself:
             for slot in [slot for slot in self.migrating_to if mask >> slot & 1]:
                 del self.migrating_to[slot]

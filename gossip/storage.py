@@ -66,7 +66,7 @@ def to_stored_cluster(state: ClusterState) -> StoredCluster:
         importing_from=tuple(sorted(state.importing_from.items())),
         unclaimed_slots=mask_to_bitmap(state.unclaimed_slots & ~state.myself.slot_mask),
         extra_vars=tuple(state.extra_vars.items()),
-        provisional_slots=mask_to_bitmap(state.provisional_slots),
+        slot_record=state.slot_record,
     )
 
 
@@ -140,7 +140,7 @@ def load_state(
     state.extra_vars = dict(stored.extra_vars)
     # No UPDATE may mention slots that their owner has stopped claiming.
     state.unclaimed_slots = bitmap_to_mask(stored.unclaimed_slots) & state.assigned_slots
-    state.provisional_slots = bitmap_to_mask(stored.provisional_slots)
+    state.slot_record = stored.slot_record
     myself = state.myself
     if myself.is_primary:
         state.migrating_to = {s: n for s, n in stored.migrating_to if myself.slot_mask >> s & 1}
@@ -149,7 +149,7 @@ def load_state(
         }
         # The targets may have taken these slots while this node was down.
         state.unadvertised_slots = set(state.migrating_to)
-        state.availability.must_compare_data_with_replicas = bool(myself.slot_mask)
+        state.availability.must_compare_data_with_replicas = state.is_responsible_for_keys(myself)
     apply_config(state, config)
     return state
 

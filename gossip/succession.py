@@ -236,7 +236,7 @@ def report_members_not_waited_for(turn: GossipTurn) -> None:
 def data_comparison_phase(turn: GossipTurn) -> Phase | None:
     """Return COMPARING or YIELDING while another node may have newer data than this primary."""
     state, myself = turn.state, turn.state.myself
-    if turn.config.compares_data_after_restart and myself.slot_mask:
+    if turn.config.compares_data_after_restart and state.is_responsible_for_keys(myself):
         if not turn.local_data.is_loaded():
             return Phase.COMPARING_DATA
         replicas = (
@@ -284,9 +284,10 @@ def _request_own_replacement(turn: GossipTurn) -> None:
 
 def on_replacement_request(turn: GossipTurn, primary: Node) -> None:
     """Handle a primary's request to be replaced."""
-    if primary.requests_replacement or not primary.slot_mask:
+    is_ours = primary.node_id == turn.state.myself.replica_of
+    if primary.requests_replacement or not (primary.slot_mask or is_ours):
         return
     primary.requests_replacement = True
     turn.emit(events.DataMissed(primary.node_id))
-    if primary.node_id == turn.state.myself.replica_of:
+    if is_ours:
         turn.must_check_election = True

@@ -8,7 +8,7 @@ the end of the step, so the file is never older than a packet.
 
 from typing import Final
 
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 from ..slots.randomness import RandomGenerator
 from . import messages, reasons
@@ -26,6 +26,7 @@ from .outputs import (
     Send,
     SlotOwnerChanged,
 )
+from .slot_record import SlotRecord
 from .state import ClusterState, Link, Node, mask_to_bitmap
 from .storage import to_stored_cluster
 
@@ -169,15 +170,18 @@ class GossipTurn:
     def claimed_slots(self, owner: Node) -> bytes:
         """Return the bitmap of an owner's slots, excluding any that this node withholds."""
         state = self.state
-        if owner is not state.myself or not state.unadvertised_slots:
+        if owner is not state.myself or not (state.unadvertised_slots or state.slot_record.release):
             return owner.slots
         return mask_to_bitmap(owner.slot_mask & ~self.unadvertised_slot_mask)
 
     @property
     def unadvertised_slot_mask(self) -> int:
-        """The slots that this node owns, but does not claim while they are marked as migrating."""
-        state = self.state
-        return sum(1 << slot for slot in state.unadvertised_slots & state.migrating_to.keys())
+        """The slots that this node doesn't claim, as it might win them back from their target."""
+        state, release = self.state, self.state.slot_record.release
+        mask = sum(1 << slot for slot in state.unadvertised_slots & state.migrating_to.keys())
+        if release is not None and state.myself.config_epoch > release.epoch:
+            mask |= release.slots
+        return mask
 
     def gossip_entry(self, node: Node) -> messages.GossipEntry:
         """Build a gossip entry for another node."""
@@ -242,14 +246,30 @@ class GossipTurn:
         self.schedule_save_and_health_check(sync=owner is self.state.myself)
         return lost
 
-    def report_open_slots(self) -> None:
-        """Report the migrating and importing slots."""
+    def set_slot_record(self, record: SlotRecord) -> None:
+        """Replace the slot record. A primary adds its open slots and its offset."""
         state = self.state
-        migrating_to = state.migrating_to or state.primary_migrating_to
+        if state.myself.is_primary:
+            gained = record.gained_slots
+            kept = {slot: peer for slot, peer in record.importing_from if gained >> slot & 1}
+            record = evolve(
+                record,
+                migrating_to=tuple(sorted(state.migrating_to.items())),
+                importing_from=tuple(sorted((kept | state.importing_from).items())),
+            )
+            if record != state.slot_record:
+                record = evolve(record, offset=self.local_data.replication_offset())
+        if record != state.slot_record:
+            state.slot_record = record
+            self.schedule_save(sync=True)
+
+    def report_open_slots(self) -> None:
+        """Report the migrating and importing slots. Call this whenever they change."""
+        state = self.state
+        self.set_slot_record(state.slot_record)
         self.request_local_action(
             OpenSlotsChanged(
-                tuple(sorted(migrating_to.items())),
-                tuple(sorted(state.importing_from.items())),
+                state.slot_record.migrating_to, tuple(sorted(state.importing_from.items()))
             )
         )
 

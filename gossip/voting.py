@@ -49,7 +49,9 @@ def on_vote_request(
             turn.now,
             candidate.node_id,
         )
-    no_failover_promises.record_vote_to_replace(turn, bitmap_to_mask(message.header.slots))
+        no_failover_promises.record_vote_to_replace(
+            turn, primary, bitmap_to_mask(message.header.slots)
+        )
     turn.schedule_save(sync=True)
     turn.emit(events.VoteGranted(candidate.node_id, state.current_epoch))
     turn.send_on_link(link, FailoverAuthAck(turn.build_header()))
@@ -109,7 +111,10 @@ def _vote_refusal_reason(
 def _must_defer_vote(turn: GossipTurn, header: Header) -> bool:
     if header.message_flags & MessageFlag.FORCEACK:
         return no_failover_promises.may_replaced_primary_still_vote(turn)
-    return no_failover_promises.is_bound_by_promise(turn, bitmap_to_mask(header.slots))
+    primary = turn.state.find_member(header.replica_of or "")
+    # The request omits the slots that the primary has only just gained.
+    slots = bitmap_to_mask(header.slots) | (0 if primary is None else primary.slot_mask)
+    return no_failover_promises.is_bound_by_promise(turn, slots)
 
 
 def has_voted(state: ClusterState) -> bool:

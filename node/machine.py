@@ -60,7 +60,9 @@ from .features.resident_memory import AutoMaxmemory, ResidentMemory
 from .features.tracking import ClientTracking
 from .features.watching import WatchedKeys
 from .migration.coordinator import SlotMigrationCoordinator
-from .migration.handover import DurableHandovers
+from .migration.durable_handover import DurableHandovers
+from .migration.handover import Handovers
+from .migration.open_slots import OpenSlotWaits
 from .migration.tasks import MigrationTasks
 from .migration.transfers import KeyTransfers
 from .observe.data_size import measure_memory_usage
@@ -234,10 +236,11 @@ class Machine:
         migration = add(make(SlotMigrationCoordinator))
         cluster.listeners.append(migration)
         add(make(DurableHandovers))
+        add(make(Handovers))
+        self.parts[KeyTransfers].call_when_settled = add(make(OpenSlotWaits)).call_when_settled
         self.parts[Shutdown].set_cluster_hooks(make(ShutdownHandover))
         self.parts[KeyspaceNotifications].set_cluster_publisher(cluster.publish)
         self.parts[PubSub].set_cluster_publisher(cluster.publish)
-        self.replication.replica_online_listeners.append(cluster.open_slot_sender.on_replica_online)
         self.parts[RunningScript].elapsed_time_callbacks.append(cluster.send_heartbeats_while_busy)
         self.tick_callbacks += [migration.on_tick, add(make(MigrationTasks)).on_tick]
         return cluster

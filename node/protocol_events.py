@@ -81,6 +81,21 @@ class MigrationStepped:
 
 
 @frozen
+class ReplicaSkipped:
+    """A primary settled its stream up to an offset without a member of its shard."""
+
+    replica_id: NodeId
+    offset: int
+
+
+@frozen
+class HandoverAbandoned:
+    """The source stopped waiting for the target's decision about a mask of released slots."""
+
+    slots: int
+
+
+@frozen
 class KeysMigrated:
     """The target of a MIGRATE command confirmed some keys."""
 
@@ -112,6 +127,8 @@ ProtocolEvent: TypeAlias = (
     | PersistenceStep
     | ReplayFailed
     | MigrationStepped
+    | ReplicaSkipped
+    | HandoverAbandoned
     | KeysMigrated
     | SlotKeysDeleted
     | PlanStepStarted

@@ -14,6 +14,7 @@ from ...gossip import views
 from ...gossip.commands import (
     AddSlots,
     CommandResult,
+    GiveSlots,
     PublishToNodes,
     Refused,
     Request,
@@ -22,7 +23,7 @@ from ...gossip.commands import (
 from ...gossip.core import GossipCore
 from ...gossip.events import AssertionFailed, WaitExpired
 from ...gossip.failover_state import Phase
-from ...gossip.inputs import ConfigChanged, Input, WallClockChanged
+from ...gossip.inputs import ConfigChanged, Input, MessageReceived, WallClockChanged
 from ...gossip.messages import NodeId
 from ...gossip.nodes_conf import StoredCluster
 from ...gossip.outputs import (
@@ -44,17 +45,20 @@ from ...gossip.outputs import (
     StartHistoryBranch,
     UnpauseWrites,
 )
-from ...gossip.state import bitmap_to_mask, slots_in
+from ...gossip.slot_record import SlotRecord
+from ...gossip.state import ALL_SLOTS, bitmap_to_mask, slots_in
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
 from ...slots.randomness import RandomGenerator
+from ...slots.slotset import SlotSet
 from ...slots.table import SlotTable
 from ..data.effects import PropagationTarget
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.gate import Gate
 from ..dispatch.process import Process
+from ..dispatch.session import Session
 from ..durable.members import ShardMembers
 from ..durable.shard import Shard
 from ..durable.slots import ShardSlots
@@ -70,10 +74,11 @@ from .clients import ClusterClients
 from .guard import DataGuard
 from .history import SAVED_HISTORY_VAR, ShardHistory
 from .interfaces import ClusterListener, ClusterRuntime, Planning
-from .open_slots import OpenSlotSender
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
+from .record_stream import RecordStream
 from .replicas import find_member_at, is_replication_link_of
 from .routing import Routing
+from .settling import Settler
 from .topology_replies import TopologyReplies
 from .trimming import SlotTrimmer
 
@@ -81,6 +86,10 @@ from .trimming import SlotTrimmer
 _OWNERSHIP_SETTLE_MS: Final = 2000
 #: How long a command may run before other nodes may consider this one failing.
 _HEARTBEATS_WHILE_BUSY_MAX_MS: Final = 10_000
+
+#: Shorter waits are part of every migration, and aren't reported.
+_REPORT_MIGRATION_WAIT_AFTER_MS: Final = 1000
+HANDOVER_MESSAGE_PREFIX: Final = b"handover "
 
 _BACKUP_TIME_KEY: Final = "backup-time"
 _BACKUP_TIME_DIGITS_MAX: Final = 19
@@ -132,7 +141,28 @@ class Cluster:
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
         self.slot_trimmer = SlotTrimmer(context)
-        self.open_slot_sender = OpenSlotSender(replication, self.routing_state.table)
+        shard_parts = context, persistence, replication, self.core.state
+        self.record_stream = RecordStream(*shard_parts, self.run_command)
+        self.settler = Settler(*shard_parts, self.record_stream, self.run_command)
+        #: Called when the slot record, this node's slots or `is_serving_primary` change.
+        self.slot_record_listeners: list[Callable[[], None]] = []
+        self.handover_message_listeners: list[Callable[[NodeId, str], None]] = []
+        #: Each of these advances some migrations, and returns a description of its wait, if any.
+        self.migration_steps: list[Callable[[], str | None]] = []
+        self._is_advancing_migrations = False
+        self._migration_wait_since = "", 0
+        #: What a migration has been waiting for, or an empty string.
+        self.migration_wait = ""
+        #: The connections whose batch of MIGRATE this node is settling.
+        self.unsettled_key_senders: set[Session] = set()
+        self._applied_slot_state: tuple[SlotRecord, int, bool, bool] | None = None
+        self._moving_slots = self._closed_slots = 0
+        #: Whether the current changes are caused by `give_up_exported_slots`.
+        self.is_giving_up_slots = False
+        #: Other nodes' slots in which this node has outdated keys that it hasn't set aside yet.
+        self._outdated_slots: set[int] = set()
+        replication.ack_listeners.append(self.advance_migrations)
+        persistence.background_fsync_listeners.append(self.advance_migrations)
         #: Notified when slots move or the node's role changes.
         self.listeners: list[ClusterListener] = []
         #: None without `cluster-join`.
@@ -223,8 +253,8 @@ class Cluster:
         return min((peer.idle_ms(now_ms) for peer in peers), default=None)
 
     def is_migrating_keys(self) -> bool:
-        """Return whether a MIGRATE is running."""
-        return self._clients.has_keys_being_migrated
+        """Return whether a MIGRATE is running, to or from this node."""
+        return self._clients.has_keys_being_migrated or bool(self.unsettled_key_senders)
 
     def is_loaded(self) -> bool:
         """Return whether the data is complete, which it isn't during loading or a full sync."""
@@ -252,12 +282,14 @@ class Cluster:
         `cluster-join` always sets such keys aside instead of opening slots, which would block the
         planner.
         """
+        self.record_stream.on_data_loaded()
         if self.core.state.myself.is_replica:
             return
         my_id = self.routing_state.my_id
         is_ours = self.planning is not None or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
         table, log = self.routing_state.table, self._context.log
-        filled_slots = self._context.keyspace.non_empty_slots()
+        moving = SlotSet(self._moving_slots).flags()
+        filled_slots = [s for s in self._context.keyspace.non_empty_slots() if not moving[s]]
         if not filled_slots:
             # Nothing is left over, so the check could only delete keys that arrive from now on.
             self._foreign_key_check_due_ms = None
@@ -270,6 +302,7 @@ class Cluster:
             )
             self.run_command(AddSlots(unassigned_slots))
         if is_ours and self._foreign_key_check_due_ms is not None:
+            self._outdated_slots.update(self.unowned_slots_with_keys())
             return
         for slot in filled_slots:
             owner = table.owner(slot)
@@ -294,6 +327,8 @@ class Cluster:
         if abs(offset_ms - self.core.state.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
             self.process_bus_input(WallClockChanged(offset_ms))
         self._apply_outputs(self.core.tick(now_ms))
+        self.record_stream.on_tick()
+        self.advance_migrations()
         if self._foreign_key_check_due_ms is not None:
             self._drop_foreign_keys_if_due()
         if self.planning is not None:
@@ -328,6 +363,8 @@ class Cluster:
     def process_bus_input(self, event: Input) -> None:
         """Process an input from the bus."""
         self._apply_outputs(self.core.step(event, self._now_ms()))
+        if isinstance(event, MessageReceived):
+            self.advance_migrations()
 
     def run_command(self, request: Request) -> CommandResult:
         """Execute an operator's command. Its packets are sent before the operator's reply."""
@@ -394,6 +431,8 @@ class Cluster:
             self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
         if outputs.state_to_save is not None:
             self.history.update_shard_id(self.routing_state.primary_id)
+        if changes or outputs.state_to_save is not None or self.core.state.save_is_due:
+            self._apply_slot_record()
         for event in outputs.events:
             if isinstance(event, AssertionFailed):
                 self._context.report_failed_assertion(event)
@@ -441,11 +480,88 @@ class Cluster:
             case DeliverPublish(channel, message, sharded):
                 self.deliver_published_message(channel, message, sharded)
             case DeliverShardMessage(sender, text):
-                self.durable_shard.bus.receive(sender, text)
+                self._deliver_shard_message(sender, text)
             case DeliverPlanMessage() if self.planning is not None:
                 self.planning.receive(change)
             case NodeIdChanged(node_id):
                 self._on_node_id_changed(node_id)
+
+    def _deliver_shard_message(self, sender: NodeId, text: bytes) -> None:
+        if not text.startswith(HANDOVER_MESSAGE_PREFIX):
+            self.durable_shard.bus.receive(sender, text)
+            return
+        try:
+            for listener in self.handover_message_listeners:
+                listener(sender, text.removeprefix(HANDOVER_MESSAGE_PREFIX).decode("ascii"))
+        except ValueError as failure:
+            self._context.log.verbose(f"Unreadable message from node {sender}: {failure}")
+
+    # --- migrations -------------------------------------------------------------------------------
+
+    @property
+    def is_serving_primary(self) -> bool:
+        """Whether this node is a primary that answers clients."""
+        return self.core.state.myself.is_primary and self.core.state.availability.serves_clients
+
+    def advance_migrations(self) -> None:
+        """Take the steps that an acknowledgment, a message or a timeout has made possible."""
+        if self._is_advancing_migrations or self._context.keyspace.effects.nesting_depth:
+            return
+        self._is_advancing_migrations = True
+        try:
+            waits = [wait for step in self.migration_steps if (wait := step())]
+        finally:
+            self._is_advancing_migrations = False
+        wait, now_ms = waits[0] if waits else "", self._context.clock.monotonic_ms
+        last_wait, since_ms = self._migration_wait_since
+        if wait != last_wait:
+            self._migration_wait_since, self.migration_wait = (wait, now_ms), ""
+        elif wait != self.migration_wait and now_ms - since_ms >= _REPORT_MIGRATION_WAIT_AFTER_MS:
+            self.migration_wait = wait
+            self._context.log.warning(f"{wait}.")
+
+    def _apply_slot_record(self) -> None:
+        """Replicate the slot record, close the released slots, and hide the keys in transit."""
+        state, record = self.core.state, self.core.state.slot_record
+        self.record_stream.send_if_changed()
+        owned = (state.shard_primary(state.myself) or state.myself).slot_mask
+        slot_state = record, owned, state.myself.is_primary, self.is_serving_primary
+        if slot_state == self._applied_slot_state:
+            return
+        self._applied_slot_state = slot_state
+        moving = record.atomically_moving_slots
+        ended, self._moving_slots = self._moving_slots & ~moving, moving
+        closed = record.released_slots & state.myself.slot_mask
+        if closed != self._closed_slots:
+            self._closed_slots = closed
+            self.routing.restrict_to_slots(ALL_SLOTS & ~closed)
+        if state.myself.is_primary and (left := ended & state.assigned_slots & ~owned):
+            slots = [slot for slot in slots_in(left) if slot not in state.importing_from]
+            self._discard_outdated_keys("their migration has ended", slots)
+        self._context.keyspace.hide_slots(self, moving & ~owned | closed)
+        for listener in self.slot_record_listeners:
+            listener()
+
+    def give_up_exported_slots(self, slots: int, target_id: NodeId) -> None:
+        """Assign slots to the shard that has committed them, and delete their keys."""
+        self.data_guard.record_exported_slots(slots_in(slots))
+        self.is_giving_up_slots = True
+        try:
+            self.run_command(GiveSlots(slots, target_id))
+        finally:
+            self.is_giving_up_slots = False
+
+    def try_discard_outdated_keys(self, slots: Collection[int]) -> bool:
+        """Remove old keys from slots that are about to return. Return False if some are left."""
+        if outdated := sorted(self._outdated_slots.intersection(slots)):
+            self._discard_outdated_keys("their slots are about to return", outdated)
+        return self._outdated_slots.isdisjoint(outdated)
+
+    def _discard_outdated_keys(self, reason: str, slots: list[int]) -> None:
+        self._outdated_slots.update(slots)
+        self._discard_slot_keys(reason, slots)
+
+    # --- applying changes -------------------------------------------------------------------------
 
     def _flush_data(self) -> None:
         """Delete all keys of a replica that has left its shard."""
@@ -486,10 +602,12 @@ class Cluster:
         else:
             table.assign_all(slots, owner_id)
         self.routing.refresh_fast_path_slots(slots)
-        self.data_guard.invalidate_copies(slots)
+        if not self.is_giving_up_slots:
+            self.data_guard.invalidate_copies(slots)
         self._clients.reset_slot_stats(slots)
         self._clients.redirect_blocked_clients(self.routing_state, self.routing)
         if owner_id == self.routing_state.my_id:
+            self._outdated_slots.difference_update(slots)
             self.slot_trimmer.propagate_pending(slots)
         for listener in self.listeners:
             listener.on_slots_moved(slots, owner_id)
@@ -503,7 +621,7 @@ class Cluster:
             self._replication.is_replica or self.durable_shard.controls_slot_ownership
         )
         if has_stream and owner is not None and owner.shard_id != state.myself.shard_id:
-            self.open_slot_sender.propagate_owner(slots, owner_id, owner.config_epoch)
+            self.record_stream.send_owner(SlotSet.of(slots).mask, owner_id, owner.config_epoch)
 
     def _on_open_slots_changed(
         self, migrating: dict[int, NodeId], importing: dict[int, NodeId]
@@ -520,7 +638,7 @@ class Cluster:
         self._clients.revoke_leases(touched)
         table.migrating, table.importing = migrating, importing
         self.routing.refresh_fast_path_slots(touched | imported)
-        self.open_slot_sender.propagate_current_marks()
+        self._outdated_slots.difference_update(importing)
 
     def _on_cluster_ok_changed(self, is_ok: bool) -> None:
         self._is_ok = is_ok
@@ -567,8 +685,8 @@ class Cluster:
     def _delete_keys_in_slots(self, slots: bytes) -> None:
         if self.durable_shard.controls_slot_ownership:
             return
-        lost = list(slots_in(bitmap_to_mask(slots)))
-        self._discard_slot_keys("another node has taken their slots", lost)
+        lost = list(slots_in(bitmap_to_mask(slots) & ~self.core.state.slot_record.released_slots))
+        self._discard_outdated_keys("another node has taken their slots", lost)
 
     def _discard_slot_keys(self, reason: str, slots: list[int]) -> int:
         """Delete the keys in other nodes' slots and return their number, or postpone that."""
@@ -579,6 +697,7 @@ class Cluster:
                 guard.call_after_saving(self._on_foreign_keys_saved)
             self._schedule_foreign_key_check()
             return 0
+        self._outdated_slots.difference_update(slots)
         count = self.slot_trimmer.delete_slot_keys(slots)
         if self.slot_trimmer.pending_slot_count:
             # Otherwise, a snapshot without these keys would have the offset of a copy that still
@@ -633,6 +752,8 @@ class Cluster:
         owner = self.routing_state.table.owner
         foreign = {slot for slot in range(SLOT_COUNT) if owner(slot) != primary_id}
         self._clients.cancel_shard_subscriptions(foreign)
+        self.settler.on_demoted()
+        self._outdated_slots.clear()
         for listener in self.listeners:
             listener.on_demoted()
         if self.slot_trimmer.pending_slot_count:
@@ -706,7 +827,8 @@ class Cluster:
         Otherwise, the deletions of a stale primary would make its data look newer than a replica's.
         """
         state = self.core.state
-        return not state.myself.slot_mask or state.availability.phase is Phase.SERVING
+        has_keys = state.myself.slot_mask or state.importing_from
+        return not has_keys or state.availability.phase is Phase.SERVING
 
     def owns_slots(self) -> bool:
         """Return whether this node owns any slots."""

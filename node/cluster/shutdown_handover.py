@@ -48,15 +48,15 @@ class ShutdownHandover:
         if self._cluster.durable_shard.controls_replication_role:
             return self._cluster.durable_shard.hand_over_leadership()
         now_ms = self._context.clock.monotonic_ms
-        if (self._cluster.core.state.epoch_frozen_until or 0) > now_ms:
-            # The successor must first receive the result of a slot handover.
-            return True
         if self._chosen_replica in self._replication.replicas:
             self._replica_last_seen_ms = now_ms
         if (
             self._chosen_replica is not None
             and now_ms - self._replica_last_seen_ms < _ELECTION_RESULT_WAIT_MS
         ):
+            return True
+        if self._cluster.unsettled_key_senders:
+            # The source of a MIGRATE needs its reply, or it would keep its copy of the keys.
             return True
         for peer in current:
             if (node_id := self._replica_id(peer)) is not None:

@@ -3,15 +3,17 @@
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from typing import Final
 
 from ...gossip import commands as ask
 from ...slots.hashing import SLOT_COUNT, key_slot
 from ..cluster.cluster import Cluster
-from ..cluster.open_slots import ACK_TIMEOUT_MS, SlotChange
 from ..config.syntax import decode_lossless
 from ..core.call.call import parse_int_or_raise
+from ..dispatch.chore_waits import ChoreWait
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
+from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..dispatch.slot_stats import SlotStats
@@ -25,6 +27,9 @@ from ..errors import (
 from ..features.blocking import parse_milliseconds_timeout
 from ..migration.checks import check_can_open_slot
 from ..migration.coordinator import SlotMigrationCoordinator
+from ..migration.jobs import STEP_RETRY_TIMEOUT_MS
+from ..migration.open_slots import OpenSlotWaits
+from ..replication.state import Replication
 from ..resp.encoder import OK, bulk, bulk_array, integer
 from ..values.numbers import parse_integer
 from .arguments import parse_options, parse_slot
@@ -36,8 +41,11 @@ from .cluster_requests import (
     execute_cluster_request,
 )
 
+#: How long the reply to SETSLOT waits for the replicas.
+_REPLICA_ACK_TIMEOUT_MS: Final = 2000
 #: Returns the values of a metric for some slots, in the same order.
 _SlotMetricFunction = Callable[[Sequence[int]], Iterable[int]]
+_SetSlotRequest = ask.SetSlotStable | ask.SetSlotMigrating | ask.SetSlotImporting | ask.SetSlotNode
 
 
 @command("CLUSTER KEYSLOT key:string", CLUSTER_TOPOLOGY_FLAGS)
@@ -248,6 +256,7 @@ def trim_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     if not session.context.clock.is_replaying:
         view, record = cluster.routing_state, cluster.durable_shard.latest_shard_record
         kept = record.owned_and_handover_slots if record else 0
+        kept |= cluster.core.state.slot_record.atomically_moving_slots
         for slot in sorted(slots):
             is_mine = view.table.owner(slot) == (view.primary_id or view.my_id)
             if is_mine or slot in view.table.importing or kept >> slot & 1:
@@ -273,60 +282,56 @@ def _delete_keys_in_slots(session: Session, cluster: Cluster, slots: list[int]) 
 )
 @since("3.0.0")
 def cluster_setslot(
-    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
+    session: Session, args: list[bytes], cluster: Cluster, parts: NodeParts
 ) -> bytes:
     """Marks a slot as migrating or importing, sets its owner, or clears the marks."""
     if cluster.my_primary_id is not None:
         raise CommandError(b"ERR Please use SETSLOT only with masters.")
-    slot = parse_slot(args[2])
-    action = args[3].upper()
-    timeout_ms = ACK_TIMEOUT_MS
-    if len(args) > 5 - (action == b"STABLE") and args[-2].upper() == b"TIMEOUT":
-        timeout_ms = parse_milliseconds_timeout(args[-1], session.context.clock.now_ms)
-        args = args[:-2]
-    if action == b"STABLE" and len(args) == 4:
-        return execute_cluster_request(session, ask.SetSlotStable(slot), cluster)
-    if len(args) == 5:
-        node_id = decode_node_id(args[4])
-        apply = partial(_apply_setslot, session, cluster, slot_migration, timeout_ms)
-        match action:
-            case b"MIGRATING":
-                return apply(ask.SetSlotMigrating(slot, node_id))
-            case b"IMPORTING":
-                return apply(ask.SetSlotImporting(slot, node_id))
-            case b"NODE":
-                return apply(ask.SetSlotNode(slot, node_id))
-    raise CommandError(
-        b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP",
+    request, timeout_ms = _parse_setslot(session, args)
+    migration, view, slot = parts[SlotMigrationCoordinator], cluster.routing_state, request.slot
+    is_taken = request == ask.SetSlotNode(slot, view.my_id)
+    if isinstance(request, ask.SetSlotMigrating | ask.SetSlotImporting):
+        check_can_open_slot(cluster, migration.job_log, slot)
+    is_returning = is_taken or isinstance(request, ask.SetSlotImporting)
+    if is_returning and not cluster.try_discard_outdated_keys((slot,)):
+        if not (cluster.data_guard.is_saving and ChoreWait.can_wait(session)):
+            raise CommandError(
+                b"ERR This node must first set aside its old keys in slot %d; see its log" % slot
+            )
+        migration.retry_after_set_aside(session, args)
+        return b""
+    if is_taken and slot in view.table.importing and session.may_block:
+        request = ask.SetSlotNode(slot, view.my_id, is_override=False)
+        return parts[OpenSlotWaits].run_when_endorsed(
+            session,
+            STEP_RETRY_TIMEOUT_MS if timeout_ms is None else timeout_ms,
+            partial(execute_cluster_request, session, request, cluster),
+        )
+    reply = execute_cluster_request(session, request, cluster)
+    cluster.advance_migrations()
+    if parts[Replication].is_replica:
+        return reply
+    # The change is never rolled back, so a replica that is late doesn't make the command fail.
+    return parts[Replication].ack_waits.wait_for_healthy_replicas(
+        session, _REPLICA_ACK_TIMEOUT_MS if timeout_ms is None else timeout_ms, reply
     )
 
 
-def _apply_setslot(
-    session: Session,
-    cluster: Cluster,
-    slot_migration: SlotMigrationCoordinator,
-    timeout_ms: int,
-    request: ask.SetSlotMigrating | ask.SetSlotImporting | ask.SetSlotNode,
-) -> bytes:
-    """Apply a SETSLOT change once the replicas have acknowledged it."""
-    view, slot, node_id = cluster.routing_state, request.slot, request.node_id
-    match request:
-        case ask.SetSlotMigrating():
-            change = SlotChange(migrating={slot: node_id})
-        case ask.SetSlotImporting():
-            change = SlotChange(importing={slot: node_id})
-        case _:
-            is_taken = node_id == view.my_id and slot in view.table.importing
-            change = SlotChange(taken_slots=(slot,) if is_taken else ())
-
-    def check() -> None:
-        if not isinstance(request, ask.SetSlotNode):
-            check_can_open_slot(slot_migration.job_log, slot)
-
-    def execute() -> bytes:
-        # Check again, because an atomic migration can start while the replicas are awaited.
-        check()
-        return execute_cluster_request(session, request, cluster)
-
-    check()
-    return cluster.open_slot_sender.run_after_replicas_ack(session, change, execute, timeout_ms)
+def _parse_setslot(session: Session, args: list[bytes]) -> tuple[_SetSlotRequest, int | None]:
+    """Return the request of CLUSTER SETSLOT, and its timeout if it has one."""
+    slot, action, timeout_ms = parse_slot(args[2]), args[3].upper(), None
+    if len(args) > 5 - (action == b"STABLE") and args[-2].upper() == b"TIMEOUT":
+        timeout_ms = parse_milliseconds_timeout(args[-1], session.context.clock.now_ms)
+        args = args[:-2]
+    match action, args[4:]:
+        case b"STABLE", []:
+            return ask.SetSlotStable(slot), timeout_ms
+        case b"MIGRATING", [node_id]:
+            return ask.SetSlotMigrating(slot, decode_node_id(node_id)), timeout_ms
+        case b"IMPORTING", [node_id]:
+            return ask.SetSlotImporting(slot, decode_node_id(node_id)), timeout_ms
+        case b"NODE", [node_id]:
+            return ask.SetSlotNode(slot, decode_node_id(node_id)), timeout_ms
+    raise CommandError(
+        b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP",
+    )

@@ -177,6 +177,8 @@ def replconf(
                 names = (arg.upper() for arg in args[3::2])
                 extra_fields = dict(zip(names, args[4::2], strict=True))
                 peer = replication.get_or_create_replica(session)
+                if (on_disk := parse_integer(extra_fields.get(b"ONDISK", b""))) is not None:
+                    peer.on_disk_offset = on_disk
                 replication.on_ack(peer, offset, parse_integer(extra_fields.get(b"FACK", b"")))
             return b""
         if name == b"getack":

@@ -5,7 +5,15 @@ from typing import Final
 from ...slots.keyspec import single_key_spec
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.debug_switches import DebugSwitches
-from ..dispatch.registry import READ_KEY_SPECS, READS_STRING_TRAITS, command_group, since
+from ..dispatch.parts import NodeParts
+from ..dispatch.registry import (
+    READ_KEY_SPECS,
+    READS_STRING_TRAITS,
+    Command,
+    Flag,
+    command_group,
+    since,
+)
 from ..dispatch.session import Session
 from ..errors import BUSY_KEY, SYNTAX_ERROR, CommandError
 from ..formats.rdb import (
@@ -17,6 +25,8 @@ from ..formats.rdb import (
     is_readable_by_redis_7_0,
 )
 from ..formats.rewriting import commands_to_replace_key
+from ..migration.open_slots import OpenSlotWaits
+from ..migration.transfers import DISCARD_OPTION, SETTLE_OPTION
 from ..resp.encoder import OK, bulk
 from ..values.numbers import INTEGER_MAXIMUM
 from .arguments import parse_options
@@ -153,18 +163,41 @@ def _decode_payload(session: Session, payload: bytes, switches: DebugSwitches) -
         raise CommandError(_BAD_PAYLOAD_FORMAT_MESSAGE) from None
 
 
+def _migration_option(args: list[bytes]) -> bytes | None:
+    """Return the option of a request that ends a batch of MIGRATE; see `migration/transfers.py`."""
+    return args[4] if args[3:] in ([b"", SETTLE_OPTION], [b"", DISCARD_OPTION]) else None
+
+
+def _restore_asking_variant(declared: Command, args: list[bytes]) -> Command:
+    """Let a batch end even if the node has run out of memory or paused its writes during it."""
+    if (option := _migration_option(args)) is None:
+        return declared
+    flags = declared.flags & ~Flag.DENYOOM
+    return declared.with_flags(flags & ~Flag.WRITE if option == SETTLE_OPTION else flags)
+
+
 @command(
     f"RESTORE-ASKING {_RESTORE_SYNTAX}",
     "write denyoom asking",
     _RESTORE_KEY_SPECS,
     group="server",
     categories="keyspace dangerous",
+    variant=_restore_asking_variant,
 )
 @since("3.0.0", _RESTORE_COMPLEXITY)
 def restore_asking(
     session: Session,
     args: list[bytes],
     switches: DebugSwitches,
+    parts: NodeParts,
 ) -> bytes:
     """Creates a key in a slot that is being imported; used by MIGRATE."""
-    return restore(session, args, switches)
+    option, db = _migration_option(args), session.db
+    if option is None or not session.may_block or (waits := parts.get(OpenSlotWaits)) is None:
+        return restore(session, args, switches)
+    if option == SETTLE_OPTION:
+        return waits.reply_when_keys_are_settled(session)
+    if db.delete(args[1]):
+        db.record_change(args[1], "g", b"del")
+        db.effects.propagate_instead(db.index, (b"DEL", args[1]))
+    return OK

@@ -3,28 +3,26 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ...gossip.commands import RecordSlotsGivenUpByPrimary
+from ...gossip.commands import RecordOwnerFromPrimary
 from ...gossip.durable.encoding import parse_id
 from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
 from ..cluster.cluster import Cluster
-from ..cluster.open_slots import parse_open_slots
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command, since
 from ..dispatch.session import ClientKind, Session
 from ..errors import SYNTAX_ERROR, CommandError, wrong_arity
+from ..migration.checks import try_again_error
 from ..migration.coordinator import SlotMigrationCoordinator
-from ..migration.handover import DURABILITY_MISMATCH_MESSAGE
+from ..migration.durable_handover import DURABILITY_MISMATCH_MESSAGE
 from ..migration.tasks import MigrationTasks
-from ..replication.state import Replication
-from ..replication.waiting import HEALTHY_REPLICA_IDLE_MAX_MS
 from ..resp.encoder import OK, bulk, integer
 from ..values.numbers import parse_integer
 from .arguments import parse_slot
 from .cluster_requests import CLUSTER_ADMIN_FLAGS, execute_cluster_request
 
 _NODE_ID_LENGTH: Final = 40
-_SYNCSLOTS_MARKS_KEYWORD: Final = b"MARKS"
+_SYNCSLOTS_RECORD_KEYWORD: Final = b"RECORD"
 _SYNCSLOTS_OWNER_KEYWORD: Final = b"OWNER"
 _SYNCSLOTS_SHARD_KEYWORD: Final = b"SHARD"
 _SYNCSLOTS_TASK_KEYWORD: Final = b"TASK"
@@ -225,7 +223,7 @@ def sync_slots(session: Session, args: list[bytes], cluster: Cluster, parts: Nod
     """Transfers slots between nodes; not for clients."""
     name = args[2].upper()
     if session.context.clock.is_replaying and name not in (
-        _SYNCSLOTS_MARKS_KEYWORD,
+        _SYNCSLOTS_RECORD_KEYWORD,
         _SYNCSLOTS_OWNER_KEYWORD,
         _SYNCSLOTS_SHARD_KEYWORD,
     ):
@@ -314,42 +312,15 @@ def _syncslots_import_keys(
     return slot_migration.import_chunk(session, args[3:])
 
 
-def _syncslots_wait_for_replicas(
-    session: Session,
-    args: list[bytes],
-    slot_migration: SlotMigrationCoordinator,
-    replication: Replication,
-    cluster: Cluster,
+def _syncslots_prepare(
+    session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
-    """Wait for the replicas to receive the keys. Reply with 1, or 0 if any is too slow."""
-    slot_migration.import_job_of(session)
-    state = cluster.core.state
-    # A replica that is reconnecting or syncing has no stream, but may still be elected.
-    count = sum(not node.is_failed for node in state.replicas_of(state.myself))
-    waits = replication.ack_waits
-    return waits.wait_for_healthy_replicas(
-        session, HEALTHY_REPLICA_IDLE_MAX_MS, lambda has: integer(int(has)), count
-    )
-
-
-def _parse_epoch(args: list[bytes]) -> int:
-    epoch = parse_integer(args[3]) if len(args) == 4 else None
-    if epoch is None:
-        raise SYNTAX_ERROR
-    return epoch
-
-
-def _syncslots_reserve_epoch(
-    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
-) -> bytes:
-    slot_migration.reserve_epoch_chosen_by_source(session, _parse_epoch(args))
-    return OK
-
-
-def _syncslots_propose_epoch(
-    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
-) -> bytes:
-    return integer(slot_migration.choose_and_reserve_epoch(session))
+    """Reply with this node's shard ID once the shard is ready for an offer."""
+    if cluster.durable_shard.is_durable_mode_on:
+        raise CommandError(f"ERR {DURABILITY_MISMATCH_MESSAGE}".encode())
+    if (reason := slot_migration.prepare_import(session)) is not None:
+        raise try_again_error(reason)
+    return bulk(cluster.core.state.myself.shard_id.encode())
 
 
 def _syncslots_start_valkey_import(
@@ -359,31 +330,24 @@ def _syncslots_start_valkey_import(
     return b""
 
 
-def _syncslots_finish(
-    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
-) -> bytes:
-    slot_migration.take_slots(session, _parse_epoch(args))
+def _syncslots_probe(session: Session, args: list[bytes]) -> bytes:
+    """Confirm that this node uses Clustrio's protocol. Other servers reject this step."""
     return OK
 
 
-def _syncslots_status(
-    session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
-) -> bytes:
-    names, ranges = _parse_syncslots_args(args)
-    outcome = slot_migration.final_import_outcome(names[b"NAME"], _expand_ranges(ranges))
-    return bulk(outcome.encode())
-
-
-def _syncslots_open_slot_marks(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
-    """Process the migration marks that a primary sends to its replicas."""
-    request = parse_open_slots(args[3:])
-    if session.kind is not ClientKind.MASTER or request is None:
+def _syncslots_slot_record(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+    """Process the slot record that a primary sends to its replicas."""
+    if session.kind is not ClientKind.MASTER or len(args) != 4:
         raise SYNTAX_ERROR
-    return execute_cluster_request(session, request, cluster)
+    try:
+        cluster.record_stream.receive(args[3])
+    except ValueError as failure:
+        raise CommandError(f"ERR Invalid slot record: {failure}".encode()) from None
+    return OK
 
 
 def _syncslots_new_owner(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
-    """Process `OWNER node-id epoch slots`, with which a primary reports slots that it gave up."""
+    """Process `OWNER node-id epoch slots`, with which a primary reports slots that have moved."""
     epoch = parse_integer(args[4]) if len(args) == 6 else None
     if session.kind is not ClientKind.MASTER or epoch is None:
         raise SYNTAX_ERROR
@@ -391,7 +355,7 @@ def _syncslots_new_owner(session: Session, args: list[bytes], cluster: Cluster) 
         slots = SlotSet.of_text(args[5].decode("ascii"))
     except ValueError:
         raise SYNTAX_ERROR from None
-    request = RecordSlotsGivenUpByPrimary(slots.mask, args[3].decode("latin-1"), epoch)
+    request = RecordOwnerFromPrimary(slots.mask, args[3].decode("latin-1"), epoch)
     return execute_cluster_request(session, request, cluster)
 
 
@@ -411,12 +375,9 @@ _SYNCSLOTS_HANDLERS: Final[dict[bytes, Callable[..., bytes]]] = {
     b"ESTABLISH": _syncslots_establish,
     b"ACK": _syncslots_start_valkey_import,
     b"KEYS": _syncslots_import_keys,
-    b"REPLICATE": _syncslots_wait_for_replicas,
-    b"RESERVE": _syncslots_reserve_epoch,
-    b"PREPARE": _syncslots_propose_epoch,
-    b"FINISH": _syncslots_finish,
-    b"STATUS": _syncslots_status,
-    _SYNCSLOTS_MARKS_KEYWORD: _syncslots_open_slot_marks,
+    b"PROBE": _syncslots_probe,
+    b"PREPARE": _syncslots_prepare,
+    _SYNCSLOTS_RECORD_KEYWORD: _syncslots_slot_record,
     _SYNCSLOTS_OWNER_KEYWORD: _syncslots_new_owner,
     _SYNCSLOTS_SHARD_KEYWORD: _syncslots_shard_record,
 }

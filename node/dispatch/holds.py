@@ -20,7 +20,7 @@ from ...slots.hashing import key_slot
 from .clients import Clients
 from .context import NodeContext
 from .gate import Gate
-from .registry import Command, Flag
+from .registry import Command, Flag, Trait
 from .session import ClientKind, Session, Wait
 from .transaction import effective_flags, effective_requests
 
@@ -47,7 +47,10 @@ class RequestHolds:
         self._locked_keys: set[bytes] = set()
         #: The slots that are being handed over to another node.
         self._held_slots: frozenset[int] = frozenset()
-        self._holds_data_requests = self._holds_slots_before_checks = False
+        #: The migrating slots in which no client may be redirected yet.
+        self._slots_without_ask: frozenset[int] = frozenset()
+        self._holds_data_requests = False
+        self._is_cluster = context.config.cluster_enabled
         self._is_expiry_suspended = False
         #: The waiting sessions and their requests.
         self._waiting_requests: dict[Session, tuple[Command, list[bytes]]] = {}
@@ -55,20 +58,23 @@ class RequestHolds:
     @property
     def is_active(self) -> bool:
         """Whether any request may have to wait."""
-        return bool(
-            self._pauses or self._locked_keys or self._held_slots or self._holds_data_requests
-        )
+        return bool(self._pauses or self._holds_keys or self._holds_data_requests)
+
+    @property
+    def _holds_keys(self) -> bool:
+        return bool(self._locked_keys or self._held_slots or self._slots_without_ask)
 
     def _update_gate_and_waiters(self) -> None:
         """Update the gate and the waiting clients after a change."""
-        self._holds_slots_before_checks = self._holds_slots_before_checks and bool(self._held_slots)
-        self._gate.postpones_before_checks = (
-            self._holds_data_requests or self._holds_slots_before_checks
+        # Routing would reject the requests for a released slot, and redirect those for a moved key.
+        self._gate.postpones_before_checks = self._holds_data_requests or (
+            self._holds_keys and self._is_cluster
         )
+        slots = self._held_slots.union(self._slots_without_ask, map(key_slot, self._locked_keys))
         affects_all_slots = self._pauses or self._holds_data_requests
         self._gate.set_postpone_check(
             self._postpone_if_needed if self.is_active else None,
-            None if affects_all_slots else self._held_slots.union(map(key_slot, self._locked_keys)),
+            None if affects_all_slots else slots,
         )
         for session, request in [*self._waiting_requests.items()]:
             if not self._must_wait(session, *request):
@@ -145,9 +151,8 @@ class RequestHolds:
         """Return whether a slot is being handed over."""
         return slot in self._held_slots
 
-    def hold_slots(self, slots: Iterable[int], *, before_checks: bool = False) -> None:
+    def hold_slots(self, slots: Iterable[int]) -> None:
         """Postpone all requests for these slots."""
-        self._holds_slots_before_checks = self._holds_slots_before_checks or before_checks
         self._held_slots = self._held_slots.union(slots)
         self._update_gate_and_waiters()
 
@@ -155,6 +160,12 @@ class RequestHolds:
         """Resume the requests for these slots."""
         self._held_slots = self._held_slots.difference(slots)
         self._update_gate_and_waiters()
+
+    def hold_missing_keys(self, slots: Iterable[int]) -> None:
+        """Postpone MIGRATE, and requests for keys that don't exist, in exactly these slots."""
+        if (slots := frozenset(slots)) != self._slots_without_ask:
+            self._slots_without_ask = slots
+            self._update_gate_and_waiters()
 
     def hold_data_requests(self, is_held: bool) -> None:
         """Postpone or resume all requests for data, including any that would be rejected now."""
@@ -200,16 +211,18 @@ class RequestHolds:
         self, session: Session, command: Command, args: list[bytes]
     ) -> bool:
         """Return whether the request may use a locked key or a closed slot."""
-        if not (self._locked_keys or self._held_slots):
+        if not self._holds_keys:
             return False
         for each, request_args in effective_requests(session, command, args):
-            if Flag.TOUCHES_ARBITRARY_KEYS in each.flags:
+            is_keyless_write = each.key_finder is None and Flag.WRITE in each.flags
+            may_use_any_key = is_keyless_write or Flag.TOUCHES_ARBITRARY_KEYS in each.flags
+            if may_use_any_key and (self._locked_keys or self._held_slots):
                 return True
-            if each.key_finder is None:
-                if Flag.WRITE in each.flags:
+            for key in () if each.key_finder is None else each.key_finder(request_args):
+                if key in self._locked_keys or (slot := key_slot(key)) in self._held_slots:
                     return True
-                continue
-            for key in each.key_finder(request_args):
-                if key in self._locked_keys or key_slot(key) in self._held_slots:
+                if slot in self._slots_without_ask and (
+                    Trait.MIGRATES_KEYS in each.traits or not session.db.is_unexpired(key)
+                ):
                     return True
         return False

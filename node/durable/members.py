@@ -24,7 +24,6 @@ from ...gossip.commands import (
     SetSlotImporting,
     SetSlotMigrating,
     SetSlotNode,
-    TakeSlots,
 )
 from ...gossip.durable.membership_changes import (
     DISMISS_WITNESS_FIRST_ERROR,
@@ -364,7 +363,7 @@ class ShardMembers:
         if not shard.is_durable_mode_on:
             return None
         match request:
-            case SetSlotMigrating() | SetSlotImporting() | SetSlotNode() | TakeSlots():
+            case SetSlotMigrating() | SetSlotImporting() | SetSlotNode():
                 return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
             case AddSlots(slots) | DelSlots(slots):
                 requested = sum(1 << slot for slot in set(slots))

@@ -4,7 +4,7 @@ from ...gossip.epoch_reservations import check_is_serving
 from ..cluster.cluster import Cluster
 from ..config import Config
 from ..errors import CommandError
-from .jobs import JobLog, SlotMigrationJob, slot_ranges_to_bitmask
+from .jobs import JobLog, SlotMigrationJob
 
 
 def check_can_start_migration(cluster: Cluster, config: Config) -> None:
@@ -19,7 +19,7 @@ def check_can_start_migration(cluster: Cluster, config: Config) -> None:
         raise CommandError(b"ERR Slots are being manually migrated")
 
 
-def check_can_open_slot(job_log: JobLog, slot: int) -> None:
+def check_can_open_slot(cluster: Cluster, job_log: JobLog, slot: int) -> None:
     """Raise CommandError if the slot is in an atomic migration, and so can't be moved key by key.
 
     Keys that MIGRATE sent to a third node would be unreachable after the handover.
@@ -32,6 +32,8 @@ def check_can_open_slot(job_log: JobLog, slot: int) -> None:
                 b"cannot be used at this time. To perform a legacy slot migration instead, first "
                 b"cancel the ongoing task with CLUSTER %b" % (slot, cancel)
             )
+    if cluster.core.state.slot_record.atomically_moving_slots >> slot & 1:
+        raise CommandError(b"ERR The handover of slot %d is still in progress, try again" % slot)
 
 
 def migration_unavailable_reason(cluster: Cluster) -> str | None:
@@ -58,6 +60,9 @@ def check_importable(cluster: Cluster, job: SlotMigrationJob) -> None:
     """
     if (reason := migration_unavailable_reason(cluster)) is not None:
         raise try_again_error(reason)
+    record = cluster.core.state.slot_record
+    if job.slot_mask & (record.released_slots | record.arriving_slots):
+        raise try_again_error("An earlier handover of these slots is still in progress")
     disagreement = CommandError(b"ERR Target node does not agree about current slot ownership")
     if any(cluster.routing_state.table.owner(slot) != job.source_id for slot in job.slots):
         raise disagreement
@@ -67,5 +72,5 @@ def check_importable(cluster: Cluster, job: SlotMigrationJob) -> None:
     cluster.shard_members.create_shard_if_ready(is_requested=True)
     if not (shard.latest_shard_record and shard.may_serve()):
         raise CommandError(b"ERR The durable shard of the target has no majority")
-    if shard.latest_shard_record.owned_and_handover_slots & slot_ranges_to_bitmask(job.ranges):
+    if shard.latest_shard_record.owned_and_handover_slots & job.slot_mask:
         raise disagreement

@@ -5,18 +5,21 @@ The source serves the slots until the handover. Its runtime sends the data
 implemented here.
 
 If either node fails before the handover is granted, the job simply fails: the source still has all
-data, and the target discards what it received. A granted handover can't be rolled back, so the
-source must then find out whether the target took the slots. Durable shards use a different handover
-protocol; see `handover`.
+data, and the target discards what it received. After that, the shards decide the outcome between
+them, even if their primaries change; see `handover` and `durable_handover`.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final, Protocol
 
+from attrs import define, evolve
+
 from ...gossip import commands
-from ...gossip.epoch_reservations import EPOCH_IN_USE_ERROR
+from ...gossip.slot_record import Gain
+from ...gossip.state import slots_in
 from ..callbacks import do_nothing
 from ..cluster.cluster import Cluster
+from ..cluster.settling import SettleError, Settlement, Subject
 from ..dispatch.chore_waits import ChoreWait
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
@@ -30,7 +33,7 @@ from ..formats.rdb import RdbDialect
 from ..persistence.status import Persistence
 from ..protocol_events import MigrationStepped
 from ..resp.encoder import OK
-from .checks import check_can_start_migration, check_importable, try_again_error
+from .checks import check_can_start_migration, check_importable
 from .exports import SlotExport
 from .import_sessions import ImportSessionFeature, ImportThrottleWait, close_after_next_request
 from .imports import SlotImport
@@ -38,7 +41,9 @@ from .jobs import (
     CANCELLED_MESSAGE,
     DEMOTED_MESSAGE,
     FLUSHED_MESSAGE,
+    JOB_TRANSITIONS,
     SLOTS_NO_LONGER_OWNED_MESSAGE,
+    STEP_RETRY_TIMEOUT_MS,
     WRITES_PAUSED_MESSAGE,
     JobEndedError,
     JobLog,
@@ -51,9 +56,6 @@ from .valkey import ValkeyImportHandler
 _MAX_FINISHED_JOBS: Final = 1000
 #: A source that has been silent for this long is considered lost.
 _SOURCE_TIMEOUT_MS: Final = 60_000
-_HANDOVER_UNCONFIRMED_MESSAGE: Final = (
-    "The target did not confirm that it took over the slots, so they stay on this node"
-)
 _AOF_FAILURE_MESSAGE: Final = "The target cannot write its AOF; see its log"
 _NO_SUCH_JOB: Final = CommandError(b"ERR No such slot migration job")
 
@@ -63,6 +65,17 @@ class SlotTransport(Protocol):
 
     def start_job(self, job: SlotMigrationJob) -> None:
         """Start an export, or ask the source of an import to start one."""
+
+
+@define(eq=False)
+class _Preparation:
+    """The target's wait until its shard can take some slots."""
+
+    #: None once the copy is settled.
+    settlement: Settlement | None
+    #: The number of changes that a snapshot must have, or 0.
+    change_count: int
+    epoch_deadline_ms: int = 0
 
 
 class SlotMigrationCoordinator:
@@ -96,8 +109,8 @@ class SlotMigrationCoordinator:
         self._source_sessions: dict[SlotMigrationJob, Session] = {}
         #: Sources that send commands instead of chunks.
         self._valkey_import_handlers: dict[SlotMigrationJob, ValkeyImportHandler] = {}
-        #: The job whose slots are being reassigned by the current call.
-        self._job_changing_slot_owner: SlotMigrationJob | None = None
+        self._preparations: dict[SlotMigrationJob, _Preparation] = {}
+        cluster.migration_steps.append(self._advance)
 
     def set_transport(self, transport: SlotTransport) -> None:
         """Attach the runtime."""
@@ -120,7 +133,7 @@ class SlotMigrationCoordinator:
     @property
     def is_migrating(self) -> bool:
         """Whether any slots are being migrated to or from this node."""
-        return any(not job.has_ended for job in self.job_log.jobs)
+        return bool(self.job_log.active_jobs())
 
     def new_job_name(self) -> str:
         """Return a random name for a job or a task."""
@@ -169,12 +182,16 @@ class SlotMigrationCoordinator:
         )
 
     def slots_being_exported(self) -> set[int]:
-        """Return the slots that are being exported."""
-        return {
+        """Return the slots that are being exported, including those of a predecessor."""
+        return {*slots_in(self._cluster.core.state.slot_record.released_slots)} | {
             slot
             for job in self.job_log.active_jobs(MigrationDirection.EXPORT)
             for slot in job.slots
         }
+
+    def slots_being_imported(self) -> int:
+        """Return the mask of the slots whose keys this node is receiving."""
+        return sum(job.slot_mask for job in self._imports)
 
     def cancel_all_exports(self) -> bool:
         """Cancel all exports that can still be canceled. Return False if there are no exports."""
@@ -185,44 +202,33 @@ class SlotMigrationCoordinator:
 
     def cancel(self, job: SlotMigrationJob, message: str) -> bool:
         """Cancel an active or failed job; return False if the target may have taken the slots."""
-        if job.state is JobState.GRANTED:
+        if job.is_handing_over:
             return False
         if job.state is JobState.FAILED:
             self._set_state(job, JobState.CANCELLED)
             job.error_message = message
         else:
-            self._end_job(job, JobState.CANCELLED, message)
+            self.end_job(job, JobState.CANCELLED, message)
         return True
 
     # --- cluster events ---------------------------------------------------------------------------
 
     def on_slots_moved(self, slots: Sequence[int], owner_id: str | None) -> None:
-        """Finish or fail the jobs whose slots have a new owner."""
-        if not self.is_migrating:
-            return
-        moved = set(slots)
-        for job in self.job_log.jobs:
-            if job.state is JobState.GRANTED and owner_id == job.target_id:
-                self._cluster.data_guard.record_exported_slots(moved.intersection(job.slots))
-            if job.has_ended or job is self._job_changing_slot_owner or moved.isdisjoint(job.slots):
+        """Fail the jobs whose slots have a new owner, unless that is the result of a handover."""
+        for job in self.job_log.active_jobs():
+            if owner_id == job.source_id or set(slots).isdisjoint(job.slots):
                 continue
-            if job.direction is MigrationDirection.IMPORT:
-                if owner_id != job.source_id:
-                    self.fail_job(job, SLOTS_NO_LONGER_OWNED_MESSAGE)
-            elif job.state is JobState.GRANTED and job.target_shard_id:
-                # The job only ends with a shard record, but clients can be resumed now.
+            if job.state is JobState.GRANTED:
+                # The job only ends with the target's answer, but clients can be redirected now.
                 self.release_export_resources(job)
                 self._cluster.durable_shard.request_tick()
-            elif job.state is JobState.GRANTED and owner_id == job.target_id:
-                self._end_job(job, JobState.SUCCESS, "")
-            elif owner_id != job.source_id:
-                self._end_job(job, JobState.FAILED, SLOTS_NO_LONGER_OWNED_MESSAGE)
+            self.fail_job(job, SLOTS_NO_LONGER_OWNED_MESSAGE)
 
     def on_demoted(self) -> None:
-        """Fail all active jobs, because this node has become a replica."""
-        for job in self.job_log.jobs:
-            if not job.has_ended and job is not self._job_changing_slot_owner:
-                self._end_job(job, JobState.FAILED, DEMOTED_MESSAGE)
+        """End all active jobs, because this node has become a replica."""
+        for job in self.job_log.active_jobs():
+            if not (job.state is JobState.GRANTED and self._cluster.is_giving_up_slots):
+                self.end_job(job, JobState.FAILED, DEMOTED_MESSAGE)
 
     def on_tick(self) -> None:
         """Fail imports whose source has timed out, or whose keys can't be written to the AOF."""
@@ -234,16 +240,25 @@ class SlotMigrationCoordinator:
                 self.fail_job(job, "The source stopped responding")
             elif self._persistence.is_aof_buffer_full:
                 self.fail_job(job, _AOF_FAILURE_MESSAGE)
+
+    def _advance(self) -> str | None:
+        """Advance the imports from Valkey, and describe the wait of an export, if any."""
         for source in [*self._valkey_import_handlers.values()]:
-            source.on_tick(now_ms)
+            source.advance(self._context.clock.unfrozen_now_ms)
+        for job in self.job_log.active_jobs():
+            if job.wait_reason and not job.is_handing_over:
+                return f"Slot migration {job.name} is delayed. {job.wait_reason}"
+        return None
 
     # --- ending jobs ------------------------------------------------------------------------------
 
     def fail_job(self, job: SlotMigrationJob, message: str) -> None:
-        """Mark an active job as failed."""
-        self._end_job(job, JobState.FAILED, message)
+        """Mark an active job as failed, unless its handover has started."""
+        if not job.is_handing_over:
+            self.end_job(job, JobState.FAILED, message)
 
-    def _end_job(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
+    def end_job(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
+        """End a job unless it has ended, and delete the keys of an unfinished import."""
         if job.has_ended:
             return
         self.set_active_job_state(job, state)
@@ -253,11 +268,13 @@ class SlotMigrationCoordinator:
             self.release_export_resources(job)
         else:
             self._valkey_import_handlers.pop(job, None)
+            self._preparations.pop(job, None)
             staged = self._imports.pop(job, None)
             self._source_sessions.pop(job, None)
             if staged is not None:
                 staged.close()
                 self._cluster.slot_trimmer.delete_slot_keys(job.slots)
+                self._record_incoming_slots(job, is_incoming=False)
         text = f"Slot migration {job.name} of {job.ranges_text}: {state.value}. {message}"
         (self._context.log.notice if state is JobState.SUCCESS else self._context.log.warning)(
             text.strip()
@@ -271,26 +288,11 @@ class SlotMigrationCoordinator:
         self._set_state(job, state)
 
     def _set_state(self, job: SlotMigrationJob, state: JobState) -> None:
+        assert state in JOB_TRANSITIONS[job.direction][job.state], (job.state, state)
         job.previous_state, job.state = job.state, state
+        job.wait_reason = ""
         job.updated_ms = self._context.clock.unfrozen_now_ms
         self._context.observers.notify(MigrationStepped(state.value, job.source_id, job.target_id))
-
-    def reserve_epoch(self, job: SlotMigrationJob) -> str | None:
-        """Ask a majority for `job.handover_epoch`, choosing it if necessary.
-
-        Return None once it's granted. Until then, return the reason for the delay.
-        """
-        answer: commands.CommandResult = commands.Done(job.handover_epoch)
-        if not job.handover_epoch:
-            answer = self._run_cluster_command(commands.ProposeHandoverEpoch())
-        if not isinstance(answer, commands.Refused):
-            job.handover_epoch = self._int_result_or_raise(answer)
-            answer = self._run_cluster_command(
-                commands.ReserveEpoch(job.handover_epoch, job.source_id)
-            )
-        if answer is EPOCH_IN_USE_ERROR:
-            job.handover_epoch = 0
-        return answer.error_message if isinstance(answer, commands.Refused) else None
 
     # --- the source side, called by the runtime ---------------------------------------------------
 
@@ -316,77 +318,14 @@ class SlotMigrationCoordinator:
         if self._request_holds.are_keys_locked:
             return False
         self.set_active_job_state(job, JobState.PAUSED)
-        # A durable shard rejects requests as soon as it gives up the slots, before the target owns
-        # them, so hold those too.
-        self._request_holds.hold_slots(
-            job.slots, before_checks=self._cluster.durable_shard.controls_slot_ownership
-        )
+        self._request_holds.hold_slots(job.slots)
+        job.paused_at_ns = self._context.timer_ns()
         return True
 
-    @property
-    def _are_writes_paused(self) -> bool:
-        """Whether slots must stay where they are, for example during a manual failover.
-
-        The successor takes over at the offset of the pause, so it would miss a later handover.
-        """
-        return self._request_holds.strictest_pause_mode() is not None
-
-    def grant_handover(self, job: SlotMigrationJob, limit_ms: int) -> str | None:
-        """Allow the target to take the slots, after which the job can only wait for the result.
-
-        If that isn't possible at the moment, return the reason.
-        """
-        reason = WRITES_PAUSED_MESSAGE if self._are_writes_paused else self.reserve_epoch(job)
-        if reason is not None:
-            return reason
+    def grant_handover(self, job: SlotMigrationJob) -> None:
+        """Record that the slots are released, after which the job can only wait for the result."""
         self.set_active_job_state(job, JobState.GRANTED)
-        self._run_cluster_command(
-            commands.FreezeOwnConfigEpoch(self._context.clock.monotonic_ms + limit_ms)
-        )
-        return None
-
-    def withdraw_handover_grant(self, job: SlotMigrationJob) -> None:
-        """Undo `grant_handover`, because the target has refused."""
-        self.set_active_job_state(job, JobState.STREAMING)
-        self._run_cluster_command(commands.FreezeOwnConfigEpoch(None))
-        self._request_holds.release_slots(job.slots)
-
-    def complete_export(self, job: SlotMigrationJob, epoch: int = 0) -> None:
-        """Complete the job after the target has taken the slots, with this config epoch."""
-        if job.has_ended:
-            return
-        # Stop tracking changes, so that the deletions that follow aren't sent to the target.
-        if job in self._exports:
-            self._exports[job].close()
-        self._job_changing_slot_owner = job
-        try:
-            self._run_cluster_command(commands.GiveSlots(tuple(job.slots), job.target_id, epoch))
-        finally:
-            self._job_changing_slot_owner = None
-        self._end_job(job, JobState.SUCCESS, "")
-
-    def choose_reclaim_epoch(self, job: SlotMigrationJob, epoch: int) -> None:
-        """Choose an epoch greater than the one with which the target may have taken the slots."""
-        # A Valkey target chooses its own epoch: the one after the greatest that it has seen.
-        job.handover_epoch = max(epoch, self._cluster.core.state.current_epoch) + 2
-
-    def reclaim_unconfirmed_slots(self, job: SlotMigrationJob) -> str | None:
-        """Keep the slots of a handover that the target hasn't confirmed, and fail the job.
-
-        Until a majority grants the new epoch, return the reason, and leave the slots closed.
-        """
-        if (reason := self.reserve_epoch(job)) is not None:
-            return reason
-        answer = self._run_cluster_command(
-            commands.ReclaimSlots(tuple(job.slots), job.handover_epoch)
-        )
-        self.fail_job(
-            job,
-            SLOTS_NO_LONGER_OWNED_MESSAGE
-            if isinstance(answer, commands.Refused)
-            else _HANDOVER_UNCONFIRMED_MESSAGE,
-        )
-        return None
+        self._exports[job].close()
 
     def release_export_resources(self, job: SlotMigrationJob) -> None:
         """Release all resources of an export, and resume the waiting clients."""
@@ -397,8 +336,7 @@ class SlotMigrationCoordinator:
         job.key_count = export.sent_key_count
         if self._request_holds.is_slot_held(job.slots[0]):
             self._request_holds.release_slots(job.slots)
-        if not any(other.state is JobState.GRANTED for other in self._exports):
-            self._run_cluster_command(commands.FreezeOwnConfigEpoch(None))
+            job.pause_duration_ms = (self._context.timer_ns() - job.paused_at_ns) / 1e6
 
     # --- the target ------------------------------------------------------------------------------
 
@@ -445,12 +383,20 @@ class SlotMigrationCoordinator:
         job.last_ack_ms = job.updated_ms
         self._imports[job] = SlotImport(self._context, self._eviction, self._gate, session, slots)
         self._source_sessions[job] = session
+        self._record_incoming_slots(job, is_incoming=True)
         session.start_feature(ImportSessionFeature(self, job))
         job.stop_callback = lambda: close_after_next_request(session)
         self._context.log.notice(
             f"Slot migration {name} of {job.ranges_text} from {source_id} started"
         )
         return True
+
+    def _record_incoming_slots(self, job: SlotMigrationJob, *, is_incoming: bool) -> None:
+        state, mask = self._cluster.core.state, job.slot_mask
+        if state.myself.is_primary and not self._cluster.durable_shard.is_durable_mode_on:
+            slots = state.slot_record.incoming_slots & ~mask | (mask if is_incoming else 0)
+            record = evolve(state.slot_record, incoming_slots=slots)
+            self._run_cluster_command(commands.SetSlotRecord(record))
 
     def retry_after_set_aside(self, session: Session, args: list[bytes]) -> None:
         """Run a source's request again once this node has finished setting keys aside."""
@@ -525,14 +471,17 @@ class SlotMigrationCoordinator:
         session.reevaluate_gating()
         job.stop_callback = lambda: session.close(after_reply=False)
 
-    def take_slots_with_reserved_epoch(self, session: Session) -> None:
-        """Take the slots with the reserved config epoch. May raise CommandError."""
-        self.take_slots(session, self.import_job_of(session).handover_epoch)
+    def take_slots_from_valkey(self, session: Session) -> None:
+        """Claim the slots at once, since Valkey soon resumes its writes. May raise CommandError."""
+        job = self.import_job_of(session)
+        if (reason := self._claim_obstacle()) is not None:
+            raise CommandError(f"ERR {reason}".encode())
+        self.finish_import(job, JobState.SUCCESS, "")
+        self._run_cluster_command(commands.ClaimSlots(job.slot_mask))
+        state = self._cluster.core.state
+        gain = Gain("", job.slot_mask, state.myself.config_epoch - 1)
+        self.record_gain(gain)
         session.close(after_reply=False)
-
-    def reserve_import_epoch(self, session: Session) -> str | None:
-        """Call `reserve_epoch` for a session's import. May raise CommandError."""
-        return self.reserve_epoch(self.import_job_of(session))
 
     def fail_import(self, session: Session, message: str) -> None:
         """Mark a session's import as failed."""
@@ -541,62 +490,68 @@ class SlotMigrationCoordinator:
 
     # --- taking ownership on the target -----------------------------------------------------------
 
-    def choose_and_reserve_epoch(self, session: Session) -> int:
-        """Start reserving an epoch for a source that doesn't choose one, and return it.
+    def prepare_import(self, session: Session) -> str | None:
+        """Return None if this shard is ready to take the slots, and otherwise what it waits for.
 
-        Such a source runs an older version, and retries until `take_slots` succeeds. May raise
-        CommandError.
+        Everything that could make the handover slow is checked here, while the source can still
+        keep the slots. Fail the job and raise CommandError if waiting won't help.
         """
         job = self.import_job_of(session)
-        self.reserve_epoch(job)
-        return job.handover_epoch
-
-    def reserve_epoch_chosen_by_source(self, session: Session, epoch: int) -> None:
-        """Reserve the epoch that the source has chosen. Raise CommandError until it's granted."""
-        answer = self._run_cluster_command(
-            commands.ReserveEpoch(epoch, self.import_job_of(session).source_id)
-        )
-        if isinstance(answer, commands.Refused):
-            raise try_again_error(answer.error_message)
-
-    def take_slots(self, session: Session, epoch: int) -> None:
-        """Take the slots with the given config epoch. Raise CommandError if that fails."""
-        job = self.import_job_of(session)
-        if self._are_writes_paused:
-            raise CommandError(f"ERR {WRITES_PAUSED_MESSAGE}".encode())
-        # The source deletes the keys as soon as this node owns the slots, so they must be on disk
-        # by then. Otherwise, a power failure would lose keys of any age.
-        if not self._persistence.files.sync_aof():
-            raise CommandError(f"ERR {_AOF_FAILURE_MESSAGE}".encode())
-        self._job_changing_slot_owner = job
         try:
-            request = commands.TakeSlots(tuple(job.slots), job.source_id, epoch)
-            self._int_result_or_raise(self._run_cluster_command(request))
-        finally:
-            self._job_changing_slot_owner = None
-        self.finish_import(job, JobState.SUCCESS, "")
+            reason = self._find_obstacle(job)
+        except SettleError as failure:
+            self.fail_job(job, str(failure))
+            raise CommandError(f"ERR {failure}".encode()) from None
+        if reason is None:
+            del self._preparations[job]
+            if job.state is JobState.RECEIVING:
+                self.set_active_job_state(job, JobState.PREPARED)
+        return reason
 
-    def finish_import(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
-        """End an import and merge its keys into the keyspace."""
+    def _find_obstacle(self, job: SlotMigrationJob) -> str | None:
+        persistence, settler = self._persistence, self._cluster.settler
+        wait, now_ms = self._preparations.get(job), self._context.clock.monotonic_ms
+        if wait is None:
+            has_keys = any(map(self._context.keyspace.count_keys_in_slot, job.slots))
+            is_first = has_keys and job.state is JobState.RECEIVING
+            count = persistence.request_snapshot_without_aof() if is_first else 0
+            wait = self._preparations[job] = _Preparation(settler.start(Subject.COPIED_KEYS), count)
+        if wait.settlement is not None:
+            if awaited := settler.check(wait.settlement):
+                return f"Waiting for {awaited}"
+            wait.settlement = None
+        state = self._cluster.core.state
+        has_replica = any(not node.is_failing for node in state.replicas_of(state.myself))
+        if not (has_replica or persistence.has_saved(wait.change_count)):
+            if not (persistence.is_saving or persistence.rdb_save_stats.is_scheduled):
+                raise SettleError("The target cannot save a snapshot of the keys; see its log")
+            return "Waiting for the target to save a snapshot"
+        wait.epoch_deadline_ms = wait.epoch_deadline_ms or now_ms + STEP_RETRY_TIMEOUT_MS
+        reason = self._claim_obstacle()
+        if reason is not None and now_ms >= wait.epoch_deadline_ms:
+            raise SettleError(reason)
+        return reason
+
+    def _claim_obstacle(self) -> str | None:
+        if self._request_holds.strictest_pause_mode() is not None:
+            return WRITES_PAUSED_MESSAGE
+        answer = self._run_cluster_command(commands.ReserveEpoch())
+        return answer.error_message if isinstance(answer, commands.Refused) else None
+
+    def record_gain(self, gain: Gain) -> None:
+        """Replace incoming slots with a gain in the slot record."""
+        record = self._cluster.core.state.slot_record
+        incoming = record.incoming_slots & ~gain.slots
+        record = evolve(record, incoming_slots=incoming, gains=(*record.gains, gain))
+        self._run_cluster_command(commands.SetSlotRecord(record))
+
+    def keep_imported_keys(self, job: SlotMigrationJob) -> None:
+        """Stop receiving keys, and keep them whatever happens to the job."""
         del self._source_sessions[job]
         job.key_count = self._imports.pop(job).close()
         job.stop_callback = do_nothing
-        self._end_job(job, state, message)
 
-    @staticmethod
-    def _int_result_or_raise(answer: commands.CommandResult) -> int:
-        if isinstance(answer, commands.Refused):
-            raise CommandError(b"ERR " + answer.error_message.encode())
-        assert isinstance(answer, commands.Done)
-        assert isinstance(answer.value, int)
-        return answer.value
-
-    def final_import_outcome(self, name: str, slots: Iterable[int]) -> str:
-        """Return the final result, `success` or `failed`, to a source that lost its connection."""
-        view = self._cluster.routing_state
-        if all(view.table.owner(slot) == view.my_id for slot in slots):
-            return JobState.SUCCESS.value
-        job = self.job_log.maybe_find(name, MigrationDirection.IMPORT)
-        if job is not None:
-            self.fail_job(job, "The source restarted the migration")
-        return JobState.FAILED.value
+    def finish_import(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
+        """End an import and keep its keys."""
+        self.keep_imported_keys(job)
+        self.end_job(job, state, message)

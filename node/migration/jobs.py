@@ -1,6 +1,6 @@
 """The migration state reported to operators. Each node has one job per atomic slot migration."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Final
 
@@ -16,6 +16,9 @@ FLUSHED_MESSAGE: Final = "Data was flushed"
 SLOTS_NO_LONGER_OWNED_MESSAGE: Final = "Slots are no longer owned by source node"
 DEMOTED_MESSAGE: Final = "The node is no longer a primary"
 WRITES_PAUSED_MESSAGE: Final = "Slots cannot change their owner while writes are paused"
+TARGET_LOST_DATA_MESSAGE: Final = (
+    "The target lost the data it had received, so the slots stay on this node"
+)
 CANCELLED_MESSAGE: Final = "Cancelled by an operator"
 
 
@@ -36,7 +39,6 @@ class JobState(Enum):
     #: An import that this node has requested, but that the source hasn't started yet.
     REQUESTED = "requested"
     CONNECTING = "connecting"
-    AUTHENTICATING = "authenticating"
     ESTABLISHING = "establishing"
     SNAPSHOTTING = "snapshotting"
     STREAMING = "streaming"
@@ -45,12 +47,41 @@ class JobState(Enum):
     #: The target may have taken the slots, so the job can only wait for the result.
     GRANTED = "failover-granted"
     RECEIVING = "receiving-snapshot"
+    #: All members of the target's shard have the copy, apart from the last changes.
+    PREPARED = "prepared"
+    #: The target has recorded that it gains the slots, but doesn't serve them yet.
+    ACCEPTED = "accepted"
+    #: The target serves the slots, and waits for a majority to save its claim.
+    CLAIMED = "claimed"
     SUCCESS = "success"
     FAILED = "failed"
     CANCELLED = "cancelled"
 
 
 _FINAL_STATES = frozenset({JobState.SUCCESS, JobState.FAILED, JobState.CANCELLED})
+_ABORTED: Final = JobState.FAILED, JobState.CANCELLED
+#: The states that may follow each state of a job, on the source and on the target.
+JOB_TRANSITIONS: Final[Mapping[MigrationDirection, Mapping[JobState, Sequence[JobState]]]] = {
+    MigrationDirection.EXPORT: {
+        JobState.CONNECTING: (JobState.ESTABLISHING, *_ABORTED),
+        JobState.ESTABLISHING: (JobState.SNAPSHOTTING, *_ABORTED),
+        JobState.SNAPSHOTTING: (JobState.STREAMING, *_ABORTED),
+        JobState.STREAMING: (JobState.PAUSED, *_ABORTED),
+        JobState.PAUSED: (JobState.GRANTED, *_ABORTED),
+        JobState.GRANTED: (JobState.SUCCESS, JobState.FAILED),
+        JobState.FAILED: (JobState.CANCELLED,),
+    },
+    MigrationDirection.IMPORT: {
+        JobState.REQUESTED: (JobState.CONNECTING, JobState.RECEIVING, *_ABORTED),
+        JobState.CONNECTING: (JobState.RECEIVING, *_ABORTED),
+        # A durable shard commits the slots in its log, and a Valkey source doesn't offer them.
+        JobState.RECEIVING: (JobState.PREPARED, JobState.SUCCESS, *_ABORTED),
+        JobState.PREPARED: (JobState.ACCEPTED, JobState.SUCCESS, *_ABORTED),
+        JobState.ACCEPTED: (JobState.CLAIMED, JobState.SUCCESS, JobState.FAILED),
+        JobState.CLAIMED: (JobState.SUCCESS, JobState.FAILED),
+        JobState.FAILED: (JobState.CANCELLED,),
+    },
+}
 
 
 @define(eq=False)
@@ -64,21 +95,22 @@ class SlotMigrationJob:
     target_id: str
     created_ms: int
     state: JobState
-    #: The ID of the target's shard, if both shards are durable.
+    #: The ID of the target's shard. Empty if the target runs Valkey.
     target_shard_id: str = ""
     #: The CLUSTER MIGRATION task that this job belongs to, if any.
     task_id: str = ""
-    #: The config epoch that this node is reserving for the handover, or 0.
-    handover_epoch: int = 0
     #: The state before the latest change, which shows how far a failed job got.
     previous_state: JobState = JobState.REQUESTED
     updated_ms: int = 0
     last_ack_ms: int = 0
     error_message: str = ""
+    #: Why the source last had to retry a step in the current state.
+    wait_reason: str = ""
     #: Bytes that the target has not acknowledged yet.
     unacknowledged_bytes: int = 0
     #: How long requests had to wait during the handover.
     pause_duration_ms: float = 0.0
+    paused_at_ns: int = 0
     key_count: int = 0
     byte_count: int = 0
     #: Stops the task or connection of the job.
@@ -91,6 +123,15 @@ class SlotMigrationJob:
     def slots(self) -> list[int]:
         """All slots, in the order of the ranges."""
         return [slot for first, last in self.ranges for slot in range(first, last + 1)]
+
+    @property
+    def slot_mask(self) -> int:
+        return slot_ranges_to_bitmask(self.ranges)
+
+    @property
+    def is_handing_over(self) -> bool:
+        """Whether the handover decides the outcome, so that the job can't be aborted."""
+        return self.state in (JobState.GRANTED, JobState.ACCEPTED, JobState.CLAIMED)
 
     @property
     def ranges_text(self) -> str:
@@ -126,18 +167,23 @@ class JobLog:
     def __init__(self, max_finished_jobs: int) -> None:
         self._max_finished_jobs = max_finished_jobs
         self.jobs: list[SlotMigrationJob] = []
+        self._active: list[SlotMigrationJob] = []
 
     def add(self, job: SlotMigrationJob) -> None:
         """Add a new job."""
         self.jobs.insert(0, job)
+        self._active.insert(0, job)
         excess = sum(job.has_ended for job in self.jobs) - self._max_finished_jobs
         if excess > 0:
             finished = [job for job in self.jobs if job.has_ended][-excess:]
             self.jobs = [job for job in self.jobs if job not in finished]
 
-    def active_jobs(self, operation: MigrationDirection) -> list[SlotMigrationJob]:
-        """Return the active imports or exports."""
-        return [job for job in self.jobs if job.direction is operation and not job.has_ended]
+    def active_jobs(self, operation: MigrationDirection | None = None) -> list[SlotMigrationJob]:
+        """Return the active imports or exports, or both."""
+        if not self._active:
+            return []
+        self._active = [job for job in self._active if not job.has_ended]
+        return [job for job in self._active if operation in (None, job.direction)]
 
     def maybe_find(self, name: str, operation: MigrationDirection) -> SlotMigrationJob | None:
         for job in self.jobs:

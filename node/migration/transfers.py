@@ -4,13 +4,19 @@ A `KeyTransfer` represents one MIGRATE command. While it runs, its client is blo
 are locked. A `MigrateExchange` is the exchange on one connection; a second one is started if a
 cached connection turns out to be dead. The runtime does the I/O (`MigrateTransport`), synchronously
 in transactions and scripts because they can't be suspended.
+
+In an open slot, a batch for a Clustrio node ends with `RESTORE-ASKING key 0 "" SETTLE`, which the
+target answers once its replicas have the keys. If it can't, the source keeps them, and removes the
+target's copies with `DISCARD`. Deleted keys stay locked until the source's replicas have deleted
+them too, so that no successor can serve a value that is older than the target's.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 
 from attrs import define, field
 
+from ..callbacks import do_nothing
 from ..client.channel import split_for_sending
 from ..data.database import Database
 from ..data.propagation import encode_command
@@ -18,13 +24,16 @@ from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.holds import RequestHolds
 from ..dispatch.session import Session, Wait
-from ..errors import CommandError
+from ..errors import SYNTAX_ERROR, CommandError
 from ..formats.rdb import RdbDialect, encode_value
 from ..protocol_events import KeysMigrated
 from ..resp.encoder import OK
 
 #: Commands are buffered up to this size before being passed to the runtime.
 _SEND_BUFFER_BYTES: Final = 64 * 1024
+
+SETTLE_OPTION: Final = b"SETTLE"
+DISCARD_OPTION: Final = b"DISCARD"
 
 CONNECT_ERROR: Final = "IOERR error or timeout connecting to the client"
 WRITE_ERROR: Final = "IOERR error or timeout writing to target instance"
@@ -51,6 +60,10 @@ class KeyTransfer:
     replaces_existing: bool = False
     #: The arguments of AUTH; empty without authentication.
     auth_args: tuple[bytes, ...] = ()
+    #: Whether the keys move out of an open slot, and the node can wait for its replicas.
+    is_in_open_slot: bool = False
+    #: Whether to wait for the target's replicas as well.
+    settles_on_target: bool = False
     #: Keys that the target has confirmed.
     confirmed_keys: list[bytes] = field(factory=list)
     #: The error for the client.
@@ -66,7 +79,10 @@ class MigrateExchange:
         self._needs_select = selected_db != transfer.target_db_index
         self._setup_replies_left = bool(transfer.auth_args) + self._needs_select
         self._setup_error: str | None = None
-        self._sent_keys: list[bytes] = []
+        #: The key of each request, and its `SETTLE` or `DISCARD` option if it has one.
+        self._sent_keys: list[tuple[bytes, bytes | None]] = []
+        self._unsettled_keys: list[bytes] = []
+        self._keys_to_discard: list[bytes] = []
         self._reply_count = 0
         self._rdb_dialect = RdbDialect.REDIS
         #: Keys to send: initially all of them, then any that were rejected in Redis' format.
@@ -86,7 +102,7 @@ class MigrateExchange:
     @property
     def has_sent_all(self) -> bool:
         """Whether there is nothing left to send, once all replies have arrived."""
-        return not self._unsent_keys
+        return not (self._unsent_keys or self._keys_to_discard)
 
     def next_chunks(self, *, compress: bool) -> Iterator[memoryview]:
         """Yield the data to send next, in slices of limited size."""
@@ -112,10 +128,17 @@ class MigrateExchange:
             buffer += encode_command(
                 (self._restore_command, key, b"%d" % ttl_ms, payload, *options)
             )
-            self._sent_keys.append(key)
+            self._sent_keys.append((key, None))
             if len(buffer) >= _SEND_BUFFER_BYTES:
                 yield from split_for_sending(buffer)
                 buffer = bytearray()
+        requests = [(key, DISCARD_OPTION) for key in self._keys_to_discard]
+        self._keys_to_discard = []
+        if keys and transfer.settles_on_target:
+            requests.append((keys[0], SETTLE_OPTION))
+        for key, option in requests:
+            buffer += encode_command((self._restore_command, key, b"0", b"", option))
+        self._sent_keys += requests
         yield from split_for_sending(buffer)
 
     def on_reply_line(self, line: bytes) -> None:
@@ -126,11 +149,21 @@ class MigrateExchange:
             self._setup_error = self._setup_error or failure
             return
         transfer = self._transfer
-        key = self._sent_keys[self._reply_count]
+        key, option = self._sent_keys[self._reply_count]
         self._reply_count += 1
         failure = self._setup_error or failure
+        if option == SETTLE_OPTION:
+            # A syntax error means that the address belongs to another kind of server after all.
+            failure = None if failure == SYNTAX_ERROR.text.decode() else failure
+            (self._keys_to_discard if failure else transfer.confirmed_keys).extend(
+                self._unsettled_keys
+            )
+            self._unsettled_keys = []
         if failure is None:
-            transfer.confirmed_keys.append(key)
+            if option is None:
+                (
+                    self._unsettled_keys if transfer.settles_on_target else transfer.confirmed_keys
+                ).append(key)
         elif failure == _PAYLOAD_VERSION_ERROR and self._rdb_dialect is RdbDialect.REDIS:
             self._keys_to_resend_as_valkey.append(key)
         elif transfer.error_message is None:
@@ -163,6 +196,8 @@ class KeyTransfers:
         #: None until a runtime is attached.
         self._transport: MigrateTransport | None = None
         self._sessions: dict[KeyTransfer, Session] = {}
+        #: Calls a function once the replicas have all writes. Only set in a cluster.
+        self.call_when_settled: Callable[[Callable[[], None]], None] | None = None
 
     def set_transport(self, transport: MigrateTransport) -> None:
         """Attach the runtime."""
@@ -190,14 +225,27 @@ class KeyTransfers:
         """Drop a client that has disconnected. Its transfer continues."""
         self._sessions.pop(transfer, None)
 
-    def finish(self, transfer: KeyTransfer) -> None:
-        """Complete a transfer, then resume all clients that were waiting for its keys."""
+    def finish(self, transfer: KeyTransfer, on_unlock: Callable[[], None] = do_nothing) -> bytes:
+        """Complete a transfer, and return the reply that its client gets once the keys unlock."""
         effects = self._context.keyspace.effects
         dirty_before = effects.dirty
         reply = self._delete_confirmed_and_reply(transfer)
         effects.finish_command(transfer.source_db.index, (), dirty_before)
         effects.deliver()
-        self._request_holds.unlock_keys(transfer.keys)
+
+        def unlock() -> None:
+            self._request_holds.unlock_keys(transfer.keys)
+            self.reply(transfer, reply)
+            on_unlock()
+
+        if transfer.is_in_open_slot and transfer.confirmed_keys and self.call_when_settled:
+            self.call_when_settled(unlock)
+        else:
+            unlock()
+        return reply
+
+    def reply(self, transfer: KeyTransfer, reply: bytes | CommandError) -> None:
+        """End the client's wait, if it hasn't ended. The keys may stay locked for longer."""
         session = self._sessions.pop(transfer, None)
         if session is not None and session.current_wait is not None:
             self._clients.unpark(session, reply)

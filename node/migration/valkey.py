@@ -8,8 +8,8 @@ followed by each new write, and both nodes report their progress:
     source: the last writes, PAUSED  ->  target: REQUEST-FAILOVER
     source: FAILOVER-GRANTED         ->  the target takes the slots and announces it on the bus
 
-Both nodes send ACK once per second. A Clustrio target reserves its config epoch before it sends
-REQUEST-PAUSE, and a Clustrio source does so before it pauses.
+Both nodes send ACK once per second. A Clustrio target settles the keys before each of its
+requests, and a Clustrio source settles its release before FAILOVER-GRANTED.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -20,7 +20,6 @@ from ..dispatch.session import Session
 from ..errors import CommandError
 from .exports import DELETED_KEY_PAYLOAD, RAW_STRING_MARKER, SELECT_DB_MARKER
 from .imports import SlotImport
-from .jobs import STEP_RETRY_TIMEOUT_MS
 
 ACK_CONTROL_MESSAGE: Final = b"ACK"
 SNAPSHOT_END: Final = b"SNAPSHOT-EOF"
@@ -68,10 +67,10 @@ def chunk_to_commands(chunk: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
 class ImportTarget(Protocol):
     """The parts of `SlotMigrationCoordinator` that `ValkeyImportHandler` uses."""
 
-    def reserve_import_epoch(self, session: Session) -> str | None:
-        """Reserve an epoch, and return None once it's granted. May raise CommandError."""
+    def prepare_import(self, session: Session) -> str | None:
+        """Return None once the shard is ready to take the slots. May raise CommandError."""
 
-    def take_slots_with_reserved_epoch(self, session: Session) -> None:
+    def take_slots_from_valkey(self, session: Session) -> None:
         """Take the slots. May raise CommandError."""
 
     def fail_import(self, session: Session, message: str) -> None:
@@ -86,14 +85,14 @@ class ValkeyImportHandler:
         self._slot_import = staged
         self._session = session
         self._last_ack_sent_ms = 0
-        #: When to give up waiting for the epoch, or None if this node isn't waiting.
-        self._epoch_deadline_ms: int | None = None
+        #: The message to send once the keys are settled.
+        self._pending_request: bytes | None = None
         #: The remaining control messages, in their required order.
         self._expected_control_messages = [SNAPSHOT_END, PAUSED_CONTROL_MESSAGE, FAILOVER_GRANTED]
         self._control_message_handlers: dict[bytes, Callable[[], None]] = {
             SNAPSHOT_END: self._on_snapshot_end,
-            PAUSED_CONTROL_MESSAGE: lambda: session.push(encode_control_message(REQUEST_FAILOVER)),
-            FAILOVER_GRANTED: lambda: target.take_slots_with_reserved_epoch(session),
+            PAUSED_CONTROL_MESSAGE: lambda: self._send_when_prepared(REQUEST_FAILOVER),
+            FAILOVER_GRANTED: lambda: target.take_slots_from_valkey(session),
         }
 
     def handle_request(self, args: list[bytes]) -> bytes:
@@ -109,7 +108,8 @@ class ValkeyImportHandler:
         return b""
 
     def _handle_control_message(self, name: bytes) -> None:
-        if not self._expected_control_messages or name != self._expected_control_messages.pop(0):
+        expected = self._expected_control_messages
+        if self._pending_request or not expected or name != expected.pop(0):
             raise CommandError(b"ERR Unexpected step of a slot migration: %b" % name)
         self._control_message_handlers[name]()
 
@@ -117,26 +117,21 @@ class ValkeyImportHandler:
         # After the snapshot, Valkey 9.1 sends writes as if database 0 were selected, regardless of
         # the snapshot's last database. (A Valkey target applies them to that last database.)
         self._slot_import.select_database(0)
-        self._epoch_deadline_ms = (
-            self._session.context.clock.unfrozen_now_ms + STEP_RETRY_TIMEOUT_MS
-        )
-        self._request_pause(is_last_try=False)
+        self._send_when_prepared(REQUEST_PAUSE)
 
-    def _request_pause(self, *, is_last_try: bool) -> None:
-        reason = self._coordinator.reserve_import_epoch(self._session)
-        if reason is None:
-            self._epoch_deadline_ms = None
-            self._session.push(encode_control_message(REQUEST_PAUSE))
-        elif is_last_try:
-            raise CommandError(reason.encode())
+    def _send_when_prepared(self, request: bytes) -> None:
+        self._pending_request = request
+        if self._coordinator.prepare_import(self._session) is None:
+            self._pending_request = None
+            self._session.push(encode_control_message(request))
 
-    def on_tick(self, now_ms: int) -> None:
-        """Send an ACK to the source once per second, and check whether the epoch is granted."""
+    def advance(self, now_ms: int) -> None:
+        """Send an ACK to the source once per second, and check whether the keys are settled."""
         if now_ms - self._last_ack_sent_ms >= ACK_INTERVAL_MS:
             self._last_ack_sent_ms = now_ms
             self._session.push(encode_control_message(ACK_CONTROL_MESSAGE))
-        if self._epoch_deadline_ms is not None:
+        if self._pending_request is not None:
             try:
-                self._request_pause(is_last_try=now_ms >= self._epoch_deadline_ms)
+                self._send_when_prepared(self._pending_request)
             except CommandError as failure:
                 self._coordinator.fail_import(self._session, failure.text.decode("latin-1"))

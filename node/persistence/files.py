@@ -38,11 +38,8 @@ class DataFiles(Protocol):
     def flush_aof(self) -> None:
         """Write all pending data to the AOF, even if the disk blocks."""
 
-    def sync_aof(self) -> bool:
-        """Write and fsync the AOF, if there is one, blocking all clients. Return False on failure.
-
-        With `appendfsync no`, this only writes it.
-        """
+    def request_fsync(self) -> int:
+        """Start syncing the AOF in the background, and return the position for `is_on_disk`."""
 
     def aof_buffer_bytes(self) -> int:
         """Return the size of the pending AOF data."""
@@ -85,10 +82,6 @@ class NoFiles:
 
     flush_aof = stop_saving
 
-    def sync_aof(self) -> bool:
-        """Return True, because there is no AOF."""
-        return True
-
     def prepare_shutdown(self, save: bool | None, force: bool) -> bool:
         """Return False if a snapshot is required, unless the shutdown is forced."""
         return not save or force
@@ -101,7 +94,7 @@ class NoFiles:
         """Return 0, because there is no AOF."""
         return 0
 
-    aof_total_appended_bytes = aof_buffer_bytes
+    aof_total_appended_bytes = request_fsync = aof_buffer_bytes
 
     def save_in_background(self, selection: KeySelection, on_end: SetAsideCallback) -> None:
         """Fail, because there is no disk."""

@@ -166,6 +166,8 @@ class Persistence:
         self.fsynced_repl_offset = 0
         #: Called when more of the AOF has been synced to disk.
         self.fsync_listeners: list[Callable[[], None]] = []
+        #: Called between requests after a background fsync, so they may write.
+        self.background_fsync_listeners: list[Callable[[], None]] = []
         #: Set if the AOF that is loaded contains replication offsets.
         self.aof_position_reader: PositionReader | None = None
         #: Whether to fsync every write regardless of `appendfsync`, because no other node has a
@@ -186,6 +188,24 @@ class Persistence:
         """Whether so much data has failed to be written that no more must be accepted."""
         has_failed = self.aof_write_error is not None
         return has_failed and self.files.aof_buffer_bytes() > AOF_BUFFER_MAX_BYTES
+
+    def is_on_disk(self, position: int) -> bool:
+        """Return whether the AOF, if any, is synced up to a position, or written if it never is."""
+        if self.aof_state is AofState.OFF or self.fsynced_aof_position >= position:
+            return True
+        written = self.files.aof_total_appended_bytes() - self.files.aof_buffer_bytes()
+        return self.fsync_policy == "no" and written >= position
+
+    def request_snapshot_without_aof(self) -> int:
+        """Schedule a save if the node relies on snapshots. Return the count for `has_saved`."""
+        if self.aof_state is not AofState.OFF or not self._context.config.save or not self.dirty:
+            return 0
+        self.rdb_save_stats.schedule()
+        return self._context.keyspace.effects.dirty
+
+    def has_saved(self, change_count: int) -> bool:
+        """Return whether a snapshot has the first `change_count` changes."""
+        return self._dirty_at_last_save >= change_count
 
     def set_data_files(self, files: DataFiles) -> None:
         """Set the files of the node."""

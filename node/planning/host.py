@@ -88,7 +88,9 @@ class NodePlannerHost:
         set_aside = self._persistence.set_aside_files.paths()
         # Replicas must receive the deletions of moved keys before they leave an emptied shard.
         is_moving = (
-            self._migration.is_migrating or self._cluster.slot_trimmer.pending_slot_count > 0
+            self._migration.is_migrating
+            or (state.myself.is_primary and state.slot_record.has_handover)
+            or self._cluster.slot_trimmer.pending_slot_count > 0
         )
         report = NodeReport(
             Location(_to_printable_text(config.availability_zone), _to_printable_text(machine)),

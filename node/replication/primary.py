@@ -66,7 +66,7 @@ class ConnectedReplica(ClientFeature):
         self.port = 0
         self.supports_eof = False
         self.supports_psync2 = False
-        #: Whether the replica supports replicated MIGRATING and IMPORTING marks.
+        #: Whether the replica supports slot records.
         self.supports_slot_migration_state = False
         #: The major version that the replica reported. Only Valkey and Clustrio report one.
         self.valkey_major_version = 0
@@ -82,6 +82,10 @@ class ConnectedReplica(ClientFeature):
         self.acked_offset_or_minus_one = -1
         #: The offset that the replica reports as synced to disk.
         self.fsynced_offset = -1
+        #: The answer to `REPLCONF GETACK ONDISK`, which a replica without an AOF gives as well.
+        self.on_disk_offset = -1
+        #: The offsets at which `request_ack_once` last asked for each kind of acknowledgment.
+        self.ack_requested_offset = self.disk_ack_requested_offset = -1
         self.last_ack_ms = 0
         self.waiting_for_snapshot_since_ms = 0
         #: The offset at which the replica's snapshot started, and from which streaming will resume.

@@ -51,6 +51,8 @@ from .waiting import AckWaits
 
 #: Asks replicas to acknowledge their offset.
 GET_ACK: Final = encode_command((b"REPLCONF", b"GETACK", b"*"))
+#: Also asks them to sync their AOFs, and to report that. Other servers ignore the argument.
+_GET_DISK_ACK: Final = encode_command((b"REPLCONF", b"GETACK", b"ONDISK"))
 
 
 class Replication:
@@ -111,6 +113,8 @@ class Replication:
         #: Called after each acknowledgment and when a replica comes online, respectively.
         self.ack_listeners: list[Callable[[], None]] = []
         self.replica_online_listeners: list[Callable[[], None]] = []
+        #: Called after a replica has loaded its primary's snapshot.
+        self.full_sync_listeners: list[Callable[[], None]] = []
         self.is_failing_over = False
         self.failover = Failover(context, holds, self)
         self.ack_waits = AckWaits(context, clients, persistence, self)
@@ -353,11 +357,30 @@ class Replication:
         if not self.is_replica and self.replicas:
             self.append_to_stream(GET_ACK)
 
+    def request_ack_once(self, peer: ConnectedReplica, offset: int, *, needs_disk: bool) -> None:
+        """Request acknowledgments, unless a replica has already been asked about this offset."""
+        if (peer.disk_ack_requested_offset if needs_disk else peer.ack_requested_offset) >= offset:
+            return
+        for replica in self.replicas:
+            if replica.is_receiving_stream:
+                replica.ack_requested_offset = self.offset
+                if needs_disk:
+                    replica.disk_ack_requested_offset = self.offset
+        self.append_to_stream(_GET_DISK_ACK if needs_disk else GET_ACK)
+
+    def append_write(self, command: bytes) -> None:
+        """Add a command that changes no keys, but counts as a write in the data history."""
+        if self.backlog is None:
+            self.add_unstreamed_writes_to_offset()
+            self._advance_offset_without_stream(1)
+        else:
+            self.append_to_stream(command)
+            self.lineage.last_write_offset = self.offset
+
     def bump_offset_for_pending_change(self) -> None:
         """Record a change to a primary's data that its stream will only contain later."""
         if not self.is_replica and self.backlog is not None:
-            self.append_to_stream(PING)
-            self.lineage.last_write_offset = self.offset
+            self.append_write(PING)
 
     def _set_consuming_effects(self, is_enabled: bool) -> None:
         (self._effects.add_consumer if is_enabled else self._effects.remove_consumer)(self)
@@ -690,6 +713,8 @@ class Replication:
         if self.durable_hooks is not None:
             self.durable_hooks.on_full_sync_loaded(resync.offset)
         self._restart_stream(resync.replid, resync.offset, database)
+        for listener in self.full_sync_listeners:
+            listener()
         self._context.observers.notify(SyncStep.SNAPSHOT_LOADED)
 
     def _restart_stream(self, replid: bytes, offset: int, database: int) -> None:

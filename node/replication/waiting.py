@@ -5,7 +5,6 @@ position of that write isn't recorded, so WAITAOF waits for everything in the AO
 call.
 """
 
-from collections.abc import Callable
 from typing import Final
 
 from attrs import define
@@ -34,8 +33,8 @@ class _AckWait:
     aof_position: int | None
     required_local_fsyncs: int
     required_replicas: int
-    #: Builds the reply, given whether enough replicas have acknowledged. None for WAIT and WAITAOF.
-    build_reply: Callable[[bool], bytes] | None = None
+    #: The reply, whatever the outcome. None for WAIT and WAITAOF.
+    fixed_reply: bytes | None = None
 
 
 class AckWaits:
@@ -82,20 +81,10 @@ class AckWaits:
             for replica in replicas
         )
 
-    def wait_for_healthy_replicas(
-        self,
-        session: Session,
-        timeout_ms: int,
-        build_reply: Callable[[bool], bytes],
-        count_min: int = 0,
-    ) -> bytes:
-        """Reply with the result of `build_reply` once the healthy replicas have all writes so far.
-
-        Wait for at least `count_min` replicas, even if fewer are connected at the moment.
-        `build_reply` is also called if the client leaves, so that it can undo what was sent.
-        """
-        count = max(self.healthy_replica_count, count_min)
-        ack_wait = _AckWait(session, self._replication.offset, None, 0, count, build_reply)
+    def wait_for_healthy_replicas(self, session: Session, timeout_ms: int, reply: bytes) -> bytes:
+        """Send a reply once the healthy replicas have all writes so far, or after a timeout."""
+        offset, count = self._replication.offset, self.healthy_replica_count
+        ack_wait = _AckWait(session, offset, None, 0, count, reply)
         return self._reply_or_block(ack_wait, timeout_ms)
 
     def _reply_or_block(self, ack_wait: _AckWait, timeout_ms: int) -> bytes:
@@ -108,7 +97,7 @@ class AckWaits:
             "wait",
             deadline_ms,
             lambda: self._end_wait_and_reply(ack_wait),
-            lambda: self._abandon_wait(ack_wait),
+            lambda: self._remove_wait(ack_wait),
         )
         reply = self._clients.park(session, wait)
         self._replication.request_acks()
@@ -130,21 +119,13 @@ class AckWaits:
         return local >= ack_wait.required_local_fsyncs and replicas >= ack_wait.required_replicas
 
     def _end_wait_and_reply(self, ack_wait: _AckWait) -> bytes:
-        # Unregister first, because building the reply can have side effects that end all waits.
         self._remove_wait(ack_wait)
-        if ack_wait.build_reply is not None:
-            return ack_wait.build_reply(self._is_satisfied(ack_wait))
+        if ack_wait.fixed_reply is not None:
+            return ack_wait.fixed_reply
         local, replicas = self._ack_counts(ack_wait)
         if ack_wait.aof_position is None:
             return integer(replicas)
         return array([integer(local), integer(replicas)])
-
-    def _abandon_wait(self, ack_wait: _AckWait) -> None:
-        """Fail a wait that is still pending, for example because its client has disconnected."""
-        if ack_wait in self._pending_waits:
-            self._remove_wait(ack_wait)
-            if ack_wait.build_reply is not None:
-                ack_wait.build_reply(False)
 
     def _remove_wait(self, ack_wait: _AckWait) -> None:
         if ack_wait in self._pending_waits:

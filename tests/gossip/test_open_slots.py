@@ -129,7 +129,7 @@ def test_replica_gives_up_provisional_slot_even_if_new_owner_has_smaller_epoch()
     epoch = replica.view_of("A").config_epoch
     assert epoch < replica.view_of("B").config_epoch
     replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
-    replica.run_command_ok(commands.RecordSlotsGivenUpByPrimary(1 << SLOT, id_of("A"), epoch))
+    replica.run_command_ok(commands.RecordOwnerFromPrimary(1 << SLOT, id_of("A"), epoch))
     assert replica.core.state.owner_of(SLOT) is replica.view_of("A")
 
 

@@ -255,7 +255,7 @@ def test_delayed_heartbeats_do_not_undo_slot_handover_on_replica() -> None:
     replica = world.sims["D"]
     epoch = prepare_handover_epoch(world, source, target)
     delayed = {"B": Pong(target.header(), ()), "A": Pong(source.header(), ())}
-    replica.run_command_ok(commands.RecordSlotsGivenUpByPrimary(SLOTS_MASK, id_of("B"), epoch))
+    replica.run_command_ok(commands.RecordOwnerFromPrimary(SLOTS_MASK, id_of("B"), epoch))
     for sender, heartbeat in delayed.items():
         replica.receive_from(sender, heartbeat)
     assert not replica.view_of("A").slot_mask & SLOTS_MASK
@@ -265,7 +265,7 @@ def test_delayed_heartbeats_do_not_undo_slot_handover_on_replica() -> None:
 def test_replica_records_slot_handover_to_node_not_yet_known_as_primary(owner: str) -> None:
     world, source, _ = make_handover_cluster(replicas=1)
     replica = world.sims["D"]
-    request = commands.RecordSlotsGivenUpByPrimary(SLOTS_MASK, id_of(owner), 100)
+    request = commands.RecordOwnerFromPrimary(SLOTS_MASK, id_of(owner), 100)
     _, outputs = replica.core.run_command(request, world.now)
     assert outputs.must_fsync
     replica.receive_from("A", Pong(source.header(), ()))
@@ -276,7 +276,7 @@ def test_replica_ignores_slot_handover_report_older_than_its_primarys_claim() ->
     world, source, _ = make_handover_cluster(replicas=1)
     replica = world.sims["D"]
     replica.run_command_ok(
-        commands.RecordSlotsGivenUpByPrimary(SLOTS_MASK, id_of("X"), source.myself.config_epoch)
+        commands.RecordOwnerFromPrimary(SLOTS_MASK, id_of("X"), source.myself.config_epoch)
     )
     assert id_of("X") not in replica.core.state.nodes
     assert replica.view_of("A").slot_mask & SLOTS_MASK == SLOTS_MASK

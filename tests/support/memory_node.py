@@ -92,7 +92,7 @@ class MemoryFiles:
         self.prepare_shutdown: Callable[[bool | None, bool], bool] = nothing.prepare_shutdown
         self.stop_saving: Callable[[], None] = nothing.stop_saving
         self.flush_aof: Callable[[], None] = nothing.flush_aof
-        self.sync_aof: Callable[[], bool] = nothing.sync_aof
+        self.request_fsync: Callable[[], int] = nothing.request_fsync
         self.aof_total_appended_bytes: Callable[[], int] = nothing.aof_total_appended_bytes
         self.aof_buffer_bytes: Callable[[], int] = nothing.aof_buffer_bytes
 

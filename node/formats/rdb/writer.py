@@ -29,6 +29,7 @@ from .values_write import RdbDialect, encode_body_chunks, required_rdb_version
 NODE_ID_AUX_FIELD: Final = b"clustrio-node-id"
 SHARD_RECORDS_AUX_FIELD: Final = b"clustrio-shard-records"
 HISTORY_AUX_FIELD: Final = b"clustrio-history"
+SLOT_RECORD_AUX_FIELD: Final = b"clustrio-slot-record"
 
 
 @frozen
@@ -50,6 +51,8 @@ class RdbMetadata:
     shard_records: bytes | None = None
     #: The data history of a cluster node.
     data_history: bytes | None = None
+    #: The unfinished migrations of the node's shard. Only a full sync restores them.
+    slot_record: bytes | None = None
 
     def aux_fields(self) -> list[tuple[bytes, bytes]]:
         """Return the names and values of the AUX fields, in the same order as Redis."""
@@ -72,6 +75,8 @@ class RdbMetadata:
             fields.append((SHARD_RECORDS_AUX_FIELD, self.shard_records))
         if self.data_history is not None:
             fields.append((HISTORY_AUX_FIELD, self.data_history))
+        if self.slot_record is not None:
+            fields.append((SLOT_RECORD_AUX_FIELD, self.slot_record))
         return fields
 
 

@@ -15,8 +15,11 @@ from typing import Final
 import trio
 
 from ....slots.address import Address
+from ....slots.hashing import key_slot
 from ...cluster.authentication import LOGIN_AS_NEW_CLIENT, NodeAuthError, node_auth_if_required
 from ...cluster.replicas import find_member_at
+from ...cluster.settling import copied_keys_timeout_ms
+from ...errors import CommandError
 from ...machine import Machine
 from ...migration.transfers import (
     CONNECT_ERROR,
@@ -124,6 +127,12 @@ class KeySender:
 
     def start_transfer(self, transfer: KeyTransfer) -> None:
         """Start a transfer."""
+        cluster, slot = self._machine.cluster, key_slot(transfer.keys[0])
+        if cluster and cluster.routing_state.table.is_migrating_or_importing(slot):
+            node = find_member_at(cluster.core.state, transfer.host, transfer.port)
+            is_other_server = node and node.replied_to_us_at and not node.supports_data_history
+            transfer.is_in_open_slot = not transfer.is_copy
+            transfer.settles_on_target = not (transfer.is_copy or is_other_server)
         self._send_channel.send_nowait(transfer)
         self._plane.scheduler.call_soon()
 
@@ -142,11 +151,19 @@ class KeySender:
                     await self._attempt_transfer(transfer)
             except _TransferError as failure:
                 fail(failure.failure)
-        self._finish(transfer)
+        await self._finish(transfer)
 
-    def _finish(self, transfer: KeyTransfer) -> None:
+    async def _finish(self, transfer: KeyTransfer) -> None:
         update_clock(self._machine.clock)
-        self._machine.parts[KeyTransfers].finish(transfer)
+        transfers, unlocked = self._machine.parts[KeyTransfers], trio.Event()
+        reply = transfers.finish(transfer, unlocked.set)
+        self._plane.flush_woken_clients()
+        if unlocked.is_set():
+            return
+        # The keys have moved, so a late replica only delays the reply up to the client's timeout.
+        with trio.move_on_after(transfer.timeout_ms / 1000):
+            await unlocked.wait()
+        transfers.reply(transfer, reply)
         self._plane.flush_woken_clients()
 
     async def _attempt_transfer(self, transfer: KeyTransfer) -> None:
@@ -229,7 +246,7 @@ class KeySender:
     async def _send_requests(
         self, transfer: KeyTransfer, conversation: MigrateExchange, stream: trio.abc.Stream
     ) -> None:
-        timeout_s = transfer.timeout_ms / 1000
+        timeout_s = transfer.timeout_ms / 1000 + self._grace_s(transfer)
         for chunk in conversation.next_chunks(compress=self._machine.config.rdbcompression):
             try:
                 with trio.fail_after(timeout_s):
@@ -239,15 +256,28 @@ class KeySender:
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 raise _TransferError(WRITE_ERROR, may_retry=True) from None
 
+    def _grace_s(self, transfer: KeyTransfer) -> float:
+        """Return how long to continue after a timeout, which would leave the keys on both nodes."""
+        is_open = transfer.is_in_open_slot
+        return copied_keys_timeout_ms(self._machine.config) / 1000 + 1 if is_open else 0
+
+    async def _receive_some(self, transfer: KeyTransfer, stream: trio.abc.Stream) -> bytes:
+        with trio.move_on_after(transfer.timeout_ms / 1000):
+            return bytes(await stream.receive_some(_CHUNK_BYTES))
+        if not transfer.is_in_open_slot:
+            raise trio.TooSlowError
+        self._machine.parts[KeyTransfers].reply(transfer, CommandError(READ_ERROR.encode()))
+        self._plane.flush_woken_clients()
+        with trio.fail_after(self._grace_s(transfer)):
+            return bytes(await stream.receive_some(_CHUNK_BYTES))
+
     async def _receive_replies(
         self, transfer: KeyTransfer, conversation: MigrateExchange, stream: trio.abc.Stream
     ) -> None:
-        timeout_s = transfer.timeout_ms / 1000
         lines = _LineSplitter()
         while conversation.outstanding_replies:
             try:
-                with trio.fail_after(timeout_s):
-                    data = bytes(await stream.receive_some(_CHUNK_BYTES))
+                data = await self._receive_some(transfer, stream)
             except trio.TooSlowError:
                 raise _TransferError(READ_ERROR, may_retry=False) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError):

@@ -9,31 +9,22 @@ After CLUSTER MIGRATION IMPORT, the target has a task too, which only asks the s
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import trio
 
 from ....gossip.durable.encoding import parse_id
-from ....gossip.epoch_reservations import EPOCH_IN_USE_ERROR
 from ....slots.address import Address
 from ...cluster.authentication import LOGIN_AS_NODE, NodeAuthError, node_auth_if_required
 from ...cluster.cluster import Cluster
-from ...errors import SYNTAX_ERROR
 from ...formats.rdb import RdbDialect
 from ...machine import Machine
 from ...migration.checks import migration_unavailable_reason
 from ...migration.coordinator import SlotMigrationCoordinator
+from ...migration.durable_handover import DURABILITY_MISMATCH_MESSAGE
 from ...migration.exports import SlotExport
-from ...migration.handover import DURABILITY_MISMATCH_MESSAGE, DurableHandovers
-from ...migration.jobs import (
-    WRITES_PAUSED_MESSAGE,
-    JobEndedError,
-    JobState,
-    MigrationDirection,
-    SlotMigrationJob,
-)
-from ...platforms import clocks
+from ...migration.jobs import JobEndedError, JobState, MigrationDirection, SlotMigrationJob
 from ...replication.replica import MYID_UNAVAILABLE_ERRORS
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
@@ -50,23 +41,28 @@ from .slot_link import (
     SlotLinkError,
     TargetReplyError,
 )
-from .slot_retries import RetryBackoff, reclaim_slots
+from .slot_release import (
+    RetryBackoff,
+    pause_and_release,
+    wait_for_result,
+    wait_until_ready_to_release,
+)
 from .valkey_transfer import ValkeyTransfer
 
-#: How long requests for the slots are held while the outcome of a handover is unknown. This isn't
-#: configurable, because reopening the slots too early would lose writes.
-_UNCONFIRMED_HANDOVER_WAIT_MAX_S: Final = 5.0
-_EPOCH_AGREEMENT_ATTEMPTS: Final = 10
-_EPOCH_RETRY_DELAY_S: Final = 0.02
 _RETRY_DELAY_S: Final = 0.1
-_HANDOVER_TIMEOUT_MESSAGE: Final = "The handover took too long"
 #: Errors from the source that are temporary.
 _TEMPORARY_ERROR_PREFIXES: Final = ("LOADING", "BUSY")
-_SLOW_REPLICA_MESSAGE: Final = "A replica of the target is too slow, and cluster-give-up is never"
 
 
 def _slotsrange_args(job: SlotMigrationJob) -> list[bytes]:
     return [b"SLOTSRANGE", *(b"%d" % slot for pair in job.ranges for slot in pair)]
+
+
+def _parse_shard_id(reply: bytes | int) -> str:
+    try:
+        return parse_id(reply.decode() if isinstance(reply, bytes) else "")
+    except ValueError:
+        raise SlotLinkError(DURABILITY_MISMATCH_MESSAGE) from None
 
 
 async def _try_syncslots_step(link: SlotLink, *args: bytes) -> str | None:
@@ -89,7 +85,7 @@ class SlotSender:
         self._machine = machine
         self._plane = plane
         self._tls_contexts = contexts
-        #: Only one handover at a time, so that their config epochs don't conflict.
+        #: A shard releases the slots of only one migration at a time.
         self._handover_lock = trio.Lock()
         self._send_channel, self._receive_channel = trio.open_memory_channel[SlotMigrationJob](
             math.inf
@@ -205,7 +201,7 @@ class SlotSender:
     async def _request_export(self, job: SlotMigrationJob, link: SlotLink) -> None:
         args = (b"NAME", job.name.encode(), *_slotsrange_args(job))
         try:
-            await link.call(*SYNCSLOTS, b"STATUS", *args)
+            await link.call(*SYNCSLOTS, b"PROBE", *args)
         except TargetReplyError as failure:
             if failure.reply.startswith(_TEMPORARY_ERROR_PREFIXES):
                 raise
@@ -228,7 +224,7 @@ class SlotSender:
     async def _run_export_job(self, job: SlotMigrationJob) -> None:
         migration, backoff = (
             self._machine.parts[SlotMigrationCoordinator],
-            RetryBackoff(self._machine),
+            RetryBackoff(self._machine, job),
         )
         while (reason := migration_unavailable_reason(self._machine.parts[Cluster])) is not None:
             await backoff.wait_before_retry(reason)
@@ -239,11 +235,11 @@ class SlotSender:
             args = [b"ESTABLISH", b"SOURCE", job.source_id.encode(), *job_args]
             if job.task_id:
                 args += (b"TASK", job.task_id.encode())
-            # Only Clustrio targets request exports, and probing one would end its waiting job.
+            # Only Clustrio targets request exports.
             is_clustrio_target = bool(job.task_id) or await self._is_target_clustrio(link, job_args)
             is_durable = self._machine.parts[Cluster].durable_shard.is_durable_mode_on
             if not is_durable:
-                backoff = RetryBackoff(self._machine)
+                backoff = RetryBackoff(self._machine, job)
                 while (reason := await _try_syncslots_step(link, *args)) is not None:
                     await backoff.wait_before_retry(reason)
             elif is_clustrio_target:
@@ -252,23 +248,19 @@ class SlotSender:
                 raise SlotLinkError(DURABILITY_MISMATCH_MESSAGE)
             if not is_clustrio_target:
                 export = migration.start_reading_slots(job, RdbDialect.VALKEY)
-                await ValkeyTransfer(self._machine, job, export, link).run(self._handover_lock)
+                await ValkeyTransfer(self._plane, job, export, link).run(self._handover_lock)
                 return
             libraries = await self._send_libraries(job, link, [])
             export = migration.start_reading_slots(job)
             await copy_keys(self._machine, job, export, link)
-            # There's no need to wait for a durable shard, because the record that assigns the slots
-            # follows the keys in its log.
-            if not is_durable:
-                await self._wait_for_target_replicas(job, export, link)
-                await copy_keys(self._machine, job, export, link)
-            # Clients only load libraries on nodes that have slots, so the target may have missed
-            # some during the copy.
-            await self._send_libraries(job, link, libraries)
             async with self._handover_lock:
-                await (self._hand_over_to_durable_shard if is_durable else self._hand_over)(
-                    job, export, link
-                )
+                # In a durable shard, the record that assigns the slots follows the keys in the log.
+                if not is_durable:
+                    await self._prepare_handover(job, export, link)
+                # Clients only load libraries on nodes that have slots, so the target may have
+                # missed some during the copy.
+                await self._send_libraries(job, link, libraries)
+                await self._hand_over(job, export, link, is_durable=is_durable)
         finally:
             await link.close()
 
@@ -276,16 +268,13 @@ class SlotSender:
         """Start an import in another durable shard, and return that shard's name."""
         own_shard_id = self._machine.parts[Cluster].durable_shard.shard_id
         reply = await link.call(*SYNCSLOTS, *args, b"SHARD", own_shard_id.encode())
-        try:
-            return parse_id(reply.decode() if isinstance(reply, bytes) else "")
-        except ValueError:
-            raise SlotLinkError(DURABILITY_MISMATCH_MESSAGE) from None
+        return _parse_shard_id(reply)
 
     @staticmethod
     async def _is_target_clustrio(link: SlotLink, args: Sequence[bytes]) -> bool:
         """Return whether the target supports our protocol. If not, it may be a Valkey node."""
         try:
-            await link.call(*SYNCSLOTS, b"STATUS", *args)
+            await link.call(*SYNCSLOTS, b"PROBE", *args)
         except LinkLostError:
             raise
         except SlotLinkError:
@@ -309,173 +298,57 @@ class SlotSender:
             await link.call(b"FUNCTION", b"RESTORE", functions.dump(), b"FLUSH")
         return libraries
 
-    async def _wait_for_target_replicas(
+    async def _prepare_handover(
         self, job: SlotMigrationJob, export: SlotExport, link: SlotLink
-    ) -> bool:
-        """Wait until the target's replicas have the keys. Return False if one is too slow.
+    ) -> None:
+        """Wait until both shards are in sync, so that the slots are only closed for a moment."""
 
-        Without this wait, a failover of the target could lose keys of any age, not just recent
-        writes. With `cluster-give-up never`, a slow replica therefore fails the job.
-        """
-        if not export.sent_key_count or await link.call(*SYNCSLOTS, b"REPLICATE"):
-            return True
-        if self._machine.config.cluster_give_up == "never":
-            raise SlotLinkError(_SLOW_REPLICA_MESSAGE)
-        self._machine.log.warning(
-            f"Slot migration {job.name}: continuing without waiting for a slow replica of the "
-            "target. A failover to that replica may lose the keys."
-        )
-        return False
+        async def keep_copying() -> None:
+            await copy_keys(self._machine, job, export, link)
+            await link.call(*SYNCSLOTS, b"PROBE")
 
-    async def _hand_over(self, job: SlotMigrationJob, export: SlotExport, link: SlotLink) -> None:
-        """Close the slots, send the remaining keys, and let the target take the slots."""
-        migration = self._machine.parts[SlotMigrationCoordinator]
-        for _ in range(_EPOCH_AGREEMENT_ATTEMPTS):
-            epoch = await self._agree_on_epoch(job, link)
-            await self._pause_slot_requests(job)
-            closed_at_s = clocks.monotonic()
+        await wait_until_ready_to_release(self._plane, job, keep_copying)
+        await self._prepare_target(job, link, keep_copying)
+        await copy_keys(self._machine, job, export, link)
+
+    async def _prepare_target(
+        self, job: SlotMigrationJob, link: SlotLink, while_waiting: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Wait until the target has settled the keys. It decides when to give up."""
+        backoff = RetryBackoff(self._machine, job, math.inf)
+        while True:
             try:
-                with self._plane.scheduler.prioritize_trio_tasks():
-                    is_done = await self._transfer_slot_ownership(job, export, link, epoch)
-            finally:
-                job.pause_duration_ms = (clocks.monotonic() - closed_at_s) * 1000
-            if is_done:
+                job.target_shard_id = _parse_shard_id(await link.call(*SYNCSLOTS, b"PREPARE"))
+            except TargetReplyError as failure:
+                if not failure.reply.startswith("TRYAGAIN"):
+                    raise
+                await backoff.wait_before_retry(str(failure))
+                await while_waiting()
+            else:
+                return
+
+    async def _hand_over(
+        self, job: SlotMigrationJob, export: SlotExport, link: SlotLink, *, is_durable: bool
+    ) -> None:
+        """Close the slots, send the remaining keys, and hand the slots to the target's shard.
+
+        This task is canceled once that shard has decided. The connection must stay open until then,
+        or the target drops the keys and declines.
+        """
+
+        async def send_last_keys() -> None:
+            if self._machine.config.cluster_give_up == "never" and not is_durable:
+                # After the release, the target would skip a member that has just failed.
+                await send_remaining_changes(export, link)
+                await self._prepare_target(job, link, trio.lowlevel.checkpoint)
+            await send_remaining_changes(export, link)
+
+        try:
+            await pause_and_release(self._plane, job, send_last_keys, is_durable=is_durable)
+            await wait_for_result(self._plane, job)
+        finally:
+            if job.state is JobState.SUCCESS:
                 self._machine.log.notice(
                     f"Slot migration {job.name}: {export.sent_key_count} keys, {job.byte_count} "
                     f"bytes, requests for the slots were paused for {job.pause_duration_ms:.1f} ms"
                 )
-                return
-            migration.withdraw_handover_grant(job)
-            self._plane.flush_woken_clients()
-            await trio.sleep(_EPOCH_RETRY_DELAY_S)
-        raise SlotLinkError("The target did not take over the slots")
-
-    async def _agree_on_epoch(self, job: SlotMigrationJob, link: SlotLink) -> int:
-        """Return an epoch that a majority has granted to both nodes; raises SlotLinkError."""
-        migration, backoff = (
-            self._machine.parts[SlotMigrationCoordinator],
-            RetryBackoff(self._machine),
-        )
-        while True:
-            while (reason := migration.reserve_epoch(job)) is not None:
-                await backoff.wait_before_retry(reason)
-            try:
-                reason = await _try_syncslots_step(link, b"RESERVE", b"%d" % job.handover_epoch)
-            except TargetReplyError as failure:
-                if failure.reply != SYNTAX_ERROR.text.decode():
-                    raise
-                # The target runs an older version, which chooses the epoch and doesn't reserve it.
-                epoch = await link.call(*SYNCSLOTS, b"PREPARE")
-                assert isinstance(epoch, int)
-                return epoch
-            if reason is None:
-                return job.handover_epoch
-            if reason.endswith(EPOCH_IN_USE_ERROR.error_message):
-                job.handover_epoch = 0
-            await backoff.wait_before_retry(reason)
-
-    async def _hand_over_to_durable_shard(
-        self, job: SlotMigrationJob, export: SlotExport, link: SlotLink
-    ) -> None:
-        """Close the slots, send the remaining keys, and hand the slots to another durable shard.
-
-        This task is canceled once the target shard has decided. The connection must stay open until
-        then, or the target drops the keys and declines.
-        """
-        await self._pause_slot_requests(job)
-        closed_at_s = clocks.monotonic()
-        reason: str | None = _HANDOVER_TIMEOUT_MESSAGE
-        try:
-            with trio.move_on_after(
-                self._machine.parts[SlotMigrationCoordinator].handover_pause_max_s
-            ):
-                while reason is not None:
-                    # Nothing may happen between the last check for changes and the record.
-                    await send_remaining_changes(export, link)
-                    update_clock(self._machine.clock)
-                    reason = self._machine.parts[DurableHandovers].hand_over_slots(job)
-                    self._plane.flush_woken_clients()
-                    await trio.sleep(math.inf if reason is None else _EPOCH_RETRY_DELAY_S)
-        finally:
-            job.pause_duration_ms = (clocks.monotonic() - closed_at_s) * 1000
-        if reason is not None:
-            raise SlotLinkError(reason)
-        # Return errors to clients from now on, rather than blocking them indefinitely.
-        self._machine.parts[SlotMigrationCoordinator].release_export_resources(job)
-        self._plane.flush_woken_clients()
-        await trio.sleep_forever()
-
-    async def _pause_slot_requests(self, job: SlotMigrationJob) -> None:
-        while True:
-            update_clock(self._machine.clock)
-            if self._machine.parts[SlotMigrationCoordinator].pause_slot_requests(job):
-                return
-            await trio.sleep(0.005)
-
-    async def _transfer_slot_ownership(
-        self, job: SlotMigrationJob, export: SlotExport, link: SlotLink, epoch: int
-    ) -> bool:
-        """Hand over the slots. Return False if either node refused and nothing changed."""
-        migration = self._machine.parts[SlotMigrationCoordinator]
-        with trio.move_on_after(migration.handover_pause_max_s) as scope:
-            # Nothing may happen between the last check for changes and the grant.
-            await send_remaining_changes(export, link)
-        if scope.cancelled_caught:
-            raise SlotLinkError(_HANDOVER_TIMEOUT_MESSAGE)
-        if job.has_ended:
-            return True
-        update_clock(self._machine.clock)
-        deadline_s = trio.current_time() + _UNCONFIRMED_HANDOVER_WAIT_MAX_S
-        reason = migration.grant_handover(job, int(_UNCONFIRMED_HANDOVER_WAIT_MAX_S * 2000))
-        if reason == WRITES_PAUSED_MESSAGE:
-            raise SlotLinkError(WRITES_PAUSED_MESSAGE)
-        if reason is not None:
-            return False
-        # From here on, only a reply or the timeout may end this.
-        with trio.CancelScope(shield=True):
-            try:
-                await link.call(*SYNCSLOTS, b"FINISH", b"%d" % epoch)
-            except LinkLostError:
-                await self._resolve_interrupted_handover(job, epoch, deadline_s)
-            except SlotLinkError as failure:
-                # The config epoch changed in the meantime, or the target refused. The slots haven't
-                # moved.
-                self._machine.log.warning(f"Slot migration {job.name}: {failure}")
-                update_clock(self._machine.clock)
-                return False
-            else:
-                update_clock(self._machine.clock)
-                migration.complete_export(job, epoch)
-        if not job.has_ended:
-            await reclaim_slots(self._machine, job, epoch)
-        self._plane.flush_woken_clients()
-        return True
-
-    async def _resolve_interrupted_handover(
-        self, job: SlotMigrationJob, epoch: int, deadline_s: float
-    ) -> None:
-        """End an interrupted handover if the target or the bus reports its result in time."""
-        migration = self._machine.parts[SlotMigrationCoordinator]
-        self._machine.log.warning(f"Slot migration {job.name}: lost the target during the handover")
-        outcome: bytes | int | None = None
-        while outcome is None and not job.has_ended and trio.current_time() < deadline_s:
-            with trio.move_on_at(deadline_s):
-                try:
-                    link = await self._connect(job)
-                except SlotLinkError:
-                    await trio.sleep(_RETRY_DELAY_S)
-                    continue
-                try:
-                    args = (b"STATUS", b"NAME", job.name.encode(), *_slotsrange_args(job))
-                    outcome = await link.call(*SYNCSLOTS, *args)
-                except SlotLinkError:
-                    await trio.sleep(_RETRY_DELAY_S)
-                finally:
-                    await link.close()
-        update_clock(self._machine.clock)
-        if job.has_ended:
-            return  # The result arrived via the bus.
-        if outcome == JobState.SUCCESS.value.encode():
-            migration.complete_export(job, epoch)
-        elif outcome is not None:
-            migration.fail_job(job, "The target lost the data it had received")

@@ -7,9 +7,9 @@ from typing import Final
 import trio
 
 from ...data.propagation import encode_command
-from ...machine import Machine
 from ...migration.coordinator import SlotMigrationCoordinator
 from ...migration.exports import PAUSED_CHUNK_SIZE_FACTOR, SlotExport
+from ...migration.handover import Handovers
 from ...migration.jobs import JobState, SlotMigrationJob
 from ...migration.valkey import (
     ACK_CONTROL_MESSAGE,
@@ -22,26 +22,30 @@ from ...migration.valkey import (
     chunk_to_commands,
     encode_control_message,
 )
+from ..clients.dataplane import DataPlane
 from ..system.clock import update_clock
 from .slot_link import REPLY_TIMEOUT_S, LinkLostError, SlotLink, SlotLinkError
-from .slot_retries import reclaim_slots, reserve_epoch
+from .slot_release import (
+    RetryBackoff,
+    pause_and_release,
+    wait_for_result,
+    wait_until_ready_to_release,
+)
 
 #: The slots are closed when at most this many keys must be sent again, or after this many rounds.
 _DIRTY_KEYS_BEFORE_PAUSE_MAX: Final = 64
 _CATCH_UP_ROUNDS_MAX: Final = 8
-#: How long requests for the slots are held while the outcome of a handover is unknown. This isn't
-#: configurable, because reopening the slots too early would lose writes.
-_UNCONFIRMED_HANDOVER_WAIT_MAX_S: Final = 5.0
 
 
 class ValkeyTransfer:
     """Sends the slots of one job as commands, and hands them over."""
 
     def __init__(
-        self, machine: Machine, job: SlotMigrationJob, export: SlotExport, link: SlotLink
+        self, plane: DataPlane, job: SlotMigrationJob, export: SlotExport, link: SlotLink
     ) -> None:
-        self._machine = machine
-        self._coordinator = machine.parts[SlotMigrationCoordinator]
+        self._plane = plane
+        self._machine = plane.machine
+        self._coordinator = plane.machine.parts[SlotMigrationCoordinator]
         self._job = job
         self._slot_export = export
         self._link = link
@@ -59,19 +63,19 @@ class ValkeyTransfer:
                     nursery.start_soon(self._send_heartbeats)
                     await self._copy_keys()
                     await stack.enter_async_context(handover_lock)
-                    await reserve_epoch(self._machine, self._job)
-                    started_s = trio.current_time()
-                    await self._pause_and_send_final_keys()
+                    await wait_until_ready_to_release(
+                        self._plane, self._job, trio.lowlevel.checkpoint
+                    )
+                    await pause_and_release(self._plane, self._job, self._send_last_keys)
                     nursery.cancel_scope.cancel()
             except BaseExceptionGroup as group:
                 failure: BaseException = group
                 while isinstance(failure, BaseExceptionGroup):
                     failure = failure.exceptions[0]
                 raise failure from None
-            try:
-                await self._grant_slots()
-            finally:
-                self._job.pause_duration_ms = (trio.current_time() - started_s) * 1000
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._grant_slots)
+                await wait_for_result(self._plane, self._job)
 
     # --- messages ---------------------------------------------------------------------------------
 
@@ -129,22 +133,13 @@ class ValkeyTransfer:
             while export.dirty_count and export.sent_key_count < key_count_limit:
                 await self._send_chunk(export.next_chunk())
 
-    async def _pause_and_send_final_keys(self) -> None:
-        """Hold all requests for the slots, and send the remaining keys."""
-        while True:
-            update_clock(self._machine.clock)
-            if self._coordinator.pause_slot_requests(self._job):
-                break
-            await trio.sleep(0.005)
-        try:
-            with trio.fail_after(self._coordinator.handover_pause_max_s):
-                await self._send_dirty_keys()
-                await self._write(encode_control_message(PAUSED_CONTROL_MESSAGE))
-                await self._wait_for_control_message(REQUEST_FAILOVER)
-                # Keys may have expired in the meantime.
-                await self._send_dirty_keys()
-        except trio.TooSlowError:
-            raise SlotLinkError("The handover took too long") from None
+    async def _send_last_keys(self) -> None:
+        if not self._control_message_events[REQUEST_FAILOVER].is_set():
+            await self._send_dirty_keys()
+            await self._write(encode_control_message(PAUSED_CONTROL_MESSAGE))
+            await self._wait_for_control_message(REQUEST_FAILOVER)
+        # Keys may have expired in the meantime.
+        await self._send_dirty_keys()
 
     async def _send_dirty_keys(self) -> None:
         while self._slot_export.dirty_count:
@@ -152,13 +147,8 @@ class ValkeyTransfer:
 
     async def _grant_slots(self) -> None:
         """Let the target take the slots. The job ends when the bus reports the new owner."""
-        migration, job = self._coordinator, self._job
-        update_clock(self._machine.clock)
-        if (
-            refusal := migration.grant_handover(job, int(_UNCONFIRMED_HANDOVER_WAIT_MAX_S * 2000))
-        ) is not None:
-            raise SlotLinkError(refusal)
+        backoff = RetryBackoff(self._machine, self._job, math.inf)
+        while not self._machine.parts[Handovers].is_offering:
+            await backoff.wait_before_retry("The release of the slots is not settled")
         with contextlib.suppress(LinkLostError):  # The target may have received it anyway.
             await self._write(encode_control_message(FAILOVER_GRANTED))
-        await trio.sleep(_UNCONFIRMED_HANDOVER_WAIT_MAX_S)
-        await reclaim_slots(self._machine, job, job.handover_epoch)

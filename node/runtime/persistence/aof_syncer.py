@@ -194,6 +194,9 @@ class AofSyncer:
             self._reply_sender.release_held_replies(self._offsets_at_fsync_start[0])
         # Flush the writes that arrived during the fsync.
         self.flush(False)
+        if not self._is_closed:
+            for listener in self._persistence_state.background_fsync_listeners:
+                listener()
 
     def release_all_replies(self) -> None:
         """Release the replies for everything that has been written."""

@@ -336,24 +336,15 @@ class ServerPersistence:
         """Write all pending data to the AOF, even if the disk blocks."""
         self._flush_aof(True)
 
-    def sync_aof(self) -> bool:
-        """Write and fsync the AOF; see `DataFiles.sync_aof`."""
-        self._flush_aof(True)
-        files = self.aof_files
-        if (
-            files.incremental_file_descriptor is not None
-            and self._persistence_state.fsync_policy != "no"
-        ):
-            try:
-                for descriptor in (
-                    *files.old_descriptors_to_sync,
-                    files.incremental_file_descriptor,
-                ):
-                    files.sync_file_and_directory(descriptor)
-            except OSError as failure:
-                self._machine.log.warning(f"Fail to fsync the AOF file: {failure.strerror}.")
-                return False
-        return self._persistence_state.aof_write_error is None
+    def request_fsync(self) -> int:
+        """Start syncing the AOF in the background, and return the position for `is_on_disk`."""
+        files, state = self.aof_files, self._persistence_state
+        if files.incremental_file_descriptor is not None:
+            files.buffer.append_history()
+            is_synced = state.fsynced_aof_position >= files.buffer.total_appended_bytes
+            files.is_fsync_requested |= not is_synced and state.fsync_policy != "no"
+            self._flush_aof(False)
+        return files.buffer.total_appended_bytes
 
     def aof_buffer_bytes(self) -> int:
         """Return the size of the pending AOF data."""

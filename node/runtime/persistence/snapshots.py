@@ -10,6 +10,7 @@ from typing import Final
 
 from attrs import evolve
 
+from ....gossip.slot_record import EMPTY_RECORD
 from ...durable.links import ShardLinks
 from ...formats.rdb import RdbDialect, RdbLayout, RdbMetadata
 from ...formats.rdb.layout import SnapshotLayout, encode_dataset
@@ -34,6 +35,7 @@ def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMeta
     position, record = machine.replication.snapshot_position_and_history()
     identity, offset, database = position or (None, 0, 0)
     cluster = machine.cluster
+    slot_record = EMPTY_RECORD if cluster is None else cluster.core.state.slot_record
     return RdbMetadata(
         created_s=machine.clock.now_ms // 1000,
         used_memory_bytes=machine.parts.call_with_parts(measure_memory_usage).total,
@@ -44,6 +46,7 @@ def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMeta
         node_id=node_id_of(machine),
         shard_records=None if cluster is None else machine.parts[ShardLinks].shard_records(),
         data_history=None if record is None else record.encode(),
+        slot_record=None if slot_record == EMPTY_RECORD else slot_record.encode().encode(),
     )
 
 

@@ -15,6 +15,7 @@ A replica that can't write its AOF disconnects when its AOF buffer is full. Redi
 which would destroy a copy of the data and require an operator.
 """
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from io import BytesIO
 from typing import Final
@@ -22,6 +23,7 @@ from typing import Final
 import trio
 
 from ....gossip.fencing import REPLICA_ACK_INTERVAL_MS
+from ...cluster.record_stream import RECORD_COMMAND
 from ...data.load_compression import StreamThrottle
 from ...dispatch.session import ClientKind, Session
 from ...formats.aof_reader import LargeCommandParser
@@ -39,6 +41,8 @@ _HELD_INPUT_MAX_BYTES: Final = 8 * 1024 * 1024
 #: A member of a durable shard only lets compression delay its stream by 1/N of the node timeout,
 #: because the primary's lease depends on timely acknowledgments.
 _NODE_TIMEOUT_TO_MAX_PAUSE_RATIO: Final = 8
+#: The answer to a later request also answers the dropped ones.
+_DISK_ACK_REQUESTS_MAX: Final = 1024
 #: The commands in a stream that don't count as writes in the data history.
 _NON_WRITE_COMMANDS: Final = (b"PING", b"REPLCONF", b"CLUSTER")
 
@@ -70,6 +74,9 @@ class StreamApplier:
         #: The next command, if it spans several reads.
         self._large_command: LargeCommandParser | None = None
         self._ack_due_ms = 0
+        #: The AOF positions that the primary is waiting for, with their replication offsets.
+        self._disk_ack_requests = deque[tuple[int, int]](maxlen=_DISK_ACK_REQUESTS_MAX)
+        self._on_disk_offset: int | None = None
         #: Input that follows `_unparsed_chunks` and arrived while the stream was waiting for a
         #: snapshot.
         self._held_input = bytearray()
@@ -194,7 +201,8 @@ class StreamApplier:
             and not replication.is_durable_member
         )
         replication.is_data_ahead_of_offset = True
-        position, wants_ack, is_write = 0, False, False
+        position = 0
+        wants_ack = wants_disk_ack = is_write = False
         # These sizes are measured from the start of `_parsed_input`.
         earlier_bytes, done_bytes, written_bytes = self._parsed_input.tell(), 0, 0
         try:
@@ -221,9 +229,10 @@ class StreamApplier:
                     self._is_waiting_for_snapshot = True
                     break
                 position, self._large_command = end, None
-                is_write = args[0].upper() not in _NON_WRITE_COMMANDS
+                is_write = args[0].upper() not in _NON_WRITE_COMMANDS or args[:3] == RECORD_COMMAND
                 if args[0] == b"REPLCONF":
                     wants_ack = True
+                    wants_disk_ack |= args[-1] == b"ONDISK"
                 else:
                     replay.apply(args)
         except ValueError as failure:
@@ -236,7 +245,35 @@ class StreamApplier:
             if self._plane.before_sending_replies is not None:
                 # Everything that we acknowledge must be in our append-only file.
                 self._plane.before_sending_replies()
+        if wants_disk_ack:
+            aof_position = self._machine.persistence.files.request_fsync()
+            self._disk_ack_requests.append((aof_position, replication.offset))
         return wants_ack or self._is_ack_due()
+
+    def on_disk_offset(self) -> int | None:
+        """Return the offset that answers `REPLCONF GETACK ONDISK`, or None if it never came."""
+        requests = self._disk_ack_requests
+        while requests and self._machine.persistence.is_on_disk(requests[0][0]):
+            self._on_disk_offset = requests.popleft()[1]
+        return self._on_disk_offset
+
+    async def run_disk_ack_loop(self, acknowledge: Callable[[], Awaitable[None]]) -> None:
+        """Send an acknowledgment after each fsync that the primary is waiting for."""
+        listeners, synced = self._machine.persistence.fsync_listeners, trio.Event()
+
+        def on_fsync() -> None:
+            if self._disk_ack_requests:
+                synced.set()
+                self._plane.scheduler.call_soon()
+
+        listeners.append(on_fsync)
+        try:
+            while True:
+                await synced.wait()
+                synced = trio.Event()
+                await acknowledge()
+        finally:
+            listeners.remove(on_fsync)
 
     def _take_applied_input(self, data: bytes, position: int, done_bytes: int) -> bytes:
         """Return the first `done_bytes` of the input. `data` has been parsed up to `position`."""

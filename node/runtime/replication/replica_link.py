@@ -475,17 +475,15 @@ class ReplicaLink:
                     _repeat_every_second,
                     lambda: self._check_timeout_and_send_ack(connection, applier),
                 )
-                nursery.start_soon(
-                    applier.run_resume_after_snapshot_loop,
-                    lambda: connection.send(self._encode_ack()),
-                )
+                for loop in applier.run_resume_after_snapshot_loop, applier.run_disk_ack_loop:
+                    nursery.start_soon(loop, lambda: connection.send(self._encode_ack(applier)))
                 if connection.has_read_ahead:
                     data = await connection.read_chunk()
                     update_clock(machine.clock)
                     wants_ack = applier.apply(data)
                     self._plane.flush_woken_clients()
                     if wants_ack:
-                        await connection.send(self._encode_ack())
+                        await connection.send(self._encode_ack(applier))
                     if pause_ms := applier.compression_pause_ms(len(data)):
                         await applier.pause_for_compression(pause_ms)
                 await DirectStreamReader(
@@ -493,7 +491,7 @@ class ReplicaLink:
                     connection.descriptor,
                     connection.read_nowait,
                     applier,
-                    lambda: connection.send_nowait(self._encode_ack()),
+                    lambda: connection.send_nowait(self._encode_ack(applier)),
                 ).run()
         except BaseExceptionGroup as group:
             failure = _first_leaf_exception(group)
@@ -513,14 +511,16 @@ class ReplicaLink:
         silence_ms = self._machine.clock.unfrozen_now_ms - self._replication.last_primary_io_ms
         if silence_ms > self._machine.config.repl_timeout * 1000:
             raise trio.TooSlowError
-        await connection.send(self._encode_ack())
+        await connection.send(self._encode_ack(applier))
 
-    def _encode_ack(self) -> bytes:
+    def _encode_ack(self, applier: StreamApplier) -> bytes:
         args = [b"REPLCONF", b"ACK", b"%d" % self._replication.offset]
         state = self._machine.persistence
         if state.aof_state is AofState.ON:
             # Old primaries ignore everything after the first offset.
             args += (b"FACK", b"%d" % self._fsynced_offset())
+        if (on_disk_offset := applier.on_disk_offset()) is not None:
+            args += (b"ONDISK", b"%d" % on_disk_offset)
         member = self._replication.durable_hooks
         return encode_command(args) + (b"" if member is None else member.build_ack_command())
 

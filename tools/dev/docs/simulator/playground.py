@@ -308,34 +308,20 @@ class Playground:
             self.event_log.record_migration_start(self.now, source, target, len(slots))
         )
         size = -(-len(slots) // _SLOT_MOVE_BATCH_COUNT)
-        self._move_next_batch((source, target, size, 0), tuple(slots))
+        self._move_next_batch((source, target, size), tuple(slots))
         return ""
 
-    def _move_next_batch(self, job: tuple[int, int, int, int], slots: tuple[int, ...]) -> None:
+    def _move_next_batch(self, job: tuple[int, int, int], slots: tuple[int, ...]) -> None:
         """Move a batch of slots, like an atomic migration, and schedule the next one."""
         source, target = (self.world.processes[number - 1] for number in job[:2])
-        size, epoch = job[2:]
-        part, rest = slots[-size:], slots[:-size]
-        now = source.clock.monotonic(self.world.queue.now)
-        if epoch <= max(source.myself.config_epoch, target.myself.config_epoch):
-            epoch = self._run_cluster_command(source, commands.ProposeHandoverEpoch()) or 0
-        request = commands.ReserveEpoch(epoch, source.node_id)
-        grants = [self._run_cluster_command(process, request) for process in (source, target)]
-        if (
-            all(grants)
-            and self._run_cluster_command(source, commands.FreezeOwnConfigEpoch(now + 1_000))
-            is not None
-        ):
-            taken = self._run_cluster_command(
-                target, commands.TakeSlots(part, source.node_id, epoch)
-            )
-            if taken is not None:
-                self._run_cluster_command(source, commands.GiveSlots(part, target.node_id))
-                slots = rest
-            self._run_cluster_command(source, commands.FreezeOwnConfigEpoch(None))
+        part, rest = SlotSet.of(slots[-job[2] :]).mask, slots[: -job[2]]
+        is_offered = source.is_responsive and not part & ~source.myself.slot_mask
+        if is_offered and self._run_cluster_command(target, commands.ClaimSlots(part)):
+            self._run_cluster_command(source, commands.GiveSlots(part, target.node_id))
+            slots = rest
         if slots and source.is_responsive and target.is_responsive:
             when = self.world.queue.now + _SLOT_MOVE_STEP_MS
-            self.world.queue.push(when, self._move_next_batch, (*job[:3], epoch), slots)
+            self.world.queue.push(when, self._move_next_batch, job, slots)
 
     def _run_cluster_command(self, process: Process, request: commands.Request) -> int | None:
         """Run a CLUSTER command and return its integer reply (or 0), or None if it failed."""
