@@ -31,7 +31,7 @@ _EPISODE_REGISTRY: Final[
 #: The weight of an episode with one or two random faults.
 _RANDOM_FAULTS_WEIGHT: Final = 9
 #: How long a dense run waits for a healthy cluster before it injects random faults instead.
-_DENSE_RUN_PATIENCE_S: Final = 0.5
+_DENSE_RUN_TIMEOUT_S: Final = 0.5
 #: The cluster can't recover unless these episodes are played to their end.
 _INDIVISIBLE_EPISODES: Final = ("empty-disks", "replace-machine")
 
@@ -91,9 +91,7 @@ class FaultEpisodeRunner:
             name, (FaultEpisodeRunner._inject_random_faults, 0, False)
         )
         is_hurried = self._settings.is_dense and not prefers_healthy_start
-        if needs_healthy_cluster and not self._wait_for_recovery(
-            _DENSE_RUN_PATIENCE_S * is_hurried
-        ):
+        if needs_healthy_cluster and not self._wait_for_recovery(_DENSE_RUN_TIMEOUT_S * is_hurried):
             method, name, needs_healthy_cluster = (
                 FaultEpisodeRunner._inject_random_faults,
                 "",
