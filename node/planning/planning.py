@@ -110,7 +110,7 @@ class NodePlanning:
 
     def other_primaries_histories(self) -> list[History]:
         return [
-            node.self_report.data_history or ()
+            node.self_report.data_history
             for node in self._host.cluster_members
             if node.is_primary and node.is_up and node.node_id != self._host.node_id
         ]

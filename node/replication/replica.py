@@ -82,7 +82,7 @@ class PartialResync:
     """The primary accepted a partial resync, possibly with a new replication ID."""
 
     replid: bytes | None
-    #: The primary's history, unless it is a Redis server or an older version.
+    #: The primary's history, unless it is a Redis server.
     primary_history: HistoryRecord | None = None
     #: The offset from which the stream continues, if that isn't the replica's own.
     skipped_to_offset: int | None = None

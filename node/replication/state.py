@@ -657,7 +657,7 @@ class Replication:
             self.ids = ReplicationIds(replid, old.replid, self.offset + 1)
             self.disconnect_replicas()
         if result.primary_history is not None:
-            # An offset from Redis or an older version may include pings after the last write.
+            # An offset from Redis may include pings after the last write.
             written_offset = min(
                 lineage.last_write_offset, result.primary_history.last_write_offset
             )

@@ -14,13 +14,11 @@ from .steps import format_node_names
 def maybe_node_with_newest_data(nodes: Iterable[Member]) -> Member | None:
     """Return the running node with the newest data of its shard, or None if none has any."""
     holders = [node for node in nodes if node.is_up and _has_shard_data(node)]
-    has_ranks = all(node.self_report.data_history is not None for node in holders)
 
     def merit(node: Member) -> tuple[object, ...]:
-        history = node.self_report.data_history if has_ranks else None
         return (
             node.self_report.may_be_promoted,
-            promotion_rank(history or ()),
+            promotion_rank(node.self_report.data_history),
             node.is_in_sync,
             node.replication_offset,
         )
@@ -29,8 +27,7 @@ def maybe_node_with_newest_data(nodes: Iterable[Member]) -> Member | None:
 
 
 def _has_shard_data(node: Member) -> bool:
-    history = node.self_report.data_history
-    return node.is_in_sync or (node.self_report.has_keys if history is None else bool(history))
+    return node.is_in_sync or bool(node.self_report.data_history)
 
 
 def awaits_all_shard_nodes(layout: Layout, shard: Shard) -> bool:
@@ -74,8 +71,8 @@ def maybe_wait_for_restarted_primary(shard: Shard) -> Plan | None:
         return None
     best = maybe_node_with_newest_data(node for node in shard.members if node is not primary)
     # The last tip of the primary's lineage is the branch that it hasn't started yet.
-    own_rank = promotion_rank((primary.self_report.data_history or ())[:-1])
-    if best is None or promotion_rank(best.self_report.data_history or ()) <= own_rank:
+    own_rank = promotion_rank(primary.self_report.data_history[:-1])
+    if best is None or promotion_rank(best.self_report.data_history) <= own_rank:
         return Plan(
             PlanState.WAITING, f"{primary.display_name} is comparing its data with its replicas"
         )

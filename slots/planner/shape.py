@@ -176,15 +176,13 @@ class NodeReport(NamedTuple):
     may_be_promoted: bool = True
     #: False with `cluster-give-up never`.
     may_accept_data_loss: bool = True
-    #: Always empty. Fields are sent by position, and older versions used this one.
-    unused_legacy_field: str = ""
     #: The newest file in which it has set keys aside, and the number of such files.
     newest_set_aside_path: str = ""
     set_aside_file_count: int = 0
     #: False while it answers clients with CLUSTERDOWN.
     is_serving: bool = True
-    #: A primary's lineage, or a replica's newest tip in its shard. None from older versions.
-    data_history: History | None = None
+    #: A primary's lineage, or a replica's newest tip in its shard.
+    data_history: History = ()
     #: The disk error that keeps it from receiving a snapshot or from setting keys aside.
     full_sync_disk_error: str = ""
 

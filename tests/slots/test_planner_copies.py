@@ -28,7 +28,7 @@ LONGER_HISTORY = (BranchTip(1, 0, 900, "a" * 16),)
 NEWER_HISTORY = (BranchTip(2, 0, 800, "b" * 16),)
 
 
-def replica(name: str, history: History | None, offset: int = 0, **report_fields: Any) -> Member:
+def replica(name: str, history: History, offset: int = 0, **report_fields: Any) -> Member:
     known = NodeReport(data_history=history, may_accept_data_loss=False)._replace(**report_fields)
     return Member(name, name, "primary", SlotSet(), NodeAvailability.UP, known, offset)
 
@@ -64,11 +64,6 @@ def silent(node: Member) -> Member:
                 availability=NodeAvailability.BRIEFLY_UNAVAILABLE
             ),
         ),
-        (replica("older version", None, 900, has_keys=True), replica("upgraded", OLD_HISTORY, 700)),
-        (
-            replica("upgraded", LONGER_HISTORY, 900),
-            replica("older version", None, 700, has_keys=True),
-        ),
     ],
     ids=lambda node: node.name,
 )
@@ -81,7 +76,7 @@ def test_planner_picks_node_with_best_data_regardless_of_order(best: Member, oth
 
 
 def test_planner_does_not_promote_node_without_data_of_its_shard() -> None:
-    foreign, empty = replica("keys of another shard", (), has_keys=True), replica("empty", None)
+    foreign, empty = replica("keys of another shard", (), has_keys=True), replica("empty", ())
     assert maybe_node_with_newest_data([foreign, empty]) is None
 
 

@@ -20,6 +20,7 @@ from .....node.replication.replica import (
     ReplicaHandshakeParams,
 )
 from .....slots.address import Address
+from .....slots.history import NO_TIP
 from .....slots.planner.rules import PlannerInput
 from .....slots.planner.shape import Location, NodeReport, Plan, PlanState, Step, StepKind
 from .....slots.slotset import SlotSet
@@ -271,7 +272,12 @@ class Node(BusNode):
         state = (self.is_in_sync, has_keys, is_busy, bool(self.slots_with_data))
         if state != self._node_report[1:5] or options.has_aof != self._node_report.has_aof:
             self._node_report = NodeReport(
-                self.location, *state, has_aof=options.has_aof, is_durable=options.is_durable
+                self.location,
+                *state,
+                has_aof=options.has_aof,
+                is_durable=options.is_durable,
+                # This model has no branches, so its copies are ranked by their offsets.
+                data_history=(NO_TIP,) * (has_keys or self.is_in_sync),
             )
         return LocalStatus(now < self._loading_ends_at, self.is_stopping, self._node_report)
 
