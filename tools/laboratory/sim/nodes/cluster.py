@@ -101,7 +101,8 @@ class Node(Host):
                 observer(self, event)
 
     def _start_process(self) -> None:
-        self.is_powered_on, self._server = True, None
+        self.is_powered_on, self.is_suspended, self._server = True, False, None
+        self._clock_stopped_at: float | None = None
         #: Whether the latest process has loaded its files, and when it was started.
         self.is_loaded, self.started_at = False, self.world.now
         self.process = TrioProcess(self, self._main)
@@ -156,9 +157,21 @@ class Node(Host):
         self.log_action("SIGSTOP")
         self.process.is_paused = True
 
+    def suspend_machine(self, *, stops_clock: bool = False) -> None:
+        """Pause the virtual machine until `resume`. Unlike with SIGSTOP, its kernel stops too."""
+        self.log_action("its machine is suspended" + ", and its clock stops" * stops_clock)
+        self.process.is_paused = self.is_suspended = True
+        if stops_clock:
+            self._clock_stopped_at = self.process.now()
+
     def resume(self) -> None:
-        """Send SIGCONT."""
-        self.log_action("SIGCONT")
+        """Send SIGCONT, or resume the virtual machine."""
+        self.log_action("its machine is resumed" if self.is_suspended else "SIGCONT")
+        for other in self.cluster.nodes if self.is_suspended else ():
+            self.cluster.record_disturbance(self, other)
+        if self._clock_stopped_at is not None:
+            self.process.set_clocks_back(max(0, self.world.now - self._clock_stopped_at))
+        self.is_suspended, self._clock_stopped_at = False, None
         self.cluster.record_disturbance(self)
         self.process.resume()
 
@@ -449,7 +462,8 @@ class Cluster(World):
         """Remove all firewall rules, delays and bandwidth limits."""
         self.log_line("net", "== healed")
         for ips in self._faulty_links():
-            self._disturbed_until[frozenset(ips)] = self.now
+            link = frozenset(ips)
+            self._disturbed_until[link] = max(self._disturbed_until.get(link, 0), self.now)
         self.firewall_rules.clear()
         self.extra_latencies_s.clear()
         throttled, self.throttled_bytes_per_s = self.throttled_bytes_per_s, {}
@@ -472,6 +486,15 @@ class Cluster(World):
         past = (each for each, until in self._disturbed_until.items() if until >= since)
         return any(node.process.is_paused for node in nodes) or any(
             map(ips.issuperset, (*self._faulty_links(), *past))
+        )
+
+    def was_unreachable(self, node: Node, peer: Node, since: float) -> bool:
+        """Return whether packets between two nodes were dropped or delayed since some time."""
+        link = frozenset((node.ip, peer.ip))
+        return (
+            node.is_suspended
+            or link in map(frozenset, self._faulty_links())
+            or (link in self._disturbed_until and self._disturbed_until[link] >= since)
         )
 
     # --- waiting ----------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_TAGS
 from .clients import PORT
 from .cluster import Cluster, Node
+from .election_episodes import ElectionEpisodes
 from .faults import FAULT_DESCRIPTIONS, FaultInjector
 from .load import ClientLoad
 from .operators import SlotMigrationOperator
@@ -61,6 +62,7 @@ class FaultEpisodeRunner:
         self._node_timeout_s = settings.node_timeout_s
         self._rng = Random(f"episodes {cluster.seed}")
         self.faults = FaultInjector(cluster, settings, checks)
+        self._election_episodes = ElectionEpisodes(cluster, settings, load, self.faults)
         self.triggers = FaultTriggers(cluster, self.faults, load)
         self.migration_operator = SlotMigrationOperator(
             cluster, settings, checks, load, self.triggers.on_step
@@ -403,6 +405,24 @@ class FaultEpisodeRunner:
                 node.swap_disk(disk)
 
     # --- calm episodes ----------------------------------------------------------------------------
+
+    @_register_episode(4, needs_healthy_cluster=True)
+    def elections(self, tag: str, primary: Node) -> None:
+        """a few elections with lost votes, rivals, or a primary that returns or is only busy"""
+        self.play_elections()
+
+    def play_elections(self) -> None:
+        """Play up to four election episodes, each on the shard with the most replicas."""
+        cluster, ends_s = self._cluster, self._cluster.now + 10
+        for _ in range(4):
+            if cluster.now > ends_s or not self._wait_for_recovery():
+                return
+            owners = [(t, n) for t in TRACKED_TAGS for n in cluster.nodes if n.owns_key(t)]
+            owners = [each for each in owners if self._can_elect_successor(each[1])]
+            if not owners:
+                return
+            tag, primary = max(owners, key=lambda each: len(each[1].replicas))
+            self._election_episodes.play_next(tag, primary)
 
     @_register_episode(2, needs_healthy_cluster=True)
     def lasting_fault(self, tag: str, primary: Node) -> None:

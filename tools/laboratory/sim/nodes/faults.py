@@ -231,6 +231,29 @@ class FaultInjector:
         self._schedule_fault_end(self.random_duration_s(), node.resume)
 
     @_register_fault
+    def busy(self, node: Node) -> None:
+        """a process only runs for moments between long stalls, while its kernel still answers"""
+        stall_s = min(2.5, self._settings.node_timeout_s * self.rng.uniform(0.2, 0.8))
+        node.pause()
+        self._schedule_fault_end(stall_s, node.resume)
+        if self.rng.random() < 0.7:
+            self._schedule_fault_end(stall_s + self.rng.uniform(0, 0.02), self.inject, "busy", node)
+
+    @_register_fault
+    def suspend(self, node: Node) -> None:
+        """a virtual machine is paused and answers no packets; a replica's clock may stop too"""
+        # No lease or fencing window can hold on a primary whose clock stops.
+        node.suspend_machine(stops_clock=not node.is_primary and self.rng.random() < 0.5)
+        self._schedule_fault_end(self.rng.uniform(0.3, 3), node.resume)
+
+    @_register_fault
+    def dead_host(self, node: Node) -> None:
+        """a machine loses power, and stays off for a few seconds"""
+        if self._try_permit_power_loss(node):
+            node.power_off()
+            self._restart_after(self.rng.uniform(1.5, 4), node)
+
+    @_register_fault
     def clock_jump(self, node: Node) -> None:
         """the wall clock jumps, and later jumps back"""
         node.wall_clock_offset_s = self.rng.choice([-60, -2, 2, 60])
@@ -463,12 +486,18 @@ class FaultInjector:
     def failover(self, node: Node) -> None:
         """CLUSTER FAILOVER, sometimes with FORCE"""
         replica = self.rng.choice(node.replicas or [node])
-        options = self.rng.choice([(), (), ("FORCE",)])
-        if options and self._checks.slot_owner_checks is not None:
+        if self.rng.choice([False, False, True]):
+            self.force_failover(replica)
+        else:
+            self.send_operator_command(replica, "CLUSTER", "FAILOVER")
+
+    def force_failover(self, replica: Node) -> None:
+        """Send CLUSTER FAILOVER FORCE."""
+        if self._checks.slot_owner_checks is not None:
             self._checks.slot_owner_checks.promotion_checks.forced_failover_at[replica] = (
                 self._cluster.now
             )
-        self.send_operator_command(replica, "CLUSTER", "FAILOVER", *options)
+        self.send_operator_command(replica, "CLUSTER", "FAILOVER", "FORCE")
 
     @_register_fault
     def disconnect(self, node: Node) -> None:

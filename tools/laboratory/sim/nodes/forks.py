@@ -20,6 +20,14 @@ FORK_EVENTS: Final[Mapping[str, Sequence[str]]] = {
     "handover": (*RISKY_MIGRATION_EVENT_NAMES, "durable: slots offered"),
     "open-slot": (*OperatorStep, "keys moved with MIGRATE"),
     "failover": ("manual failover: primary paused",),
+    "election": (
+        "node suspected",
+        "votes requested",
+        "vote granted",
+        "election won",
+        "durable: vote granted",
+        "durable: election won",
+    ),
     "sync": (SyncStep.FULL_SYNC_STARTED.value, "keys of a moved slot deleted"),
     "plan": ("plan: detach", "plan: follow"),
 }
@@ -31,6 +39,7 @@ _LINK_FAULTS: Final = (
 )  # fmt: skip
 _NODE_FAULTS: Final = (
     "restart", "restart", "kill", "kill", "power", "failover", "failover", "sigterm", "pause",
+    "suspend",
 )  # fmt: skip
 
 

@@ -152,6 +152,10 @@ class Run(Cluster):
         self.outcome.fault_counts = episodes.faults.counts
         if settings.node_timeout_s < _MAX_FORK_LENGTH_S:
             self._forks = Forks(self, episodes, self._fork_options, self._run_fork)
+        is_ordinary = settings.kind is not ClusterKind.DURABLE
+        if is_ordinary and not settings.uses_defaults and "elections" in settings.faults:
+            # They need a healthy cluster, which is rare later on.
+            episodes.play_elections()
         timeouts = (
             _DEFAULT_CONFIG_RUN_NODE_TIMEOUTS
             if settings.uses_defaults

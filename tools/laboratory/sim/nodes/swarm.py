@@ -174,6 +174,8 @@ def settings_from_seed(
 def _random_directives(rng: Random, layout: Layout, *, has_aof: bool) -> dict[str, object]:
     # With a short timeout, other checks stop a replaced primary before fencing has to.
     timeouts_ms = [500, 500, 1000] if layout.kind is ClusterKind.DURABLE else [500, 500, 1000, 2000]
+    # A fast failover only differs from an ordinary one if the timeout is much longer.
+    timeouts_ms.append(4000)
     directives: dict[str, object] = {
         "cluster_node_timeout": rng.choice(timeouts_ms),
         "hz": rng.choice([2, 4, 4, 10]),

@@ -31,6 +31,7 @@ _ROUTINE_EVENT_NAMES: Final = {
     messages.Ack: "durable: acknowledgment",
 }
 _EVENT_NAMES_BY_TYPE: Final = {
+    events.NodeSuspected: "node suspected",
     events.NodeFailed: "node marked as failed",
     events.WritesHeld: "writes held or released",
     events.PromiseGiven: "promise to a primary",
@@ -83,7 +84,7 @@ RISKY_MIGRATION_EVENT_NAMES: Final = tuple(
 _HANDOVER_EVENT_TYPES: Final = (MigrationStepped, KeysMigrated, events.PausedOffsetReceived)
 _INSTANT_NODE_FAULTS: Final = (
     "kill", "restart", "power", "isolate", "pause", "one-way", "failover", "crash", "sigterm",
-    "rewrite",
+    "rewrite", "suspend", "dead-host",
 )  # fmt: skip
 _LINK_FAULTS: Final = ("hold-bus", "hold-data", "reset", "isolate-two")
 
@@ -172,6 +173,8 @@ class FaultTriggers:
         match event:
             case ShardMessageSent():
                 peer_id = event.receiver
+            case events.NodeSuspected() | events.NodeFailed():
+                peer_id = event.node_id
             case events.VoteGranted():
                 peer_id = event.to
             case MigrationStepped(_, source_id, target_id):

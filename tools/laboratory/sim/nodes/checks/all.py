@@ -10,6 +10,7 @@ from ..swarm import ClusterKind, Settings
 from . import stored_writes
 from .consensus import ConsensusChecks
 from .elections import ElectionChecks
+from .failure_detection import FailureDetectionChecks
 from .ledger import LossCause, WriteLedger
 from .owners import SlotOwnerChecks
 from .replication import ReplicationChecks
@@ -27,6 +28,7 @@ class InvariantChecks:
         self.ledger = ledger = WriteLedger(cluster, settings, report)
         self._consensus = ConsensusChecks(cluster, settings, ledger, report)
         self._elections = ElectionChecks(report)
+        self._failure_detection = FailureDetectionChecks(cluster, settings, report)
         self._replication = ReplicationChecks(report)
         #: None in a durable cluster, which may lose nothing, and until the cluster has formed.
         self.slot_owner_checks: SlotOwnerChecks | None = None
@@ -50,6 +52,7 @@ class InvariantChecks:
             self._consensus.on_event(node, event)
         elif self.slot_owner_checks is not None:
             self._elections.on_event(node, event)
+            self._failure_detection.on_event(node, event)
             self.slot_owner_checks.on_event(node, event)
 
     def _check_last_replica_stays(self, node: Node) -> None:
@@ -131,6 +134,7 @@ class InvariantChecks:
         if settings.kind is ClusterKind.DURABLE:
             self._consensus.check_acked_write_on_disk(node, token)
             return True
+        self._elections.on_write(node, sent_s)
         is_synced = settings.syncs_every_write
         is_promised = is_synced or (settings.has_aof and not self.ledger.has_disk_fault(node))
         if is_promised and not stored_writes.is_in_aof(node.disk, token, is_synced=is_synced):

@@ -1,6 +1,9 @@
 """The invariants of failover elections on the cluster bus."""
 
+from math import inf
+
 from ......gossip import events
+from ......gossip.manual_failover import TIMEOUT_MS
 from ......node.protocol_events import PersistenceStep, ProtocolEvent
 from ..cluster import Node
 from .report import ViolationReporter
@@ -18,6 +21,16 @@ class ElectionChecks:
         #: The slots for which each candidate stands in an epoch, and their last config epoch.
         self._candidate_slot_claims: dict[tuple[str, int], tuple[int, int]] = {}
         self._winners: dict[int, str] = {}
+        self._manual_failover_started_at: dict[Node, float] = {}
+
+    def on_write(self, node: Node, sent_s: float) -> None:
+        """Check that a primary stays paused for as long as its manual failover can succeed."""
+        manual = node.gossip_state.manual_failover
+        if manual is None or manual.replica_id is None:
+            return
+        started_s = self._manual_failover_started_at.get(node, inf)
+        if started_s < sent_s and node.process.local_time_s < started_s + TIMEOUT_MS / 1000:
+            self._report_violation("fencing", f"{node} executed a write during a manual failover")
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Check a vote or a win."""
@@ -45,6 +58,8 @@ class ElectionChecks:
             case events.VoteGranted(candidate_id, epoch):
                 self._check_claim_not_stale(node, candidate_id, epoch)
                 self._on_vote(node, candidate_id, epoch)
+            case events.ManualFailoverStarted():
+                self._manual_failover_started_at[node] = node.world.now
             case events.ElectionWon(epoch):
                 self._on_win(node, epoch)
 

@@ -104,7 +104,12 @@ class Socket(Pollable):
         """Return the firewall rules for the way to the peer, and for the way back."""
         ours, theirs, rules = self._ip, self.remote_address[0], self._world.firewall_rules
         target = self._world.hosts.get(theirs)
-        if target is None or not target.is_powered_on:
+        if (
+            target is None
+            or not target.is_powered_on
+            or target.is_suspended
+            or self._host.is_suspended
+        ):
             return "drop", "drop"
         return rules.get((ours, theirs)), rules.get((theirs, ours))
 

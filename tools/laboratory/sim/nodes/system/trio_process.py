@@ -98,6 +98,11 @@ class TrioProcess(Process):
 
     # --- trio.abc.Clock ---------------------------------------------------------------------------
 
+    def set_clocks_back(self, seconds: float) -> None:
+        """Hide a period in which the machine didn't run from its monotonic clocks."""
+        self._clock_offset_s -= seconds
+        self.host.monotonic_offset_s -= seconds
+
     def start_clock(self) -> None:
         pass
 

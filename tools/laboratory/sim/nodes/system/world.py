@@ -120,6 +120,8 @@ class Host:
         self.disk = Disk(self.rng)
         self.is_powered_on = True
         self.boot_count = 1
+        #: A suspended virtual machine keeps its connections, but sends and receives nothing.
+        self.is_suspended = False
         #: Listening sockets by port.
         self.listeners: dict[int, Any] = {}
         self.last_port, self.last_pid = 32768, 100
