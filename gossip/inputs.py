@@ -84,6 +84,18 @@ class ConnectFailed:
 
 
 @frozen
+class HostChecked:
+    """The result of a `CheckHost`, whose fields it repeats."""
+
+    node_id: NodeId
+    ip: str
+    cport: int
+    started_at: int
+    #: Whether the host neither acknowledged data nor accepted or refused a connection.
+    is_silent: bool
+
+
+@frozen
 class LinkClosed:
     """An open link was closed by the peer, broke, or exceeded its buffer limit."""
 
@@ -123,6 +135,7 @@ Input: TypeAlias = (
     LinkAccepted
     | LinkEstablished
     | ConnectFailed
+    | HostChecked
     | LinkClosed
     | PartialMessageReceived
     | MessageReceived

@@ -185,7 +185,21 @@ class CloseLink:
     link_id: inputs.LinkId
 
 
-LinkAction: TypeAlias = Connect | CloseLink
+@frozen
+class CheckHost:
+    """Find out whether a node's machine answers, and report `HostChecked` within about 600 ms.
+
+    This is ignored while an earlier check of the node is running. Keep the node's links open until
+    the result arrives: without them, a host with a full listen backlog looks silent.
+    """
+
+    node_id: NodeId
+    ip: str
+    cport: int
+    started_at: int
+
+
+LinkAction: TypeAlias = Connect | CloseLink | CheckHost
 
 
 @record

@@ -25,7 +25,7 @@ from .support.compressing import ForcedCompressionPatch
 from .support.cpu_times import CpuTimes
 from .support.engines import INSTALL_COMMAND, are_all_installed
 from .support.forked import fork_server
-from .support.platforms import IS_LINUX, IS_WINDOWS
+from .support.platforms import IS_LINUX, IS_WINDOWS, can_drop_packets
 from .support.postgres import has_postgres
 from .support.servers import REQUIRE_REDIS_VARIABLE, has_redis
 
@@ -43,6 +43,7 @@ _CRASH_ROUNDS_DEFAULT = 2
 _SERVERS = {
     "redis_server": (has_redis, "install redis-server (Debian: apt-get install redis-server)"),
     "postgres": (has_postgres, "install postgresql (Debian: apt-get install postgresql)"),
+    "nftables": (can_drop_packets, "install nftables and iproute2, and allow user namespaces"),
     "redis_model": (are_all_installed, f"install micromamba and run {INSTALL_COMMAND}"),
 }
 #: Seconds that a round may take on a busy machine.

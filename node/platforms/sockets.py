@@ -28,6 +28,12 @@ ResolutionError = socket.gaierror
 
 _SOCK_STREAM: Final = int(socket.SOCK_STREAM)
 _KEEPALIVE_PROBES: Final = 3
+#: The results of a connection attempt that has had no answer from the host itself.
+_UNANSWERED_ERRORS: Final = (
+    errno.EINPROGRESS, errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN,
+)  # fmt: skip
+#: `tcpi_unacked` and `tcpi_last_ack_recv` in Linux's `struct tcp_info`.
+_TCP_INFO_STRUCT: Final = struct.Struct("24xI28xI")
 #: A `struct linger` that is enabled, with a timeout of 0.
 _ZERO_TIMEOUT_LINGER: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 
@@ -380,6 +386,51 @@ class PlaceholderSocket(socket.socket):
 
     def __init__(self) -> None:
         super().__init__(_PLACEHOLDER_SOCKET_FAMILY, socket.SOCK_DGRAM)
+
+
+# --- signs of life from a peer's kernel -----------------------------------------------------------
+
+
+def start_attempt(ip: str, port: int, source: str | None) -> socket.socket:
+    """Send a SYN without waiting. Raise OSError for a local error or an immediate refusal.
+
+    Closing the socket resets the connection, so that the peer can discard it unread.
+    """
+    attempt = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
+    try:
+        attempt.setblocking(False)
+        reset_on_close(attempt)
+        if source:
+            attempt.bind((source, 0))
+        attempt.connect((ip, port))
+    except OSError as failure:
+        if failure.errno not in _UNANSWERED_ERRORS:
+            attempt.close()
+            raise
+    return attempt
+
+
+def is_attempt_answered(attempt: socket.socket) -> bool:
+    """Return whether the host has accepted or refused a connection from `start_attempt`."""
+    try:
+        attempt.getpeername()
+    except OSError:
+        error = attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        return error != 0 and error not in _UNANSWERED_ERRORS
+    return True
+
+
+def is_ack_overdue(connection: trio.socket.SocketType, seconds: float) -> bool:
+    """Return whether data is in flight, and the peer has acknowledged nothing for some time.
+
+    Data that waits for the peer's window to open isn't in flight. Only Linux can return True.
+    """
+    if sys.platform == "linux" and USES_LINUX_FEATURES:
+        info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_STRUCT.size)
+        if len(info) == _TCP_INFO_STRUCT.size:
+            segment_count, silence_ms = _TCP_INFO_STRUCT.unpack(info)
+            return bool(segment_count and silence_ms > 1000 * seconds)
+    return False
 
 
 # --- names and systemd ---------------------------------------------------------------------------

@@ -6,10 +6,13 @@ a test that works everywhere. If a test can't apply to Windows at all, mark it `
 
 import os
 import select
+import shutil
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -48,6 +51,15 @@ def limit_open_descriptors(pid: int, spare: int) -> Iterator[None]:
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (used + spare, before[1]))
     yield
     resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
+
+
+@cache
+def can_drop_packets() -> bool:
+    """Return whether nftables works in a new network namespace."""
+    if not IS_LINUX or not all(map(shutil.which, ("unshare", "nft", "ip", "ss"))):
+        return False
+    command = ["unshare", "--map-root-user", "--net", "nft", "add", "table", "inet", "test"]
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
 def short_id(parameter: object) -> str:

@@ -15,9 +15,10 @@ import trio
 
 from ....gossip import inputs
 from ....gossip.frame import NEED_DATA, FrameLimits, FrameReader
-from ....gossip.messages import BadPacket, Message, Publish
+from ....gossip.limits import MODULE_PREFIX_BYTES
+from ....gossip.messages import BadPacket, IgnoredMessage, Message, MessageType, Publish
 from ....gossip.nodes_conf import StoredCluster
-from ....gossip.outputs import Connect, LinkAction, Send
+from ....gossip.outputs import CheckHost, Connect, LinkAction, Send
 from ....gossip.signing import MAGIC, SignatureError, Signer, accepts_link, should_sign_links
 from ....gossip.wire import decode_untrusted, encode
 from ...cluster.cluster import Cluster
@@ -31,6 +32,7 @@ from ..system.nodes_file import NodesFile
 from ..system.tls import TlsContexts, wrap_incoming, wrap_outgoing
 from .bus_budget import IDLE_LINK_BYTES, BudgetedStream, UnidentifiedLinkBudget
 from .bus_secret import ONLY_PEER_HAS_SECRET_REASON, BusAuthenticator
+from .host_check import is_host_silent
 
 _CHUNK_BYTES: Final = 64 * 1024
 #: The maximum number of links from peers that have not identified themselves as members. A new one
@@ -44,6 +46,9 @@ _SAVE_RETRY_DELAY_S: Final = 1.0
 _DNS_TIMEOUT_S: Final = 10.0
 #: A peer must authenticate within the node timeout or this time, whichever is longer.
 _AUTH_TIMEOUT_MIN_S: Final = 5.0
+#: An empty module message, which a host check sends for the peer's kernel to acknowledge.
+_HOST_PROBE: Final = IgnoredMessage(None, MessageType.MODULE, bytes(MODULE_PREFIX_BYTES))
+_HOST_PROBE_FRAME: Final = encode(_HOST_PROBE)
 
 
 class BusLink:
@@ -57,6 +62,8 @@ class BusLink:
         self.cancel_scope = trio.CancelScope()
         self.reader: FrameReader | None = None
         self.closed = False
+        #: The socket, while the link carries packets.
+        self.tcp_socket: trio.socket.SocketType | None = None
         #: The socket, if the link is not encrypted.
         self.unencrypted_socket: trio.socket.SocketType | None = None
         #: Whether the writing task is sending.
@@ -90,6 +97,7 @@ class Bus:
         self._unsaved_state: StoredCluster | None = None
         self._links: dict[int, BusLink] = {}
         self._next_inbound_id = -1
+        self._node_ids_in_host_check: set[str] = set()
         self._nursery: trio.Nursery | None = None
         #: Orders received before the bus started.
         self._pending_link_actions: list[LinkAction] = []
@@ -177,9 +185,13 @@ class Bus:
         link.output_event.set()
 
     def apply_link_action(self, order: LinkAction) -> None:
-        """Open or close a link."""
+        """Open or close a link, or start a host check."""
         if self._nursery is None:
             self._pending_link_actions.append(order)
+        elif isinstance(order, CheckHost):
+            if order.node_id not in self._node_ids_in_host_check:
+                self._node_ids_in_host_check.add(order.node_id)
+                self._nursery.start_soon(self._check_host, order)
         elif isinstance(order, Connect):
             link = BusLink(order.link_id)
             self._links[order.link_id] = link
@@ -268,12 +280,18 @@ class Bus:
                 failures.report(failure)
                 await trio.sleep(0.1)
                 continue
+            try:
+                ips = unmap_ipv4(peer.getpeername()[0]), unmap_ipv4(peer.getsockname()[0])
+            except OSError:
+                # The peer has already disconnected, as a host check does. It must not evict a link.
+                peer.close()
+                continue
             self._limit_unidentified_links()
             assert self._nursery is not None
             link = BusLink(self._next_inbound_id)
             self._next_inbound_id -= 1
             self._links[link.link_id] = link
-            self._nursery.start_soon(self._run_inbound, link, trio.SocketStream(peer))
+            self._nursery.start_soon(self._run_inbound, link, trio.SocketStream(peer), *ips)
 
     def _limit_unidentified_links(self) -> None:
         """If there are too many unidentified peers, disconnect the oldest.
@@ -305,19 +323,14 @@ class Bus:
             + self._unidentified_link_budget.buffer_bytes
         )
 
-    async def _run_inbound(self, link: BusLink, plain: trio.SocketStream) -> None:
+    async def _run_inbound(
+        self, link: BusLink, plain: trio.SocketStream, peer_ip: str, local_ip: str
+    ) -> None:
         maybe_size = partial(self._buffer_bytes_if_unidentified, link)
         stream = BudgetedStream(
             plain, self._unidentified_link_budget, link.cancel_scope, maybe_size
         )
         async with stream:
-            try:
-                peer_ip = unmap_ipv4(stream.socket.getpeername()[0])
-                local_ip = unmap_ipv4(stream.socket.getsockname()[0])
-            except OSError:
-                # The peer has already disconnected.
-                self._links.pop(link.link_id, None)
-                return
             with link.cancel_scope:
                 contexts = self.tls_contexts()
                 try:
@@ -363,6 +376,20 @@ class Bus:
                         await self._serve_link(link, stream, secured)
         self._on_link_closed(close_event)
 
+    async def _check_host(self, order: CheckHost) -> None:
+        assert self.cluster is not None
+        node = self.cluster.core.state.nodes.get(order.node_id)
+        known = filter(None, (node.outbound_link, node.inbound_link) if node else ())
+        links = [self._links[each.link_id] for each in known if each.link_id in self._links]
+        links = [link for link in links if link.tcp_socket is not None]
+        for link in links:
+            self.send(Send(link.link_id, _HOST_PROBE))
+        is_silent = await is_host_silent(order, self._machine.config.bind_source_addr, links)
+        self._node_ids_in_host_check.remove(order.node_id)
+        self._feed_gossip_core(
+            inputs.HostChecked(order.node_id, order.ip, order.cport, order.started_at, is_silent)
+        )
+
     async def _authenticate(self, link: BusLink, stream: trio.abc.Stream) -> bytes | None:
         """Authenticate the peer if required. Return the bytes read ahead, or None on failure."""
         config, is_outbound = self._machine.config, link.link_id > 0
@@ -406,6 +433,7 @@ class Bus:
         have already been read.
         """
         link.reader = FrameReader(self._frame_limits(link))
+        link.tcp_socket = transport.socket
         if stream is transport:
             link.unencrypted_socket = transport.socket
         async with trio.open_nursery() as nursery:
@@ -416,6 +444,8 @@ class Bus:
                 self._authenticator.log_rejection(link.log_name, str(failure))
             except Exception as failure:
                 self._log.exception("Serving a cluster link failed", failure)
+            finally:
+                link.tcp_socket = None
             nursery.cancel_scope.cancel()
 
     async def _write(self, link: BusLink, stream: trio.abc.Stream, scope: trio.CancelScope) -> None:
@@ -448,6 +478,9 @@ class Bus:
             if not data:
                 return
             if link.signer is not None and not (data := link.signer.verify_and_unwrap(data)):
+                continue
+            if not reader.buffered_bytes and _has_only_host_probes(data):
+                # If these counted as replies, a node that can only send would never time out.
                 continue
             self._feed_gossip_core(inputs.PartialMessageReceived(link.link_id))
             try:
@@ -512,6 +545,10 @@ def _is_connection_refused(failure: BaseException | None) -> bool:
     if isinstance(failure, ConnectionRefusedError):
         return True
     return isinstance(failure, OSError) and _is_connection_refused(failure.__cause__)
+
+
+def _has_only_host_probes(data: bytes) -> bool:
+    return data.startswith(_HOST_PROBE_FRAME) and not data.replace(_HOST_PROBE_FRAME, b"")
 
 
 def _no_tls_contexts() -> None:

@@ -16,10 +16,13 @@ from typing import Any, Final
 from attrs import Factory, define, field
 
 from ....gossip import inputs
+from ....gossip.outputs import CheckHost
 from .queue import EventQueue
 
 RETRANSMIT_DELAY_MS: Final = 200
 UNREACHABLE_ERROR_DELAY_MS: Final = 1_000
+_HOST_CHECK_ROUNDS: Final = 12
+_HOST_CHECK_ROUND_MS: Final = 50
 
 
 @define(eq=False)
@@ -114,6 +117,8 @@ class Network:
     firewall_rejected_pairs: list[tuple[int, int]] = Factory(list)
     #: (process, address) pairs with a refused connection and no successful one since.
     refused_connections: set[tuple[int, str]] = Factory(set)
+    #: The running host checks: the observer's index and boot count, and the ID of the node.
+    host_checks: set[tuple[int, int, str]] = Factory(set)
     extra_delay_ms: dict[int, int] = Factory(dict)
     stalled_pipes: list[Pipe] = Factory(list)
     message_count: int = 0
@@ -262,6 +267,36 @@ class Network:
         for message in waiting:
             self.send(process, link_id, message)
         process.receive(inputs.LinkEstablished(link_id, process.ip))
+
+    def check_host(self, process: Peer, order: CheckHost) -> None:
+        """Start a host check, unless one is running. A paused or dead process's host answers."""
+        key = process.index, process.boot_count, order.node_id
+
+        def run_round(process: Peer, number: int) -> None:
+            target = self.peer_by_address.get(order.ip)
+            is_silent = (
+                target is None
+                or not target.has_power
+                or self.is_cut(process, target)
+                or self.is_cut(target, process)
+            )
+            if is_silent and number < _HOST_CHECK_ROUNDS:
+                number += not process.is_paused
+                self.queue.push(self.queue.now + _HOST_CHECK_ROUND_MS, run_round, process, number)
+                return
+            self.host_checks.remove(key)
+            if process.boot_count == key[1]:
+                if is_silent:
+                    self.refused_connections.add((process.index, order.ip))
+                process.receive(
+                    inputs.HostChecked(
+                        order.node_id, order.ip, order.cport, order.started_at, is_silent
+                    )
+                )
+
+        if key not in self.host_checks:
+            self.host_checks.add(key)
+            self.queue.push(self.queue.now + _HOST_CHECK_ROUND_MS, run_round, process, 1)
 
     def close(self, process: Peer, link_id: inputs.LinkId) -> None:
         """Close one end of a connection. The peer is notified after all pending messages."""

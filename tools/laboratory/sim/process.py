@@ -19,6 +19,7 @@ from ....gossip.messages import NodeId, slot_ranges
 from ....gossip.outputs import (
     BecomePrimary,
     BecomeReplica,
+    CheckHost,
     Connect,
     DeleteKeysInSlots,
     FlushData,
@@ -211,6 +212,8 @@ class Process(Peer):
         for order in outputs.link_actions:
             if isinstance(order, Connect):
                 world.network.connect(self, order.link_id, order.ip, order.cport)
+            elif isinstance(order, CheckHost):
+                world.network.check_host(self, order)
             else:
                 world.network.close(self, order.link_id)
 

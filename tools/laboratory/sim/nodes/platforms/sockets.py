@@ -1,6 +1,7 @@
 """Simulated TCP sockets and DNS. There are no Unix sockets, IPv6 or blocking sockets."""
 
 import errno
+import socket
 
 from ......node.platforms.sockets import (
     allows_direct_descriptor_io,
@@ -27,7 +28,9 @@ __all__ = [
     # This function and `resolve` use trio's sockets, which `patch_trio` replaces.
     "connect",
     "host_name",
+    "is_ack_overdue",
     "is_address_unavailable",
+    "is_attempt_answered",
     "is_unix",
     "listen_tcp",
     "notify_systemd",
@@ -39,6 +42,7 @@ __all__ = [
     "send_all",
     "set_no_delay",
     "set_tcp_options",
+    "start_attempt",
     "write",
 ]
 
@@ -49,7 +53,7 @@ def listen_tcp(host: str, port: int, backlog: int) -> Socket:
     getaddrinfo(host, port)
     listener = Socket(calling_process())
     try:
-        listener.listen(port)
+        listener.listen(port, backlog)
     except OSError:
         listener.close()
         raise
@@ -58,6 +62,22 @@ def listen_tcp(host: str, port: int, backlog: int) -> Socket:
 
 def accept(listener: Socket, family: int) -> Socket:
     return listener.accept()
+
+
+def start_attempt(ip: str, port: int, source: str | None) -> Socket:
+    attempt = Socket(calling_process())
+    attempt.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER)
+    attempt.start_connecting((ip, port))
+    return attempt
+
+
+def is_attempt_answered(attempt: Socket) -> bool:
+    return attempt.is_established or attempt.error_number != 0
+
+
+def is_ack_overdue(connection: Socket, seconds: float) -> bool:
+    simulated: Socket = calling_process().file_for_descriptor(connection.fileno())
+    return simulated.is_ack_overdue(seconds)
 
 
 def is_unix(connection: Socket) -> bool:

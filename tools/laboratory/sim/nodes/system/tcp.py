@@ -36,6 +36,8 @@ class Socket(Pollable):
         self._peer: Socket | None = None
         #: The connections that wait for `accept`; None unless the socket is listening.
         self._backlog: deque[Socket] | None = None
+        self._backlog_limit = 0
+        self._acknowledged_at = 0.0
         self.is_established = False
         #: The errno value with which the connection has failed, or 0.
         self.error_number = 0
@@ -120,8 +122,8 @@ class Socket(Pollable):
 
     # --- opening and closing ----------------------------------------------------------------------
 
-    def listen(self, port: int) -> None:
-        self._port = port
+    def listen(self, port: int, backlog: int) -> None:
+        self._port, self._backlog_limit = port, backlog
         if self._port in self._host.listeners:
             raise os_error(errno.EADDRINUSE)
         self._host.listeners[self._port], self._backlog = self, deque()
@@ -160,6 +162,9 @@ class Socket(Pollable):
         )
         if listener is None:
             world.call_at(answered_at, self._fail, errno.ECONNREFUSED)
+            return
+        if len(listener._backlog) > listener._backlog_limit:
+            world.call_at(world.now + backoff_s, self._on_syn, backoff_s * 2)
             return
         peer = self._peer = Socket(listener.process)
         peer._port, peer.remote_address, peer._peer = listener._port, self.getsockname(), self
@@ -235,6 +240,11 @@ class Socket(Pollable):
 
     read, write = recv, send
 
+    def is_ack_overdue(self, seconds: float) -> bool:
+        """Return whether data is in flight, and nothing was acknowledged for some time."""
+        is_in_flight = bool(self._outbox) or self._backoff_s > _DATA_BACKOFF_RANGE_S[0]
+        return is_in_flight and self._acknowledged_at < self.process.now() - seconds
+
     def _enqueue_segment(self, segment: bytes | None) -> None:
         when = self.process.now() + self._latency()
         if self._throttled_window_bytes():
@@ -263,6 +273,7 @@ class Socket(Pollable):
             if return_rule == "reject":
                 peer._fail(errno.ECONNRESET)
             if not return_rule:
+                self._acknowledged_at = world.now
                 self._backoff_s, self._is_transmit_scheduled = (
                     _DATA_BACKOFF_RANGE_S[0],
                     bool(self._outbox),

@@ -1,0 +1,84 @@
+"""Drops the packets of real nodes, in a private network namespace.
+
+This requires Linux, nftables and iproute2, and either root or unprivileged user namespaces.
+"""
+
+import os
+import pickle
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, TypeVar
+
+from ...local.errors import LocalServerError
+
+T = TypeVar("T")
+
+_IN_NAMESPACE_ENV_VAR: Final = "CLUSTRIO_IN_NETWORK_NAMESPACE"
+_table_numbers: Final = count()
+
+
+def run_in_namespace(function: Callable[[], T]) -> T:
+    """Call a picklable function in a new process that only has its own loopback interface."""
+    with TemporaryDirectory() as directory:
+        path = Path(directory, "call")
+        path.write_bytes(pickle.dumps(function))
+        command = ["unshare", "--map-root-user", "--net", sys.executable, "-m", __name__, str(path)]
+        if code := subprocess.call(command, env={**os.environ, _IN_NAMESPACE_ENV_VAR: "1"}):
+            raise LocalServerError(f"the process in the network namespace exited with code {code}")
+        result: T = pickle.loads(path.read_bytes())
+        return result
+
+
+def drop_packets(*matches: str) -> str:
+    """Drop the packets that match any of these nftables expressions. Return the table's name."""
+    if _IN_NAMESPACE_ENV_VAR not in os.environ:
+        raise LocalServerError("packets can only be dropped inside run_in_namespace()")
+    table, rules = f"fault{next(_table_numbers)}", "".join(f"{each} drop\n" for each in matches)
+    # In the output hook, the sender would get an error instead of silence.
+    text = (
+        f"table inet {table} {{\nchain input {{\ntype filter hook input priority 0\n{rules}}}\n}}\n"
+    )
+    subprocess.run(["nft", "-f", "-"], input=text, text=True, check=True)
+    return table
+
+
+@contextmanager
+def dropping_packets(*matches: str) -> Iterator[None]:
+    """Drop packets like `drop_packets`, until the end of the block."""
+    table = drop_packets(*matches)
+    try:
+        yield
+    finally:
+        subprocess.run(["nft", "delete", "table", "inet", table], check=True)
+
+
+def packets_of(pids: Sequence[int]) -> list[str]:
+    """Return expressions that match the current listeners and connections of some processes."""
+    command = ["ss", "--tcp", "--all", "--numeric", "--processes", "--no-header"]
+    ports, pairs = set(), set()
+    for line in subprocess.check_output(command, text=True).splitlines():
+        if any(int(pid) in pids for pid in re.findall(r"pid=(\d+)", line)):
+            own, peer = (address.rpartition(":")[2] for address in line.split()[3:5])
+            if peer == "*":
+                ports.add(own)
+            else:
+                pairs |= {f"{own} . {peer}", f"{peer} . {own}"}
+    if not ports:
+        raise LocalServerError(f"none of the processes {list(pids)} has a listening socket")
+    sets = {"tcp sport": ports, "tcp dport": ports, "tcp sport . tcp dport": pairs}
+    return [f"{field} {{ {', '.join(each)} }}" for field, each in sets.items() if each]
+
+
+def _main(path: Path) -> None:
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    path.write_bytes(pickle.dumps(pickle.loads(path.read_bytes())()))
+
+
+if __name__ == "__main__":
+    _main(Path(sys.argv[1]))
