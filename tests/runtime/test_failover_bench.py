@@ -11,7 +11,7 @@ from clustrio.tools.dev.bench.availability import (
 )
 from clustrio.tools.dev.bench.failover import measure_outages
 from clustrio.tools.dev.bench.gossip_scale import simulate
-from clustrio.tools.dev.bench.harness import DEAD_MACHINE, DURABLE
+from clustrio.tools.dev.bench.harness import DEAD_MACHINE, DURABLE, HUNG_PROCESS
 from clustrio.tools.dev.bench.lost_writes import FAULTS, LOST_WRITES, Fault, run_trial
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
 from clustrio.tools.dev.bench.section import Table
@@ -21,10 +21,10 @@ pytestmark = pytest.mark.posix
 
 
 def _availability_results(**values: float) -> SectionResults:
-    """Return results in which both clients have these values for every event."""
+    """Return results in which all clients have these values for every event."""
     metrics = {
         f"{client}_{name}": values.get(name, 0)
-        for client in ("default", "recommended")
+        for client in ("default", "recommended", "impatient")
         for name in ("longest_wait_s", "downtime_s", "errors", "wrong_replies", "lost_writes")
     }
     cases = {event: [Sample(CLUSTRIO, metrics)] for event in EVENTS}
@@ -42,28 +42,31 @@ def test_yearly_budget_fits_52_events_with_a_minute_of_downtime() -> None:
     assert table.rows[1][-2:] == ["60.0 s", "52"]
 
 
-def test_lost_writes_are_violations_only_in_planned_events() -> None:
+def test_lost_writes_are_violations_only_in_planned_events_and_durable_shards() -> None:
     assert not list(AVAILABILITY.violations(_availability_results(errors=1)))
     assert list(AVAILABILITY.violations(_availability_results(lost_writes=1))) == [
-        f"{event}: 2 lost writes" for event in (ROLLING_UPGRADE, RESHARD)
+        f"{event}: 3 lost writes"
+        for event in ("Crashed process, durable", "Dead machine, durable", ROLLING_UPGRADE, RESHARD)
     ]
 
 
 @pytest.mark.nightly
 @pytest.mark.slow
-def test_simulated_dead_machine_takes_node_timeout_but_crash_does_not() -> None:
+def test_simulated_dead_machine_and_crash_take_less_than_node_timeout() -> None:
     steps = simulate(8, 1, is_cold_start=False)
     metrics = {name: value for step in steps for name, value in step.items()}
-    assert metrics["crash_outage_s"] < 1 < 14 < metrics["dead_machine_outage_s"] < 20
+    assert metrics["crash_outage_s"] < 1 < metrics["dead_machine_outage_s"] < 2.5
     assert 2 < metrics["sent_kb_per_s"] / metrics["sent_messages_per_s"] < 3
 
 
 @pytest.mark.slow
 @pytest.mark.nightly
 @pytest.mark.redis_server
-def test_failover_trial_with_dead_machine_measures_node_timeout() -> None:
-    (sample,) = measure_outages({CLUSTRIO: None}, DEAD_MACHINE, 15_000, trials=1)
-    assert sample.metrics["outage_s"] > 14
+@pytest.mark.nftables
+@pytest.mark.parametrize("fault", [DEAD_MACHINE, HUNG_PROCESS])
+def test_only_failover_trial_with_hung_process_measures_node_timeout(fault: str) -> None:
+    (sample,) = measure_outages({CLUSTRIO: None}, fault, 15_000, trials=1)
+    assert (sample.metrics["outage_s"] > 14) == (fault == HUNG_PROCESS)
 
 
 @pytest.mark.parametrize(

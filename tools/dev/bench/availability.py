@@ -3,6 +3,7 @@
 import statistics
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from typing import Final
@@ -17,40 +18,49 @@ from ...local.errors import LocalServerError
 from ...local.node import Node
 from ..workloads.backup import fill_cluster
 from ..workloads.checked import CheckedWorkload, NewKeyPerWriteModel
+from ..workloads.network_namespace import run_in_namespace
 from ..workloads.redis_py import Client
 from ..workloads.rolling_restart import NON_DURABLE_OPTIONS, probed_cluster, restart_in_turn
 from .harness import (
     CRASH,
+    DEAD_MACHINE,
+    DURABLE_OPTIONS,
     FAULTS,
+    HUNG_PROCESS,
     SETTLE_S,
     fixed_node_timeout,
     format_seconds,
+    inject_fault,
     run_cluster_command,
 )
+from .measure import require_program
 from .results import Sample, SectionResults
 from .section import Case, Publication, Section, Sentence, Setup, Table
 from .servers import CLUSTRIO
 
 ROLLING_UPGRADE: Final = "Rolling upgrade"
 RESHARD: Final = "Reshard"
-EVENTS: Final = (*FAULTS, ROLLING_UPGRADE, RESHARD)
+_DURABLE_FAULTS: Final = {f"{fault}, durable": fault for fault in (CRASH, DEAD_MACHINE)}
+EVENTS: Final = (*FAULTS, *_DURABLE_FAULTS, ROLLING_UPGRADE, RESHARD)
+#: These are the settings in docs/pages/develop/application.md.
+_RECOMMENDED_OPTIONS: Final[Mapping[str, object]] = {
+    "retry": Retry(ConstantBackoff(0.02), 1000),
+    "topology_refresh_min_interval": 0.02,
+    "socket_timeout": 2,
+    "socket_connect_timeout": 2,
+}
 #: The arguments of `RedisCluster`. Each name is the prefix of that client's metrics.
 _CLIENT_OPTIONS: Final[Mapping[str, Mapping[str, object]]] = {
     "default": {},
-    # These are the settings in docs/pages/develop/application.md.
-    "recommended": {
-        "retry": Retry(ConstantBackoff(0.02), 1000),
-        "topology_refresh_min_interval": 0.02,
-        "socket_timeout": 2,
-        "socket_connect_timeout": 2,
-    },
+    "recommended": _RECOMMENDED_OPTIONS,
+    "impatient": {**_RECOMMENDED_OPTIONS, "socket_timeout": 0.25, "socket_connect_timeout": 0.25},
 }
 #: The downtime that an availability of 99.99% allows in a year.
 _YEARLY_BUDGET_S: Final = 365.25 * 24 * 3600 / 10_000
 #: A request that takes longer than this counts as downtime.
 _STALL_S: Final = 0.05
 _TIMEOUT_S: Final = 150.0
-_TRIALS: Final = 5
+_TRIALS: Final = 3
 _KEY_COUNT: Final = 100_000
 
 
@@ -93,13 +103,14 @@ def _cause_event(event: str, cluster: LocalCluster, wait_for_ready: Callable[[No
         ends = ("--from", first.address, "--to", second.address)
         run_cluster_command("reshard", first.address, *ends, "--slots", "4096")
     else:
-        FAULTS[event](first)
+        inject_fault(cluster, _DURABLE_FAULTS.get(event, event), first)
         cluster.wait_for_failover(first, _TIMEOUT_S)
 
 
 def _run_trial(event: str, key_count: int) -> Sample:
-    """Measure one event in a new cluster, with both clients at the same time."""
+    """Measure one event in a new cluster, with all clients at the same time."""
     options = NON_DURABLE_OPTIONS if event == ROLLING_UPGRADE else {}
+    options = DURABLE_OPTIONS if event in _DURABLE_FAULTS else options
     with probed_cluster({**options, **fixed_node_timeout()}) as (cluster, wait_for_ready):
         fill_cluster(cluster, key_count)
         time.sleep(SETTLE_S)
@@ -133,10 +144,14 @@ def _run_trial(event: str, key_count: int) -> Sample:
 
 def _measure_event(setup: Setup, event: str) -> list[Sample]:
     trials, key_count = (1, _KEY_COUNT // 10) if setup.is_quick else (_TRIALS, _KEY_COUNT)
-    return [_run_trial(event, key_count) for _ in range(trials) if CLUSTRIO in setup.servers]
+    calls = [partial(_run_trial, event, key_count)] * trials if CLUSTRIO in setup.servers else []
+    # While a process hangs, the cluster and its clients are idle.
+    with ThreadPoolExecutor(trials if event == HUNG_PROCESS else 1) as pool:
+        return list(pool.map(run_in_namespace, calls))
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
+    require_program("nft", "nftables")
     for event in EVENTS:
         yield Case(event, partial(_measure_event, setup, event))
 
@@ -184,7 +199,7 @@ def _violations(results: SectionResults) -> Iterator[str]:
 AVAILABILITY: Final = Section(
     "availability",
     "how long faults, upgrades and resharding interrupt redis-py",
-    9,
+    6,
     _cases,
     _publish,
     _violations,

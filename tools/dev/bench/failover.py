@@ -17,6 +17,7 @@ from ...common.wire import CallError
 from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
 from ...local.node import Node
+from ..workloads.network_namespace import drop_packets, packets_of, run_in_namespace
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 from .harness import (
     CRASH,
@@ -24,6 +25,7 @@ from .harness import (
     DURABLE,
     DURABLE_OPTIONS,
     FAULTS,
+    HUNG_PROCESS,
     SETTLE_S,
     ClusterServer,
     cluster_servers,
@@ -36,16 +38,19 @@ from .harness import (
 from .measure import require_program
 from .report import print_progress
 from .results import Sample, SectionResults
-from .section import Case, Publication, Section, Sentence, Setup, Table
+from .section import BENCHMARK_PAGE, Case, Publication, Section, Sentence, Setup, Table
 from .servers import CLUSTRIO, REDIS, VALKEY
 
 _SHORT_NODE_TIMEOUT_MS: Final = 1000
 #: The fault and the node timeout of each case.
 _CASES: Final = [
-    (fault, timeout_ms)
-    for timeout_ms in (DEFAULT_NODE_TIMEOUT_MS, _SHORT_NODE_TIMEOUT_MS)
-    for fault in FAULTS
+    *((fault, DEFAULT_NODE_TIMEOUT_MS) for fault in FAULTS),
+    (HUNG_PROCESS, _SHORT_NODE_TIMEOUT_MS),
 ]
+_ZONE_CASE: Final = "Loss of a zone"
+_ZONE_SHARD_COUNT: Final = 15
+_ZONE_COUNT: Final = 3
+#: Only fast failovers get more than one batch. The others mostly measure the node timeout.
 _BATCH_COUNT: Final = 3
 #: The number of clusters of each server that run concurrently. Idle clusters also use CPU time.
 _TRIALS_PER_BATCH: Final = 3
@@ -54,7 +59,7 @@ _ATTEMPTS_PER_TRIAL: Final = 3
 _LOAD_BEFORE_FAULT_S: Final = 0.5
 #: How long the load may continue after the fault, by node timeout. Keeping it up for the default
 #: timeout would leave time for only a few trials.
-_LOAD_AFTER_FAULT_S: Final = {DEFAULT_NODE_TIMEOUT_MS: 1.0, _SHORT_NODE_TIMEOUT_MS: 5.0}
+_LOAD_AFTER_FAULT_S: Final = {DEFAULT_NODE_TIMEOUT_MS: 2.0, _SHORT_NODE_TIMEOUT_MS: 5.0}
 
 
 def _case_name(fault: str, timeout_ms: int) -> str:
@@ -143,7 +148,7 @@ def measure_outages(
     pending = [*servers] * trials
     samples: list[Sample] = []
     for _ in range(_ATTEMPTS_PER_TRIAL):
-        for sample in _run_batch(servers, pending, fault, timeout_ms):
+        for sample in run_in_namespace(partial(_run_batch, servers, pending, fault, timeout_ms)):
             pending.remove(sample.server)
             samples.append(sample)
         if not pending:
@@ -158,13 +163,44 @@ def _measure_case(setup: Setup, fault: str, timeout_ms: int) -> Iterator[Sample]
     servers = cluster_servers(setup)
     if CLUSTRIO in servers:
         servers[DURABLE] = None
-    if servers:
-        for trials in [1] if setup.is_quick else [_TRIALS_PER_BATCH] * _BATCH_COUNT:
+    for trials in [1] if setup.is_quick else [_TRIALS_PER_BATCH] * _BATCH_COUNT:
+        if servers:
             yield from measure_outages(servers, fault, timeout_ms, trials)
+        is_fast = CLUSTRIO in servers and fault != HUNG_PROCESS
+        servers = dict.fromkeys((CLUSTRIO, DURABLE) if is_fast else ())
+
+
+def _lose_zone() -> Sample:
+    """Stop a third of the primaries and of the replicas, and wait until all shards take writes."""
+    with production_cluster(fixed_node_timeout(), shard_count=_ZONE_SHARD_COUNT) as cluster:
+        time.sleep(SETTLE_S)
+        victims, survivors = [], {}
+        for number, primary in enumerate(cluster.current_primaries()):
+            (replica,) = cluster.replicas_of(primary)
+            key, zone = key_served_by(primary), number % _ZONE_COUNT
+            primary.call("SET", key, "value")
+            victims += [primary, replica][zone : zone + 1]
+            survivors[replica if zone == 0 else primary] = key
+        packets = packets_of([node.pid for node in victims])
+        fault_at_s = time.monotonic()
+        for node in victims:
+            cluster.engine.pause(node.index)
+            node.is_paused = True
+        drop_packets(*packets)
+        outage_s = max(wait_for_write(node, key, fault_at_s) for node, key in survivors.items())
+        return Sample(CLUSTRIO, {"outage_s": outage_s})
+
+
+def _measure_zone(setup: Setup) -> Iterator[Sample]:
+    for _ in range(1 if setup.is_quick else _TRIALS_PER_BATCH):
+        if CLUSTRIO in setup.servers:
+            yield run_in_namespace(_lose_zone)
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
     require_program("redis-benchmark", "redis-tools")
+    require_program("nft", "nftables")
+    yield Case(_ZONE_CASE, partial(_measure_zone, setup))
     for case in _CASES:
         yield Case(_case_name(*case), partial(_measure_case, setup, *case))
 
@@ -186,6 +222,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
         others_s = min(median(REDIS), median(VALKEY))
         return {"own": format_seconds(median(CLUSTRIO)), "others": format_seconds(others_s)}
 
+    dead = medians(DEAD_MACHINE, DEFAULT_NODE_TIMEOUT_MS)
     crash = medians(CRASH, DEFAULT_NODE_TIMEOUT_MS)
     yield Sentence("README.md", "a crashed process is replaced in {own} s (median)", crash)
     yield Sentence(
@@ -195,12 +232,19 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     )
     yield Sentence(
         "README.md",
-        "a dead machine takes {own} s, compared with {others} s.",
-        medians(DEAD_MACHINE, _SHORT_NODE_TIMEOUT_MS),
+        "A dead machine takes {own} s, compared with {others} s.",
+        dead,
+    )
+    yield Sentence("README.md", "and a dead machine in {own} s.", dead)
+    zone_s = results.values(_ZONE_CASE, CLUSTRIO, "outage_s")
+    yield Sentence(
+        BENCHMARK_PAGE,
+        "accept writes again after {median} s (median), and after {worst} s",
+        {"median": format_seconds(statistics.median(zone_s)), "worst": format_seconds(max(zone_s))},
     )
     yield Sentence("docs/pages/develop/application.md", "process crashes | About {own} s,", crash)
 
 
 FAILOVER: Final = Section(
-    "failover", "time from a crash or a dead machine to the next write", 10, _cases, _publish
+    "failover", "time from a crash or a dead machine to the next write", 6, _cases, _publish
 )

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from ....slots.hashing import hash_tag_for_slot
@@ -11,14 +11,15 @@ from ...common.wire import CallError
 from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
 from ...local.node import Node
+from ..workloads.network_namespace import drop_packets, packets_of
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
 from .section import Setup
 from .servers import CLUSTRIO, REDIS, VALKEY
 
 CRASH: Final = "Crashed process"
 DEAD_MACHINE: Final = "Dead machine"
-#: Like a dead machine, a stopped process neither answers nor refuses connections.
-FAULTS: Final[Mapping[str, Callable[[Node], object]]] = {CRASH: Node.kill, DEAD_MACHINE: Node.pause}
+HUNG_PROCESS: Final = "Hung process"
+FAULTS: Final = (CRASH, DEAD_MACHINE, HUNG_PROCESS)
 #: Takes the place of a server's name in the samples of Clustrio with `cluster-durable`.
 DURABLE: Final = "clustrio-durable"
 DURABLE_OPTIONS: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}
@@ -52,10 +53,13 @@ def key_served_by(node: Node) -> str:
 def inject_fault(cluster: LocalCluster, fault: str, victim: Node) -> float:
     """Inject one of `FAULTS`, and return the `monotonic` time at which it began.
 
-    This excludes the requests that `LocalCluster` sends to the victim beforehand.
+    This excludes the requests that `LocalCluster` sends to the victim beforehand. A dead machine
+    requires `run_in_namespace`.
     """
-    FAULTS[fault](victim)
+    (victim.kill if fault == CRASH else victim.pause)()
     fault_at_s, _ = cluster.history[-1]
+    if fault == DEAD_MACHINE:
+        drop_packets(*packets_of([victim.pid]))
     return fault_at_s
 
 

@@ -16,8 +16,7 @@ from ...local.node import Node
 from ..workloads.production import production_cluster
 from .harness import (
     CRASH,
-    DEAD_MACHINE,
-    FAULTS,
+    HUNG_PROCESS,
     SETTLE_S,
     fixed_node_timeout,
     inject_fault,
@@ -33,11 +32,11 @@ from .servers import CLUSTRIO
 
 _CASE: Final = "real nodes"
 _TIMEOUT_S: Final = 600
-_OUTAGE_METRICS: Final = {CRASH: "crash_outage_s", DEAD_MACHINE: "dead_machine_outage_s"}
+_OUTAGE_METRICS: Final = {CRASH: "crash_outage_s", HUNG_PROCESS: "hung_process_outage_s"}
 _METRIC_LABELS: Final = {
     "form_s": "Time to form the cluster, in seconds",
     "crash_outage_s": "Failover after a crash, in seconds",
-    "dead_machine_outage_s": "Failover after a dead machine, in seconds",
+    "hung_process_outage_s": "Failover after a hung process, in seconds",
     "sent_messages_per_s": "Messages that a node sends per second",
     "sent_kb_per_s": "KB that the average node sends per second",
     "idle_cpu_percent": "Idle CPU usage of a node, in percent of a core",
@@ -118,7 +117,7 @@ def _measure_cluster(size: _RunSize) -> Iterator[dict[str, float]]:
         yield {"form_s": time.perf_counter() - started_s}
         time.sleep(size.idle_s)
         yield from _measure_idle_costs(cluster.nodes, size.idle_s)
-        yield from _measure_failovers(cluster, sorted([*FAULTS] * size.fault_count))
+        yield from _measure_failovers(cluster, sorted([*_OUTAGE_METRICS] * size.fault_count))
 
 
 def _measure(setup: Setup) -> Iterator[Sample]:
