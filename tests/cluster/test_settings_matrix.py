@@ -1,8 +1,11 @@
 """Run a full sync, a failover, both kinds of migration and a restart with combined settings."""
 
 import shutil
+import signal
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from itertools import chain, combinations, product
 from pathlib import Path
 
@@ -10,6 +13,11 @@ import pytest
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.dev.workloads.network_namespace import (
+    drop_packets,
+    packets_of,
+    run_in_namespace,
+)
 
 from ..support.admin_commands import Result, run_admin
 from ..support.tls import Certificates
@@ -137,6 +145,14 @@ class Scenario:
         self._write_batch(replica)
         primary.start()
 
+    def hang_and_lose_machine(self) -> None:
+        primary, replica = self._shard()
+        primary.process.send_signal(signal.Signals["SIGSTOP"])
+        time.sleep(4)
+        assert not replica.myself().slots
+        drop_packets(*packets_of([primary.process.pid]))
+        self._write_batch(replica)
+
     def migrate(self, method: str) -> None:
         source, _ = self._shard()
         target = next(each for each in self.nodes if each is not source and each.myself().slots)
@@ -183,6 +199,23 @@ def test_cluster_keeps_keys(settings: Settings, tmp_path: Path, stack: ExitStack
         scenario.verify()
     scenario.restart()
     scenario.verify()
+
+
+def replace_dead_machine(directory: Path) -> None:
+    with ExitStack() as stack:
+        settings = settings_with("tls", "tls_bus", "tls_repl", "secret", "hostname", "join")
+        scenario = Scenario(settings, directory, stack)
+        scenario.form()
+        scenario.verify()
+        for node in scenario.nodes:
+            node.call("CONFIG", "SET", "cluster-node-timeout", 600_000)
+        scenario.hang_and_lose_machine()
+
+
+@pytest.mark.nightly
+@pytest.mark.nftables
+def test_dead_machine_is_replaced_before_node_timeout_with_tls_and_secret(tmp_path: Path) -> None:
+    run_in_namespace(partial(replace_dead_machine, tmp_path))
 
 
 @pytest.mark.parametrize("pair", REJECTED_PAIRS, ids="-".join)

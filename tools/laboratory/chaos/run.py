@@ -220,9 +220,13 @@ def _wait_for_convergence(
 
 
 def run_load_on_existing_cluster(
-    plan: Plan, address: Address, *, progress: ProgressCallback = _ignore_progress
+    plan: Plan,
+    address: Address,
+    *,
+    progress: ProgressCallback = _ignore_progress,
+    during: Callable[[], None] = lambda: None,
 ) -> History:
-    """Run only the load of a plan, on an existing cluster."""
+    """Run only the load of a plan, on an existing cluster, and at least until `during` returns."""
     if plan.faults:
         raise LocalServerError(
             "faults cannot be injected into an external cluster; running the workload only"
@@ -235,6 +239,7 @@ def run_load_on_existing_cluster(
     recorder = HistoryRecorder(history, node_addresses.addresses_for_clients)
     load = LoadGenerator(plan, node_addresses, recorder)
     with _running_load(load, history, recorder, progress):
+        during()
         _sleep_until(plan.duration_s, recorder)
     history.converged_ms = 0.0
     history.final_reads = trio.run(read_final_values, plan, node_addresses, load.workloads)
