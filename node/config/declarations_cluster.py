@@ -407,8 +407,9 @@ class ClusterDirectives(DirectiveSection):
     cluster_fast_failover = enum(
         "auto",
         ("auto", "yes", "no"),
-        "Mark a node as possibly failing as soon as its port refuses connections, so that a "
-        "crashed primary is replaced without waiting for cluster-node-timeout. `auto` works like "
+        "Mark a node as possibly failing as soon as its port refuses connections or its machine "
+        "stops answering, so that a crashed, dead or partitioned "
+        "primary is replaced without waiting for cluster-node-timeout. `auto` works like "
         "`yes`, except that the other nodes wait for this node if it uses `appendfsync always`. A "
         "single node with `no`, or a Redis or Valkey node, disables the feature for the whole "
         "cluster. While it is enabled, an isolated primary pauses writes after about 0.5 s. (Not "
