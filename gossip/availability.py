@@ -69,6 +69,7 @@ def enter_phase(turn: GossipTurn, phase: Phase) -> None:
         no_failover_promises.on_serving_resumed(state)
     if Phase.FENCED in (old, phase):
         state.fencing.election_seen_at = None
+        state.fencing.holds_reads &= phase is Phase.FENCED
         if not state.availability.serves_clients:
             state.fencing.last_contact_at, state.fencing.role_unconfirmed_since = turn.now, None
         turn.emit(events.WritesHeld(phase is Phase.FENCED))

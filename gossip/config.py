@@ -43,8 +43,8 @@ class Config:
     replaces_primary_with_less_data: bool = True
     #: Whether to wait for every node that may have newer data (`cluster-give-up never`).
     waits_for_all_shard_nodes: bool = False
-    #: Whether to suspect a node immediately if its port refuses connections; see `fast_failure`.
-    suspects_on_refused_connect: bool = True
+    #: Whether to suspect an unreachable node before the node timeout; see `fast_failure`.
+    allows_fast_failover: bool = True
     #: Whether other nodes should wait for the full node timeout even if this node's port refuses
     #: connections.
     prefers_restart_to_failover: bool = False

@@ -25,6 +25,7 @@ from . import (
     former_voters,
     handshake,
     heartbeat,
+    host_checks,
     inputs,
     invariants,
     links,
@@ -77,7 +78,8 @@ class GossipCore:
         self.check_all_invariants = check_all
         self._rng = rng
         self._local_data = local
-        self._last_step_at = now
+        #: The first of these includes `keep_alive`, and the second doesn't.
+        self._last_step_at = self._last_decision_at = now
         if stored is None:
             self.state = new_state(config, rng, now, wall_offset_ms)
         else:
@@ -99,12 +101,21 @@ class GossipCore:
 
     def was_following_primary(self) -> bool:
         """Return whether this replica was following its primary until the primary failed."""
-        turn = GossipTurn(self.state, self.config, self._rng, self._local_data, self._last_step_at)
-        return succession.was_following_primary(turn)
+        return succession.was_following_primary(self._query_turn())
 
     def set_shard_members(self, shard_member_ids: tuple[str, ...]) -> None:
         """Set the members of this node's durable shard. Only an operator can remove them."""
         self.state.shard_member_ids = shard_member_ids
+
+    def unreachable_shard_members(self) -> frozenset[str]:
+        """Return the members of this node's durable shard that needn't get the full timeout."""
+        members = map(self.state.find_member, self.state.shard_member_ids)
+        found = frozenset(node.node_id for node in members if node and node.is_unreachable)
+        is_allowed = found and fast_failure.is_fast_failure_enabled_everywhere(self._query_turn())
+        return found if is_allowed else frozenset()
+
+    def _query_turn(self) -> GossipTurn:
+        return GossipTurn(self.state, self.config, self._rng, self._local_data, self._last_step_at)
 
     def to_stored_cluster(self) -> StoredCluster:
         """Return the contents of nodes.conf. A new node must save them before `start`."""
@@ -180,6 +191,9 @@ class GossipCore:
         if stall_ms > max(STALL_THRESHOLD_MS, self.config.node_timeout_ms // 2):
             failure.on_stall_ended(turn, stall_ms)
             availability.on_stall_ended(turn, stall_ms)
+        if now - self._last_decision_at > fencing.STALL_LIMIT_MS:
+            fencing.on_stall_ended(turn)
+        self._last_decision_at = now
         return turn
 
     def _finish_turn(self, turn: GossipTurn, *, may_save_later: bool = False) -> outputs.Outputs:
@@ -236,6 +250,7 @@ TICK_HANDLERS: Final[tuple[Callable[[GossipTurn], None], ...]] = (
     epochs.on_tick,
     heartbeat.on_tick,
     failure.on_tick,
+    host_checks.on_tick,
     former_voters.on_tick,
     claims.on_tick,
     open_slots.on_tick,
@@ -460,6 +475,7 @@ _INPUT_HANDLERS: Final[dict[type, Callable[..., None]]] = {
     inputs.LinkAccepted: links.on_accepted,
     inputs.LinkEstablished: links.on_established,
     inputs.ConnectFailed: fast_failure.on_connect_failed,
+    inputs.HostChecked: host_checks.on_host_checked,
     inputs.LinkClosed: links.on_closed,
     inputs.PartialMessageReceived: links.on_partial_message,
     inputs.MessageReceived: _on_message,

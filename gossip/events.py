@@ -109,8 +109,8 @@ class MessageDropped:
 
 
 @frozen
-class NodeRefuses:
-    """A member's port refuses connections, so it will be suspected before the timeout."""
+class NodeUnreachable:
+    """A member refuses connections or its machine is silent, so it is suspected early."""
 
     node_id: NodeId
 
@@ -434,7 +434,7 @@ Event: TypeAlias = (
     | OwnAddressLearned
     | LinkDropped
     | MessageDropped
-    | NodeRefuses
+    | NodeUnreachable
     | NodeSuspected
     | NodeReported
     | ReportWithdrawn

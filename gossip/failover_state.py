@@ -26,7 +26,7 @@ class Phase(Enum):
     #: A primary is waiting to find out whether it has been replaced.
     REJOINING = "rejoining"
     SERVING = "serving"
-    #: A primary serves reads, but holds back writes because it may be about to be replaced.
+    #: A primary holds back writes, and later reads, because it may be about to be replaced.
     FENCED = "fenced"
 
 
@@ -163,6 +163,10 @@ class FencingState:
     election_seen_at: int | None = None
     #: Until when a replica may win the election that it has started.
     own_replica_stands_until: int = 0
+    #: Whether a successor may already be serving, so that reads have to wait as well.
+    holds_reads: bool = False
+    #: The nodes whose next reply may be as old as this node's last stall, and so isn't contact.
+    pinged_before_stall: set[NodeId] = Factory(set)
 
 
 @define(eq=False)
@@ -170,6 +174,5 @@ class OffsetAnnouncements:
     """The replication offsets that a primary has last sent; see `replica_lag`."""
 
     next_check_at: int = 0
-    offset_sent_to_replicas: int = 0
     offset_sent_to_voters: int = 0
     sent_to_voters_at: int = 0

@@ -1,15 +1,15 @@
-"""Suspect a node immediately, without a timeout, when its port refuses connections.
+"""Suspect a node without a timeout, when its port refuses connections or its machine is gone.
 
-When a process dies, the operating system closes its connections and refuses new ones. Neither
-happens for a node that is slow, stopped or unreachable, so silence still requires the full node
-timeout.
+When a process dies, the operating system closes its connections and refuses new ones. When a
+machine dies, even its kernel stops answering (see `host_checks`). Neither happens for a process
+that is slow or stopped, which still gets the full node timeout.
 
-A node is *refusing* if our last connection attempt was refused and we have no inbound link from it.
-If the inbound link is still open, the node is alive, and the refusal came from a firewall, a proxy
-or an outdated address. A refusing node is suspected *early*, provided that:
+Either way, the node is *unreachable* until its next sign of life. A refusal only counts if we have
+no inbound link from the node. Otherwise, the node is alive, and the refusal came from a firewall, a
+proxy or an outdated address. An unreachable node is suspected *early*, provided that:
 
 * It hasn't opted out with `Config.prefers_restart_to_failover`. Members of durable shards opt out
-  because their lease has to expire anyway, as do nodes that lose no data in a restart.
+  because they hold their own elections, as do nodes that lose no data in a restart.
 * All healthy members advertise this rule in their heartbeats. Redis and Valkey would keep a FAIL
   for two timeouts, even if the node came back after a second. A node that we haven't heard from
   since our own startup hasn't advertised the rule, so it isn't suspected merely for starting later
@@ -42,7 +42,7 @@ from .turn import GossipTurn
 
 def record_fast_failure_flags(sender: Node, header: Header) -> None:
     """Record whether a member uses early suspicion, and whether it has opted out of it."""
-    sender.suspects_on_refused_connect = bool(header.message_flags & MessageFlag.FAST_FAILURE)
+    sender.allows_fast_failover = bool(header.message_flags & MessageFlag.FAST_FAILURE)
     sender.prefers_restart_to_failover = bool(
         header.message_flags & MessageFlag.WANTS_FULL_NODE_TIMEOUT
     )
@@ -53,30 +53,31 @@ def on_connect_failed(turn: GossipTurn, event: inputs.ConnectFailed) -> None:
     node = links.on_connect_failure(turn, event)
     if node is None or node.in_handshake:
         return
-    node.is_refusing_connections = suggests_process_exited(node, event)
-    if (
-        not node.is_refusing_connections
-        or node.is_failing
-        or not is_fast_failure_enabled_everywhere(turn)
-    ):
+    node.is_unreachable |= suggests_process_exited(node, event)
+    suspect_if_unreachable(turn, node)
+
+
+def suspect_if_unreachable(turn: GossipTurn, node: Node) -> None:
+    """Suspect an unreachable node early, if the rules above allow it."""
+    if not node.is_unreachable or node.is_failing or not is_fast_failure_enabled_everywhere(turn):
         return
     if may_be_replaced_unnoticed(turn):
         voters = turn.state.voters.values()
-        _suspect_refusing_nodes(
+        _suspect_unreachable_nodes(
             turn,
-            [voter for voter in voters if voter.is_refusing_connections and not voter.is_failing],
+            [voter for voter in voters if voter.is_unreachable and not voter.is_failing],
         )
     if (
         not node.is_failing
         and not wants_full_node_timeout(node)
         and has_quorum_without_node(turn, node)
     ):
-        _suspect_refusing_nodes(turn, [node])
+        _suspect_unreachable_nodes(turn, [node])
 
 
-def _suspect_refusing_nodes(turn: GossipTurn, nodes: list[Node]) -> None:
+def _suspect_unreachable_nodes(turn: GossipTurn, nodes: list[Node]) -> None:
     for node in nodes:
-        turn.emit(events.NodeRefuses(node.node_id))
+        turn.emit(events.NodeUnreachable(node.node_id))
     failure.mark_pfail(turn, nodes, is_fast_failure=True)
 
 
@@ -87,8 +88,8 @@ def suggests_process_exited(node: Node, event: inputs.ConnectFailed) -> bool:
 
 def is_fast_failure_enabled_everywhere(turn: GossipTurn) -> bool:
     """Return whether all members that aren't failing use early suspicion."""
-    return turn.config.suspects_on_refused_connect and all(
-        node.suspects_on_refused_connect or node.is_failing for node in turn.state.other_members()
+    return turn.config.allows_fast_failover and all(
+        node.allows_fast_failover or node.is_failing for node in turn.state.other_members()
     )
 
 
@@ -111,8 +112,6 @@ def may_be_replaced_unnoticed(turn: GossipTurn) -> bool:
     state, myself = turn.state, turn.state.myself
     if not myself.slot_mask or turn.config.prefers_restart_to_failover:
         return False
-    return sum(
-        voter.is_refusing_connections for voter in state.voters.values()
-    ) >= state.quorum and any(
+    return sum(voter.is_unreachable for voter in state.voters.values()) >= state.quorum and any(
         not replica.is_linked and not replica.has_timed_out for replica in state.replicas_of(myself)
     )

@@ -23,8 +23,9 @@ the claim (see `claims.must_confirm_claim`), and while one of its replicas stand
 
 Writes are delayed rather than rejected, because an overloaded machine causes the same silence. They
 run once contact is restored, are redirected if there's a successor, or fail with CLUSTERDOWN after
-the node timeout (see `availability`). Reads are served until then. Durable shards use a lease
-instead.
+the node timeout (see `availability`). Reads only wait once a host check could have led to a
+successor. A stall counts as lost contact, because a paused virtual machine looks dead to the other
+nodes. Durable shards use a lease instead.
 """
 
 import heapq
@@ -50,6 +51,10 @@ _FAST_FAILOVER_REPLY_TIMEOUT_MS: Final = 250
 _MIN_SILENCE_LIMIT_MS: Final = 400
 #: How long to hold back writes for an election in which this primary has refused its vote.
 _OPPOSED_ELECTION_MS: Final = 1_000
+#: A replica can be elected 1.1 s after its primary's last ping (see `host_checks`), which may be
+#: 400 ms older than a stall.
+STALL_LIMIT_MS: Final = 700
+_READ_SILENCE_LIMIT_MS: Final = 900
 
 
 def silence_limit_ms(turn: GossipTurn) -> int:
@@ -81,6 +86,18 @@ def on_tick(turn: GossipTurn) -> None:
         since = max(since, fence.role_unconfirmed_since - _HEALTHY_REPLICA_SILENCE_MAX_MS)
     if fence.last_contact_at < since:
         _ping_silent_nodes(turn, since)
+
+
+def on_stall_ended(turn: GossipTurn) -> None:
+    """Hold back requests until replies to new pings show that this primary wasn't replaced."""
+    state, fence = turn.state, turn.state.fencing
+    if not (_is_subject_to_fencing(turn) and _may_be_replaced_early(turn)):
+        return
+    fence.role_unconfirmed_since = turn.now - _FAST_FAILOVER_REPLY_TIMEOUT_MS
+    _update_fencing(turn)
+    if _is_fenced(turn):
+        fence.pinged_before_stall = {node.node_id for node in state.awaiting_pong}
+        _ping_silent_nodes(turn, turn.now)
 
 
 def on_vote_request(turn: GossipTurn, candidate: Node, header: Header) -> None:
@@ -192,12 +209,12 @@ def _is_fast_failover_ruled_out(
         _has_replica_acked_since(turn, node, since) for node in replicas
     ):
         return True
-    if _may_still_be_marked_as_failed(turn):
-        return False
-    return (
-        turn.config.prefers_restart_to_failover
-        or not fast_failure.is_fast_failure_enabled_everywhere(turn)
-    )
+    return not (_may_still_be_marked_as_failed(turn) or _may_be_replaced_early(turn))
+
+
+def _may_be_replaced_early(turn: GossipTurn) -> bool:
+    is_allowed = not turn.config.prefers_restart_to_failover
+    return is_allowed and fast_failure.is_fast_failure_enabled_everywhere(turn)
 
 
 def _may_still_be_marked_as_failed(turn: GossipTurn) -> bool:
@@ -253,5 +270,8 @@ def _is_fenced(turn: GossipTurn) -> bool:
 
 
 def _set_fenced(turn: GossipTurn, *, is_fenced: bool) -> None:
+    fence = turn.state.fencing
+    is_silent = turn.now - fence.last_contact_at >= _READ_SILENCE_LIMIT_MS
+    fence.holds_reads = is_fenced and is_silent and _may_be_replaced_early(turn)
     if is_fenced != _is_fenced(turn):
         availability.enter_phase(turn, Phase.FENCED if is_fenced else Phase.SERVING)

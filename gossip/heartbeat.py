@@ -26,6 +26,7 @@ from . import (
     events,
     failure,
     fast_failure,
+    host_checks,
     messages,
     no_failover_promises,
     open_slots,
@@ -379,6 +380,7 @@ def _process_gossip_entry(turn: GossipTurn, sender: Node, entry: messages.Gossip
     is_failing = bool(entry.flags & (messages.NodeFlag.PFAIL | messages.NodeFlag.FAIL))
     failure.on_failure_report(turn, node, sender, is_failing=is_failing)
     if is_failing:
+        host_checks.on_failure_report(turn, node)
         if entry.flags & messages.NodeFlag.PFAIL:
             failure.resend_fail_if_missed(turn, node, sender)
         return

@@ -62,7 +62,7 @@ def on_established(turn: GossipTurn, event: inputs.LinkEstablished) -> None:
     if link is None or link.node is None:
         return
     link.is_up, link.local_ip, link.created_at = True, event.local_ip, turn.now
-    link.node.is_refusing_connections = False
+    link.node.is_unreachable = False
     turn.state.mark_outbound_link_up(link)
     send_ping(turn, link.node)
 
@@ -132,7 +132,7 @@ def record_activity(turn: GossipTurn, node: Node, link: Link) -> None:
     The node may still be unable to receive our packets. Such a node considers the cluster down, and
     in that case its pings don't substitute for replies to ours.
     """
-    node.is_refusing_connections = False
+    node.is_unreachable = False
     if node.reports_cluster_ok or not link.is_inbound:
         node.data_received_at = turn.now
     if node.outbound_link is None and node.reconnect_at is not None:

@@ -135,7 +135,7 @@ class MessageFlag:
     #: Clustrio only (see `fast_failure`). The sender asks not to be suspected before the timeout.
     WANTS_FULL_NODE_TIMEOUT: Final = 64
     #: Clustrio only (see `fast_failure`). In a heartbeat, the sender has
-    #: `suspects_on_refused_connect` enabled. In a FAIL, the failure was detected before the node
+    #: `allows_fast_failover` enabled. In a FAIL, the failure was detected before the node
     #: timeout expired.
     FAST_FAILURE: Final = 128
 

@@ -184,7 +184,7 @@ def is_bound_by_promise(turn: GossipTurn, claimed: int) -> bool:
 
 def has_our_promise_ended(turn: GossipTurn, owner: Node) -> bool:
     """Return whether both conditions for ending the promise to an owner are met."""
-    is_lost = is_silent(turn, owner) or (owner.is_fast_failure and owner.is_refusing_connections)
+    is_lost = is_silent(turn, owner) or (owner.is_fast_failure and owner.is_unreachable)
     return is_lost and not _is_within_rejoin_delay(turn, owner.we_promised_no_failover_at)
 
 

@@ -107,7 +107,7 @@ def _should_gossip_about(node: Node) -> bool:
 def heartbeat_flags(turn: GossipTurn, receiver: Node | None) -> int:
     """Return the message flags for a heartbeat."""
     flags = MessageFlag.EXT_DATA | MessageFlag.SUPPORTS_DATA_HISTORY
-    if turn.config.suspects_on_refused_connect:
+    if turn.config.allows_fast_failover:
         flags |= MessageFlag.FAST_FAILURE
         if turn.config.prefers_restart_to_failover:
             flags |= MessageFlag.WANTS_FULL_NODE_TIMEOUT

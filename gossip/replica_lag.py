@@ -4,9 +4,9 @@ A crashed primary may restart within the node timeout, with all its data. Until 
 neither stands for election nor gets a vote unless it has reached the replication offset in the
 primary's last message.
 
-That offset has to be recent. While it accepts writes, a primary therefore pings its replicas every
-300 ms. If a replica doesn't reply, the primary sends its offset to the voters instead. If it can't
-reach those either, `fencing` stops its writes. An idle primary sends nothing extra.
+That offset has to be recent. A primary therefore pings its replicas every 300 ms, which also lets
+them notice its silence (see `host_checks`). If a replica doesn't reply, the primary sends any new
+offset to the voters instead. If it can't reach those either, `fencing` stops its writes.
 """
 
 from typing import Final
@@ -37,9 +37,7 @@ def on_tick(turn: GossipTurn) -> None:
     """Send this primary's offset to the nodes that could otherwise elect a lagging replica."""
     state, config, now = turn.state, turn.config, turn.now
     myself, sent = state.myself, state.offset_announcements
-    has_fast_failover = (
-        config.suspects_on_refused_connect and not config.prefers_restart_to_failover
-    )
+    has_fast_failover = config.allows_fast_failover and not config.prefers_restart_to_failover
     if (
         not (has_fast_failover and (myself.slot_mask or state.importing_from))
         or now < sent.next_check_at
@@ -52,11 +50,9 @@ def on_tick(turn: GossipTurn) -> None:
         if node.replica_of == myself.node_id
         and (node.ping_sent_at or 0) <= now - ANNOUNCE_INTERVAL_MS
     ]
-    if offset != sent.offset_sent_to_replicas:
-        sent.offset_sent_to_replicas = offset
-        for replica in state.replicas_of(myself):
-            if replica not in silent:
-                send_ping(turn, replica)
+    for replica in state.replicas_of(myself):
+        if replica.allows_fast_failover and replica not in silent:
+            send_ping(turn, replica)
     # A failed replica receives no more writes, so one newer offset is enough to rule it out.
     if offset != sent.offset_sent_to_voters and any(
         (node.failed_at or now) >= sent.sent_to_voters_at for node in silent

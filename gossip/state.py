@@ -155,12 +155,13 @@ class Node(NodeHeartbeatFields):
     #: When the node was flagged FAIL. None if the flag was only loaded from nodes.conf (see
     #: `storage`).
     failed_at: int | None = None
-    #: Whether the PFAIL or FAIL is due to refused connections rather than a timeout; see
-    #: `fast_failure`.
+    #: Whether the PFAIL or FAIL came before the node timeout; see `fast_failure`.
     is_fast_failure: bool = False
-    is_refusing_connections: bool = False
+    #: Whether its port has refused a connection, or its machine hasn't answered a host check.
+    is_unreachable: bool = False
+    next_host_check_at: int = 0
     #: The values of these two settings in the node's last heartbeat.
-    suspects_on_refused_connect: bool = False
+    allows_fast_failover: bool = False
     prefers_restart_to_failover: bool = False
     replication_offset: int = 0
     #: On a primary, the offset that a replica needs for a fast failover; see `replica_lag`.
@@ -428,7 +429,11 @@ class ClusterState:
 
     def record_pong(self, node: Node, now: int) -> None:
         """Record a node's reply and stop waiting for it."""
-        node.pong_received_at = node.replied_to_us_at = now
+        node.pong_received_at = now
+        if node.node_id in self.fencing.pinged_before_stall:
+            self.fencing.pinged_before_stall.remove(node.node_id)
+        else:
+            node.replied_to_us_at = now
         node.ping_sent_at = None
         self.awaiting_pong.pop(node, None)
 

@@ -288,7 +288,7 @@ class GossipTurn:
         node.ip = ip
         node.port, node.pport, node.cport = ports
         node.flags &= ~messages.NodeFlag.NOADDR
-        node.reconnect_at, node.connect_failures, node.is_refusing_connections = None, 0, False
+        node.reconnect_at, node.connect_failures, node.is_unreachable = None, 0, False
         if has_moved:
             self.close_link(node.outbound_link, reasons.LinkCloseReason.ADDRESS_CHANGED)
         self.emit(AddressChanged(node.node_id, ip, node.cport))

@@ -32,7 +32,7 @@ from . import (
     witness,
 )
 from .records import ConfigEntry, ConfigHistory
-from .state import HardState, MemberState, Role
+from .state import PROMISE_MAX_MS, HardState, MemberState, Role
 from .turn import MemberTurn, Outputs, SlotImports
 
 
@@ -65,7 +65,7 @@ class Member:
             is_log_incomplete=hard_state.is_log_incomplete
             or (may_have_lost_tail and not hard_state.requires_fsync),
             requires_fsync=hard_state.requires_fsync,
-            max_promise_ms=max(hard_state.max_promise_ms, timeout_ms),
+            max_promise_ms=max(hard_state.max_promise_ms, min(timeout_ms, PROMISE_MAX_MS)),
             config_history=history,
             log_end=end,
             written_offset=end,
@@ -76,6 +76,9 @@ class Member:
             self.state.is_log_incomplete = True
         # The member may have promised not to vote just before the restart.
         self.state.own_promise_expires_at = now + hard_state.max_promise_ms
+        if hard_state.max_promise_ms:
+            # The primary may only be busy, so it gets the full timeout to send a heartbeat.
+            self.state.next_election_at = now + timeout_ms
         self._reusable_turn = MemberTurn(self.state, now, rng, imports)
 
     # --- events -----------------------------------------------------------------------------------
@@ -97,11 +100,11 @@ class Member:
         turn = self._start_turn(now)
         state = turn.state
         if (
-            state.max_promise_ms > state.timeout_ms
+            state.max_promise_ms > state.promise_ms
             and now - state.started_at > state.max_promise_ms
         ):
             # Promises made under a previous, longer timeout have expired.
-            state.max_promise_ms, turn.must_save = state.timeout_ms, True
+            state.max_promise_ms, turn.must_save = state.promise_ms, True
         if state.role is Role.PRIMARY:
             leader.on_tick(turn)
         else:
@@ -145,6 +148,10 @@ class Member:
         else:
             follower.acknowledge_written_offset(turn)
         return turn.take_outputs()
+
+    def set_unreachable_members(self, node_ids: frozenset[NodeId]) -> None:
+        """Set the members that this node needn't wait for, because they appear to be dead."""
+        self.state.unreachable_ids = node_ids
 
     def on_replication_link_lost(self) -> None:
         """Record that the replication link to the primary was lost."""
@@ -198,7 +205,7 @@ class Member:
         turn = self._start_turn(now)
         state = turn.state
         state.timeout_ms, state.started_at = timeout_ms, now
-        state.max_promise_ms, turn.must_save = max(state.max_promise_ms, timeout_ms), True
+        state.max_promise_ms, turn.must_save = max(state.max_promise_ms, state.promise_ms), True
         return turn.take_outputs()
 
     def mark_log_incomplete(self, now: int) -> Outputs:

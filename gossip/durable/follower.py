@@ -44,14 +44,14 @@ def on_heartbeat(turn: MemberTurn, sender: NodeId, message: Heartbeat) -> None:
     state.failed_elections, state.is_witness_acked = 0, message.is_witness_acked
     if message.term > state.promised_term:
         state.promised_term, turn.must_save = message.term, True
-    state.own_promise_expires_at = max(state.own_promise_expires_at, turn.now + state.timeout_ms)
+    state.own_promise_expires_at = max(state.own_promise_expires_at, turn.now + state.promise_ms)
     state.next_election_at = turn.jittered_deadline(8) + state.timeout_ms
     _drop_link_if_stalled(turn, message)
     state.primary_heartbeat_sent_at = message.sent_at
     announce_shutdown(turn)
     is_electable = state.is_disk_writable and state.has_complete_data
     answer = HeartbeatReply(
-        message.term, message.sent_at, state.timeout_ms, state.has_replication_link, is_electable
+        message.term, message.sent_at, state.promise_ms, state.has_replication_link, is_electable
     )
     turn.send(sender, answer)
     if not state.has_replication_link and turn.now >= state.attach_retry_at:

@@ -27,6 +27,7 @@ INITIAL_UNRESPONSIVE_TIMEOUT_FRACTION: Final = 0.1
 REPLICATION_LINK_WAIT_TIMEOUTS: Final = 2
 #: A member has caught up if it acknowledges a write within this time.
 CAUGHT_UP_THRESHOLD_MS: Final = 50
+HEARTBEAT_INTERVAL_MAX_MS: Final = 250
 _GET_MATCH_OFFSET: Final = attrgetter("match_offset")
 
 
@@ -155,7 +156,9 @@ def partner_progress(turn: MemberTurn) -> FollowerProgress:
 
 def is_lagging(turn: MemberTurn, progress: FollowerProgress) -> bool:
     """Return whether a node is unresponsive or its acknowledgment is overdue."""
-    timeout_ms = turn.state.timeout_ms
+    timeout_ms, followers = turn.state.timeout_ms, turn.primary_state.followers
+    if any(followers.get(node_id) is progress for node_id in turn.state.unreachable_ids):
+        return True
     # A new primary waits less, because the other node is often the failed primary.
     replied_at = max(
         progress.answered_heartbeat_sent_at,
@@ -309,7 +312,9 @@ def on_tick(turn: MemberTurn) -> None:
 def send_heartbeats(turn: MemberTurn) -> None:
     """Send a heartbeat to each member and learner, to renew the lease."""
     state, primary_state = turn.state, turn.primary_state
-    primary_state.next_heartbeat_at = turn.now + state.timeout_ms // 8
+    primary_state.next_heartbeat_at = turn.now + min(
+        state.timeout_ms // 8, HEARTBEAT_INTERVAL_MAX_MS
+    )
     is_witness_acked = turn.config.witness is None or primary_state.is_witness_acked
     for node_id in (*turn.config.members, *sorted(primary_state.learners)):
         if node_id != state.node_id:
@@ -328,7 +333,11 @@ def has_lost_quorum(turn: MemberTurn) -> bool:
     state, primary_state = turn.state, turn.primary_state
     if may_commit_alone(state):
         return False
-    last = max(primary_state.lease_expires_at, primary_state.elected_at + state.timeout_ms)
+    # The lease is shorter than the timeout, and replies can be confirmed without one.
+    grace_ms = (state.timeout_ms - state.promise_ms) * 9 // 10
+    last = max(
+        primary_state.lease_expires_at + grace_ms, primary_state.elected_at + state.timeout_ms
+    )
     return turn.now > last + state.timeout_ms // 10
 
 

@@ -35,6 +35,10 @@ class HardState:
     max_promise_ms: int = 0
 
 
+#: Six heartbeats, so that a few late ones don't end the primary's lease.
+PROMISE_MAX_MS: Final = 1_500
+
+
 class Role(enum.Enum):
     """A member's current role."""
 
@@ -147,6 +151,8 @@ class MemberState:
     #: Whether the member is shutting down, and whether its primary has agreed.
     is_stopping: bool = False
     may_stop: bool = False
+    #: The members whose process or machine is gone. This only affects timing, never safety.
+    unreachable_ids: frozenset[NodeId] = frozenset()
     # ---- elections
     next_election_at: int = NEVER
     votes: set[NodeId] = Factory(set)
@@ -155,6 +161,11 @@ class MemberState:
     #: The term whose primary resigned in favor of this node.
     resigned_primary_term: int = 0
     primary_state: PrimaryState | None = None
+
+    @property
+    def promise_ms(self) -> int:
+        """How long a heartbeat keeps a follower from voting, and so delays a failover."""
+        return min(self.timeout_ms, PROMISE_MAX_MS)
 
     @property
     def config(self) -> ShardConfig | None:

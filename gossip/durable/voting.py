@@ -8,7 +8,8 @@ a quorum would vote for it. Otherwise, a replica that is partitioned from just i
 keep incrementing its term and could never rejoin.
 
 A follower has promised its primary not to vote for anyone else for a limited time (see
-`follower`). The promise ends early if the primary resigns in favor of the candidate.
+`follower`). The promise ends early if the primary resigns in favor of the candidate. A follower
+stands as soon as its promise ends if the primary is unreachable, and otherwise after the timeout.
 """
 
 from typing import Final
@@ -20,13 +21,18 @@ from .records import ConfigVersion, LogPosition, ShardConfig
 from .state import NEVER, MemberState, PrimaryState, Role
 from .turn import BecamePrimary, MemberTurn, VotedFor
 
-#: The maximum number of times that the election timeout is doubled.
-MAX_TIMEOUT_DOUBLINGS: Final = 3
+#: The election timeout doubles until its base is this many timeouts.
+_ELECTION_BASE_MAX_TIMEOUTS: Final = 8
+_UNREACHABLE_PRIMARY_JITTER_MS: Final = 200
 
 
 def on_tick(turn: MemberTurn) -> None:
     """Start an election if the primary has been unresponsive for too long."""
     state = turn.state
+    if state.primary_id in state.unreachable_ids:
+        soon = max(turn.now, state.own_promise_expires_at) + _UNREACHABLE_PRIMARY_JITTER_MS
+        if state.next_election_at > soon:
+            state.next_election_at = soon - turn.rng.randrange(_UNREACHABLE_PRIMARY_JITTER_MS)
     is_due = turn.now >= max(state.next_election_at, state.own_promise_expires_at)
     if state.role is not Role.PRIMARY and is_due and not state.is_stopping:
         start_pre_vote(turn)
@@ -118,10 +124,10 @@ def _election_deadline(turn: MemberTurn) -> int:
     on a busy disk.
     """
     state = turn.state
-    wait_ms = turn.jittered_deadline(4) + state.timeout_ms // 4 - turn.now
-    wait_ms <<= min(state.failed_elections, MAX_TIMEOUT_DOUBLINGS)
+    limit_ms = _ELECTION_BASE_MAX_TIMEOUTS * state.timeout_ms
+    base_ms = min(state.promise_ms << min(state.failed_elections, 16), limit_ms)
     state.failed_elections += 1
-    return turn.now + wait_ms
+    return turn.now + 1 + base_ms // 4 + turn.rng.randrange(max(1, base_ms // 4))
 
 
 def on_higher_term(turn: MemberTurn, sender: NodeId, message: HigherTerm) -> None:

@@ -23,6 +23,7 @@ from ...gossip.commands import (
 from ...gossip.core import GossipCore
 from ...gossip.events import AssertionFailed, WaitExpired
 from ...gossip.failover_state import Phase
+from ...gossip.fencing import STALL_LIMIT_MS
 from ...gossip.inputs import ConfigChanged, Input, MessageReceived, WallClockChanged
 from ...gossip.messages import NodeId
 from ...gossip.nodes_conf import StoredCluster
@@ -319,7 +320,7 @@ class Cluster:
         Call this every 100 ms, and after any pause during which this node may have been replaced.
         """
         now_ms, timeout_ms = self._now_ms(), self._context.config.cluster_node_timeout
-        self._context.clock.set_cluster_tick_deadline(now_ms + timeout_ms)
+        self._context.clock.set_cluster_tick_deadline(now_ms + min(timeout_ms, STALL_LIMIT_MS))
         self._heartbeat_due_ms = now_ms + timeout_ms // 4
         if self._switches.cron_is_paused:
             return
@@ -343,7 +344,6 @@ class Cluster:
         if now_ms < self._heartbeat_due_ms or elapsed_ms > _HEARTBEATS_WHILE_BUSY_MAX_MS:
             return
         timeout_ms = self._context.config.cluster_node_timeout
-        self._context.clock.set_cluster_tick_deadline(now_ms + timeout_ms)
         self._heartbeat_due_ms = now_ms + timeout_ms // 4
         self._last_heartbeat_ms = now_ms
         self._apply_outputs(self.core.keep_alive(now_ms))
@@ -433,6 +433,7 @@ class Cluster:
             self.history.update_shard_id(self.routing_state.primary_id)
         if changes or outputs.state_to_save is not None or self.core.state.save_is_due:
             self._apply_slot_record()
+        self._hold_requests_if_needed()
         for event in outputs.events:
             if isinstance(event, AssertionFailed):
                 self._context.report_failed_assertion(event)
@@ -668,10 +669,17 @@ class Cluster:
             self._shard_allows_serving(),
             self.durable_shard.is_awaiting_successor,
         )
-        self._clients.hold_data_requests(self._holds_requests)
+        self._hold_requests_if_needed()
         self.routing_state.is_cluster_state_ok = self._is_ok and self.may_serve
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         self._clients.redirect_blocked_clients(self.routing_state, self.routing)
+
+    def _hold_requests_if_needed(self) -> None:
+        """Postpone even reads while a successor may be serving this primary's slots."""
+        is_fenced = (
+            self.core.state.fencing.holds_reads and not self.routing_state.allow_reads_when_down
+        )
+        self._clients.hold_data_requests(self._holds_requests or is_fenced)
 
     def _on_node_id_changed(self, node_id: NodeId) -> None:
         table, old_id = self.routing_state.table, self.routing_state.my_id

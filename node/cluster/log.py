@@ -46,7 +46,7 @@ _NOTICE_LEVEL_EVENTS: Final = (
     events.NodeForgotten,
     events.NodeJoined,
     events.NodeRecovered,
-    events.NodeRefuses,
+    events.NodeUnreachable,
     events.VoteGranted,
     events.VoteRefused,
     events.VotesAsked,
@@ -101,10 +101,10 @@ def _format_node(core: GossipCore, node_id: NodeId) -> str:
 
 def _format_failure_event(event: Event, core: GossipCore) -> str | None:
     match event:
-        case events.NodeRefuses(node_id):
+        case events.NodeUnreachable(node_id):
             return (
-                f"Node {_format_node(core, node_id)} refuses connections, so it is immediately "
-                "marked as possibly failing."
+                f"Node {_format_node(core, node_id)} refuses connections or its machine is down, "
+                "so it is immediately marked as possibly failing."
             )
         case events.NodeSuspected(node_id):
             return f"NODE {_format_node(core, node_id)} possibly failing"

@@ -67,7 +67,7 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         require_full_coverage=config.cluster_require_full_coverage,
         replaces_primary_with_less_data=config.cluster_refuse_stale_primary,
         waits_for_all_shard_nodes=bool(config.cluster_join) and config.cluster_give_up == "never",
-        suspects_on_refused_connect=config.cluster_fast_failover != "no",
+        allows_fast_failover=config.cluster_fast_failover != "no",
         prefers_restart_to_failover=_prefers_restart_to_failover(config),
     )
 
@@ -87,7 +87,7 @@ def node_name(config: Config) -> str:
 def _prefers_restart_to_failover(config: Config) -> bool:
     """Return whether other nodes should wait for the full node timeout if this node crashes.
 
-    A durable shard has to wait for its lease to expire anyway. With `appendfsync always`, the user
+    The members of a durable shard hold their own elections. With `appendfsync always`, the user
     expects every write to survive a crash, and a failover would lose any that hadn't been
     replicated yet.
     """

@@ -326,6 +326,7 @@ class Shard:
         if self._last_data_from_primary_ms != self._replication.last_primary_io_ms:
             self._last_data_from_primary_ms = self._replication.last_primary_io_ms
             member.on_replication_traffic(self.read_monotonic_ms())
+        member.set_unreachable_members(self._cluster.core.unreachable_shard_members())
         member.set_disk_writable(is_writable=not self._persistence.rejects_writes)
         self.driver.apply_outputs(member.tick(self.read_monotonic_ms()))
         self._cluster.update_health_if_changed()

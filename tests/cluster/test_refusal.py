@@ -69,7 +69,7 @@ def test_gossip_config_derives_fast_failover_and_prefers_restart(
     config = MemoryNode().machine.config
     vars(config).update(settings)
     derived = gossip_config(config, 16_379)
-    assert (derived.suspects_on_refused_connect, derived.prefers_restart_to_failover) == (
+    assert (derived.allows_fast_failover, derived.prefers_restart_to_failover) == (
         suspects,
         is_awaited,
     )

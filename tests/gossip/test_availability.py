@@ -102,7 +102,7 @@ def test_restarted_replica_enters_serving_phase_directly() -> None:
 
 
 def test_isolated_primary_is_fenced_then_rejoins_without_comparing_data() -> None:
-    world = formed_cluster(suspects_on_refused_connect=True)
+    world = formed_cluster(allows_fast_failover=True)
     sim = world.sims["A"]
     world.sims["D"].is_loading = True  # So that it can't be elected.
     world.cut("A")

@@ -324,12 +324,12 @@ def break_promises() -> bool:
 def fast_failover_cluster(
     replicas: int = 1, timeout_ms: int = 2 * TIMEOUT_MS, **options: object
 ) -> World:
-    """Return a cluster with `suspects_on_refused_connect`, in which its startup promises have
+    """Return a cluster with `allows_fast_failover`, in which its startup promises have
     expired.
     """
     world = World(assigns_distinct_epochs=True)
     return world.cluster(
-        3, replicas, node_timeout_ms=timeout_ms, suspects_on_refused_connect=True, **options
+        3, replicas, node_timeout_ms=timeout_ms, allows_fast_failover=True, **options
     )
 
 
@@ -357,7 +357,7 @@ def suspect_despite_link() -> bool:
 
 def suspect_early_in_mixed_cluster() -> bool:
     world = fast_failover_cluster()
-    world.sims["F"].configure(suspects_on_refused_connect=False)
+    world.sims["F"].configure(allows_fast_failover=False)
     world.run(TIMEOUT_MS)
     return bool(kill_and_run_briefly(world, "A").events(events.NodeSuspected))
 

@@ -16,9 +16,7 @@ NODE_TIMEOUT_MS = 2_000
 
 def make_cluster(replicas: int, *, is_on: bool = True) -> World:
     world = World(assigns_distinct_epochs=True)
-    return world.cluster(
-        3, replicas, node_timeout_ms=NODE_TIMEOUT_MS, suspects_on_refused_connect=is_on
-    )
+    return world.cluster(3, replicas, node_timeout_ms=NODE_TIMEOUT_MS, allows_fast_failover=is_on)
 
 
 def run_until_all_slots_served(world: World) -> int:

@@ -13,7 +13,7 @@ WRITES_HELD_EVENT = events.WritesHeld(True)
 
 
 def make_cluster(primaries: int = 3, replicas: int = 1, **options: object) -> World:
-    options = {"suspects_on_refused_connect": True, **options}
+    options = {"allows_fast_failover": True, **options}
     return World(assigns_distinct_epochs=True).cluster(
         primaries, replicas, node_timeout_ms=NODE_TIMEOUT_MS, **options
     )
@@ -74,7 +74,7 @@ def test_primary_accepts_writes_while_no_replica_can_be_elected(
 
 
 @pytest.mark.parametrize(
-    "option", [{"suspects_on_refused_connect": False}, {"prefers_restart_to_failover": True}]
+    "option", [{"allows_fast_failover": False}, {"prefers_restart_to_failover": True}]
 )
 @pytest.mark.parametrize("phase_ms", range(0, 1_000, 200))
 def test_without_fast_failover_writes_stop_before_node_timeout(

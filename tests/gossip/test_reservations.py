@@ -88,9 +88,7 @@ def test_candidate_that_missed_a_reservation_cannot_win_the_reserved_epoch() -> 
 
 
 def test_candidate_retries_promptly_if_epoch_reservation_overtakes_election() -> None:
-    world = World().cluster(
-        3, 2, node_timeout_ms=5 * NODE_TIMEOUT_MS, suspects_on_refused_connect=True
-    )
+    world = World().cluster(3, 2, node_timeout_ms=5 * NODE_TIMEOUT_MS, allows_fast_failover=True)
     best, sibling = world.sims["D"], world.sims["G"]
     world.sims["A"].own_offset += 10
     world.run(NODE_TIMEOUT_MS)

@@ -172,7 +172,7 @@ class World:
         )
         options.setdefault("node_timeout_ms", 2_000)
         # Most tests kill a node to observe what happens after the node timeout.
-        options.setdefault("suspects_on_refused_connect", False)
+        options.setdefault("allows_fast_failover", False)
         config = Config(port=6379, cport=16_379, **options)
         data = Dataset(id_of(name))
         sim = SimNode(

@@ -546,7 +546,7 @@ def _make_slot_move_event(
 
 #: Handlers for the gossip core events that affect the event stream.
 _REPORT_HANDLERS: Final = {
-    "NodeRefuses": EventLog._on_connection_refused,
+    "NodeUnreachable": EventLog._on_connection_refused,
     "NodeSuspected": EventLog._on_node_suspected,
     "NodeRecovered": EventLog._on_node_recovered,
     "NodeFailed": EventLog._on_node_failed,

@@ -25,7 +25,7 @@ from ...node.protocol_events import PlanStepStarted, ProtocolEvent
 
 #: The events that are visible to users. Most other events occur on every heartbeat.
 REPORTED_EVENT_TYPES: Final = (
-    events.NodeRefuses,
+    events.NodeUnreachable,
     events.NodeSuspected,
     events.NodeRecovered,
     events.NodeFailed,

@@ -306,9 +306,7 @@ def serve_before_replica_returns(replace: PatchFunction) -> None:
 def refusal_ends_promise(replace: PatchFunction) -> None:
     """Release a voter from a recent promise as soon as its connection is refused."""
     is_released = no_failover_promises.has_our_promise_ended
-    replace(
-        is_released, lambda turn, owner: owner.is_refusing_connections or is_released(turn, owner)
-    )
+    replace(is_released, lambda turn, owner: owner.is_unreachable or is_released(turn, owner))
 
 
 def old_promise_forces_full_timeout(replace: PatchFunction) -> None:

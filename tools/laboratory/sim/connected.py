@@ -48,7 +48,7 @@ def start_connected(world: World) -> None:
             node.cached_stored_node = stored[node.node_id]
             node.pong_received_at = now - int(longest_ms * world.rng.random())
             node.flags |= NodeFlag.EXTENSIONS_SUPPORTED
-            node.suspects_on_refused_connect = other.config.suspects_on_refused_connect
+            node.allows_fast_failover = other.config.allows_fast_failover
             node.prefers_restart_to_failover = other.config.prefers_restart_to_failover
             node.we_promised_no_failover_at = long_ago
             node.outbound_link = _create_established_link(process, local_link_id, node, now)

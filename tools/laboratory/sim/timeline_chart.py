@@ -116,7 +116,7 @@ def render_html(svg: str, run: Run) -> str:
 def _describe_event(world: World, event: events.Event) -> str | None:
     """Describe an event, or return None if it shouldn't be listed."""
     match event:
-        case events.NodeRefuses(node_id):
+        case events.NodeUnreachable(node_id):
             return f"is refused by {world.name_of(node_id)}"
         case events.NodeSuspected(node_id):
             return f"suspects that {world.name_of(node_id)} has failed"

@@ -173,7 +173,7 @@ class World:
             replicas_vote=options.replicas_vote,
             require_full_coverage=options.require_full_coverage,
             ping_interval_ms=options.ping_interval_ms,
-            suspects_on_refused_connect=options.fast_failover
+            allows_fast_failover=options.fast_failover
             and index < options.node_count - options.redis_like_count,
             prefers_restart_to_failover=index < options.prefers_restart_count,
         )

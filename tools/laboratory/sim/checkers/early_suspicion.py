@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import Event, HealthChanged, NodeRefuses, NodeSuspected, VotesAsked
+from .....gossip.events import Event, HealthChanged, NodeSuspected, NodeUnreachable, VotesAsked
 from .....gossip.messages import NodeId
 from .....gossip.outputs import Outputs
 from .....gossip.reasons import UnhealthyReason
@@ -18,7 +18,7 @@ class EarlySuspicionChecker(Checker):
 
     name: ClassVar[str] = "early"
     event_types: ClassVar[tuple[type, ...]] = (
-        NodeRefuses,
+        NodeUnreachable,
         NodeSuspected,
         HealthChanged,
         VotesAsked,
@@ -33,15 +33,15 @@ class EarlySuspicionChecker(Checker):
         """Check a suspicion or its consequences."""
         state = process.core.state
         match event:
-            case NodeRefuses(node_id):
+            case NodeUnreachable(node_id):
                 self.check_refused_connection(process, self.world.processes_by_id[node_id])
-            case NodeSuspected(node_id) if NodeRefuses(node_id) not in outputs.events:
+            case NodeSuspected(node_id) if NodeUnreachable(node_id) not in outputs.events:
                 self.nodes_suspected_after_timeout.add(node_id)
             case HealthChanged(reason=UnhealthyReason.FAILED_SLOTS):
                 if not self.nodes_suspected_after_timeout & state.slot_owners.keys():
                     self.fail(f"{process.name} stops serving before the timeout of any primary")
             case HealthChanged(reason=UnhealthyReason.MINORITY):
-                is_early = any(isinstance(other, NodeRefuses) for other in outputs.events)
+                is_early = any(isinstance(other, NodeUnreachable) for other in outputs.events)
                 if is_early and not state.replicas_of(state.myself):
                     self.fail(f"{process.name} stops serving early, though none could replace it")
             case VotesAsked() if state.manual_failover is None and not process.is_synced:
@@ -71,8 +71,5 @@ class EarlySuspicionChecker(Checker):
         if subject.config.prefers_restart_to_failover and state.has_quorum:
             self.fail(f"{description}, though it has asked to be waited for")
         for other in self.world.processes:
-            if (
-                not other.config.suspects_on_refused_connect
-                and not state.nodes[other.node_id].is_failing
-            ):
+            if not other.config.allows_fast_failover and not state.nodes[other.node_id].is_failing:
                 self.fail(f"{description}, though {other.name} does not know that rule")
