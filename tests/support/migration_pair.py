@@ -4,13 +4,16 @@ from typing import Final
 
 from clustrio.gossip import commands as ask
 from clustrio.gossip.availability import skip_startup_delay
-from clustrio.gossip.inputs import ConfigChanged
+from clustrio.gossip.inputs import ConfigChanged, MessageReceived
 from clustrio.gossip.limits import MAX_EPOCH
 from clustrio.gossip.messages import NodeFlag
-from clustrio.gossip.state import Node
+from clustrio.gossip.outputs import Send
+from clustrio.gossip.state import Link, Node
+from clustrio.node.formats.rdb import RdbDialect
 from clustrio.node.migration.coordinator import SlotMigrationCoordinator
 from clustrio.node.migration.exports import SlotExport
-from clustrio.node.migration.jobs import MigrationDirection, SlotMigrationJob
+from clustrio.node.migration.handover import Handovers
+from clustrio.node.migration.jobs import JobState, MigrationDirection, SlotMigrationJob
 
 from .clustered_node import SilentBus
 from .memory_node import CommandArg, DecodedReply, MemoryClient, MemoryNode
@@ -19,17 +22,30 @@ from .memory_node import CommandArg, DecodedReply, MemoryClient, MemoryNode
 SLOTS_OF_A: Final = range(8192)
 #: Hash tags of the slots 0, 1 and 2.
 TAGS: Final = ("06S", "Qi", "5L5")
+#: The ID of A's outbound bus link, and that of B's. Both ends of a link use the same ID.
+_LINK_IDS: Final = 1_000_000, 1_000_001
+
+
+class QueuedBus(SilentBus):
+    """A bus that keeps the packets until the test delivers them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.packets: list[Send] = []
+
+    def send(self, order: Send) -> None:
+        self.packets.append(order)
 
 
 class ClusteredNode(MemoryNode):
     """A node of the pair."""
 
     def __init__(self, number: int = 0, **settings: str | int) -> None:
-        super().__init__(cluster_enabled="yes", **settings)
+        super().__init__(**{"cluster_enabled": "yes", "port": 7000, "save": '""', **settings})
         for _ in range(number):
             # Advance the random generator, or all nodes would get the same ID.
             self.machine.rng.getrandbits(160)
-        self.bus = SilentBus()
+        self.bus = QueuedBus()
         self.cluster = self.machine.enable_cluster_mode(self.bus, None)
         self.migration = self.machine.parts[SlotMigrationCoordinator]
         self.requested_jobs: list[SlotMigrationJob] = []
@@ -50,15 +66,32 @@ class ClusteredNode(MemoryNode):
         state = self.cluster.core.state
         node = Node(
             *(other.id, NodeFlag.PRIMARY, 0),
-            shard_id="0" * 40,
+            shard_id=other.cluster.core.state.myself.shard_id,
             ip="127.0.0.1",
             port=7000,
             cport=17000,
             endorsed_us_in_epoch=MAX_EPOCH,
+            supports_data_history=True,
         )
         state.nodes[node.node_id] = node
         state.assign_slots(sum(1 << slot for slot in slots), node)
         self.cluster.routing_state.table.assign_all(slots, node.node_id)
+
+    def link_to(self, other: "ClusteredNode", outbound_id: int, inbound_id: int) -> None:
+        """Add both bus links to a peer."""
+        state = self.cluster.core.state
+        peer, now_ms = state.nodes[other.id], self.clock.monotonic_ms
+        for link_id in outbound_id, inbound_id:
+            state.links[link_id] = Link(
+                link_id,
+                is_inbound=link_id == inbound_id,
+                created_at=now_ms,
+                is_up=True,
+                node=peer,
+                peer_ip=peer.ip,
+            )
+        peer.outbound_link, peer.inbound_link = state.links[outbound_id], state.links[inbound_id]
+        state.mark_outbound_link_up(peer.outbound_link)
 
     def serve(self) -> None:
         """Enter SERVING without waiting for a majority, even if the clock has just jumped."""
@@ -86,6 +119,8 @@ class MigrationPair:
             node.add_peer(other, others)
             node.serve()
             node.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        self.a.link_to(self.b, *_LINK_IDS)
+        self.b.link_to(self.a, *reversed(_LINK_IDS))
         self.link: MemoryClient = self.b.connect()
         self.job: SlotMigrationJob
         self.export: SlotExport
@@ -104,7 +139,11 @@ class MigrationPair:
             *("SLOTSRANGE", first, last),
         )
         assert reply == "OK", reply
-        self.export = self.a.migration.start_reading_slots(self.job)
+        self.start_reading_slots()
+
+    def start_reading_slots(self, dialect: RdbDialect = RdbDialect.REDIS) -> None:
+        self.a.migration.set_active_job_state(self.job, JobState.ESTABLISHING)
+        self.export = self.a.migration.start_reading_slots(self.job, dialect)
 
     def send_chunk(self) -> bool:
         """Send one chunk of keys to the target. Return False if there was nothing to send."""
@@ -117,16 +156,43 @@ class MigrationPair:
         while self.send_chunk():
             pass
 
-    def hand_over(self) -> None:
-        """Finish the migration by sending the remaining keys and transferring ownership of the
-        slots.
-        """
-        epoch = self.send_syncslots("PREPARE")
-        assert self.a.migration.pause_slot_requests(self.job)
+    def prepare(self) -> None:
+        """Have the target settle the keys that it has received."""
+        reply = self.send_syncslots("PREPARE")
+        assert isinstance(reply, bytes), reply
+        self.job.target_shard_id = reply.decode()
+
+    def pause(self) -> bool:
+        """Hold the source's requests for the slots. Return False if it refuses."""
+        if self.job.state is JobState.SNAPSHOTTING:
+            self.a.migration.set_active_job_state(self.job, JobState.STREAMING)
+        return self.a.migration.pause_slot_requests(self.job)
+
+    def release(self) -> None:
+        """Send the remaining keys and release the slots. The offer isn't delivered yet."""
+        self.prepare()
+        assert self.job.state is JobState.PAUSED or self.pause()
         self.send_all_chunks()
-        self.a.migration.grant_handover(self.job, 5000)
-        assert self.send_syncslots("FINISH", epoch) == "OK"
-        self.a.migration.complete_export(self.job)
+        assert self.a.machine.parts[Handovers].hand_over_slots(self.job) is None
+
+    def deliver_packets_of(self, sender: ClusteredNode) -> None:
+        """Deliver the bus packets that one node has sent so far."""
+        receiver = self.b if sender is self.a else self.a
+        packets, sender.bus.packets = sender.bus.packets, []
+        for packet in packets:
+            receiver.cluster.process_bus_input(MessageReceived(packet.link_id, packet.message))
+
+    def exchange_packets(self) -> None:
+        """Deliver bus packets until both nodes are silent."""
+        while self.a.bus.packets or self.b.bus.packets:
+            self.deliver_packets_of(self.a)
+            self.deliver_packets_of(self.b)
+
+    def hand_over(self) -> None:
+        """Finish the migration."""
+        self.release()
+        self.exchange_packets()
+        assert self.job.state is JobState.SUCCESS, self.job
 
 
 def migrating_key(number: int) -> str:

@@ -162,7 +162,7 @@ def test_requests_for_migrating_slots_wait_only_during_handover() -> None:
     pair = pair_with_keys_sent()
     reader, writer, other, script = (pair.a.connect() for _ in range(4))
     epoch = pair.send_syncslots("PREPARE")
-    pair.a.migration.pause_slot_requests(pair.job)
+    pair.pause()
     assert reader.send(("GET", migrating_key(0))) == []
     assert writer.send(("SET", migrating_key(1), "new"), ("PING",)) == []
     assert script.send(("FLUSHALL",)) == []
@@ -198,7 +198,7 @@ def test_aborted_slot_migration_leaves_source_unchanged(name: str, is_closed: bo
     if is_closed:
         if name == "flush of the source":
             return  # It has to wait.
-        pair.a.migration.pause_slot_requests(pair.job)
+        pair.pause()
     stops: list[bool] = []
     pair.job.stop_callback = lambda: stops.append(True)
     action, state = JOB_ABORT_CASES[name]
@@ -262,7 +262,7 @@ def test_slot_migration_cannot_be_canceled_after_handover_is_granted() -> None:
     add_migrating_keys(pair.a, 10)
     pair.begin()
     epoch = pair.send_syncslots("PREPARE")
-    pair.a.migration.pause_slot_requests(pair.job)
+    pair.pause()
     pair.send_all_chunks()
     pair.a.migration.grant_handover(pair.job, 5000)
     assert pair.a.call("CLUSTER", "CANCELSLOTMIGRATIONS", "ALL") == "OK"
@@ -274,7 +274,7 @@ def test_slot_migration_cannot_be_canceled_after_handover_is_granted() -> None:
 
 def test_migration_succeeds_if_gossip_reports_new_owner_before_target_replies() -> None:
     pair = pair_with_keys_sent()
-    pair.a.migration.pause_slot_requests(pair.job)
+    pair.pause()
     pair.a.migration.grant_handover(pair.job, 5000)
     pair.a.cluster._on_slots_moved(list(range(100)), pair.b.id)
     assert pair.job.state is JobState.SUCCESS
@@ -315,7 +315,7 @@ def test_migration_source_does_not_bump_epoch_during_handover() -> None:
     pair = MigrationPair()
     pair.begin()
     epoch = pair.send_syncslots("PREPARE")
-    pair.a.migration.pause_slot_requests(pair.job)
+    pair.pause()
     pair.a.migration.grant_handover(pair.job, 5000)
     before = pair.a.cluster.core.state.myself.config_epoch
     pair.a.cluster.run_command(ask.BumpEpoch())

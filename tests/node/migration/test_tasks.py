@@ -32,7 +32,7 @@ def send_keys(pair: MigrationPair) -> None:
     assert request_export(pair, pair.b.requested_jobs[-1]) == "OK"
     pair.job = pair.a.requested_jobs[-1]
     assert establish_import(pair, pair.job) == "OK"
-    pair.export = pair.a.migration.start_reading_slots(pair.job)
+    pair.start_reading_slots()
     pair.send_all_chunks()
 
 

@@ -5,7 +5,7 @@ import pytest
 from clustrio.gossip.durable.turn import SteppedDown
 from clustrio.gossip.durable.wire import BusMessage, encode_message
 from clustrio.gossip.state import mask_to_bitmap
-from clustrio.node.migration.handover import DurableHandovers
+from clustrio.node.migration.durable_handover import DurableHandovers
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 
 from ...support.memory_node import DecodedReply
@@ -54,14 +54,16 @@ class DurablePair(MigrationPair):
         self.job = self.a.requested_jobs[-1]
         self.job.target_shard_id = self.b.cluster.durable_shard.shard_id
         assert self.establish(self.job.name, 0, 99) == self.job.target_shard_id.encode()
-        self.export = self.a.migration.start_reading_slots(self.job)
+        self.start_reading_slots()
         self.send_all_chunks()
 
     def give_slots(self) -> None:
         """Start the handover on the source without holding requests, as happens after a
         failover.
         """
+        assert self.pause()
         assert self.a.machine.parts[DurableHandovers].hand_over_slots(self.job) is None
+        self.a.migration.release_export_resources(self.job)
 
     def deliver_messages(self) -> None:
         """Make A resend its handover, then deliver all pending messages."""
@@ -117,8 +119,8 @@ def test_durable_handover_commits_on_source_before_target_serves_slots(pair: Dur
 
 def test_requests_are_held_during_durable_handover_then_redirected(pair: DurablePair) -> None:
     client = pair.a.connect()
-    assert pair.a.migration.pause_slot_requests(pair.job)
-    pair.give_slots()
+    assert pair.pause()
+    assert pair.a.machine.parts[DurableHandovers].hand_over_slots(pair.job) is None
     assert client.send(("GET", migrating_key(3))) == []
     pair.finish_handover()
     assert str(client.send()[0]).startswith("MOVED")
