@@ -310,6 +310,14 @@ class Node(Host):
         return not self.not_ready_reason and self.plan_state_and_reason[0] in ("done", "off")
 
     @property
+    def has_unfinished_migration(self) -> bool:
+        """Whether the node is running, and has open, released, gained or hidden slots."""
+        return self.has_opened_ports and bool(
+            self.gossip_state.slot_record.is_unfinished
+            or self.server_state_machine.keyspace.hidden_slots
+        )
+
+    @property
     def has_leftover_keys(self) -> bool:
         """Whether this primary still has to delete keys of other nodes' slots, or to log that."""
         if not (self.has_opened_ports and self.gossip_state.myself.is_primary):
@@ -531,6 +539,11 @@ class Cluster(World):
             f"{node} isn't ready: {node.not_ready_reason}"
             for node in self.nodes
             if node.not_ready_reason
+        ]
+        unready += [
+            f"{node} has hidden slots or the unfinished {node.gossip_state.slot_record}"
+            for node in self.nodes
+            if node.has_unfinished_migration
         ]
         return "; ".join([*plans, *unready]) or "a slot is open, or cluster_state isn't ok"
 

@@ -13,12 +13,12 @@ from .....node.protocol_events import PersistenceStep
 from ..verdict import NotConverged, Violation
 from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_TAGS
-from .clients import PORT
+from .clients import PORT, SimCoroutine
 from .cluster import Cluster, Node
 from .election_episodes import ElectionEpisodes
 from .faults import FAULT_DESCRIPTIONS, FaultInjector
 from .load import ClientLoad
-from .operators import SlotMigrationOperator
+from .operators import OperatorStep, SlotMigrationOperator
 from .swarm import ClusterKind, Settings
 from .system.world import FirewallAction
 from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
@@ -142,12 +142,14 @@ class FaultEpisodeRunner:
         if any(map(self._checks.ledger.has_disk_fault, nodes)):
             return False
         owners = self._checks.slot_owner_checks
-        if owners and self._settings.kind is ClusterKind.CLASSIC:
-            has_open_slots = any(
-                n.gossip_state.migrating_to or n.gossip_state.importing_from for n in nodes
-            )
-            if has_open_slots or not all(map(owners.can_migrate_cleanly, TRACKED_TAGS)):
-                return False
+        if any(node.has_unfinished_migration for node in nodes):
+            return False
+        if (
+            owners
+            and self._settings.kind is ClusterKind.CLASSIC
+            and not owners.are_owners_undisputed
+        ):
+            return False
         self.resume_planner()
         return cluster.is_settled
 
@@ -303,9 +305,10 @@ class FaultEpisodeRunner:
     def interrupted_migration(self, tag: str, primary: Node) -> None:
         """a fault at one step of a migration, and then maybe a failover of either shard"""
         cluster, rng, operator = self._cluster, self._rng, self.migration_operator
-        self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES)
+        by_keys = self._settings.kind is ClusterKind.CLASSIC and rng.random() < 0.4
+        self.triggers.arm(1, [*OperatorStep] if by_keys else RISKY_MIGRATION_EVENT_NAMES)
         if operator.can_migrate and not operator.is_migrating:
-            cluster.spawn(operator.migrate(tag, by_keys=False))
+            cluster.spawn(operator.migrate(tag, by_keys=by_keys))
         elif len(self._settings.layout.alternating_shapes) > 1:
             self.faults.reshape(primary)
         else:
@@ -319,12 +322,33 @@ class FaultEpisodeRunner:
         self._write_until_success(tag, cluster.now + 0.1, 3 * self._node_timeout_s)
 
     @_register_episode(3, needs_healthy_cluster=True)
+    def chained_migration(self, tag: str, primary: Node) -> None:
+        """one slot moves three times in a row, maybe while a replica is stalled or cut off"""
+        cluster, rng, operator = self._cluster, self._rng, self.migration_operator
+        replicas = [node for node in cluster.nodes if node.primary]
+        if not operator.can_migrate:
+            self.interrupted_migration(tag, primary)
+            return
+        if replicas and rng.random() < 0.5:
+            replica = rng.choice(replicas)
+            self.faults.inject(rng.choice(["hold-data", "long-partition", "outage"]), replica)
+
+        def move() -> SimCoroutine[None]:
+            operator.is_hurried = True
+            for _ in range(3):
+                yield from operator.migrate(tag, by_keys=False)
+            operator.is_hurried = False
+
+        task = cluster.spawn(move())
+        cluster.run_until(lambda: task.is_done, 3 * self._node_timeout_s + 1)
+
+    @_register_episode(3, needs_healthy_cluster=True)
     def split_handover(self, tag: str, primary: Node) -> None:
         """the source and the target of a migration are cut off from a majority together"""
         cluster, replicas = self._cluster, primary.replicas
         if not self.migration_operator.can_migrate or len(primary.gossip_state.voters) < 5:
             return
-        self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES[:3], ["isolate-two"])
+        self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES[:-1], ["isolate-two"])
         cluster.spawn(self.migration_operator.migrate(tag, by_keys=False))
         cluster.run_until(lambda: any(n.is_primary for n in replicas), 4 * self._node_timeout_s)
         for replica in filter(lambda node: node.is_primary, replicas):

@@ -72,9 +72,13 @@ class FaultInjector:
     def _activity_of_shard(self, node: Node) -> str:
         state = node.gossip_state
         primary_id = state.myself.replica_of or node.node_id
-        if any(each.is_alive and primary_id in ids for each, ids in self._handovers.items()):
+        record = state.slot_record
+        is_recorded = record.released_slots or (record.gained_slots and not record.importing_from)
+        if is_recorded or any(
+            each.is_alive and primary_id in ids for each, ids in self._handovers.items()
+        ):
             return "hit a shard during the handover of an atomic migration"
-        if state.migrating_to or state.importing_from:
+        if record.migrating_to or record.importing_from:
             return "hit a shard with an open slot"
         return "hit other shards"
 
@@ -326,6 +330,8 @@ class FaultInjector:
             return False
         node.kill()
         self._ledger.record_writes_before_damage(node.disk)
+        if self._checks.slot_owner_checks is not None:
+            self._checks.slot_owner_checks.migration_checks.record_data_loss(node)
         return True
 
     @_register_fault

@@ -17,7 +17,7 @@ from .triggers import RISKY_MIGRATION_EVENT_NAMES
 
 #: The events at which a run forks, by topic. The names are those of `triggers.event_name`.
 FORK_EVENTS: Final[Mapping[str, Sequence[str]]] = {
-    "handover": (*RISKY_MIGRATION_EVENT_NAMES, "durable: slots offered"),
+    "handover": (*RISKY_MIGRATION_EVENT_NAMES, "member skipped", "durable: slots offered"),
     "open-slot": (*OperatorStep, "keys moved with MIGRATE"),
     "failover": ("manual failover: primary paused",),
     "election": (

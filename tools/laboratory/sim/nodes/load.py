@@ -163,11 +163,9 @@ class ClientLoad:
     # --- strings ----------------------------------------------------------------------------------
 
     def _on_appended(self, node: Node, key: str, token: bytes, length: int, sent_s: float) -> None:
+        counts = self._checks.on_write(node, key, token, sent_s)
         earlier = self._checks.writes_request_must_see(key, sent_s)
-        if (
-            self._checks.on_write(node, key, token, sent_s)
-            and length <= len(earlier) * WRITE_TOKEN_BYTES
-        ):
+        if counts and length <= len(earlier) * WRITE_TOKEN_BYTES:
             text = f"{node} appended to {key}, but without {len(earlier)} earlier writes"
             self._checks.violation_reporter.fail_job("lost write", text)
         record = OperationRecord(key, token, length, True, sent_s, self._cluster.now, node.name)

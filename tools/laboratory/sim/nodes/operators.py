@@ -5,8 +5,9 @@ from enum import StrEnum
 from random import Random
 
 from .checks.all import InvariantChecks
+from .checks.open_slots import OpenSlot, anchor_slot
 from .checks.stored_writes import TRACKED_SLOTS, TRACKED_TAGS
-from .clients import PORT, Argument, NoReplyError, SimCoroutine
+from .clients import PORT, Argument, SimCoroutine
 from .cluster import Cluster, Node
 from .load import ClientLoad
 from .swarm import ClusterKind, Settings
@@ -43,6 +44,8 @@ class SlotMigrationOperator:
         #: While this is set, the operator stops after the first keys, and leaves the slot open.
         self.should_leave_slot_open = False
         self.is_keeping_slot_open = False
+        #: While this is set, an atomic migration counts as done once the target has the slot.
+        self.is_hurried = False
         shapes = settings.layout.alternating_shapes
         #: Whether there are several shards, whose slots the planner leaves alone.
         self.can_migrate = len(shapes) == 1 and shapes[0][0] > 1
@@ -62,11 +65,14 @@ class SlotMigrationOperator:
             node for node in nodes if node.is_primary and node.gossip_state.myself.slot_mask
         ]
         sources = [node for node in primaries if node.owns_key(tag)]
-        # A replaced primary may be left with nothing but an open slot.
-        targets = [
-            node for node in primaries if node not in sources and _shard_identifying_slot(node) >= 0
+        sources = [
+            n
+            for n in sources
+            if not n.gossip_state.slot_record.released_slots >> TRACKED_SLOTS[tag] & 1
         ]
-        if len(sources) != 1 or not targets or _shard_identifying_slot(sources[0]) < 0:
+        # A replaced primary may be left with nothing but an open slot.
+        targets = [node for node in primaries if node not in sources and anchor_slot(node) >= 0]
+        if len(sources) != 1 or not targets or anchor_slot(sources[0]) < 0:
             return None
         source, target = sources[0], self._rng.choice(targets)
         self.is_migrating = True
@@ -74,9 +80,7 @@ class SlotMigrationOperator:
         self._client_load.send_burst(tag, 16)
         by_keys = self._rng.random() < 0.6 if by_keys is None else by_keys
         if self._settings.kind is ClusterKind.CLASSIC and by_keys:
-            yield from self._migrate_key_by_key(
-                tag, _shard_identifying_slot(source), _shard_identifying_slot(target)
-            )
+            yield from self._migrate_key_by_key(tag, source, target)
         else:
             yield from self._migrate_atomically(tag, source, target)
         self.is_migrating = False
@@ -96,27 +100,29 @@ class SlotMigrationOperator:
             node.has_opened_ports and node.shard.slots.migrations.is_any_migration_active
             for node in (source, target)
         ):
-            yield 0.05
+            if self.is_hurried and target.owns_key(tag):
+                return
+            yield self._cluster.latency_s * 4 if self.is_hurried else 0.05
 
     # --- key by key -------------------------------------------------------------------------------
 
-    def _migrate_key_by_key(
-        self, tag: str, source_anchor: int, target_anchor: int
-    ) -> SimCoroutine[None]:
+    def _migrate_key_by_key(self, tag: str, *primaries: Node) -> SimCoroutine[None]:
         """Move a slot as `redis-cli --cluster reshard` does, and start over after any error."""
-        assert self._slot_owner_checks is not None
-        self._slot_owner_checks.start_key_migration(tag)
+        checks, nodes = self._slot_owner_checks, self._cluster.nodes
+        assert checks is not None
+        # SETSLOT would override an unfinished handover.
+        if any(n.is_loaded and n.gossip_state.slot_record.has_handover for n in nodes):
+            return
+        if (opened := checks.open_slot(tag, *primaries)) is None:
+            return
         while True:
-            source, target = (
-                self._primary_owning(source_anchor),
-                self._primary_owning(target_anchor),
-            )
+            source, target = map(self._primary_owning, (opened.source_anchor, opened.target_anchor))
             if source is not None and target is not None:
                 if self._is_migration_complete(tag, target):
-                    self._slot_owner_checks.finish_key_migration(tag, source, target)
+                    checks.close_slot(tag)
                     return
                 source.log_action(f"SETSLOT {tag} to {target}")
-                if (yield from self._try_migrating_keys(tag, source, target)):
+                if (yield from self._try_migrating_keys(tag, opened, source, target)):
                     yield 10 * self._cluster.latency_s
                     if self._is_migration_complete(tag, target):
                         continue
@@ -152,7 +158,9 @@ class SlotMigrationOperator:
         )
         return bool(reply == b"OK")
 
-    def _try_migrating_keys(self, tag: str, source: Node, target: Node) -> SimCoroutine[bool]:
+    def _try_migrating_keys(
+        self, tag: str, opened: OpenSlot, source: Node, target: Node
+    ) -> SimCoroutine[bool]:
         source_id, target_id = source.node_id, target.node_id
         if not target.owns_key(tag):
             self._on_step(OperatorStep.IMPORTING, target, source)
@@ -163,8 +171,9 @@ class SlotMigrationOperator:
                 yield from self._setslot(source, tag, "MIGRATING", target_id)
             ):
                 return False
-            if not (yield from self._move_keys(tag, source, target)):
+            if not (yield from self._move_keys(tag, opened, source, target)):
                 return False
+        opened.is_closing = True
         self._on_step(OperatorStep.NODE_ON_TARGET, target, source)
         if not (yield from self._setslot(target, tag, "NODE", target_id)):
             return False
@@ -183,33 +192,32 @@ class SlotMigrationOperator:
         self._on_step(OperatorStep.NODE_ON_SOURCE, source, target)
         return (yield from self._setslot(source, tag, "NODE", target_id))
 
-    def _move_keys(self, tag: str, source: Node, target: Node) -> SimCoroutine[bool]:
-        ask = self._client.call_node
-        while keys := (
-            yield from ask(source.ip, "CLUSTER", "GETKEYSINSLOT", TRACKED_SLOTS[tag], 5)
-        ):
-            if isinstance(keys, Exception):
+    def _move_keys(
+        self, tag: str, opened: OpenSlot, source: Node, target: Node
+    ) -> SimCoroutine[bool]:
+        ask, checks = self._client.call_node, self._slot_owner_checks
+        assert checks is not None
+        while True:
+            process = source.process
+            keys = yield from ask(source.ip, "CLUSTER", "GETKEYSINSLOT", TRACKED_SLOTS[tag], 5)
+            # Acting on the keys of a replaced primary would override the migration.
+            is_current = process.is_alive and checks.current_owner(opened.source_anchor) is source
+            if isinstance(keys, Exception) or not is_current:
                 return False
+            if not keys:
+                return True
+            checks.follow_open_slots()
+            opened.on_migrate_sent(keys)
             arguments: list[Argument] = [target.ip, PORT, "", 0, 400, "REPLACE", "KEYS", *keys]
             self._on_step(OperatorStep.MIGRATE, source, target)
             reply = yield from ask(source.ip, "MIGRATE", *arguments)
-            if self._slot_owner_checks and (
-                isinstance(reply, NoReplyError) or "IOERR" in str(reply)
-            ):
-                self._slot_owner_checks.check_owners_and_rivals()
-                self._slot_owner_checks.interrupt_key_migrations()
             if isinstance(reply, Exception):
+                source.log_action(f"MIGRATE fails: {reply}")
                 return False
+            opened.on_migrate_succeeded(source, target)
             while self.should_leave_slot_open:
                 self.is_keeping_slot_open = True
                 yield 0.05
             self.is_keeping_slot_open = False
             # Requests must arrive while the slot is open.
             yield self._rng.choice([0, 0, 0.2 * self._settings.node_timeout_s**0.5])
-        return True
-
-
-def _shard_identifying_slot(node: Node) -> int:
-    """Return a slot that identifies a primary's shard because it never moves, or -1."""
-    mask = node.gossip_state.myself.slot_mask & ~sum(1 << slot for slot in TRACKED_SLOTS.values())
-    return mask.bit_length() - 1

@@ -229,7 +229,8 @@ class Run(Cluster):
         episodes.give_up_on_lost_disks()
         if not self.is_settled or self.run_until(lambda: not self.is_settled, 0.5):
             return False
-        return self.is_settled_and_healthy()
+        is_migrating = any(node.has_unfinished_migration for node in self.nodes)
+        return not is_migrating and self.is_settled_and_healthy()
 
     # --- the final checks -------------------------------------------------------------------------
 

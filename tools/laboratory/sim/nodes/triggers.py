@@ -46,6 +46,7 @@ _EVENT_NAMES_BY_TYPE: Final = {
     events.ConfigEpochTaken: "epoch taken without a vote",
     events.EpochCollision: "epoch collision",
     events.NodeForgotten: "node forgotten",
+    protocol_events.ReplicaSkipped: "member skipped",
     KeysMigrated: "keys moved with MIGRATE",
     protocol_events.SlotKeysDeleted: "keys of a moved slot deleted",
     protocol_events.ShardRecordAppended: "durable: shard record",
@@ -64,7 +65,8 @@ _EVENT_NAMES_BY_TYPE: Final = {
     messages.Stopping: "durable: member stopping",
 }
 _MIGRATION_STATES: Final = (
-    "snapshotting", "streaming", "failover-paused", "failover-granted", "success", "failed",
+    "snapshotting", "streaming", "prepared", "failover-paused", "failover-granted", "accepted",
+    "claimed", "success", "failed",
 )  # fmt: skip
 _PLANNER_STEP_KINDS: Final = ("follow", "detach", "forget", "lead", "take-over", "move")
 #: The events that a long series of runs must contain.
@@ -78,7 +80,7 @@ COVERAGE_REQUIRED_EVENT_NAMES: Final = (
 )
 #: The steps of a migration at which a fault is most likely to do harm.
 RISKY_MIGRATION_EVENT_NAMES: Final = tuple(
-    f"migration: {state}" for state in _MIGRATION_STATES[1:5]
+    f"migration: {state}" for state in _MIGRATION_STATES[1:-1]
 )
 #: Requests are sent at these events, because they must not slip through.
 _HANDOVER_EVENT_TYPES: Final = (MigrationStepped, KeysMigrated, events.PausedOffsetReceived)
@@ -192,6 +194,8 @@ class FaultTriggers:
         if not kinds:
             return
         kind, (victim, other) = rng.choice(kinds), rng.sample([node, peer], 2)
+        if kind == "hold-data" and victim.replicas and rng.random() < 0.5:
+            other = rng.choice(victim.replicas)
         if kind.startswith("hold") and rng.random() < 0.5:
             # This even catches the packets that the node is about to send.
             faults.inject(kind, victim, other)

@@ -123,9 +123,7 @@ class InvariantChecks:
         """Return why a reply may be stale or its write lost, or None if the reply counts."""
         if self.slot_owner_checks is None:
             return None
-        return self.slot_owner_checks.reply_loss_cause(
-            node, stored_writes.tag_of(key), sent_s, is_write=is_write
-        )
+        return self.slot_owner_checks.reply_loss_cause(node, key, sent_s, is_write=is_write)
 
     def on_write(self, node: Node, key: str, token: bytes, sent_s: float) -> bool:
         """Check and record an acknowledged write. Return whether the reply counts."""
@@ -135,6 +133,8 @@ class InvariantChecks:
             self._consensus.check_acked_write_on_disk(node, token)
             return True
         self._elections.on_write(node, sent_s)
+        if self.slot_owner_checks is not None:
+            self.slot_owner_checks.on_write(node, stored_writes.tag_of(key), token)
         is_synced = settings.syncs_every_write
         is_promised = is_synced or (settings.has_aof and not self.ledger.has_disk_fault(node))
         if is_promised and not stored_writes.is_in_aof(node.disk, token, is_synced=is_synced):

@@ -44,11 +44,11 @@ class LossCause(Enum):
     LOST_DISK = "a lost or unmounted disk"
     REVERTED_DISK = "data files that were reverted to an older copy"
     TAKEOVER = "a promotion without an election, after the loss of a disk"
-    INTERRUPTED_MIGRATION = "a fault during a slot migration"
-
-
-#: A node that still has writes lost in any other way must set them aside.
-_CAUSES_ALLOWING_LAST_COPY_LOSS: Final = (None, LossCause.INTERRUPTED_MIGRATION)
+    # The four limits of the migration guarantee
+    MISSING_RECORD = "a primary that was skipped in a migration, or has lost its files"
+    OVERRIDDEN_MIGRATION = "a migration that its source gave up, or that an operator overrode"
+    KEY_ON_BOTH_SIDES = "a key on both sides of an open slot"
+    UNSAVED_MIGRATION = "a restart without an AOF after a migration"
 
 
 class AcknowledgedWrite(NamedTuple):
@@ -69,6 +69,11 @@ class WriteLedger:
             tag: set() for tag in TRACKED_TAGS
         }
         self._loss_causes: dict[bytes, LossCause] = {}
+        #: For each lost write, the nodes that must set it aside if they have its last copy. Other
+        #: shards may delete theirs, which comes from an abandoned migration.
+        self._keepers: dict[bytes, list[Node]] = {}
+        #: The keys of an open slot whose deletion may reveal an older copy on the target.
+        self.keys_on_both_sides: set[str] = set()
         #: The values that each register may have. A register is a key with a TTL, which one client
         #: overwrites and deletes.
         self.possible_register_values: dict[str, set[bytes | None]] = {}
@@ -114,14 +119,18 @@ class WriteLedger:
         self.writes[token] = AcknowledgedWrite(key, node, self._cluster.now)
         self.required_writes_by_hash_tag[tag].add(token)
         if cause is not None:
-            self.permit_loss(tag, {token}, cause)
+            self.permit_loss(tag, {token}, cause, node)
 
-    def permit_loss(self, tag: str, tokens: set[bytes], cause: LossCause) -> None:
-        """Stop requiring some writes, and stop predicting the registers of their slot."""
+    def permit_loss(self, tag: str, tokens: set[bytes], cause: LossCause, loser: Node) -> None:
+        """Stop requiring some writes of `loser`'s shard, and stop predicting their registers."""
         if tokens:
             self.fail_if_losses_forbidden(
                 f"{self.describe_oldest_write(tokens)} was lost through {cause.value}"
             )
+            loser.log_action(f"may lose {self.describe_oldest_write(tokens)}: {cause.name}")
+        # As in Redis, MIGRATE with REPLACE overwrites the target's copy.
+        for token in tokens if cause is not LossCause.KEY_ON_BOTH_SIDES else ():
+            self._keepers[token] = [n for n in self._cluster.nodes if _may_share_shard(n, loser)]
         self._loss_causes |= dict.fromkeys(tokens, cause)
         self.required_writes_by_hash_tag[tag] = self.required_writes_by_hash_tag[tag] - tokens
         for key in [key for key in self.possible_register_values if key.startswith(tag)]:
@@ -164,23 +173,10 @@ class WriteLedger:
                         "lost write", f"{key} has a TTL of {ttl_s:.0f} s on {node}"
                     )
 
-    def check_migrating_slot(self, tag: str) -> None:
-        """Check that the source and the target of a slot together have all its required writes."""
-        nodes = (node for node in self._cluster.nodes if node.is_loaded)
-        found = (
-            stored_writes.tokens_in_memory(node, tag)
-            for node in nodes
-            if node.gossip_state.myself.is_primary
-        )
-        if all(node.is_loaded for node in self._cluster.nodes) and (
-            missing := self.required_writes_by_hash_tag[tag].difference(*found)
-        ):
-            self._reporter.fail_job(
-                "lost write", f"no primary has {self.describe_oldest_write(missing)}"
-            )
-
     def check_register(self, node: Node, key: str, value: bytes | None) -> None:
         """Check a value that the owner of a register has, or has returned."""
+        if key in self.keys_on_both_sides and None in self.possible_register_values.get(key, ()):
+            return
         if key in self.possible_register_values and value not in self.possible_register_values[key]:
             expected = " or ".join(sorted(map(repr, self.possible_register_values[key])))
             self._reporter.fail_job(
@@ -231,11 +227,7 @@ class WriteLedger:
 
     def _check_last_copy_not_erased(self, node: Node, tag: str, dropped: set[bytes]) -> None:
         """Check that a node hasn't erased the last copy of writes that its shard has lost."""
-        erased = {
-            each
-            for each in dropped
-            if self._loss_causes.get(each) not in _CAUSES_ALLOWING_LAST_COPY_LOSS
-        }
+        erased = {each for each in dropped if node in self._keepers.get(each, ())}
         if erased:
             erased -= stored_writes.tokens_in_set_aside_files(self.disk_by_node_id.values())
         if erased and self.has_disk_fault(node) and not self._settings.has_aof:
@@ -325,10 +317,12 @@ class WriteLedger:
         is_kept = is_complete and (node.is_powered_on or self._settings.syncs_every_write)
         return None if is_kept else LossCause.UNSYNCED
 
-    def expect_writes_after_restart(self, node: Node, tag: str, owned_since: float) -> None:
+    def expect_writes_after_restart(
+        self, node: Node, tag: str, required: set[bytes], owned_since: float
+    ) -> None:
         """Record which writes the owner of a slot, which has just exited, must load again."""
         stored, cause = (
-            self.required_writes_by_hash_tag[tag] & stored_writes.tokens_in_memory(node, tag),
+            required & stored_writes.tokens_in_memory(node, tag),
             self.loss_cause_on_exit(node),
         )
         if cause is not None:
@@ -355,3 +349,9 @@ class WriteLedger:
             if missing := stored - stored_writes.tokens_in_memory(node, tag):
                 text = f"{node} restarted without {self.describe_oldest_write(missing)}"
                 self._reporter.fail_job("lost write", text)
+
+
+def _may_share_shard(node: Node, other: Node) -> bool:
+    if not (node.is_loaded and other.is_loaded):
+        return True
+    return node.gossip_state.myself.shard_id == other.gossip_state.myself.shard_id

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from ......gossip import events
 from ......gossip.reasons import RoleChangeReason
-from ......node.protocol_events import MigrationStepped, ProtocolEvent, SyncStep
+from ......node.protocol_events import ProtocolEvent, SyncStep
 from ......slots.history import NO_TIP, is_ahead
 from ..cluster import Cluster, Node
 from ..swarm import Settings
@@ -16,7 +16,7 @@ from .ledger import LossCause, WriteLedger
 from .report import ViolationReporter
 from .stored_writes import TRACKED_TAGS
 
-#: How long a manual failover, or a migration's wait for the target's replicas, may last.
+#: How long a manual failover may last.
 _HANDOVER_TIMEOUT_S: Final = 5.0
 #: How long a restarted node may need to connect to the others.
 _RECONNECT_GRACE_S: Final = 0.3
@@ -58,10 +58,6 @@ class PromotionChecks:
         self._sibling_writes_at_election: dict[Node, dict[tuple[Node, str], set[bytes]]] = {}
         #: The shards with which each process has been in sync.
         self._synced_process_shard_pairs: set[tuple[Process, str]] = set()
-        self._replication_linked_at: dict[Node, float] = {}
-        self._import_started_at: dict[Node, float] = {}
-        #: When each target had last heard from its replicas as the import started, by address.
-        self._last_replica_contact_at: dict[Node, dict[str, float]] = {}
         for node in cluster.nodes:
             self.on_event(node, SyncStep.LINK_UP)
 
@@ -71,14 +67,13 @@ class PromotionChecks:
         self.forced_failover_at.clear()
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
-        """Record the steps that lead to a promotion or a handover."""
+        """Record the steps that lead to a promotion."""
         now = self._cluster.now
         match event:
             case SyncStep.LINK_UP | SyncStep.SNAPSHOT_LOADED:
                 self._synced_process_shard_pairs.add(
                     (node.process, node.gossip_state.myself.shard_id)
                 )
-                self._replication_linked_at[node] = now
             case events.ManualFailoverStarted(node.node_id):
                 self._manual_failover_started_at[node] = now
                 # A primary that shuts down also uses FORCE, but only once the replica is in sync.
@@ -106,13 +101,6 @@ class PromotionChecks:
                     for each in siblings
                     for tag in TRACKED_TAGS
                 }
-            case MigrationStepped("receiving-snapshot"):
-                self._import_started_at[node] = now
-                with node.in_process_context() as machine:
-                    self._last_replica_contact_at[node] = {
-                        peer.ip: now - peer.idle_ms(machine.clock.unfrozen_now_ms) / 1000
-                        for peer in machine.replication.replicas
-                    }
 
     def _on_votes_requested(self, node: Node) -> None:
         """Check a candidate against the reports that it has received, even during other faults."""
@@ -233,38 +221,6 @@ class PromotionChecks:
             oldest_write = self._ledger.describe_oldest_write(newer)
             text = f"{node} serves again, although {replica} has {oldest_write}"
             self._reporter.fail_job("promotion", text)
-
-    def check_target_replicas_have_keys(self, target: Node, tag: str) -> None:
-        """Check that the target's replicas had received the older keys before the handover."""
-        ledger, started_s = self._ledger, self._import_started_at[target]
-        old = {
-            each
-            for each in ledger.required_writes_by_hash_tag[tag]
-            if ledger.writes[each].acknowledged_at_s < started_s
-        }
-        for replica in self._replicas_of(target.node_id):
-            # A target stops waiting for a replica, and doesn't start to wait for a silent one.
-            if (
-                self._cluster.now
-                > self._last_replica_contact_at[target].get(replica.ip, -inf)
-                + _HANDOVER_TIMEOUT_S
-                - 0.1
-            ):
-                continue
-            was_linked = self._replication_linked_at.get(replica, started_s) < min(
-                started_s - 0.5, self._last_fault_free_at
-            )
-            is_linked = (
-                replica.server_state_machine.replication.is_link_up
-                and target.started_at < self._last_fault_free_at
-            )
-            peers = target.server_state_machine.replication.replicas
-            is_awaited = was_linked and is_linked and any(peer.ip == replica.ip for peer in peers)
-            if is_awaited and (missing := old - stored_writes.tokens_in_memory(replica, tag)):
-                text = f"{target} took {tag} before its replica {replica} had received"
-                self._reporter.fail_job(
-                    "handover", f"{text} {ledger.describe_oldest_write(missing)}"
-                )
 
     def _replicas_of(self, primary_id: str | None) -> Iterator[Node]:
         for node in self._cluster.nodes:
