@@ -20,7 +20,6 @@ from .test_last_copy import restorable_keys
 SLOT = key_slot(b"b")
 #: Longer than any scenario.
 FOREVER_S = 1000
-known_failure = pytest.mark.xfail(strict=True, reason="ownership travels separately from the keys")
 
 
 class Scenario:
@@ -139,7 +138,6 @@ def setslot(node: Node, *arguments: str | int) -> object:
 # --- atomic migrations ----------------------------------------------------------------------------
 
 
-@known_failure
 def test_old_keys_survive_failover_to_targets_stalled_replica(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -151,7 +149,7 @@ def test_old_keys_survive_failover_to_targets_stalled_replica(
     assert scenario.missing_keys() == []
 
 
-@pytest.mark.parametrize("give_up", ["auto", pytest.param("never", marks=known_failure)])
+@pytest.mark.parametrize("give_up", ["auto", "never"])
 def test_old_keys_survive_failover_to_targets_replica_that_was_marked_as_failed(
     simulate: SimulatedClusterFactory, tmp_path: Path, give_up: str
 ) -> None:
@@ -172,7 +170,6 @@ def test_old_keys_survive_failover_to_targets_replica_that_was_marked_as_failed(
     assert missing <= (restorable_keys(target, tmp_path) if give_up == "auto" else set())
 
 
-@known_failure
 def test_saved_keys_survive_crash_of_target_that_only_has_snapshots(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -184,7 +181,6 @@ def test_saved_keys_survive_crash_of_target_that_only_has_snapshots(
     assert scenario.missing_keys() == []
 
 
-@known_failure
 @pytest.mark.parametrize("source", ["keeps-running", "restarts"])
 def test_only_one_shard_serves_if_targets_shard_is_cut_off_as_it_takes_the_slot(
     simulate: SimulatedClusterFactory, source: str
@@ -207,7 +203,6 @@ def test_only_one_shard_serves_if_targets_shard_is_cut_off_as_it_takes_the_slot(
     assert len(writers) <= 1
 
 
-@known_failure
 def test_writes_at_end_of_copy_survive_failover_of_target(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -231,7 +226,6 @@ def test_writes_at_end_of_copy_survive_failover_of_target(
 # --- key by key -----------------------------------------------------------------------------------
 
 
-@known_failure
 def test_batch_of_migrate_survives_failover_to_targets_stalled_replica(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -244,7 +238,6 @@ def test_batch_of_migrate_survives_failover_to_targets_stalled_replica(
     assert scenario.missing_keys() == []
 
 
-@known_failure
 def test_failover_of_target_does_not_change_outcome_of_unacknowledged_setslot_node(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -265,7 +258,6 @@ def test_failover_of_target_does_not_change_outcome_of_unacknowledged_setslot_no
     assert scenario.missing_keys() == []
 
 
-@known_failure
 def test_sources_stalled_replica_does_not_overwrite_newer_value_on_target(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -285,7 +277,6 @@ def test_sources_stalled_replica_does_not_overwrite_newer_value_on_target(
     assert scenario.missing_keys() == [key] * is_redirected
 
 
-@known_failure
 def test_key_that_is_deleted_after_timeout_of_migrate_stays_deleted(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -300,7 +291,6 @@ def test_key_that_is_deleted_after_timeout_of_migrate_stays_deleted(
     assert scenario.missing_keys() == [key]
 
 
-@known_failure
 def test_setslot_node_on_replaced_target_does_not_roll_back_its_successor(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -324,7 +314,6 @@ def test_setslot_node_on_replaced_target_does_not_roll_back_its_successor(
     assert scenario.missing_keys() == []
 
 
-@known_failure
 def test_targets_restarted_replica_keeps_keys_of_half_moved_slot(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -345,7 +334,6 @@ def test_targets_restarted_replica_keeps_keys_of_half_moved_slot(
     assert scenario.missing_keys() == []
 
 
-@known_failure
 @pytest.mark.ci_cases("slow")
 @pytest.mark.parametrize("bus", ["stalled", "slow"])
 def test_targets_replica_is_elected_if_target_dies_before_announcing_setslot_node(
