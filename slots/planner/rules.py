@@ -363,6 +363,11 @@ def _must_wait_for_sync(layout: Layout, node: Member) -> bool:
     return is_new or bool(shard.primary.slots)
 
 
+def _plan_wait_for_sync(nodes: list[Member]) -> Plan:
+    text = f"waiting for the full sync of {format_node_names(nodes)} to finish"
+    return Plan(PlanState.WAITING, text)
+
+
 def _maybe_no_majority_plan(layout: Layout) -> Plan | None:
     """Return a blocked plan if so many voters stay silent that no election is possible."""
     lost = [
@@ -406,9 +411,7 @@ def maybe_wait_before_reshaping(layout: Layout, view: PlannerInput) -> Plan | No
                 "so it cannot be a member of its durable shard"
             )
             return Plan(PlanState.BLOCKED, text)
-        return Plan(
-            PlanState.WAITING, f"waiting for the full sync of {format_node_names(found)} to finish"
-        )
+        return _plan_wait_for_sync(found)
     if found := [node for node in nodes if node.self_report.has_recent_manual_change]:
         text = f"paused for ten minutes after a manual change on {format_node_names(found)}"
         return Plan(PlanState.WAITING, f"{text}; set the shape again to resume now")
@@ -543,6 +546,11 @@ def _plan_slot_move(
     layout: Layout, view: PlannerInput, moves: Sequence[SlotMove], why: str
 ) -> Plan:
     source, target = layout.nodes_by_id[moves[0].source_id], layout.nodes_by_id[moves[0].target_id]
+    shard = layout.shards[target.node_id]
+    replicas = [node for node in shard.members if node is not target]
+    if replicas and not any(map(shard.is_in_sync_member, replicas)):
+        # The keys would lose their redundancy.
+        return _plan_wait_for_sync(replicas)
     pair = source.node_id, target.node_id
     pair_slots = (move.slot for move in moves if (move.source_id, move.target_id) == pair)
     slots = SlotSet.of(

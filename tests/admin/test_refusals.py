@@ -105,3 +105,16 @@ def test_meet_recognizes_node_that_was_removed_while_it_was_down(operator: HintR
         assert "was removed from this cluster" in refused.err
         assert "empty directory" in removed.assert_exit_code().out
         operator.run("meet", seed, lost.wipe().address).assert_exit_code()
+
+
+def test_slots_only_move_to_a_shard_with_dead_replicas_on_request(operator: HintRunner) -> None:
+    with make_cluster(2, 1) as cluster:
+        healthy, degraded = (node.address for node in cluster.current_primaries())
+        cluster.kill(cluster.replicas_of(cluster.current_primaries()[1])[0])
+        operator.run("reshard", healthy, "--to", healthy, "--slots=500", "--yes").assert_exit_code()
+        reshard = "reshard", healthy, "--to", degraded, "--slots=1"
+        for args in (reshard, ("rebalance", healthy), ("del-node", healthy, healthy)):
+            refused = operator.run(*args, "--yes").assert_exit_code(1)
+            assert f"no replica of {degraded} is in sync" in refused.err
+            assert "--allow-no-replica" in refused.err
+        operator.run(*reshard, "--yes", "--allow-no-replica").assert_exit_code()

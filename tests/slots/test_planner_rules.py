@@ -389,3 +389,20 @@ def test_plan_is_not_done_until_all_nodes_are_serving() -> None:
         PlanState.WAITING,
         "clients still get CLUSTERDOWN from n-0",
     )
+
+
+def test_new_shard_only_receives_slots_once_a_replica_is_in_sync() -> None:
+    primary = unconfigured("n-6")._replace(self_report=NodeReport(Location("a"), is_in_sync=True))
+    syncing = unconfigured("n-7")._replace(
+        primary_id=primary.node_id, self_report=NodeReport(Location("b"), is_in_sync=False)
+    )
+    found = plan([*cluster(3), primary, syncing], shards=4)
+    assert (found.step, found.reason) == (None, "waiting for the full sync of n-7 to finish")
+    synced = syncing._replace(self_report=syncing.self_report._replace(is_in_sync=True))
+    assert "slots to n-6" in plan([*cluster(3), primary, synced], shards=4).reason
+
+
+def test_shard_that_has_lost_its_replica_can_be_drained() -> None:
+    first, second, first_replica, _ = cluster(2)
+    found = plan([first, first_replica, second._replace(name="n-9")], shards=1)
+    assert found.reason == "n-9 moves 256 slots to n-0 because its shard is being removed"

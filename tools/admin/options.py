@@ -139,7 +139,7 @@ def add_no_replica_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--allow-no-replica",
         action="store_true",
-        help="continue even if a shard loses its last in-sync replica",
+        help="continue even if keys are left without an in-sync replica",
     )
 
 

@@ -84,16 +84,32 @@ def require_no_stray_keys(cluster: Cluster, primary: Member) -> None:
         )
 
 
+def _require_in_sync_replica(cluster: Cluster, target: Member, options: argparse.Namespace) -> None:
+    """Refuse to move keys to a primary that has replicas, unless one of them is in sync."""
+    replicas = cluster.replicas_of(target)
+    if replicas and not any(
+        is_in_sync(each) or _is_only_unreachable_from_here(each, target) for each in replicas
+    ):
+        text = f"no replica of {target.name} is in sync, so the moved keys would have only one copy"
+        steps = join_hint_lines(
+            f"try again once {' or '.join(each.name for each in replicas)} is running and in sync",
+            f"or add another replica: {cluster.add_node_command_line(target)}",
+        )
+        refuse_last_replica(options, text, steps)
+
+
 def require_safe_moves(
     cluster: Cluster, moves: Sequence[SlotMove], options: argparse.Namespace
 ) -> None:
-    """Refuse moves that involve a dead node, or whose keys probably don't fit on their target."""
+    """Refuse moves that involve a dead node, or whose target lacks memory or redundancy."""
     pairs = {
         (cluster.member_by_id(source_id), cluster.member_by_id(target_id)): slots
         for (source_id, target_id), slots in slots_by_node_pair(moves).items()
     }
     nodes = dict.fromkeys(node for pair in pairs for node in pair)
     require_reachable(nodes, "for this move")
+    for target in dict.fromkeys(target for _, target in pairs):
+        _require_in_sync_replica(cluster, target, options)
     memory = {node: NodeInfoSample(0, node.connection.info("memory")) for node in nodes}
     growth_bytes = Counter[Member]()
     for (source, target), slots in pairs.items():

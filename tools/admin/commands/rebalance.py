@@ -21,6 +21,7 @@ from ..moving import MoveStatistics, SlotMover
 from ..options import (
     add_address_argument,
     add_confirmation_options,
+    add_no_replica_option,
     add_slot_move_options,
     command_line_with_overrides,
     non_negative_float,
@@ -75,6 +76,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the metric to balance (default: slots)",
     )
     add_confirmation_options(parser)
+    add_no_replica_option(parser)
     add_slot_move_options(parser)
 
 

@@ -28,6 +28,7 @@ from ..moving import MoveStatistics, SlotMover
 from ..options import (
     add_address_argument,
     add_confirmation_options,
+    add_no_replica_option,
     add_slot_move_options,
     command_line_with_overrides,
     open_cluster,
@@ -61,6 +62,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     which.add_argument("--slot-ranges", metavar="0-99,200", help="move these slots")
     add_confirmation_options(parser)
+    add_no_replica_option(parser)
     add_slot_move_options(parser)
 
 

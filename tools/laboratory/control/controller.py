@@ -285,6 +285,7 @@ class Controller:
         )
         ranges = slots.text().replace(" ", ",")
         args = ["reshard", source.address, "--to", target.address, "--slot-ranges", ranges]
+        args.append("--allow-no-replica")  # Moving slots during a fault is a valid experiment.
         self._run_admin_commands([*args, "--yes"])
         return seq
 
