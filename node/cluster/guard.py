@@ -204,9 +204,17 @@ class DataGuard:
         return self._job is not None and self._job.state is not _JobState.DONE
 
     def call_after_saving(self, callback: Callable[[], None]) -> None:
-        """Call a function once, as soon as `is_saving` becomes false."""
+        """Call a function once, as soon as `is_saving` becomes false.
+
+        A caller that stops waiting must use `cancel_call`, because a save can take a long time.
+        """
         if callback not in self._idle_callbacks:
             self._idle_callbacks.append(callback)
+
+    def cancel_call(self, callback: Callable[[], None]) -> None:
+        """Undo `call_after_saving`, unless the function has already been called."""
+        if callback in self._idle_callbacks:
+            self._idle_callbacks.remove(callback)
 
     def info_fields(self) -> list[tuple[str, int | str]]:
         """Return the fields for INFO."""

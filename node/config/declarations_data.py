@@ -130,7 +130,7 @@ class ClientDirectives(DirectiveSection):
             pubsub=OutputBufferLimit(32 * _MIB, 8 * _MIB, 60),
         ),
         "Disconnect clients with more unsent output than this; 0 means no limit. Output that "
-        "waits on disk for a replica only counts beyond the size of the data or the free space.",
+        "waits on disk for a replica only counts beyond the size of the data.",
     )
     client_query_buffer_limit = memory(
         _GIB, "Maximum size of a client's pending input.", minimum=_MIB

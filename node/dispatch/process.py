@@ -75,9 +75,6 @@ class Process(Protocol):
     def cgroup_limit_bytes(self) -> int:
         """Return the lowest cgroup memory limit, or 0 if there is none. May raise OSError."""
 
-    def free_disk_bytes(self, directory: str) -> int:
-        """Return the free space in a directory, or 0 if it is unknown."""
-
     def cpu_times(self) -> CpuTimes:
         """Return the CPU time used so far."""
 
@@ -116,10 +113,6 @@ class StubProcess:
 
     def cgroup_limit_bytes(self) -> int:
         """Return 0, since there is no limit."""
-        return 0
-
-    def free_disk_bytes(self, directory: str) -> int:
-        """Return 0, since there is no disk."""
         return 0
 
     def cpu_times(self) -> CpuTimes:

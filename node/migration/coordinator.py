@@ -400,8 +400,9 @@ class SlotMigrationCoordinator:
 
     def retry_after_set_aside(self, session: Session, args: list[bytes]) -> None:
         """Run a source's request again once this node has finished setting keys aside."""
-        wait = ChoreWait(self._clients, session)
-        self._cluster.data_guard.call_after_saving(wait.resume_client)
+        guard = self._cluster.data_guard
+        wait = ChoreWait(self._clients, session, lambda wait: guard.cancel_call(wait.resume_client))
+        guard.call_after_saving(wait.resume_client)
         wait.park_client(args)
 
     def _find_requested_import(

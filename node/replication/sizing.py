@@ -48,10 +48,6 @@ class StreamSizing:
     def exempt_bytes(self, spilled_bytes: int) -> int:
         """Return how much of a replica's spilled stream doesn't count toward its output limit.
 
-        Up to the size of the data, the stream is cheaper to send than another snapshot. It must
-        leave as much disk space free as it uses, because the AOF is on the same disk.
+        Up to the size of the data, the stream is cheaper to send than another snapshot.
         """
-        if not spilled_bytes:
-            return 0
-        free_bytes = self._process.free_disk_bytes(self._context.config.dir)
-        return min(spilled_bytes, self._data_bytes(), free_bytes)
+        return min(spilled_bytes, self._data_bytes()) if spilled_bytes else 0

@@ -71,7 +71,6 @@ class MemoryProcess:
         self.config_file: ConfigFile | None = None
         self.resident_bytes: Callable[[], int] = nothing.resident_bytes
         self.cgroup_limit_bytes: Callable[[], int] = nothing.cgroup_limit_bytes
-        self.free_disk_bytes: Callable[[str], int] = nothing.free_disk_bytes
         self.cpu_times: Callable[[], CpuTimes] = nothing.cpu_times
         self.serve_other_clients: Callable[[Session], None] = nothing.serve_other_clients
         self.sleep: Callable[[float], None] = nothing.sleep

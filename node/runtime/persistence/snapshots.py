@@ -3,7 +3,6 @@
 SAVE does this in the foreground. `background.py` uses the same building blocks.
 """
 
-import errno
 import os
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -19,7 +18,7 @@ from ...machine import Machine
 from ...observe.data_size import measure_memory_usage
 from ...persistence.aof_buffer import timestamp_line
 from ...platforms import clocks, files, process
-from ..system.disk import Disk, spare_disk_bytes
+from ..system.disk import Disk, require_spare_space
 
 #: With `rdb-save-incremental-fsync`, the file is synced after every this many bytes.
 _INCREMENTAL_FSYNC_BYTES: Final = 4 * 1024 * 1024
@@ -105,8 +104,8 @@ class FileWriter:
 
     def write(self, chunk: bytes) -> None:
         """Append a piece."""
-        if self._keeps_reserve and len(chunk) > spare_disk_bytes(os.path.dirname(self.path)):
-            raise OSError(errno.ENOSPC, "The disk would have too little free space")
+        if self._keeps_reserve:
+            require_spare_space(os.path.dirname(self.path), len(chunk))
         self._disk.write_all(self.descriptor, chunk)
         self._unsynced_bytes += len(chunk)
         if self._incremental_fsync and self._unsynced_bytes >= _INCREMENTAL_FSYNC_BYTES:

@@ -3,6 +3,7 @@
 The files are unlinked immediately, so they disappear with the process. They are never synced.
 """
 
+import os
 import weakref
 from collections.abc import Callable
 from functools import partial
@@ -10,7 +11,7 @@ from typing import Final
 
 from ...machine import Machine
 from ...platforms import files, process
-from ..system.disk import Disk
+from ..system.disk import Disk, require_spare_space
 from .snapshots import temporary_spill_path
 
 #: A file is only freed once it has been read completely, so a long queue uses several files.
@@ -50,6 +51,8 @@ class SpillFiles:
     def __call__(self, block: bytes) -> Callable[[], bytes] | None:
         file = self._current_file_weakref()
         try:
+            directory = os.path.dirname(self._machine.config.dbfilename) or os.curdir
+            require_spare_space(directory, len(block))
             if file is None or file.size_bytes >= _FILE_MAX_BYTES:
                 file = self._create()
             self._disk.write_all(file.descriptor, block)

@@ -246,7 +246,10 @@ class FullSyncReceiver:
                 raise LinkError("The full sync is postponed until the old data can be set aside.")
             saved = trio.Event()
             guard.call_after_saving(saved.set)
-            await saved.wait()
+            try:
+                await saved.wait()
+            finally:
+                guard.cancel_call(saved.set)
 
     def _make_reader(
         self, keyspace: Keyspace, load_function: Callable[[bytes], object]

@@ -6,6 +6,7 @@ directory.
 """
 
 import contextlib
+import errno
 import os
 from collections.abc import Callable
 from typing import Final, NoReturn
@@ -162,10 +163,11 @@ class Disk:
         return descriptor
 
 
-def spare_disk_bytes(directory: str) -> int:
-    """Return the free space beyond a reserve of 5% of the volume, or at most 1 GB. Raises OSError.
+def require_spare_space(directory: str, size_bytes: int) -> None:
+    """Raise OSError unless a write leaves a reserve of 5% of the volume, or at most 1 GB.
 
     The reserve is for the files that a node can't run without, such as nodes.conf and the AOF.
     """
     free_bytes, total_bytes = files.free_and_total_bytes(directory)
-    return free_bytes - min(total_bytes // 20, 1024**3)
+    if free_bytes - size_bytes < min(total_bytes // 20, 1024**3):
+        raise OSError(errno.ENOSPC, "The disk would have too little free space")

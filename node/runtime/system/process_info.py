@@ -73,13 +73,6 @@ class SystemProcess:
         """Return the process's tightest cgroup memory limit, or 0. May raise OSError."""
         return process.cgroup_memory_limit_bytes()
 
-    def free_disk_bytes(self, directory: str) -> int:
-        """Return the free space in a directory, or 0 if it is unknown."""
-        try:
-            return files.free_and_total_bytes(directory)[0]
-        except OSError:
-            return 0
-
     def cpu_times(self) -> CpuTimes:
         """Return the CPU time used so far."""
         own, children, main = process.cpu_times()

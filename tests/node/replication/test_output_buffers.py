@@ -90,13 +90,10 @@ def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
     assert peer.session.is_closing_now
 
 
-@pytest.mark.parametrize(
-    ("free_mb", "can_spill", "expected_mb"), [(100, True, 24), (5, True, 9), (100, False, 4)]
-)
-def test_stream_on_disk_may_exceed_output_limit_by_data_size_or_free_space(
-    monkeypatch: pytest.MonkeyPatch, free_mb: int, can_spill: bool, expected_mb: int
+@pytest.mark.parametrize(("can_spill", "expected_mb"), [(True, 24), (False, 4)])
+def test_stream_on_disk_may_exceed_output_limit_by_data_size(
+    monkeypatch: pytest.MonkeyPatch, can_spill: bool, expected_mb: int
 ) -> None:
-    monkeypatch.setattr(StubProcess, "free_disk_bytes", lambda *_: free_mb << 20)
     monkeypatch.setattr(StubProcess, "resident_bytes", lambda _: 20 << 20)
     node = MemoryNode(repl_backlog_size=16384, client_output_buffer_limit="replica 4mb 0 0")
     _, peer = attach_replica(node, online=False)

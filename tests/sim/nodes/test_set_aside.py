@@ -6,6 +6,7 @@ from pathlib import Path
 
 from clustrio.node.http.metrics import render_metrics
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
+from clustrio.tools.laboratory.sim.nodes.system.disk import VOLUME_BYTES
 
 from .conftest import SimulatedClusterFactory
 from .test_last_copy import (
@@ -201,3 +202,30 @@ def test_ordinary_failover_does_not_count_as_unverified_promotion(
     primary.power_off()
     assert cluster.run_until(lambda: replica.is_primary, 10)
     assert _unverified_promotions(cluster) == {}
+
+
+def test_canceled_full_syncs_leave_no_callbacks_while_keys_are_set_aside(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(shards=1, replicas=1, cluster_node_timeout=TIMEOUT_MS)
+    _, replica, _ = _diverged_replica(cluster)
+    replica.start(rdb_key_save_delay=10_000_000)
+    assert cluster.run_until(lambda: bool(set_aside_files(replica)), 10)
+    machine = replica.server_state_machine
+    assert machine.cluster is not None
+    assert len(machine.cluster.data_guard._idle_callbacks) == 1
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster.run(0.2)
+    assert machine.cluster.data_guard.is_saving
+    assert not machine.cluster.data_guard._idle_callbacks
+
+
+def test_stream_of_a_slow_replica_leaves_the_reserve_of_disk_space(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, appendonly="no", repl_diskless_sync_delay=0)
+    primary = cluster.owner_of_key("key")
+    primary.disk.free_bytes = VOLUME_BYTES // 100
+    cluster.cut([primary], primary.replicas)
+    assert primary.call("SET", "key", bytes(6_000_000)) == b"OK"
+    assert cluster.log_lines_containing("temporary file: The disk would have too little free")
