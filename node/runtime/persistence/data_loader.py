@@ -75,7 +75,7 @@ class DataLoader:
                 self._log.warning(str(failure))
                 if not await self._wait_for_other_copy(on_slow_or_done):
                     return False
-                self._set_aside_corrupt_files()
+                await self._set_aside_corrupt_files(on_slow_or_done)
             if config.appendonly:
                 self.aof_files.open_at_start()
         except OSError as failure:
@@ -128,19 +128,23 @@ class DataLoader:
         )
         return False
 
-    def _set_aside_corrupt_files(self) -> None:
+    async def _set_aside_corrupt_files(self, on_slow_or_done: Callable[[], None]) -> None:
         """Move the unreadable files of a cluster node aside. May raise OSError."""
         machine, config = self._machine, self._machine.config
         cluster = machine.cluster
         assert cluster is not None
+        machine.loading.begin(0, "corrupt files")
+        on_slow_or_done()
+        snapshot = await self._set_aside_files.save_loaded_keys()
         cluster.durable_shard.on_log_discarded()
-        snapshot = self._set_aside_files.save_loaded_keys()
         corrupt = config.appenddirname if config.appendonly else config.dbfilename
         # The lock file is in the AOF's directory, and must not be moved with it.
         self.aof_files.file_lock.release()
         moved = self._set_aside_files.move_corrupt_files(snapshot, corrupt)
         if config.appendonly:
             self.aof_files.acquire_lock()
+        for database in machine.keyspace.existing_databases():
+            machine.parts[NodeContext].lazy_free.enqueue_removed_keys(database.clear())
         self._clear_data()
         self.aof_files.manifest = Manifest(config.appendfilename)
         machine.persistence.on_snapshot_loaded(0, (), {})

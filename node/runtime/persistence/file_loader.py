@@ -28,7 +28,7 @@ from ...persistence.aof_positions import is_position_line
 from ...persistence.replay import CommandReplayer, ReplayError
 from ...platforms import files
 from ..system.disk import Disk
-from .snapshots import write_file
+from .set_aside import set_aside_tail
 
 #: The chunk size. A chunk takes a few milliseconds to load.
 _CHUNK_BYTES: Final = 64 * 1024
@@ -241,7 +241,7 @@ class _AofReplayer:
             or (positions is not None and positions.has_pending_commands)
         ):
             # A corrupt length or position makes acknowledged writes look like a torn write.
-            self._truncate_ambiguous_tail(reader.last_command_end_offset)
+            yield from self._truncate_ambiguous_tail(reader.last_command_end_offset)
         elif positions is not None and positions.last_stream_position is not None:
             if positions.has_pending_commands or reader.incomplete_command_bytes:
                 if not self._can_truncate:
@@ -312,7 +312,7 @@ class _AofReplayer:
         self._truncate(offset)
         log.warning(f"AOF {path} loaded anyway because aof-load-truncated is enabled")
 
-    def _truncate_ambiguous_tail(self, offset: int) -> None:
+    def _truncate_ambiguous_tail(self, offset: int) -> Iterator[None]:
         """Truncate a corrupt file that appears incomplete, as Redis does, but save its tail."""
         config = self._machine.config
         is_durable = config.cluster_durable or self._position_annotation_reader is not None
@@ -320,14 +320,11 @@ class _AofReplayer:
             self._truncate_corrupt_tail(offset)
             return
         end = self._transaction_start_offset if self._command_replayer.in_transaction else offset
-        path = f"{self._path}.tail-{self._machine.clock.now_ms}"
         try:
             self._file.seek(end)
-            chunks = iter(lambda: self._file.read(_CHUNK_BYTES), b"")
-            write_file(self._disk, path, chunks, incremental_fsync=True)
-            self._disk.sync_directory(os.path.dirname(path))
+            path = yield from set_aside_tail(self._disk, self._file, self._machine.clock.now_ms)
         except OSError as failure:
-            self._machine.log.warning(f"Cannot write {path}: {failure.strerror}")
+            self._machine.log.warning(f"Cannot set aside the end of the AOF: {failure.strerror}")
             self._truncate_corrupt_tail(offset)
         else:
             self._machine.log.warning(f"The unreadable end of the AOF was saved in {path}")

@@ -1,19 +1,20 @@
 """The `set-aside` directory, for data that a node must discard but that may exist nowhere else.
 
-Each file is an ordinary RDB snapshot, named after the time in UTC and the number of keys in it. The
-node never deletes them.
+Each name starts with the time in UTC. Keys are saved as ordinary RDB snapshots. The other entries
+are corrupt files, and directories with a whole AOF. The node never deletes any of them.
 """
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from itertools import count
-from typing import Final
+from typing import IO, Final
+
+import trio
 
 from ...formats.aof_reader import AofFormatError, read_entries
-from ...formats.rdb.layout import encode_dataset
 from ...machine import Machine
 from ...persistence.files import SetAsideCallback
 from ...persistence.snapshot import KeySelection
@@ -21,13 +22,15 @@ from ...persistence.status import AofState, BackgroundSaveKind
 from ...persistence.stored_history import commands_after_offset
 from ...platforms import files
 from ...protocol_events import PersistenceStep
+from ..system.disk import Disk, file_size_or_zero
 from .aof_files import AofFiles
 from .background import BackgroundSaver, SnapshotCanceledError, describe_failure
-from .snapshots import install_snapshot, rdb_layout, write_file
+from .snapshots import FileWriter, install_snapshot, rdb_layout
 
 _DIRECTORY: Final = "set-aside"
 _CHUNK_BYTES: Final = 64 * 1024
-_SNAPSHOT_NAME_PATTERN: Final = re.compile(r"[0-9T.-]{1,32}Z-[0-9]{1,20}-keys?\.rdb")
+_NAME_PATTERN: Final = re.compile(r"[0-9T.-]{1,32}Z-[0-9a-z-]{1,40}(\.rdb)?")
+_RETRY_DELAY_S: Final = 0.1
 #: A partial file left by a crash is overwritten by the next attempt.
 _TEMPORARY_FILE_PATH: Final = os.path.join(_DIRECTORY, "partial.tmp")
 
@@ -75,15 +78,19 @@ class SetAsideFiles:
                 keeps_reserve=True,
             )
 
-    def save_loaded_keys(self) -> str:
+    async def save_loaded_keys(self) -> str:
         """Write all keys of a node that isn't serving yet, and return the path. Raises OSError."""
-        keyspace = self._machine.keyspace
-        self._disk.make_directory(_DIRECTORY)
-        chunks = encode_dataset(keyspace, rdb_layout(self._machine, is_partial=True))
-        write_file(self._disk, _TEMPORARY_FILE_PATH, chunks, incremental_fsync=True)
-        path = self._install(_TEMPORARY_FILE_PATH, keyspace.key_count())
-        self._on_saved()
-        return path
+        send, receive = trio.open_memory_channel[str | OSError | None](1)
+        slots = dict.fromkeys(self._machine.keyspace.non_empty_slots())
+        while True:
+            self.save_in_background(slots, send.send_nowait)
+            result = await receive.receive()
+            if isinstance(result, OSError):
+                raise result
+            if result is not None:
+                return result
+            # The save was canceled, usually for a shutdown.
+            await trio.sleep(_RETRY_DELAY_S)
 
     def _install(self, temporary: str, key_count: int) -> str:
         """Give a synced file an unused name, and return its path. Raises OSError."""
@@ -130,6 +137,7 @@ class SetAsideFiles:
         aof, log, manifest = self._aof, self._machine.log, self._aof.manifest
         directory = f"{_path_prefix(self._machine.clock.now_ms)}-{label}"
         names = [each.name for each in (*manifest.files(), *manifest.history_files)]
+        self._files_may_exist = True
         try:
             self._disk.make_directory(_DIRECTORY)
             self._disk.make_directory(directory)
@@ -143,13 +151,11 @@ class SetAsideFiles:
             log.warning(f"The {label} AOF was set aside in {directory}.")
 
     def paths(self) -> list[str]:
-        """Return the paths of the snapshots that still exist, oldest first."""
+        """Return the paths of the files and directories that still exist, oldest first."""
         if not self._files_may_exist:
             return []
         try:
-            names = sorted(
-                filter(_SNAPSHOT_NAME_PATTERN.fullmatch, files.list_directory(_DIRECTORY))
-            )
+            names = sorted(filter(_NAME_PATTERN.fullmatch, files.list_directory(_DIRECTORY)))
         except OSError as failure:
             # After another error, such as too many open files, the next call tries again.
             self._files_may_exist = not isinstance(failure, FileNotFoundError)
@@ -158,14 +164,35 @@ class SetAsideFiles:
         return [os.path.join(_DIRECTORY, name) for name in names]
 
     def file_sizes(self) -> list[int]:
-        """Return the size in bytes of each snapshot that still exists."""
-        sizes = []
-        for path in self.paths():
-            try:
-                sizes.append(files.size_of(path))
-            except OSError:
-                continue  # An operator has just deleted the file.
-        return sizes
+        """Return the size in bytes of each file and directory that still exists."""
+        return [_total_bytes(path) for path in self.paths()]
+
+
+def set_aside_tail(disk: Disk, source: IO[bytes], unix_ms: int) -> Generator[None, None, str]:
+    """Copy the rest of a file, yielding after each chunk. Return the path, or raise OSError."""
+    disk.make_directory(_DIRECTORY)
+    path = f"{_path_prefix(unix_ms)}-corrupt-tail"
+    file = FileWriter(disk, path, incremental_fsync=True)
+    try:
+        while chunk := source.read(_CHUNK_BYTES):
+            file.write(chunk)
+            yield
+        file.sync()
+    except OSError:
+        disk.unlink_ignoring_errors(path)
+        raise
+    finally:
+        files.close(file.descriptor)
+    disk.sync_directory(_DIRECTORY)
+    return path
+
+
+def _total_bytes(path: str) -> int:
+    try:
+        names = files.list_directory(path)
+    except OSError:  # It is a file, or an operator has just deleted it.
+        return file_size_or_zero(path)
+    return sum(file_size_or_zero(os.path.join(path, name)) for name in names)
 
 
 def _set_aside_path(unix_ms: int, key_count: int) -> str:

@@ -159,8 +159,9 @@ def _add_set_aside_problems(
             size = format_size(sample.info_int("cluster_set_aside_bytes"))
             files = f"{format_count(count, 'file')} ({size}) in its set-aside directory"
             hint = (
-                "on that node, list the keys with 'clustrio dump FILE', and delete the file if "
-                "they aren't needed, or add those that the cluster doesn't have: "
+                "on that node, list the keys of each RDB file with 'clustrio dump FILE', and "
+                "delete the files if they aren't needed, or add those that the cluster "
+                "doesn't have: "
                 f"{cluster.hint_command_line('restore', 'FILE', '--skip-existing')}"
             )
             text = f"{node.name} {SET_ASIDE_WARNING} {files}"
