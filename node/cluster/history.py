@@ -19,6 +19,7 @@ from ..persistence.stored_history import KEEP_LOADED_DATA_HINT, parse_history_re
 from ..replication.state import Replication
 
 #: A restart doesn't change the config epoch, so this count orders the branches of one primary.
+#: It is always saved, so a nodes.conf without it was last written by another server.
 _START_COUNT_VAR: Final = "history-starts"
 #: The history of the last snapshot, or of the AOF at the last shutdown.
 SAVED_HISTORY_VAR: Final = "history-saved"
@@ -41,10 +42,11 @@ class ShardHistory:
         self._replication = replication
         self._state = state
         text = state.extra_vars.get(_START_COUNT_VAR, "")[:10]
+        self._follows_other_server = not text
         self._start_count = min(int(text), PRIMARY_START_COUNT_MAX - 1) if text.isdigit() else 0
         if state.myself.is_primary and (state.myself.slot_mask or len(state.nodes) > 1):
             self._start_count += 1
-            state.extra_vars[_START_COUNT_VAR] = str(self._start_count)
+        state.extra_vars[_START_COUNT_VAR] = str(self._start_count)
         replication.shard_and_term_provider = self
         replication.begin_history_branch()
 
@@ -84,6 +86,9 @@ class ShardHistory:
         )
         if is_continued or (not loaded.has_stored_history and self._has_shard_keys()):
             lineage.assign_to_shard(self.shard_id())
+        if self._is_replica_without_persistence():
+            # Its snapshot may be of any age, and would outrank a primary that starts empty.
+            lineage.assign_to_shard("")
         has_unknown_keys = self._context.keyspace.key_count() and not lineage.history
         if (
             loaded.command_bytes_after_record
@@ -95,7 +100,7 @@ class ShardHistory:
             # It must not let a replica outrank its primary.
             is_unranked = self._context.keyspace.is_replica and not loaded.record.lineage
             size_bytes = 1 if is_unranked else max(loaded.command_bytes_after_record, 1)
-            term = self._own_term() if self._has_loaded_redis_aof_as_primary() else NO_TERM
+            term = self._raise_own_term() if self._has_loaded_redis_aof_as_primary() else NO_TERM
             lineage.add_writes_of_unknown_origin(size_bytes, branch, term)
         if loaded.has_stored_history and self._is_restored_backup():
             self._context.log.warning(
@@ -114,17 +119,29 @@ class ShardHistory:
             if self._state.replicas_of(self._state.myself):
                 replication.ensure_backlog()
 
+    def _is_replica_without_persistence(self) -> bool:
+        config = self._context.config
+        return self._context.keyspace.is_replica and not (config.appendonly or config.save)
+
+    def _raise_own_term(self) -> Term:
+        """Return a term above that of the loaded data, although Redis has dropped the count."""
+        loaded_count = last_tip(self._replication.lineage.branch_tips).primary_start_count
+        self._start_count = min(max(self._start_count, loaded_count + 1), PRIMARY_START_COUNT_MAX)
+        self._state.extra_vars[_START_COUNT_VAR] = str(self._start_count)
+        return self._own_term()
+
     def _has_loaded_redis_aof_as_primary(self) -> bool:
         """Return whether this primary's data can't be compared, but is presumably the newest."""
         config, loaded = self._context.config, self._persistence.loaded_history_reader
-        if loaded.has_stored_history or loaded.record.lineage or loaded.is_file_corrupt:
+        is_continued = self._follows_other_server and loaded.command_bytes_after_record
+        has_history = loaded.has_stored_history or loaded.record.lineage
+        if loaded.is_file_corrupt or (has_history and not is_continued):
             return False
         # A snapshot may be of any age, and so may Redis's files once this node has saved its own.
-        may_be_old = (
-            not config.appendonly
-            or self._persistence.loaded_aux_fields.get(b"aof-base") == b"0"
-            or SAVED_HISTORY_VAR in self._state.extra_vars
+        is_snapshot = not config.appendonly or (
+            self._persistence.loaded_aux_fields.get(b"aof-base") == b"0" and not is_continued
         )
+        may_be_old = is_snapshot or SAVED_HISTORY_VAR in self._state.extra_vars
         if may_be_old or config.cluster_durable:
             return False
         return self._has_keys_in(self._state.myself.slot_mask)

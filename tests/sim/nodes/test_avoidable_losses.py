@@ -155,6 +155,7 @@ def test_cache_without_persistence_is_empty_after_restart(
         node.restart()
     assert cluster.run_until_healthy(20)
     assert primary.string_values() == replica.string_values() == {}
+    assert not set_aside_files(replica)
 
 
 @pytest.mark.parametrize("obstacle", ["replica keeps loading", "broken route"])

@@ -55,6 +55,12 @@ def set_aside_data(node: Node) -> bytes:
     return b"".join(data for path, data in node.disk.files.items() if "/set-aside/" in path)
 
 
+def assert_set_aside_data_is_reported(node: Node) -> None:
+    fields = node.info("cluster")
+    assert int(fields["cluster_set_aside_files"]) == len(node.disk.list_directory("set-aside"))
+    assert int(fields["cluster_set_aside_bytes"]) == len(set_aside_data(node))
+
+
 def recover(cluster: Cluster) -> None:
     """Restart nodes as a supervisor would, until the cluster is healthy."""
 
@@ -81,6 +87,7 @@ def test_corrupt_copy_is_set_aside_and_repaired(
     recover(cluster)
     assert primary.string_values() == replica.string_values() == {"key": b"balance=100"}
     assert damage in set_aside_data(victim)
+    assert_set_aside_data_is_reported(victim)
 
 
 @pytest.mark.parametrize("is_in_base", [False, True])
@@ -174,7 +181,27 @@ def test_only_copy_with_corrupt_length_starts_and_keeps_the_rest_of_the_file(
     node.start()
     assert cluster.run_until_logged("rewrite finished successfully", 5)
     assert node.string_values() == {"key": b"value"}
-    assert any(b"precious" in data for data in aof_files(node).values())
+    assert b"precious" in set_aside_data(node)
+    assert_set_aside_data_is_reported(node)
+
+
+def test_node_answers_and_can_stop_while_it_sets_unreadable_files_aside(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic")
+    cluster.write_keys(5)
+    cluster.call("SET", "key", "precious")
+    stop(cluster, replica)
+    edit_aof(replica, b"SET\r\n$3", b"SAT\r\n$3")
+    replica.start(rdb_key_save_delay=1_000_000)
+    assert cluster.run_until(lambda: "/data/set-aside/partial.tmp" in replica.disk.files, 2)
+    assert replica.info("persistence")["loading"] == "1"
+    stop(cluster, replica)
+    assert replica.process.exit_code == 0
+    replica.start(rdb_key_save_delay=0)
+    recover(cluster)
+    assert replica.string_values() == primary.string_values()
+    assert b"precious" in set_aside_data(replica)
 
 
 @both_kinds
@@ -217,6 +244,47 @@ def test_stale_replica_does_not_take_over_after_redis_wrote_the_aofs(
         assert count == 2
     recover(cluster)
     assert primary.string_values() == replica.string_values() == {"key": b"new"}
+
+
+@pytest.mark.parametrize("is_from_redis", [True, False])
+def test_commands_after_the_history_only_outrank_a_replica_if_redis_wrote_them(
+    simulate: SimulatedClusterFactory, is_from_redis: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic")
+    for _ in range(2):  # Each start raises the term.
+        stop(cluster, replica, primary)
+        recover(cluster)
+    cluster.call("SET", "key", "first")
+    ((path, log),) = [(p, bytes(data)) for p, data in aof_files(primary).items() if "incr" in p]
+    # Redis's pings also advance the offset of a replica, but aren't in any AOF.
+    cluster.call("SET", "key", "x" * 100)
+    stop(cluster, replica)
+    primary.kill()
+    primary.disk.files[path][:] = log + b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$3\r\nnew\r\n"
+    if is_from_redis:
+        data = primary.disk.files["/data/nodes.conf"]
+        data[:] = re.sub(rb"vars history-.*\n", b"", data)
+    recover(cluster)
+    expected = {"key": b"new" if is_from_redis else b"x" * 100}
+    assert primary.string_values() == replica.string_values() == expected
+
+
+@both_kinds
+@pytest.mark.parametrize("does_primary_save", [False, True])
+def test_manual_snapshot_of_a_cache_replica_never_outranks_its_primary(
+    simulate: SimulatedClusterFactory, kind: str, does_primary_save: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, kind, appendonly="no")
+    cluster.call("SET", "key", "value")
+    cluster.run(0.1)
+    replica.call("SAVE")
+    primary.call(*("SAVE",) if does_primary_save else ("DEL", "key"))
+    stop(cluster, replica, primary)
+    recover(cluster)
+    expected = {"key": b"value"} if does_primary_save else {}
+    assert primary.string_values() == replica.string_values() == expected
+    assert primary.info("stats")["sync_full"] == ("0" if does_primary_save else "1")
+    assert (b"value" in set_aside_data(replica)) != does_primary_save
 
 
 @pytest.mark.parametrize("is_from_redis", [True, False])
