@@ -51,7 +51,7 @@ class SpillFiles:
     def __call__(self, block: bytes) -> Callable[[], bytes] | None:
         file = self._current_file_weakref()
         try:
-            directory = os.path.dirname(self._machine.config.dbfilename) or os.curdir
+            directory = os.path.dirname(self._machine.config.dbfilename) or "."
             require_spare_space(directory, len(block))
             if file is None or file.size_bytes >= _FILE_MAX_BYTES:
                 file = self._create()

@@ -82,9 +82,9 @@ def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
         peer.send_spooled_chunks()
     node.call("SET", "key", "<100>")
     assert [*map(int, re.findall(rb"<(\d+)>", sent + take_outbox_bytes(client)))] == [*range(101)]
-    # The output limit covers the spool, too.
+    # The output limit covers the spool, too, beyond the size of the data.
     peer.session.buffered_output_bytes = 5_000_000
-    for _ in range(9):
+    for _ in range(10):
         node.call("SET", "key", bytes(1_000_000))
     node.tick()
     assert peer.session.is_closing_now
