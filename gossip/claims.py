@@ -185,7 +185,7 @@ def _slots_won_by_claim(turn: GossipTurn, claimer: Node, config_epoch: int, clai
             won |= owner.slot_mask & newly_claimed
     handed_over = newly_claimed & _slots_migrating_to_claimer(turn, claimer)
     if config_epoch != state.myself.config_epoch:
-        handed_over &= turn.unadvertised_slot_mask
+        handed_over &= turn.state.unadvertised_slot_mask
     won |= handed_over
     release = state.slot_record.release
     if release is not None and config_epoch > release.epoch:
@@ -269,7 +269,7 @@ def send_update(turn: GossipTurn, node: Node, owner: Node, link: Link | None) ->
     """Send `node` an UPDATE with the slots of `owner`, omitting unclaimed or withheld slots."""
     mask = owner.slot_mask & ~turn.state.unclaimed_slots
     if owner is turn.state.myself:
-        mask &= ~turn.unadvertised_slot_mask
+        mask &= ~turn.state.unadvertised_slot_mask
     update = Update(turn.build_header(), owner.config_epoch, owner.node_id, mask_to_bitmap(mask))
     if link is not None:
         turn.send_on_link(link, update)

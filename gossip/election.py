@@ -30,8 +30,6 @@ State transitions:
 
 from typing import Final
 
-from attrs import evolve
-
 from ..slots.history import NO_TIP
 from . import events, failure, no_failover_promises, open_slots, reasons, replica_lag, succession
 from .epochs import EpochGrant, EpochGrantReason, greatest_epoch, mark_vote_used, take_config_epoch
@@ -41,7 +39,7 @@ from .messages import FailoverAuthAck, FailoverAuthRequest, MessageFlag, NodeFla
 from .packets import broadcast_pong, send_pong
 from .roles import become_primary
 from .slot_record import marked_slots
-from .state import Node, mask_to_bitmap, slots_in
+from .state import Node, slots_in
 from .turn import GossipTurn
 
 MIN_DELAY_STEP_MS: Final = 50
@@ -115,12 +113,11 @@ def _inheritable_slots(turn: GossipTurn, primary: Node) -> int:
 
     If the primary has stopped claiming an empty slot, it may have moved it to a node that this
     replica hasn't heard from. Claiming it with a new epoch would make that node discard the keys.
-    Slots that are still arriving are claimed after the election, by the handover.
     """
     state, record = turn.state, turn.state.slot_record
     unclaimed = primary.slot_mask & state.unclaimed_slots & ~marked_slots(record.migrating_to)
     empty = (slot for slot in slots_in(unclaimed) if not turn.local_data.count_keys_in_slot(slot))
-    return primary.slot_mask & ~record.arriving_slots & ~sum(1 << slot for slot in empty)
+    return primary.slot_mask & ~sum(1 << slot for slot in empty)
 
 
 def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionReason | None:
@@ -323,9 +320,7 @@ def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     flags = MessageFlag.FORCEACK if _is_failover_requested(turn, primary) else MessageFlag.NONE
     if primary.is_confirmed_failed:
         failure.broadcast_fail(turn, primary)
-    # Voters that missed the claim to a new slot would think that this replaces its source.
-    slots = mask_to_bitmap(primary.slot_mask & ~state.slot_record.arriving_slots)
-    turn.broadcast(FailoverAuthRequest(evolve(turn.build_header(flags), slots=slots)))
+    turn.broadcast(FailoverAuthRequest(turn.build_header(flags)))
     turn.emit(events.VotesAsked(election.epoch))
 
 

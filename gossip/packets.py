@@ -118,7 +118,8 @@ def heartbeat_flags(turn: GossipTurn, receiver: Node | None) -> int:
         manual
         and receiver
         and are_clients_paused_for(manual, receiver)
-        # A running MIGRATE may still add its deletions to the stream.
+        # A running MIGRATE or handover may still add its result to the stream.
+        and not turn.state.slot_record.is_changing_owner
         and not turn.local_data.is_migrating_keys()
     ):
         flags |= MessageFlag.PAUSED

@@ -81,7 +81,9 @@ def record_owner_from_primary(
     elif primary is not None and request.epoch <= primary.config_epoch:
         # The report may be so old that the slots have since come back.
         mask &= state.unclaimed_slots
-    claimed = mask | (0 if known is None else known.slot_mask & ~state.unclaimed_slots)
+    claimed = request.slot_mask
+    if known is not None and known.config_epoch >= request.epoch:
+        claimed = mask | known.slot_mask & ~state.unclaimed_slots
     if mask:
         record_reported_claim(turn, request.new_owner_id, request.epoch, claimed)
     if state.save_is_due or turn.must_save:

@@ -73,9 +73,14 @@ class SlotRecord:
     receipts: tuple[str, ...] = ()
 
     @property
+    def is_changing_owner(self) -> bool:
+        """Whether any slots are released or gained."""
+        return bool(self.release or self.gains)
+
+    @property
     def has_handover(self) -> bool:
         """Whether any slots are being copied, released or gained."""
-        return bool(self.incoming_slots or self.release or self.gains)
+        return self.is_changing_owner or bool(self.incoming_slots)
 
     @property
     def is_unfinished(self) -> bool:

@@ -466,6 +466,15 @@ class ClusterState:
         bit = 1 << slot
         return next((node for node in self.slot_owners.values() if node.slot_mask & bit), None)
 
+    @property
+    def unadvertised_slot_mask(self) -> int:
+        """The slots that this node doesn't claim, as it might win them back from their target."""
+        release = self.slot_record.release
+        mask = sum(1 << slot for slot in self.unadvertised_slots & self.migrating_to.keys())
+        if release is not None and self.myself.config_epoch > release.epoch:
+            mask |= release.slots
+        return mask
+
     def is_responsible_for_keys(self, primary: Node) -> bool:
         """Return whether the primary of this node's shard owns slots, or is migrating any."""
         return bool(primary.slot_mask) or self.slot_record.is_unfinished

@@ -172,16 +172,7 @@ class GossipTurn:
         state = self.state
         if owner is not state.myself or not (state.unadvertised_slots or state.slot_record.release):
             return owner.slots
-        return mask_to_bitmap(owner.slot_mask & ~self.unadvertised_slot_mask)
-
-    @property
-    def unadvertised_slot_mask(self) -> int:
-        """The slots that this node doesn't claim, as it might win them back from their target."""
-        state, release = self.state, self.state.slot_record.release
-        mask = sum(1 << slot for slot in state.unadvertised_slots & state.migrating_to.keys())
-        if release is not None and state.myself.config_epoch > release.epoch:
-            mask |= release.slots
-        return mask
+        return mask_to_bitmap(owner.slot_mask & ~state.unadvertised_slot_mask)
 
     def gossip_entry(self, node: Node) -> messages.GossipEntry:
         """Build a gossip entry for another node."""

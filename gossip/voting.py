@@ -50,7 +50,7 @@ def on_vote_request(
             candidate.node_id,
         )
         no_failover_promises.record_vote_to_replace(
-            turn, primary, bitmap_to_mask(message.header.slots)
+            turn, primary, _contested_slots(state, message.header)
         )
     turn.schedule_save(sync=True)
     turn.emit(events.VoteGranted(candidate.node_id, state.current_epoch))
@@ -111,10 +111,22 @@ def _vote_refusal_reason(
 def _must_defer_vote(turn: GossipTurn, header: Header) -> bool:
     if header.message_flags & MessageFlag.FORCEACK:
         return no_failover_promises.may_replaced_primary_still_vote(turn)
-    primary = turn.state.find_member(header.replica_of or "")
-    # The request omits the slots that the primary has only just gained.
-    slots = bitmap_to_mask(header.slots) | (0 if primary is None else primary.slot_mask)
-    return no_failover_promises.is_bound_by_promise(turn, slots)
+    return no_failover_promises.is_bound_by_promise(turn, _contested_slots(turn.state, header))
+
+
+def _contested_slots(state: ClusterState, header: Header) -> int:
+    """Return the slots whose owners a candidate would replace.
+
+    Its primary may have just imported a slot, with a claim that this node has missed. The election
+    doesn't replace the source of that slot, so a promise to the source must not delay it.
+    """
+    primary, slots = state.find_member(header.replica_of or ""), bitmap_to_mask(header.slots)
+    if primary is None:
+        return slots
+    for owner in state.slot_owners.values():
+        if owner.shard_id != primary.shard_id and owner.config_epoch < header.config_epoch:
+            slots &= ~owner.slot_mask
+    return slots | primary.slot_mask
 
 
 def has_voted(state: ClusterState) -> bool:

@@ -92,8 +92,14 @@ class RecordStream:
 
     def send_owner(self, slots: int, owner_id: str, epoch: int) -> None:
         """Send the new owner of some slots, ahead of the deletions or records that rely on it."""
-        if owner_id != self._state.myself.node_id:
+        state = self._state
+        # An epoch only makes sense together with the owner's whole claim.
+        withheld = state.unclaimed_slots
+        if owner_id == state.myself.node_id:
+            withheld = state.unadvertised_slot_mask
+        else:
             self._new_owner_epochs[owner_id] = epoch
+        slots = (slots | state.nodes[owner_id].slot_mask) & ~withheld
         if self._replication.backlog is not None and self._may_have_receivers():
             args = owner_id.encode(), b"%d" % epoch, SlotSet(slots).text().encode()
             self._replication.append_to_stream(encode_command((*_OWNER_COMMAND, *args)))

@@ -33,6 +33,8 @@ from .replicas import is_replication_link_of
 
 MAJORITY_WAIT: Final = "a majority of the primaries (start them, or repair the network)"
 _KEYS_TIMEOUT_MIN_MS: Final = 7000
+#: A running wait is checked on every tick.
+_IDLE_AFTER_MS: Final = 1000
 
 
 def copied_keys_timeout_ms(config: Config) -> int:
@@ -91,6 +93,20 @@ class Settler:
         #: For each lagging member, the offset that it's missing and since when. Later waits use the
         #: same time, or each of them would take `repl-timeout`.
         self._lagging: dict[NodeId, tuple[int, int]] = {}
+        self._last_check_ms = 0
+        replication.ack_listeners.append(self._forget_old_lags)
+
+    def _forget_old_lags(self) -> None:
+        """Between waits, notice the members that have caught up."""
+        if self._context.clock.monotonic_ms - self._last_check_ms < _IDLE_AFTER_MS:
+            return
+        for node_id, (offset, _) in list(self._lagging.items()):
+            node = self._state.find_member(node_id)
+            if node is None or any(
+                is_replication_link_of(peer, node) and peer.acked_offset_or_minus_one >= offset
+                for peer in self._replication.replicas
+            ):
+                del self._lagging[node_id]
 
     def on_demoted(self) -> None:
         """Make all waits fail."""
@@ -116,6 +132,7 @@ class Settler:
         """Return None if the position is settled, or what it waits for. May raise SettleError."""
         if wait.demotion_count != self._demotion_count or self._state.myself.is_replica:
             raise SettleError("The node is no longer a primary")
+        self._last_check_ms = self._context.clock.monotonic_ms
         awaited = self._find_obstacle(wait)
         waited_ms = self._context.clock.monotonic_ms - wait.started_ms
         is_late = waited_ms > copied_keys_timeout_ms(self._context.config)

@@ -381,7 +381,9 @@ class HandoverTarget(_Side):
         return None
 
     def _settle(self, slots: int, progress: _GainProgress) -> str | None:
-        if awaited := self._settler.check(progress.settlement):
+        # A predecessor that has claimed the slots would serve them until we claim them too.
+        is_new = slots & ~_slots_of_own_shard(self._state)
+        if is_new and (awaited := self._settler.check(progress.settlement)):
             return awaited
         progress.step = TargetStep.CLAIMING
         return None
@@ -506,9 +508,11 @@ class Handovers:
                 raise ValueError("not an offer or an answer")
 
     def _may_act(self) -> bool:
-        """Return False during a manual failover, for example, whose offset must not advance."""
-        is_serving = self._state.availability.phase is Phase.SERVING
-        is_paused = self._holds.strictest_pause_mode() is not None
+        """Return False while writes are paused, unless a manual failover waits for this node."""
+        state = self._state
+        is_serving = state.availability.phase is Phase.SERVING
+        is_awaited = state.manual_failover is not None and state.slot_record.is_changing_owner
+        is_paused = self._holds.strictest_pause_mode() is not None and not is_awaited
         return is_serving and not is_paused and self._cluster.record_stream.can_send
 
     def _advance(self) -> str | None:
