@@ -113,15 +113,18 @@ def test_pongs_from_voters_do_not_release_writes_on_replaced_primary() -> None:
     assert kinds.index(BecomeReplica) < kinds.index(PhaseChanged)
 
 
-def test_primary_does_not_hold_writes_after_its_own_process_stalls() -> None:
+@pytest.mark.parametrize(("stall_ms", "is_held"), [(500, False), (1_000, True)])
+def test_primary_only_holds_writes_after_a_stall_in_which_it_could_have_been_replaced(
+    stall_ms: int, is_held: bool
+) -> None:
     world = make_cluster()
-    for _ in range(3):
-        measure_writable_ms(world, 500)
-        world.freeze("A")
-        world.run(1_000)
-        world.thaw("A")
     measure_writable_ms(world, 500)
-    assert WRITES_HELD_EVENT not in world.events()
+    world.freeze("A")
+    world.run(stall_ms)
+    world.thaw("A")
+    world.run(300)
+    assert world.events().count(WRITES_HELD_EVENT) == is_held
+    assert measure_writable_ms(world, 500) >= 500
 
 
 @pytest.mark.slow

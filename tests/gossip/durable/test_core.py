@@ -70,28 +70,28 @@ def test_durable_member_votes_after_power_loss_only_if_log_was_fsynced() -> None
 
 
 def test_restart_with_shorter_timeout_honors_earlier_no_vote_promises() -> None:
-    first = make_member(HardState(promised_term=1), timeout_ms=5_000)
+    first = make_member(HardState(promised_term=1), timeout_ms=1_400)
     hard_state = first.start(0).state_to_save
     assert hard_state is not None
-    assert hard_state.max_promise_ms == 5_000
+    assert hard_state.max_promise_ms == 1_400
     second = make_member(hard_state, timeout_ms=1_000)
     assert second.start(0).state_to_save == hard_state
     # The longer duration stays on disk until the old promises expire, in case of another restart.
-    assert second.tick(4_999).state_to_save is None
-    assert not would_vote(second, 4_999)
-    assert would_vote(second, 5_000)
-    shorter = second.tick(5_001).state_to_save
+    assert second.tick(1_399).state_to_save is None
+    assert not would_vote(second, 1_399)
+    assert would_vote(second, 1_400)
+    shorter = second.tick(1_401).state_to_save
     assert shorter is not None
     assert shorter.max_promise_ms == 1_000
 
 
 def test_durable_member_persists_longer_timeout_before_promising_it() -> None:
     voter = make_member(HardState(promised_term=1, max_promise_ms=1_000))
-    saved = voter.set_timeout(3_000, 1).state_to_save
+    saved = voter.set_timeout(1_300, 1).state_to_save
     assert saved is not None
-    assert saved.max_promise_ms == 3_000
+    assert saved.max_promise_ms == 1_300
     answers = [each.message for each in voter.step("b", Heartbeat(1, 7), 2).messages_to_send]
-    assert answers[0] == HeartbeatReply(1, 7, 3_000, has_replication_link=False)
+    assert answers[0] == HeartbeatReply(1, 7, 1_300, has_replication_link=False)
 
 
 def test_durable_member_votes_once_per_term() -> None:
