@@ -321,7 +321,6 @@ class Database(Store):
     def set_many(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Call `set` and `record_change` for each of the given strings."""
         for key, value in zip(keys, values, strict=True):
-            self.lookup_no_touch(key)  # Report an expired key before replacing it.
             self.set(key, value)
             self.record_change(key, "$", b"set")
 

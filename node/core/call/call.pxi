@@ -498,6 +498,11 @@ cdef class Call(CallBase):
             self.store.record_change(key, letter, event, count)
             return 0
         entry_ref = self.store.find_object(key)
+        if entry_ref.is_expired:
+            if self.store.effects.has_consumers:
+                raise EXPIRED_KEY_ERROR
+            self.store._on_expired(key)
+            entry_ref = self.store.find_object(key)
         self.store.effects.dirty += count
         self.text.size = 0
         if value.kind() != HASH and value.pack(&self.text):

@@ -246,6 +246,9 @@ cdef class Store(SnapshotStore):
 
     def set(self, bytes key, value):
         cdef EntryRef entry_ref = self.find_object(key)
+        if entry_ref.is_expired:
+            self._on_expired(key)
+            entry_ref = self.find_object(key)
         if self.effects.wants_miss_and_new_events:
             if entry_ref.entry == NULL:
                 self._on_event(key, "n", b"new")

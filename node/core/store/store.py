@@ -99,16 +99,19 @@ class Store(CompressingStore):
         value = self._values[slot].get(key)
         if value is None:
             return None
-        expire_at_ms = self._expiries[slot].get(key)
-        # A key is still valid during the millisecond in which it expires.
-        if (
-            expire_at_ms is not None
-            and expire_at_ms < self.clock.now_ms
-            and not self.clock.is_replaying
-        ):
+        if self._has_expired(slot, key):
             self._on_expired(key)
             return None
         return self._value_from_stored_form(value) if type(value) is Compressed else value
+
+    def _has_expired(self, slot: int, key: bytes) -> bool:
+        expire_at_ms = self._expiries[slot].get(key)
+        # A key is still valid during the millisecond in which it expires.
+        return (
+            expire_at_ms is not None
+            and expire_at_ms < self.clock.now_ms
+            and not self.clock.is_replaying
+        )
 
     def get_for_write(self, key: bytes) -> Value | None:
         """Return the value of `key` for modification, without counting a hit or a miss."""
@@ -157,6 +160,8 @@ class Store(CompressingStore):
     def set(self, key: bytes, value: Value) -> None:
         """Store a value, discarding any previous value and TTL."""
         slot = key_slot(key)
+        if self._has_expired(slot, key):
+            self._on_expired(key)
         if self.effects.wants_miss_and_new_events and key in self._values[slot]:
             self._on_overwriting(key, value)
         self._emit_new_key_event(slot, key)

@@ -320,3 +320,26 @@ def test_overwriting_expired_key_emits_expired_event(words: str) -> None:
     node.call(*words.split())
     assert subscriber.take_pushed() == [[b"message", b"__keyevent@0__:expired", b"a"]]
     assert node.call("GET", "a") == b"1"
+
+
+@pytest.mark.parametrize(
+    ("creation", "words"),
+    [
+        ("SADD b 1", "SUNIONSTORE a b"),
+        ("SADD b 1", "SORT b STORE a"),
+        ("ZADD b 1 m", "ZUNIONSTORE a 1 b"),
+        ("ZADD b 1 m", "ZRANGESTORE a b 0 -1"),
+        ("GEOADD b 1 1 m", "GEOSEARCHSTORE a b FROMMEMBER m BYRADIUS 1 m"),
+        ("SET b 1", "BITOP NOT a b"),
+    ],
+)
+def test_storing_result_over_expired_key_emits_expired_event(creation: str, words: str) -> None:
+    node = RecordingPrimary("none")
+    subscriber = node.connect()
+    node.call("CONFIG", "SET", "notify-keyspace-events", "Ex")
+    subscriber.call("SUBSCRIBE", "__keyevent@0__:expired")
+    node.reset_keys({b"a": "string"}, {b"a": 5})
+    node.call(*creation.split())
+    assert node.call(*words.split()) == 1
+    assert subscriber.take_pushed() == [[b"message", b"__keyevent@0__:expired", b"a"]]
+    assert node.call("TTL", "a") == -1
