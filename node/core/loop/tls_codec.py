@@ -22,6 +22,8 @@ class TlsCodec:
     already_encrypted_bytes: int
     #: Whether the peer has ended the TLS session or has violated the protocol.
     is_at_eof: bool
+    #: Whether OpenSSL has no input left from earlier calls or from the handshake.
+    _is_between_records: bool
     _incoming: Any
     _outgoing: Any
     _incomplete_record_error: type[Exception]
@@ -36,6 +38,7 @@ class TlsCodec:
         """Wrap an `SSLObject` and its two `MemoryBIO`s. The error class is `SSLWantReadError`."""
         self.unsent_ciphertext, self.already_encrypted_bytes, self.is_at_eof = b"", 0, False
         self._incoming, self._outgoing = incoming, outgoing
+        self._is_between_records = False
         self._incomplete_record_error = incomplete_record_error
         self._write_ciphertext, self._read_plaintext = incoming.write, tls.read
         self._write_plaintext, self._read_ciphertext = tls.write, outgoing.read
@@ -46,14 +49,22 @@ class TlsCodec:
         Invalid input sets `is_at_eof`, and nothing that arrived together with it is returned.
         """
         chunks: list[bytes] = []
-        if self.is_at_eof:
+        read_bytes: int = _TLS_RECORD_PLAINTEXT_MAX_BYTES
+        has_input: bool = len(ciphertext) > 0 or self._incoming.pending > 0
+        if self.is_at_eof or not has_input:
             return b""
+        if self._is_between_records:
+            # Each read allocates this much. Plaintext is never longer than its ciphertext, because
+            # `ssl` disables compression.
+            read_bytes = min(read_bytes, len(ciphertext))
         self._write_ciphertext(ciphertext)
         try:
-            while self._incoming.pending and not self.is_at_eof:
-                chunks.append(self._read_plaintext(_TLS_RECORD_PLAINTEXT_MAX_BYTES))
-                self.is_at_eof = not chunks[-1]
+            while has_input and not self.is_at_eof:
+                chunks.append(self._read_plaintext(read_bytes))
+                self.is_at_eof, has_input = not chunks[-1], bool(self._incoming.pending)
+            self._is_between_records = True
         except OSError as failure:
+            self._is_between_records = False
             if not isinstance(failure, self._incomplete_record_error):
                 self.is_at_eof, chunks = True, []
         if self._outgoing.pending > _TLS_PROTOCOL_OUTPUT_MAX_BYTES:

@@ -54,6 +54,12 @@ def test_core_reads_and_answers_tls_requests_itself(client: TlsClient) -> None:
     assert client.exchange(client.encrypt(_SET) + client.encrypt(_GET)) == OK + bulk(b"value")
 
 
+def test_long_tls_record_is_read_whole_when_its_last_byte_arrives(client: TlsClient) -> None:
+    assert client.exchange(client.encrypt(_SET)) == OK
+    data = client.encrypt(_SET * 100)
+    assert client.exchange(data[:-1]) + client.exchange(data[-1:]) == OK * 100
+
+
 def test_tls_records_may_be_split_anywhere(client: TlsClient) -> None:
     for cut in range(1, 100):
         data = client.encrypt(_SET[:9]) + client.encrypt(_SET[9:]) + client.encrypt(_GET)
