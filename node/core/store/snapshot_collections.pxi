@@ -274,7 +274,9 @@ cdef bytes listpack_of_zset(ZSetValue value, Buffer *body):
         name, score = value._text(&location), value._score(&location)
         add_element(body, name.at, name.size)
         # Like `format_double_for_listpack`.
-        if score == floor(score) and not 4611686018427387904.0 < fabs(score) < INFINITY:
+        if 1 <= fabs(score) <= 4611686018427387904.0 and score == <int64_t>score:
+            add_integer(body, <int64_t>score)
+        elif score == floor(score) and not 4611686018427387904.0 < fabs(score) < INFINITY:
             add_element(body, digits, write_double(digits, score))
         else:
             add_element(body, digits, snprintf(digits, DOUBLE_LENGTH_MAX, b"%.17g", score))
