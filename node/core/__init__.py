@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from . import plain, sources
-from .loop import frames, messages, tls_codec
+from .loop import frames, messages, tls_codec, write_through
 from .state import *
 from .store import adaptive, reuse
 
@@ -20,7 +20,7 @@ _STALE_BUILD_WARNING: Final = (
 )
 _pure_python_exports: Final = {
     name: getattr(each, name)
-    for each in (plain, frames, messages, tls_codec, adaptive, reuse)
+    for each in (plain, frames, messages, tls_codec, write_through, adaptive, reuse)
     for name in each.__all__
 }
 _selected_exports: dict[str, Any] = _pure_python_exports
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from .loop.frames import *
     from .loop.messages import *
     from .loop.tls_codec import *
+    from .loop.write_through import *
     from .plain import *
     from .store.adaptive import *
     from .store.reuse import *

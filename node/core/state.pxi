@@ -138,7 +138,7 @@ cdef class GateBase:
 
 
 cdef class DataPlaneBase:
-    cdef public object before_sending_replies, poll
+    cdef public object before_sending_replies, open_write_through, poll
     cdef public list clients_with_output
     cdef public int epoll_fd
     cdef public bint is_waiting_for_trio, must_return_to_scheduler
@@ -147,6 +147,7 @@ cdef class DataPlaneBase:
 cdef class SessionBase:
     cdef public Store db
     cdef public TlsCodec tls_codec
+    cdef public int64_t last_write_offset
     cdef public object encoder, push_encoder, request_stream
     cdef public object current_wait, last_command, non_resp_handler
     cdef public tuple non_resp_read_fast_path

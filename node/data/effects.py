@@ -355,6 +355,10 @@ class Effects(EffectsBase):
         self.finish_command(database, args, dirty_before)
         self.deliver()
 
+    def propagates_only_to(self, *callbacks: Callable[[int, bytes], None]) -> bool:
+        """Return whether `propagate_encoded` calls exactly these functions."""
+        return set(callbacks) == set(self._encoded_command_callbacks)
+
     def propagate_encoded(self, database: int, encoded: bytes) -> None:
         """Propagate independent commands unchanged. Requires `wants_full_effects` to be False."""
         self.has_untracked_writes = True

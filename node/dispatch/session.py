@@ -157,7 +157,6 @@ class Session(SessionBase):
         "held_replication_bytes",
         "id",
         "kind",
-        "last_write_offset",
         "library_name",
         "library_version",
         "local_address",

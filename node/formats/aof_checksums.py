@@ -19,7 +19,7 @@ from attrs import define
 
 from .aof_reader import CHECKSUM_LINE_PREFIX, AofFormatError, AofReader, is_checksum_line
 
-_LINE_FORMAT: Final = CHECKSUM_LINE_PREFIX + b"%d:%08x\r\n"
+CHECKSUM_LINE_FORMAT: Final = CHECKSUM_LINE_PREFIX + b"%d:%08x\r\n"
 _LINE_PATTERN: Final = re.compile(CHECKSUM_LINE_PREFIX + rb"([0-9]{1,19}):[0-9a-f]{8}\r\n")
 _LINE_MAX_BYTES: Final = 64
 _CHUNK_BYTES: Final = 64 * 1024
@@ -42,7 +42,7 @@ class RunningChecksum:
 
     def add_line(self) -> bytes:
         """Return a checksum line, which must be the next bytes of the file."""
-        line = _LINE_FORMAT % (self.size_bytes, self.value)
+        line = CHECKSUM_LINE_FORMAT % (self.size_bytes, self.value)
         self.add(line)
         return line
 
@@ -73,7 +73,7 @@ def verify_file(read: ReadFunction, size_bytes: int) -> Generator[None, None, Ve
     for chunk in _chunks(read, 0, offset):
         checksum.add(chunk)
         yield
-    is_mismatch = bool(line) and line != _LINE_FORMAT % (offset, checksum.value)
+    is_mismatch = bool(line) and line != CHECKSUM_LINE_FORMAT % (offset, checksum.value)
     checksum.add(line)
     tail_offset = checksum.size_bytes
     for chunk in _chunks(read, tail_offset, size_bytes):

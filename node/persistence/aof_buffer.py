@@ -162,6 +162,24 @@ class AofBuffer:
             encoded = self._command_encoder.prepend_select(database, encoded)
         self._add(encoded)
 
+    def allows_write_through(self, database: int) -> bool:
+        """Return whether the next commands only need to be followed by their replication offset."""
+        return (
+            not (self._chunks or self.writes_timestamps)
+            and self.shard_stream is None
+            and database == self._command_encoder.selected_database
+            and self._get_history is not None
+            and self._last_history is not None
+            and self._last_history == self._get_history()
+        )
+
+    def on_written_through(self, size_bytes: int, offset: int) -> None:
+        """Count data that bypassed this buffer, and whose last line recorded `offset`."""
+        assert self._last_history is not None
+        self._last_history = self._last_history._replace(last_write_offset=offset)
+        self.total_drained_bytes += size_bytes
+        self._offset_after_history_line = self.total_drained_bytes
+
     def _append_timestamp(self) -> None:
         now_s = self._clock.now_ms // 1000
         if now_s > self._last_timestamp_s:

@@ -193,6 +193,15 @@ class ConnectedReplica(ClientFeature):
             self.session.spooled_replication_bytes = self._stream_spool.size_bytes
         self.session.notify_runtime()
 
+    @property
+    def is_keeping_up(self) -> bool:
+        """Whether new parts of the stream go straight to the socket."""
+        return (
+            self.state is ReplicaState.ONLINE
+            and self._stream_spool is None
+            and not self.session.buffered_output_bytes
+        )
+
     def send_stream_chunk(self, chunk: bytes) -> None:
         """Send the next part of the stream."""
         session = self.session

@@ -344,6 +344,23 @@ class Replication:
             self.append_to_stream(encoded)
             self.lineage.last_write_offset = self.offset
 
+    def allows_write_through(self, database: int) -> bool:
+        """Return whether `on_encoded_commands` would only push the commands to each replica."""
+        return (
+            self.primary is None
+            and self.backlog is not None
+            and database == self._command_encoder.selected_database
+            and all(replica.is_keeping_up for replica in self.replicas)
+        )
+
+    def on_written_through(self, chunks: list[bytes]) -> None:
+        """Add commands to the stream that the core has already pushed to the replicas."""
+        assert self.backlog is not None
+        for chunk in chunks:
+            self.backlog.append(chunk)
+            self.offset += len(chunk)
+        self._effects.replication_offset = self.lineage.last_write_offset = self.offset
+
     def append_to_stream(self, chunk: bytes) -> None:
         """Add bytes to the stream."""
         self.offset = self._effects.replication_offset = self.offset + len(chunk)

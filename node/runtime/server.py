@@ -141,6 +141,7 @@ class Server:
         )
         own_process.set_callbacks(self.plane.serve_during_long_command, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
+        self.plane.open_write_through = self.persistence.aof_files.open_write_through
         self.bus: Bus | None = None
         self._bus_listeners: list[sockets.Socket] = []
         self.listeners: list[sockets.Socket] = []

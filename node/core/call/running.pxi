@@ -147,6 +147,7 @@ cdef int reply_failure(Loop loop, CommandEntry *found, int count) except -1:
     try:
         raise_current_error()
     except Exception as failure:
+        loop._close_write_through()
         loop._reply(loop.client, loop.owner.on_failure(
             loop.client, <CommandBase>found.command, loop._arguments(count), failure))
     return 0

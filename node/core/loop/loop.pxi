@@ -33,6 +33,8 @@ cdef enum:
     BUSY_POLL_MAX_NS = 150000
     # How long to busy-poll for the acknowledgment of a lone write, if the last one was this fast.
     LONE_WRITE_NS = 300000
+    # Opening a `WriteThrough` only pays off if several more passes use it.
+    WRITING_PASSES_BEFORE_WRITE_THROUGH = 2
 
 cdef extern from "system.h" nogil:
     ctypedef union epoll_data_t:
@@ -101,6 +103,10 @@ cdef class Loop(Requests):
     cdef Buffer changes
     cdef Store changed
     cdef list writers
+    # Set while changes bypass Python, whose view of the AOF and the stream is then out of date.
+    cdef WriteThrough write_through
+    # Counts the passes with changes that Python didn't interrupt, to decide when to open it.
+    cdef int64_t writing_passes
     #: Whether the last pass called into Python, which may have woken other tasks.
     cdef public bint has_called_python
     cdef char arrived[LONG_READ_BYTES]
@@ -337,6 +343,8 @@ cdef class Loop(Requests):
             return NOT_RUN
         if client.tracks_reads and command.is_read:
             return self._try_tracked_read(client, found, command, count)
+        if self.write_through is not None and not command.first_key:
+            self._close_write_through()  # PUBLISH uses the bus, whose messages contain the offset.
         cdef Outcome outcome = run_in_core(self, client.db, found, count)
         if not command.first_key and outcome != NOT_RUN and client.outbox:
             self._add_outbox(client)  # The client has published a message to itself.
@@ -400,6 +408,7 @@ cdef class Loop(Requests):
             self.replies.size = self.replies.bounds.start
         self.replies.bounds = outer
         if is_exceeded:
+            self._close_write_through()
             self.owner.on_output_limit_exceeded(client)
         return 0
 
@@ -456,6 +465,7 @@ cdef class Loop(Requests):
     cdef int _propagate_changes(self) except -1:
         """Propagate buffered changes. Call this before running Python code or sending replies."""
         cdef bytes data
+        self._close_write_through()
         if self.changes.size or self.has_touched_keys:
             data = PyBytes_FromStringAndSize(self.changes.at, self.changes.size)
             self.changes.size, self.has_touched_keys = 0, False
@@ -463,6 +473,48 @@ cdef class Loop(Requests):
             had_untracked_writes = self.effects.has_untracked_writes
             self.owner.propagate_core_commands(writers, self.changed, data)
             self.effects.has_untracked_writes = had_untracked_writes
+        return 0
+
+    cdef int _propagate_pass(self, DataPlaneBase plane) except -1:
+        """Propagate the changes at the end of a pass, with a `WriteThrough` if possible."""
+        cdef int64_t passes = self.writing_passes
+        if plane is None or self.has_touched_keys or self.unhandled_events or self.unfinished:
+            return self._propagate_changes()
+        if not self.changes.size:
+            return 0
+        if passes == WRITING_PASSES_BEFORE_WRITE_THROUGH and plane.open_write_through is not None:
+            self.write_through = plane.open_write_through(self.changed)
+        if self.write_through is not None:
+            self.writing_passes += 1
+            return self._write_changes_through(plane)
+        self._propagate_changes()
+        self.writing_passes = passes + 1
+        return 0
+
+    cdef int _write_changes_through(self, DataPlaneBase plane) except -1:
+        cdef WriteThrough through = self.write_through
+        cdef int64_t started = now_ns(), size = self.changes.size
+        if started >= through.deadline_ns or through.offset + size > through.offset_max:
+            return self._propagate_changes()
+        cdef bytes data = PyBytes_FromStringAndSize(self.changes.at, size)
+        writers, self.writers, self.changes.size = self.writers, [], 0
+        cdef bint is_written = through.add_commands_in_c(data, writers, plane.clients_with_output)
+        through.last_duration_ns = now_ns() - started
+        if not is_written or through.last_duration_ns >= SLOW_NS:
+            self._close_write_through()  # Python handles errors and reports latency.
+        return 0
+
+    cdef inline int _close_write_through(self) except -1:
+        cdef WriteThrough through
+        if self.writing_passes != WRITING_PASSES_BEFORE_WRITE_THROUGH:
+            self.writing_passes = 0
+        if self.write_through is not None:
+            through, self.write_through = self.write_through, None
+            if len(through.stream_chunks) > 1:
+                # This one paid off, so the next write opens another.
+                self.writing_passes = WRITING_PASSES_BEFORE_WRITE_THROUGH
+            if through.stream_chunks:
+                through.on_close(through)
         return 0
 
     cdef bint _reply(self, SessionBase client, reply) except -1:
@@ -587,8 +639,11 @@ cdef class Loop(Requests):
             self, DataPlaneBase plane not None, list clients not None, int64_t deadline_ns,
             double wait_s):
         """Run passes until Python is needed or `deadline_ns` is reached. See `loop.py`."""
-        return self._take_pending_work() if self._serve_passes(
-            plane, clients, deadline_ns, wait_s) else None
+        try:
+            return self._take_pending_work() if self._serve_passes(
+                plane, clients, deadline_ns, wait_s) else None
+        finally:
+            self._close_write_through()
 
     cdef int _poll_until(self, DataPlaneBase plane, int64_t deadline_ns) except -1:
         """Busy-poll for events and return their number."""
@@ -622,6 +677,7 @@ cdef class Loop(Requests):
             if self._was_suspended():
                 self._read_ready(count, [])  # With no clients, all events go to Python.
             elif self._should_use_threads(count) and clients:
+                self._close_write_through()
                 serve_in_turns(self, plane, clients, count, deadline_ns)
             else:
                 self._read_ready(count, clients, plane)
@@ -660,7 +716,7 @@ cdef class Loop(Requests):
                         (self.events[index].data.fd, self.events[index].events))
                 if self.replies.size > EARLY_SEND_BYTES and plane is not None:
                     self._send_early(plane)
-            self._propagate_changes()
+            self._propagate_pass(plane)
         finally:
             self.is_running = False
         return 0
@@ -768,6 +824,7 @@ cdef class Loop(Requests):
             done = size
             if client.non_resp_read_fast_path is None or not try_fast_key_read(
                     self, client, data, size):
+                self._propagate_changes()
                 self._reply(client, client.non_resp_handler(
                     client, PyBytes_FromStringAndSize(data, size)))
         if done < size or client.outbox or client.connection_state >= DRAINING:
@@ -891,7 +948,7 @@ cdef class Loop(Requests):
         if self.held_replies is not None and clients:
             self._send_stream_to_members(plane.clients_with_output, unsent)
         # If only held replies are due, their writes are already in the AOF.
-        if plane.before_sending_replies is not None and (
+        if plane.before_sending_replies is not None and self.write_through is None and (
                 self.clients_with_replies or plane.clients_with_output):
             plane.before_sending_replies()
         if self.held_replies is not None and self._any_reply_depends_on_data(

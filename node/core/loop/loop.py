@@ -126,6 +126,7 @@ class SessionBase:
         "last_command",
         "last_held_reply_awaited_pass",
         "last_request_ms",
+        "last_write_offset",
         "may_block",
         "multi_queue",
         "must_use_gate",
@@ -255,6 +256,8 @@ class DataPlaneBase:
     poll: Callable[[float], list[tuple[int, int]]]
     #: Called before replies are sent.
     before_sending_replies: Callable[[], None] | None
+    #: Returns a `WriteThrough` for the writes to a database, or None if they need the normal path.
+    open_write_through: Callable[[Any], Any] | None
     #: Clients with pending output other than direct replies.
     clients_with_output: list[Any]
     #: Whether the loop must return after this pass, because the scheduler has something to run.

@@ -77,6 +77,7 @@ class DataPlane(DataPlaneBase):
         #: Called before the replies of a pass are sent, so that the writes they acknowledge can be
         #: written to disk first.
         self.before_sending_replies = None
+        self.open_write_through = None
         #: The replies that Python has produced in the current pass. The core buffers its own.
         self._buffered_replies: list[tuple[Session, bytes]] = []
         #: Whether a pass is running.

@@ -15,19 +15,23 @@ import contextlib
 import errno
 import math
 import os
+import zlib
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ...core import WriteThrough
+from ...data.database import Database
 from ...dispatch.debug_switches import DebugSwitches
 from ...dispatch.request_stats import RequestStats
-from ...formats.aof_checksums import RunningChecksum
+from ...formats.aof_checksums import CHECKSUM_LINE_FORMAT, RunningChecksum
 from ...formats.manifest import Manifest, decode_manifest_untrusted
 from ...machine import Machine
 from ...persistence.aof_buffer import AofBuffer
 from ...persistence.aof_positions import StreamPosition
 from ...persistence.aof_postponement import AofWritePostponer
 from ...persistence.status import AOF_BUFFER_MAX_BYTES, AofState
+from ...persistence.stored_history import WRITTEN_OFFSET_LINE_FORMAT
 from ...platforms import clocks, files
 from ..system.disk import Disk, FatalDiskError, fatal_fsync_error, file_size_or_zero
 from ..system.file_lock import SEPARATE_DIRECTORIES_HINT, FileLock
@@ -43,6 +47,8 @@ _LOG_ERROR_EVERY_S: Final = 30.0
 _CHECKSUM_EVERY_BYTES: Final = 64 * 1024
 #: Up to this size, copying a chunk to add a line is cheaper than another system call.
 _COPIED_CHUNK_MAX_BYTES: Final = 64 * 1024
+#: The most commands that a `WriteThrough` keeps for the backlog.
+_WRITE_THROUGH_MAX_BYTES: Final = 256 * 1024
 _APPEND_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND
 
 
@@ -458,7 +464,7 @@ class AofFiles:
 
     def _write(self, descriptor: int, policy: str) -> bool:
         """Write all pending data. Return False if some of it couldn't be written."""
-        buffer, timer = self.buffer, self._machine.timer
+        timer = self._machine.timer
         self._drain_buffer()
         chunks = self._unwritten_chunks
         if delay_us := self._debug_switches.aof_write_delay_us:
@@ -474,8 +480,16 @@ class AofFiles:
                     break
         except OSError as failure:
             error = failure.strerror or str(failure)
+        return self._finish_write(descriptor, policy, written, error, timer() - started_ns)
+
+    def _finish_write(
+        self, descriptor: int, policy: str, written: int, error: str, elapsed_ns: int
+    ) -> bool:
+        """Record an attempt to write the unwritten data, and return whether it was complete."""
+        buffer = self.buffer
+        if error:
             self._log_error(f"Error writing to the AOF file: {error}")
-        if (elapsed_ns := timer() - started_ns) >= _LATENCY_RECORD_MIN_NS:
+        if elapsed_ns >= _LATENCY_RECORD_MIN_NS:
             self._machine.parts[RequestStats].latency.record_duration(
                 "aof-write", elapsed_ns // 1_000_000
             )
@@ -483,10 +497,10 @@ class AofFiles:
                 self._write_postponer.record_write_during_fsync(
                     elapsed_ns // 1_000_000, clocks.monotonic()
                 )
-        if written != expected:
+        if written != self._unwritten_bytes:
             self._on_short_write(descriptor, written, error, policy)
             return False
-        chunks.clear()
+        self._unwritten_chunks.clear()
         self._unwritten_bytes = 0
         self._incremental_file_bytes += written
         state = self._persistence_state
@@ -501,6 +515,60 @@ class AofFiles:
             state.aof_write_error = None
             state.update_write_rejection()
         return True
+
+    def open_write_through(self, database: Database) -> WriteThrough | None:
+        """Let the core append to the AOF and the stream, unless a write needs more than that."""
+        machine, buffer, policy = self._machine, self.buffer, self._persistence_state.fsync_policy
+        replication = machine.replication
+        if (
+            self.incremental_file_descriptor is None
+            or policy == "always"
+            or machine.request_loop.held_replies is not None
+            or self.is_syncing
+            or self._unwritten_chunks
+            or self._debug_switches.aof_write_delay_us
+            or not replication.allows_write_through(database.index)
+            or not buffer.allows_write_through(database.index)
+            or not machine.keyspace.effects.propagates_only_to(
+                buffer.on_encoded_commands, replication.on_encoded_commands
+            )
+        ):
+            return None
+        through = WriteThrough()
+        # The first write after the deadline takes the normal path, which starts the fsync.
+        since_s = clocks.monotonic() if policy == "no" else self._last_sync_s
+        through.deadline_ns = int((since_s + _SYNC_EVERY_S) * 1e9)
+        through.offset = replication.offset
+        through.offset_max = replication.offset + _WRITE_THROUGH_MAX_BYTES
+        through.replicas = [replica.session for replica in replication.replicas]
+        through.file_bytes, through.checksum = self._checksum.size_bytes, self._checksum.value
+        through.offset_line_format = WRITTEN_OFFSET_LINE_FORMAT
+        through.checksum_line_format, through.update_checksum = CHECKSUM_LINE_FORMAT, zlib.crc32
+        through.descriptor, through.write_file = self.incremental_file_descriptor, self.disk.write
+        through.on_close = self._on_written_through
+        return through
+
+    def _on_written_through(self, through: WriteThrough) -> None:
+        """Account for the core's writes. Only the last one can have been slow or incomplete."""
+        state, replication = self._persistence_state, self._machine.replication
+        replication.on_written_through(through.stream_chunks)
+        assert replication.offset == through.offset, "the stream changed during a write-through"
+        size_bytes = through.file_bytes - self._checksum.size_bytes
+        self.buffer.on_written_through(size_bytes, through.offset)
+        self._checksum = RunningChecksum(through.file_bytes, through.checksum)
+        self._bytes_since_checksum_line, self._is_synced = 0, False
+        self._unwritten_chunks = [through.last_record]
+        self._unwritten_bytes = len(through.last_record)
+        self._incremental_file_bytes += size_bytes - self._unwritten_bytes
+        state.aof_bytes += size_bytes - self._unwritten_bytes
+        failure = through.last_failure
+        self._finish_write(
+            through.descriptor,
+            state.fsync_policy,
+            through.last_written_bytes,
+            "" if failure is None else failure.strerror or str(failure),
+            through.last_duration_ns,
+        )
 
     def _on_short_write(self, descriptor: int, written: int, error: str, policy: str) -> None:
         if written:
