@@ -10,6 +10,7 @@ import os
 import platform
 import re
 import socket
+import ssl
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -20,35 +21,27 @@ from random import Random
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from ....gossip.availability import skip_startup_delay
-from ....gossip.inputs import ConfigChanged
-from ....gossip.nodes_conf import decode_nodes_conf
-from ....node.config import Config
 from ....node.core import IS_COMPILED
-from ....node.runtime.cluster.bus import Bus
-from ....node.runtime.server import Server
-from ....node.runtime.system.garbage import tune_garbage_collector
-from ....node.runtime.system.log import RedisLog
-from ....node.runtime.system.nodes_file import NodesFile
-from ....slots.hashing import SLOT_COUNT
 from ...common.wire import encode
 from ...local.server_process import StartError
 from ...local.shape import HOST
+from .counted_node import ACCEPT_PRIMARY, ACCEPT_TLS, DUMP_COUNTS, PEER_ID, SERVE
 from .features import INSTRUCTION_COUNT_BATCHES
 from .measure import require_program
 from .settings.scenarios import (
-    AWAY_SLOT,
     CREATE_USER,
     IMPORTING_SLOT,
     KEY_NUMBERS,
     LOAD_FUNCTION,
     LOG_IN,
     MIGRATING_SLOT,
+    RECOVERY_STEPS,
     SCENARIOS,
     Peer,
     Scenario,
     encode_requests,
 )
+from .settings.section import write_certificates
 from .workloads import KEY_COUNT, WORKLOADS, Workload
 
 BASELINE_PATH: Final = Path(__file__).with_name("instructions.json")
@@ -57,67 +50,25 @@ REGRESSION_RATIO_MAX: Final = 1.1
 _DATA_SHRINK_FACTOR: Final = 25
 _CLIENT_COUNT: Final = 50
 _FILL_BATCH_SIZE: Final = 500
-#: The server's instructions: serve all pending input, or write the counts to a new file.
-_SERVE_CONTROL_BYTE: Final = b"s"
-_DUMP_COUNTS_CONTROL_BYTE: Final = b"d"
-_SERVER_SCRIPT: Final = (
-    f"from {__package__}.instructions import serve_on_control_bytes as serve; serve()"
-)
-_PEER_ID: Final = "b" * 40
-#: The workloads whose names start with this run on a cluster node.
-_CLUSTER_PREFIX: Final = "Cluster: "
-
-
-def _enable_cluster_mode(server: Server) -> None:
-    """Make the node a primary with nearly all slots. Its bus is never started."""
-    own = " ".join(
-        str(slot) for slot in range(SLOT_COUNT) if slot not in (AWAY_SLOT, IMPORTING_SLOT)
-    )
-    stored = decode_nodes_conf(
-        f"{'a' * 40} {HOST}:1@2 myself,master - 0 0 1 connected {own}\n"
-        f"{_PEER_ID} {HOST}:3@4 master - 0 0 2 connected {AWAY_SLOT} {IMPORTING_SLOT}\n"
-        "vars currentEpoch 2 lastVoteEpoch 0\n".encode()
-    )
-    bus = Bus(server.machine, server.log, NodesFile(sys.argv[2], server.persistence.disk))
-    cluster = server.machine.enable_cluster_mode(bus, stored)
-    skip_startup_delay(cluster.core.state, server.machine.clock.monotonic_ms)
-    cluster.process_bus_input(ConfigChanged(cluster.core.config))
-    server.machine.clock.set_cluster_tick_deadline(sys.maxsize)
-
-
-def serve_on_control_bytes() -> None:
-    """Run a node without timers, which only serves its clients when it is told to."""
-    config = Config()
-    config.load(f"maxmemory 2gb\nmaxmemory-policy allkeys-lru\ncluster-enabled {sys.argv[1]}")
-    config.load("cluster-node-timeout 86400000\nmin-replicas-max-lag 86400")
-    server = Server(config, RedisLog(os.devnull, config.loglevel))
-    if config.cluster_enabled:
-        _enable_cluster_mode(server)
-    tune_garbage_collector()
-    listener = socket.create_server((HOST, 0))
-    server.plane.listen(listener, server.client_rejection_error)
-    print(listener.getsockname()[1], flush=True)
-    while control_byte := os.read(0, 1):
-        if control_byte == _DUMP_COUNTS_CONTROL_BYTE:
-            os.getppid()  # Callgrind is told to write its counts before this function.
-        while control_byte == _SERVE_CONTROL_BYTE and server.plane.serve_until(sys.maxsize):
-            pass
-        if config.min_replicas_to_write:
-            server.machine.replication.gate_checks.update_write_deadline()  # As a tick would.
-        os.write(1, control_byte)
+_CLUSTER_PREFIX, _AOF_PREFIX = "Cluster: ", "Cluster with an AOF: "
+#: The start of a workload's name selects the node that it runs on.
+_CONFIG_BY_PREFIX: Final = {
+    _CLUSTER_PREFIX: "cluster-enabled yes",
+    _AOF_PREFIX: "cluster-enabled yes\nappendonly yes",
+    "": "",
+}
+_RECOVERY_KEY_COUNT: Final = 2000
 
 
 class _InstructionCounter:
     """A node that runs under Callgrind, and its clients."""
 
-    def __init__(self, stack: ExitStack, directory: Path, *, is_cluster: bool) -> None:
-        self._callgrind_output_path = directory / ("cluster.out" if is_cluster else "callgrind.out")
-        script = [
-            "-c",
-            _SERVER_SCRIPT,
-            "yes" if is_cluster else "no",
-            str(directory / "nodes.conf"),
-        ]
+    def __init__(self, stack: ExitStack, directory: Path, config: str) -> None:
+        directory.mkdir()
+        write_certificates(directory)
+        self._tls_context = ssl.create_default_context(cafile=directory / "ca.pem")
+        self._callgrind_output_path = directory.absolute() / "callgrind.out"
+        script = ["-m", f"{__package__}.counted_node", config]
         options = ["--quiet", "--instr-atstart=no", "--dump-before=getppid"]
         options.append(f"--callgrind-out-file={self._callgrind_output_path}")
         self._process = stack.enter_context(
@@ -126,6 +77,7 @@ class _InstructionCounter:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 bufsize=0,
+                cwd=directory,
                 env={**os.environ, "PYTHONHASHSEED": "0"},
             )
         )
@@ -134,7 +86,7 @@ class _InstructionCounter:
             raise StartError("the server failed to start under Valgrind")
         self._address = HOST, int(port)
         self._clients = [stack.enter_context(self._connect()) for _ in range(_CLIENT_COUNT)]
-        self._send_control_byte(_SERVE_CONTROL_BYTE)
+        self._send_control_byte(SERVE)
         # Counting the imports would take a minute. Valgrind only notices `vgdb` while code runs.
         command = [
             "vgdb",
@@ -145,19 +97,31 @@ class _InstructionCounter:
         ]
         with subprocess.Popen(command, stderr=subprocess.DEVNULL) as vgdb:
             while vgdb.poll() is None:
-                self._send_control_byte(_SERVE_CONTROL_BYTE)
+                self._send_control_byte(SERVE)
         if vgdb.returncode:
             raise StartError(f"vgdb exited with code {vgdb.returncode}")
 
-    def _connect(self) -> socket.socket:
+    def _connect(self, accept: bytes = b"") -> socket.socket:
+        """Connect to the node. `accept` is the control byte for a special connection."""
         client = socket.create_connection(self._address)
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if accept:
+            with self._controlling(accept):
+                if accept == ACCEPT_TLS:
+                    client = self._tls_context.wrap_socket(client, server_hostname=HOST)
         return client
 
     def _send_control_byte(self, control_byte: bytes) -> None:
+        with self._controlling(control_byte):
+            pass
+
+    @contextmanager
+    def _controlling(self, control_byte: bytes) -> Iterator[None]:
+        """Run a block while the node acts on a control byte."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(control_byte)
+        yield
         if self._process.stdout.read(1) != control_byte:
             raise StartError("the server has exited")
 
@@ -169,12 +133,14 @@ class _InstructionCounter:
         pairs, replies = list(zip(self._clients, inputs, strict=False)), b""
         for client, data in pairs:
             client.sendall(data)
-        self._send_control_byte(_SERVE_CONTROL_BYTE)
+        self._send_control_byte(SERVE)
         for client, data in pairs:
             replies = b""
-            with suppress(BlockingIOError):
-                while chunk := client.recv(1 << 20, socket.MSG_DONTWAIT):
+            client.setblocking(False)
+            with suppress(BlockingIOError, ssl.SSLWantReadError):
+                while chunk := client.recv(1 << 20):
                     replies += chunk
+            client.setblocking(True)
             if not (replies.startswith(prefix) if prefix else replies[:1] not in (b"", b"-")):
                 raise StartError(f"unexpected reply to {data[:80]!r}: {replies[:200]!r}")
         return replies
@@ -184,15 +150,15 @@ class _InstructionCounter:
         return self.send_from_each_client([encode_requests(requests)])
 
     @contextmanager
-    def new_clients(self, count: int, greeting: str) -> Iterator[None]:
+    def new_clients(self, count: int, greeting: str, accept: bytes = b"") -> Iterator[None]:
         """Temporarily use new connections, each of which first sends a greeting."""
-        kept, self._clients = self._clients, [self._connect() for _ in range(count)]
+        kept, self._clients = self._clients, [self._connect(accept) for _ in range(count)]
         self.send_from_each_client([encode_requests(greeting or "PING")] * count)
         yield
         for client in self._clients:
             client.close()
         self._clients = kept
-        self._send_control_byte(_SERVE_CONTROL_BYTE)
+        self._send_control_byte(SERVE)
 
     def connect_and_close(self, greeting: str) -> None:
         """Open connections, send a greeting on each, and close them."""
@@ -201,9 +167,9 @@ class _InstructionCounter:
 
     def count(self, action: Callable[[], object]) -> int:
         """Return the number of instructions that the node executes during an action."""
-        self._send_control_byte(_DUMP_COUNTS_CONTROL_BYTE)
+        self._send_control_byte(DUMP_COUNTS)
         action()
-        self._send_control_byte(_DUMP_COUNTS_CONTROL_BYTE)
+        self._send_control_byte(DUMP_COUNTS)
         dumps = self._callgrind_output_path.parent.glob(f"{self._callgrind_output_path.name}.*")
         latest = max(dumps, key=lambda path: int(path.suffix[1:]))
         return int(re.findall(r"^totals: (\d+)", latest.read_text("utf-8"), re.MULTILINE)[0])
@@ -251,20 +217,22 @@ def _count_warmed_up_instructions(
     return counter.count(partial(action, counter)) // _CLIENT_COUNT
 
 
-def _prepare_scenario(scenario: Scenario, counter: _InstructionCounter, stack: ExitStack) -> None:
-    """Create the state of a scenario. The AOF is left out, because it needs a running server."""
+def _prepare_scenario(
+    scenario: Scenario, counter: _InstructionCounter, stack: ExitStack, clients: int
+) -> None:
+    """Create the state and the connections of a scenario."""
     for name, original in (("min-replicas-to-write", 0), ("notify-keyspace-events", "")):
         if name in scenario.config:
             counter.call(f"CONFIG SET {name} {scenario.config[name]}")
             stack.callback(
                 counter.send_from_each_client, [encode(["CONFIG", "SET", name, original])]
             )
-    if scenario.is_sent_to_peer:
+    if scenario.is_measured_on_peer:
         counter.call(f"REPLICAOF {HOST} 1")
         stack.callback(counter.call, "REPLICAOF NO ONE")
     elif scenario.peer is Peer.PRIMARY:
         for slot, state in ((MIGRATING_SLOT, "MIGRATING"), (IMPORTING_SLOT, "IMPORTING")):
-            counter.call(f"CLUSTER SETSLOT {slot} {state} {_PEER_ID}")
+            counter.call(f"CLUSTER SETSLOT {slot} {state} {PEER_ID}")
             stack.callback(counter.call, f"CLUSTER SETSLOT {slot} STABLE")
     else:
         # The first request starts the stream, which the second can then join without a snapshot.
@@ -272,15 +240,23 @@ def _prepare_scenario(scenario: Scenario, counter: _InstructionCounter, stack: E
             pass
         info = dict(re.findall(r"(\w+):(\w+)", counter.call("INFO replication").decode()))
         psync = f"PSYNC {info['master_replid']} {int(info['master_repl_offset']) + 1}"
-        stack.enter_context(counter.new_clients(1, psync))
+        accept = ACCEPT_TLS if scenario.peer is Peer.TLS_REPLICA else b""
+        stack.enter_context(counter.new_clients(1, psync, accept))
     stack.enter_context(counter.new_clients(1, scenario.other_client))
     greeting = "" if scenario.is_sent_to_peer else scenario.greeting
-    stack.enter_context(counter.new_clients(_CLIENT_COUNT, greeting))
+    accept = ACCEPT_TLS if scenario.uses_tls else ACCEPT_PRIMARY if _is_replayed(scenario) else b""
+    stack.enter_context(counter.new_clients(clients, greeting, accept))
+
+
+def _is_replayed(scenario: Scenario) -> bool:
+    return scenario.is_measured_on_peer and not scenario.is_sent_to_peer
 
 
 def _count_scenario_instructions(scenario: Scenario, counter: _InstructionCounter) -> int:
     rng, depth = Random(0), max(scenario.pipeline_depths)
     numbers, clients = KEY_NUMBERS[::_DATA_SHRINK_FACTOR], 20 if depth <= 16 else 1
+    if _is_replayed(scenario):
+        depth, clients = depth * clients, 1
     for start in range(0, len(numbers), _CLIENT_COUNT):
         batch = numbers[start : start + _CLIENT_COUNT]
         counter.send_from_each_client([encode_requests(scenario.fill, each) for each in batch])
@@ -297,12 +273,24 @@ def _count_scenario_instructions(scenario: Scenario, counter: _InstructionCounte
             b"".join(encode_requests(text, rng.choice(numbers)) for text in texts_in_order)
             for _ in range(clients)
         ]
-        counter.send_from_each_client(inputs, scenario.replies[:4].encode())
+        counter.send_from_each_client(inputs, scenario.replies[:4].strip().encode())
 
     with ExitStack() as stack:
-        _prepare_scenario(scenario, counter, stack)
+        _prepare_scenario(scenario, counter, stack, 2 * clients if scenario.waker else clients)
         send()
         return counter.count(send) // (clients * depth)
+
+
+def _count_recovery_instructions(write: str, request: str, counter: _InstructionCounter) -> int:
+    numbers = KEY_NUMBERS[:_RECOVERY_KEY_COUNT]
+    for start in range(0, len(numbers), _CLIENT_COUNT):
+        batch = numbers[start : start + _CLIENT_COUNT]
+        counter.send_from_each_client([encode_requests(write, each) for each in batch])
+    if "NOSAVE" in request:
+        counter.call("SAVE|FLUSHALL SYNC")
+    count = counter.count(partial(counter.call, request))
+    counter.send_from_each_client([encode(["DBSIZE"])], b":%d\r\n" % len(numbers))
+    return count // len(numbers)
 
 
 def workload_counting_functions() -> Iterator[tuple[str, Callable[[_InstructionCounter], int]]]:
@@ -328,13 +316,16 @@ def workload_counting_functions() -> Iterator[tuple[str, Callable[[_InstructionC
     ):
         connect = partial(_InstructionCounter.connect_and_close, greeting=greeting)
         yield f"{name}, disconnect", partial(_count_warmed_up_instructions, connect)
+    # These precede the scenarios, whose writes would otherwise be replayed too.
+    for name, (write, request) in RECOVERY_STEPS.items():
+        prefix = _AOF_PREFIX if "AOF" in request else ""
+        yield prefix + name, partial(_count_recovery_instructions, write, request)
     # A replication stream outlives its replicas, so the scenarios that start one come last.
     for scenario in sorted(SCENARIOS, key=lambda each: each.peer.value):
-        needs_primary = scenario.is_measured_on_peer and not scenario.is_sent_to_peer
-        if not (needs_primary or "TLS" in scenario.name):
-            prefix = "" if scenario.is_sent_to_peer else _CLUSTER_PREFIX
-            name = scenario.name.removesuffix(", with an AOF")
-            yield prefix + name, partial(_count_scenario_instructions, scenario)
+        prefix = _AOF_PREFIX if "appendonly" in scenario.config else _CLUSTER_PREFIX
+        prefix = "" if scenario.is_measured_on_peer else prefix
+        name = scenario.name.removesuffix(", with an AOF")
+        yield prefix + name, partial(_count_scenario_instructions, scenario)
 
 
 def measure(pattern: str, directory: Path) -> Iterator[tuple[str, int]]:
@@ -342,15 +333,16 @@ def measure(pattern: str, directory: Path) -> Iterator[tuple[str, int]]:
     with ExitStack() as stack:
 
         @cache
-        def start(is_cluster: bool) -> _InstructionCounter:
-            counter = _InstructionCounter(stack, directory, is_cluster=is_cluster)
-            if is_cluster:
+        def start(prefix: str) -> _InstructionCounter:
+            name = "-".join(re.findall(r"\w+", prefix.lower())) or "standalone"
+            counter = _InstructionCounter(stack, directory / name, _CONFIG_BY_PREFIX[prefix])
+            if prefix:
                 counter.send_from_each_client([encode(CREATE_USER), encode(LOAD_FUNCTION)])
             return counter
 
         for name, count in workload_counting_functions():
             if re.search(pattern, name, re.IGNORECASE):
-                counter = start(name.startswith(_CLUSTER_PREFIX))
+                counter = start(next(filter(name.startswith, _CONFIG_BY_PREFIX)))
                 counter.send_from_each_client([encode(["FLUSHALL", "SYNC"])])
                 yield name, count(counter)
 

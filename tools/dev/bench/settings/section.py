@@ -58,7 +58,7 @@ def _measure_recovery(
     return {"cpu_us": used_s / count * 1e6}
 
 
-def _write_certificates(directory: Path) -> None:
+def write_certificates(directory: Path) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(directory / "ca.pem")
     authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(directory / "node.pem")
@@ -69,7 +69,7 @@ def _cases(setup: Setup) -> Iterator[Case]:
     commands = {name: setup.servers[name] for name in _SERVERS if name in setup.servers}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
-        _write_certificates(directory)
+        write_certificates(directory)
         processors = children.pinnable_processors()
         if (cpu := reserve_server_cpu()) is not None:
             stack.callback(children.set_cpu_affinity, os.getpid(), processors)
