@@ -525,6 +525,7 @@ class AofFiles:
             or policy == "always"
             or machine.request_loop.held_replies is not None
             or self.is_syncing
+            or self.is_fsync_requested
             or self._unwritten_chunks
             or self._debug_switches.aof_write_delay_us
             or not replication.allows_write_through(database.index)
