@@ -166,7 +166,7 @@ class Subject:
         if rng.random() < 0.5:
             self.holds.lock_keys([rng.choice(_KEYS)])
         else:
-            self.holds.hold_slots([_SLOT], before_checks=rng.random() < 0.5)
+            self.holds.hold_slots([_SLOT])
 
     def run(self, index: int, requests: list[Request], elapsed_ms: int) -> list[object]:
         """Send a pipeline, and return everything that clients can observe."""
