@@ -89,7 +89,7 @@ def main() -> None:
     config = Config()
     config.load(f"maxmemory 2gb\nmaxmemory-policy allkeys-lru\n{sys.argv[1]}")
     config.load("cluster-node-timeout 86400000\nmin-replicas-max-lag 86400")
-    config.load("appendfsync no\nenable-debug-command yes")
+    config.load("save ''\nappendfsync no\nenable-debug-command yes")
     server = Server(config, RedisLog(os.devnull, config.loglevel))
     if config.cluster_enabled:
         _enable_cluster_mode(server)
