@@ -256,7 +256,7 @@ def _process_heartbeat(
     fast_failure.record_fast_failure_flags(sender, header)
     link.peer_has_planner = bool(header.message_flags & messages.MessageFlag.HAS_PLANNER)
     process_role_and_slots(turn, link, sender, header)
-    if turn.state.unadvertised_slots:
+    if turn.state.unadvertised_slots and not polls.try_ask_target_for_epoch(turn, sender):
         open_slots.resume_claiming_withheld_slots(turn, sender, header)
     if turn.state.is_large_cluster:
         _process_large_cluster_gossip(turn, sender, message.gossip)

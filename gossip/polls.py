@@ -13,7 +13,7 @@ Redis and Valkey don't support polls. They are pinged instead, and any reply cou
 
 from typing import Final
 
-from . import commands, epoch_reservations, no_failover_promises
+from . import commands, epoch_reservations, no_failover_promises, open_slots
 from .durable_shard import send_message
 from .messages import Header, ShardMessage
 from .packets import send_ping
@@ -67,6 +67,19 @@ def _send(turn: GossipTurn, node: Node, text: str) -> None:
     send_message(turn, commands.SendShardMessage(node.node_id, MESSAGE_PREFIX + text.encode()))
 
 
+def try_ask_target_for_epoch(turn: GossipTurn, node: Node) -> bool:
+    """Ask the target of a withheld slot which config epoch it has recorded for this node.
+
+    Its heartbeats don't show that, and it takes the slot with any epoch that beats the recorded
+    ones. Return False for other nodes, and for Redis and Valkey, which use their current epoch.
+    """
+    targets = map(turn.state.migrating_to.get, turn.state.unadvertised_slots)
+    if not node.supports_data_history or node.node_id not in targets:
+        return False
+    _send(turn, node, "epoch")
+    return True
+
+
 def on_pong_without_polls(turn: GossipTurn, voter: Node) -> None:
     """Count the reply of a Redis or Valkey node, if the ping was sent during the last poll."""
     if voter.ping_sent_at is not None and voter.ping_sent_at >= turn.state.poll.started_at:
@@ -85,6 +98,11 @@ def on_message(turn: GossipTurn, sender: Node, message: ShardMessage) -> None:
             are_recorded = [_record_owner(turn, text) for text in owners]
             if answer == "yes" and all(are_recorded):
                 sender.endorsed_poll = max(sender.endorsed_poll, int(number))
+        case ["epoch"]:
+            _send(turn, sender, f"recorded {sender.config_epoch}")
+        case ["recorded", epoch]:
+            if parse_number(epoch) >= turn.state.myself.config_epoch:
+                open_slots.resume_claiming_withheld_slots(turn, sender, message.header)
         case _:
             raise ValueError("not a poll")
 

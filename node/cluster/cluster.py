@@ -46,7 +46,7 @@ from ...gossip.outputs import (
     StartHistoryBranch,
     UnpauseWrites,
 )
-from ...gossip.slot_record import SlotRecord
+from ...gossip.slot_record import EMPTY_RECORD, SlotRecord
 from ...gossip.state import ALL_SLOTS, bitmap_to_mask, slots_in
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
@@ -785,6 +785,10 @@ class Cluster:
         else:
             self._replication.become_primary()
             self._replication.move_branch_to_current_term()
+            self.record_stream.on_promoted()
+        if self.core.state.slot_record != EMPTY_RECORD:
+            # The former primary may have left some. Its own slots are removed as they are assigned.
+            self._outdated_slots.update(self.unowned_slots_with_keys())
         self._schedule_foreign_key_check()
 
     def _schedule_foreign_key_check(self) -> None:

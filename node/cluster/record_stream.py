@@ -5,7 +5,8 @@ history, so a member that is missing it ranks behind the others. A full sync car
 its snapshot.
 
 nodes.conf is synced sooner than the data, so after a crash the record may be ahead of the keys. A
-gain without its keys is then dropped. The rest stays until the stream confirms or replaces it.
+gain without its keys is then an unfinished copy again, which another member may have in full. The
+rest stays until the stream confirms or replaces it.
 """
 
 from collections.abc import Callable
@@ -58,7 +59,9 @@ class RecordStream:
         self._is_ahead_of_data = record != EMPTY_RECORD and offset <= record.offset
         gains = tuple(gain for gain in record.gains if gain.offset <= offset)
         if gains != record.gains:
-            self._run_command(SetSlotRecord(evolve(record, gains=gains)))
+            kept = evolve(record, gains=gains)
+            incoming = record.incoming_slots | record.gained_slots & ~kept.gained_slots
+            self._run_command(SetSlotRecord(evolve(kept, incoming_slots=incoming)))
 
     # --- the primary ------------------------------------------------------------------------------
 
@@ -79,12 +82,20 @@ class RecordStream:
         elif record is not self._last_sent:
             self.send()
 
+    def on_promoted(self) -> None:
+        """Write in the new term. If the shard has no slots, only that makes its members follow."""
+        if self._state.slot_record.is_unfinished:
+            self.send()
+
     def send(self) -> None:
         """Add the record to the stream as a write, if this node may write."""
         if not self.can_send:
             return
-        record = self._last_sent = self._state.slot_record
-        self._is_ahead_of_data = False
+        record, myself = self._state.slot_record, self._state.myself
+        if arrived := self._last_sent.arriving_slots & ~record.arriving_slots & myself.slot_mask:
+            # A replica that has missed the claim on the bus would take the keys for leftovers.
+            self.send_owner(arrived, myself.node_id, myself.config_epoch)
+        self._last_sent, self._is_ahead_of_data = record, False
         if record == EMPTY_RECORD and len(self._state.nodes) == 1:
             return  # The node has been reset, and has no history.
         command = encode_command((*RECORD_COMMAND, record.encode().encode()))

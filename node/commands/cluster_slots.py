@@ -179,18 +179,42 @@ def _parse_slot_ranges(args: list[bytes]) -> tuple[int, ...]:
     return tuple(found)
 
 
+def _wait_for_outdated_keys(
+    session: Session, args: list[bytes], slots: Sequence[int], parts: NodeParts
+) -> bool:
+    """Return True if the request runs again once old keys in its slots have been set aside."""
+    cluster = parts[Cluster]
+    if cluster.try_discard_outdated_keys(slots):
+        return False
+    if not (cluster.data_guard.is_saving and ChoreWait.can_wait(session)):
+        subject = b"slot %d" % slots[0] if len(slots) == 1 else b"these slots"
+        raise CommandError(
+            b"ERR This node must first set aside its old keys in %b; see its log" % subject
+        )
+    parts[SlotMigrationCoordinator].retry_after_set_aside(session, args)
+    return True
+
+
 @command("CLUSTER ADDSLOTS slot:integer...", CLUSTER_ADMIN_FLAGS)
 @since("3.0.0", "O(N) in the number of slots")
-def add_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def add_slots(session: Session, args: list[bytes], cluster: Cluster, parts: NodeParts) -> bytes:
     """Assigns unowned slots to this node."""
-    return execute_cluster_request(session, ask.AddSlots(_parse_slot_list(args[2:])), cluster)
+    slots = _parse_slot_list(args[2:])
+    if _wait_for_outdated_keys(session, args, slots, parts):
+        return b""
+    return execute_cluster_request(session, ask.AddSlots(slots), cluster)
 
 
 @command("CLUSTER ADDSLOTSRANGE (start-slot:integer end-slot:integer)...", CLUSTER_ADMIN_FLAGS)
 @since("7.0.0", "O(N) in the number of slots")
-def add_slots_range(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def add_slots_range(
+    session: Session, args: list[bytes], cluster: Cluster, parts: NodeParts
+) -> bytes:
     """Assigns ranges of unowned slots to this node."""
-    return execute_cluster_request(session, ask.AddSlots(_parse_slot_ranges(args)), cluster)
+    slots = _parse_slot_ranges(args)
+    if _wait_for_outdated_keys(session, args, slots, parts):
+        return b""
+    return execute_cluster_request(session, ask.AddSlots(slots), cluster)
 
 
 @command("CLUSTER DELSLOTS slot:integer...", CLUSTER_ADMIN_FLAGS)
@@ -293,12 +317,7 @@ def cluster_setslot(
     if isinstance(request, ask.SetSlotMigrating | ask.SetSlotImporting):
         check_can_open_slot(cluster, migration.job_log, slot)
     is_returning = is_taken or isinstance(request, ask.SetSlotImporting)
-    if is_returning and not cluster.try_discard_outdated_keys((slot,)):
-        if not (cluster.data_guard.is_saving and ChoreWait.can_wait(session)):
-            raise CommandError(
-                b"ERR This node must first set aside its old keys in slot %d; see its log" % slot
-            )
-        migration.retry_after_set_aside(session, args)
+    if is_returning and _wait_for_outdated_keys(session, args, (slot,), parts):
         return b""
     if is_taken and slot in view.table.importing and session.may_block:
         request = ask.SetSlotNode(slot, view.my_id, is_override=False)

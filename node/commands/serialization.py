@@ -197,7 +197,7 @@ def restore_asking(
         return restore(session, args, switches)
     if option == SETTLE_OPTION:
         return waits.reply_when_keys_are_settled(session)
-    if db.delete(args[1]):
+    if waits.may_discard(args[1]) and db.delete(args[1]):
         db.record_change(args[1], "g", b"del")
         db.effects.propagate_instead(db.index, (b"DEL", args[1]))
     return OK

@@ -403,8 +403,6 @@ class HandoverTarget(_Side):
         if not slots & ~myself.slot_mask:
             if not self._settler.is_endorsed(progress.poll_number):
                 return MAJORITY_WAIT
-            # A replica that has missed the claim on the bus would take the keys for leftovers.
-            self._cluster.record_stream.send_owner(slots, myself.node_id, myself.config_epoch)
             names = (gain.migration_id for gain in progress.gains if gain.migration_id)
             receipts = (*record.receipts, *names)[-RECEIPTS_MAX:]
             self._write(evolve(record.without_gained_slots(slots), receipts=receipts))

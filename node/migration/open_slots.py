@@ -18,6 +18,7 @@ from ...gossip.epoch_reservations import (
     check_is_serving,
     has_greatest_config_epoch,
 )
+from ...slots.hashing import key_slot
 from ..cluster.cluster import Cluster
 from ..cluster.settling import SettleError, Settlement, Subject
 from ..dispatch.clients import Clients
@@ -110,6 +111,10 @@ class OpenSlotWaits:
         if not reply:
             self._cluster.unsettled_key_senders.add(session)
         return reply
+
+    def may_discard(self, key: bytes) -> bool:
+        """Return False if this node owns the slot, where clients may have changed a copied key."""
+        return key_slot(key) in self._state.importing_from
 
     def run_when_endorsed(
         self, session: Session, timeout_ms: int, take_slot: Callable[[], bytes]

@@ -1,0 +1,540 @@
+"""A short scenario for each rule of slot migration that no other scenario depends on.
+
+`tests/mutants/bugs/migration_rules.toml` removes the rules one at a time.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from clustrio.gossip.slot_record import SlotRecord
+from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent, SyncStep
+from clustrio.tools.laboratory.sim.nodes.clients import PORT
+from clustrio.tools.laboratory.sim.nodes.cluster import Node
+
+from .conftest import SimulatedClusterFactory
+from .test_epoch_grant import migrate
+from .test_last_copy import restorable_keys, set_aside_files
+from .test_migration_guarantee import FOREVER_S, SLOT, setslot
+
+
+class Shards:
+    """Shards with the given numbers of replicas. `SLOT` moves from the first to the second."""
+
+    def __init__(
+        self, simulate: SimulatedClusterFactory, *replica_counts: int, **options: object
+    ) -> None:
+        defaults = {"cluster_node_timeout": 1000, "repl_diskless_sync_delay": 0}
+        self.cluster = simulate.classic(*replica_counts, **defaults | options)
+        self.source, self.target = self.cluster.nodes[:2]
+        #: The last node, in the scenarios that have a replica.
+        self.replica = self.cluster.nodes[-1]
+        self.keys = self.cluster.write_keys(2, "{b}")
+
+    def add_empty_target_shard(self) -> None:
+        cluster = self.cluster
+        self.target, self.replica = added = cluster.add_node(), cluster.add_node()
+        self.wait(lambda: all(node.is_loaded for node in added))
+        for node in added:
+            for other in cluster.nodes[: cluster.nodes.index(node)]:
+                assert node.call("CLUSTER", "MEET", other.ip, PORT) == b"OK"
+        cluster.replicate(self.replica, self.target)
+        self.wait(lambda: self.replica.server_state_machine.replication.is_link_up)
+        self.wait(lambda: self.target.gossip_state.is_ok)
+
+    def wait(self, condition: Callable[[], object], seconds: float = 5) -> None:
+        """Run until the very event that makes a condition true."""
+        assert self.cluster.run(seconds, condition)
+
+    def on_state(self, state: str, action: Callable[[], object]) -> None:
+        def observe(node: Node, event: ProtocolEvent) -> None:
+            if isinstance(event, MigrationStepped) and event.state == state:
+                action()
+
+        self.cluster.event_observers.append(observe)
+
+    def stall_data(self, sender: Node, receiver: Node, seconds: float = FOREVER_S) -> None:
+        self.cluster.hold_packets(sender, receiver, seconds, is_bus=False)
+
+    def stall_bus(self, sender: Node, seconds: float, *receivers: Node) -> None:
+        for receiver in receivers or self.cluster.nodes:
+            self.cluster.hold_packets(sender, receiver, seconds, is_bus=True)
+
+    def migrate(self) -> None:
+        self.job = migrate(self.source, self.target, "b")
+
+    def migrate_until_prepared(self) -> None:
+        """Stop when the copy is settled, and the source still serves for a moment."""
+        states: list[str] = []
+        self.on_state("prepared", lambda: states.append("prepared"))
+        self.on_state("prepared", lambda: self.stall_data(self.target, self.source, 0.05))
+        self.migrate()
+        self.wait(lambda: states)
+
+    def migrate_until_accepted(self) -> None:
+        self.migrate()
+        self.wait(lambda: record_of(self.target).gains)
+
+    def open_slot(self) -> None:
+        assert setslot(self.target, "IMPORTING", self.source.node_id) == b"OK"
+        assert setslot(self.source, "MIGRATING", self.target.node_id, "TIMEOUT", 10) == b"OK"
+
+    def move_keys(self) -> object:
+        return self.source.call("MIGRATE", self.target.ip, PORT, "", 0, 200, "KEYS", *self.keys)
+
+    def open_slot_and_move_keys(self) -> None:
+        self.open_slot()
+        assert self.move_keys() == b"OK"
+
+    def write(self, node: Node) -> None:
+        self.keys.append("{b}new")
+        assert node.call("SET", "{b}new", "{b}new") == b"OK"
+
+    def bump_epoch(self, node: Node) -> None:
+        """Give a node the greatest config epoch, and wait until all nodes have recorded it."""
+        epoch = int(node.call("CLUSTER", "BUMPEPOCH").split()[1])
+        views = [each.gossip_state.nodes[node.node_id] for each in self.cluster.nodes]
+        self.wait(lambda: all(view.config_epoch == epoch for view in views))
+
+    def assert_ends_on(self, owner: Node) -> None:
+        """Wait until no migration is left, and check that a node serves all keys."""
+        nodes = [node for node in self.cluster.nodes if node.is_up]
+        self.wait(lambda: all(node.is_loaded for node in nodes))
+        self.wait(lambda: not any(record_of(node).is_unfinished for node in nodes))
+        self.wait(lambda: [node for node in nodes if node.owns_key("b")] == [owner])
+        assert self.cluster.missing_keys(self.keys) == []
+
+
+def record_of(node: Node) -> SlotRecord:
+    return node.gossip_state.slot_record
+
+
+def is_redirected(source: Node) -> bool:
+    """Return whether a request for a missing key promptly gets an ASK."""
+    request = source.cluster.new_client(0.2).call_node(source.ip, "GET", "{b}missing")
+    return str(source.cluster.run_to_completion(request)).startswith("ASK")
+
+
+# --- the source of a handover ---------------------------------------------------------------------
+
+
+def test_released_slot_is_closed_but_not_offered_until_sources_replica_has_the_record(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0, cluster_slot_migration_write_pause_timeout=100)
+    shards.on_state("failover-granted", lambda: shards.stall_data(shards.source, shards.replica, 1))
+    shards.migrate()
+    shards.cluster.run(0.5)
+    for node in shards.source, shards.target:
+        assert isinstance(node.call("SET", "{b}lost", 1), Exception)
+        assert node.call("KEYS", "*") == []
+    shards.assert_ends_on(shards.target)
+
+
+def test_sources_successor_finishes_handover_without_claiming_released_slot(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0, 0)
+    shards.on_state("accepted", lambda: shards.stall_bus(shards.target, 0.3))
+    shards.migrate_until_accepted()
+    assert shards.replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.assert_ends_on(shards.target)
+    shards.wait(lambda: not shards.replica.string_values())
+    assert shards.source.primary is shards.replica
+    assert not set_aside_files(shards.replica)
+
+
+def test_source_with_newer_epoch_accepts_targets_claim_to_released_slot(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """With two shards, there is no majority for the claim without the source."""
+    shards = Shards(simulate, 0, 0)
+    shards.cluster.delay_packets([shards.target], [shards.source], 0.02)
+    shards.migrate()
+    shards.wait(lambda: shards.target.owns_key("b"))
+    assert shards.source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    shards.write(shards.target)
+    shards.assert_ends_on(shards.target)
+
+
+def test_source_that_gives_up_does_not_take_back_slot_that_majority_assigns_to_target(
+    simulate: SimulatedClusterFactory, tmp_path: Path
+) -> None:
+    shards = Shards(simulate, 0, 0, 0, cluster_node_timeout=500)
+    source, target = shards.source, shards.target
+    shards.on_state("accepted", lambda: shards.stall_bus(target, FOREVER_S, source))
+    shards.migrate_until_accepted()
+    # The source stops claiming the slot, so no UPDATE corrects it.
+    assert source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    shards.wait(lambda: record_of(target).receipts)
+    target.kill()
+    assert shards.cluster.run_until(lambda: shards.job.has_ended, 10)
+    assert not source.owns_key("b")
+    assert shards.cluster.run_until(lambda: not source.string_values(), 3)
+    assert restorable_keys(source, tmp_path) == set(shards.keys)
+
+
+def test_source_with_give_up_never_keeps_slot_closed_until_dead_target_is_forgotten(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0, 0, cluster_node_timeout=300, cluster_give_up="never")
+    shards.migrate_until_accepted()
+    shards.target.kill()
+    assert not shards.cluster.run_until(lambda: shards.job.has_ended, 4.5)
+    assert shards.source.call("CLUSTER", "FORGET", shards.target.node_id) == b"OK"
+    shards.wait(lambda: shards.job.has_ended, 1)
+    assert shards.source.call("CONFIG", "SET", "cluster-require-full-coverage", "no") == b"OK"
+    shards.assert_ends_on(shards.source)
+
+
+# --- the target of a handover ---------------------------------------------------------------------
+
+
+def test_target_needs_majority_before_it_claims_and_again_before_source_deletes_keys(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0)
+    cluster, source, target = shards.cluster, shards.source, shards.target
+    for state in "accepted", "claimed":
+        shards.on_state(state, lambda: shards.stall_bus(source, 0.3))
+    shards.migrate_until_accepted()
+    assert not cluster.run(0.2, lambda: target.owns_key("b"))
+    shards.wait(lambda: target.owns_key("b"))
+    cluster.run(0.2)
+    assert sorted(source.string_values()) == shards.keys
+    shards.assert_ends_on(target)
+    assert cluster.run_until(lambda: not source.string_values(), 1)
+    assert not set_aside_files(source)
+
+
+def test_targets_shard_has_last_write_and_gain_on_disk_before_it_claims(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 1, appendfsync="everysec")
+    shards.migrate_until_prepared()
+    shards.write(shards.source)
+    shards.wait(lambda: shards.target.owns_key("b"))
+    for disk in shards.target.disk, shards.replica.disk:
+        assert any(b"{b}new" in disk.read(path, is_synced=True) for path in disk.files)
+        assert b"gained:" in disk.read("nodes.conf", is_synced=True)
+
+
+def test_target_claims_with_greater_epoch_than_source_had_at_release(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """Only the offer mentions that epoch, and the target has reserved an older one."""
+    shards = Shards(simulate, 0, 0, 0, cluster_node_timeout=15_000)
+    source, target, third = shards.cluster.nodes
+    shards.migrate_until_prepared()
+    shards.stall_bus(source, 1, third)
+    shards.on_state("accepted", lambda: shards.stall_bus(source, 1))
+    assert source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    shards.wait(lambda: target.owns_key("b"))
+    shards.write(target)
+    shards.assert_ends_on(target)
+
+
+def test_give_up_never_keeps_slot_on_source_if_targets_replica_dies_after_the_copy(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 1, cluster_give_up="never")
+    shards.migrate_until_prepared()
+    shards.replica.kill()
+    shards.write(shards.source)
+    shards.assert_ends_on(shards.source)
+
+
+def test_target_only_declines_once_its_replica_is_in_sync(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 1)
+    source, target = shards.source, shards.target
+    shards.on_state("failover-granted", lambda: shards.stall_bus(source, 0.1))
+    shards.migrate()
+    shards.wait(lambda: record_of(source).release)
+    shards.stall_data(target, shards.replica, 0.6)
+    assert target.call("FLUSHALL") == b"OK"
+    assert not shards.cluster.run(0.5, lambda: shards.job.has_ended)
+    # A Valkey target could still claim the slot with this epoch.
+    next_epoch = source.gossip_state.current_epoch + 1
+    shards.assert_ends_on(source)
+    assert source.gossip_state.myself.config_epoch > next_epoch
+
+
+def test_target_that_restarts_with_its_gain_but_without_the_keys_declines(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0, appendonly="no")
+    shards.migrate_until_accepted()
+    shards.target.restart()
+    shards.assert_ends_on(shards.source)
+
+
+def test_target_without_slots_that_restarts_without_gained_keys_yields_to_its_replica(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0, appendonly="no")
+    shards.add_empty_target_shard()
+    shards.migrate()
+    shards.wait(lambda: record_of(shards.replica).gains)
+    shards.target.restart()
+    shards.assert_ends_on(shards.replica)
+
+
+def test_returning_target_does_not_claim_slot_that_source_has_taken_back(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    options = {"cluster_node_timeout": 300, "cluster_require_full_coverage": "no"}
+    shards = Shards(simulate, 0, 0, 0, **options)
+    source, target = shards.source, shards.target
+    shards.on_state("accepted", lambda: shards.stall_bus(target, 0.1))
+    shards.migrate_until_accepted()
+    shards.cluster.run(0.05)
+    target.kill()
+    shards.wait(lambda: shards.job.has_ended, 6)
+    shards.write(source)
+    # Only the third node can report the source's new claim.
+    shards.stall_bus(source, FOREVER_S, target)
+    target.start()
+    shards.assert_ends_on(source)
+
+
+# --- failovers of the target ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("stream", ["stalled", "confirmed", "reopened"])
+def test_targets_successor_gets_slot_whose_claim_it_missed_on_the_bus(
+    simulate: SimulatedClusterFactory, stream: str
+) -> None:
+    shards = Shards(simulate, 0, 1, 0)
+    source, target, third, replica = shards.cluster.nodes
+    # A claim without a new epoch causes no UPDATE.
+    shards.bump_epoch(target)
+    shards.open_slot_and_move_keys()
+    shards.stall_bus(target, FOREVER_S, replica)
+    if stream == "stalled":
+        shards.stall_data(target, replica)
+    shards.cluster.delay_packets([source, third], [target], 0.01)
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    if stream == "reopened":
+        assert setslot(target, "MIGRATING", third.node_id) == b"OK"
+        assert setslot(target, "STABLE") == b"OK"
+    shards.cluster.run(0.2)
+    target.kill()
+    shards.assert_ends_on(replica)
+
+
+@pytest.mark.parametrize("cause", ["crash", "request"])
+def test_importing_shard_without_slots_fails_over(
+    simulate: SimulatedClusterFactory, cause: str
+) -> None:
+    shards = Shards(simulate, 0, 0)
+    shards.add_empty_target_shard()
+    source, target, replica = shards.source, shards.target, shards.replica
+    shards.open_slot_and_move_keys()
+    if cause == "crash":
+        target.kill()
+    else:
+        assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+        shards.wait(lambda: target.primary is replica, 2)
+    shards.wait(lambda: source.gossip_state.migrating_to == {SLOT: replica.node_id})
+    assert shards.cluster.missing_keys(shards.keys) == []
+
+
+def test_replaced_target_without_slots_cannot_finish_its_import(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0)
+    shards.add_empty_target_shard()
+    target, replica = shards.target, shards.replica
+    shards.open_slot_and_move_keys()
+    shards.stall_bus(replica, FOREVER_S, target)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    shards.cluster.run(3)  # The votes are no longer recent.
+    assert replica.is_primary
+    assert "try again" in str(setslot(target, "NODE", target.node_id, "TIMEOUT", 200))
+
+
+# --- the record -----------------------------------------------------------------------------------
+
+
+def test_record_counts_as_write_and_is_part_of_full_sync(simulate: SimulatedClusterFactory) -> None:
+    shards = Shards(simulate, 0, 1)
+    cluster, target, replica = shards.cluster, shards.target, shards.replica
+    shards.open_slot()
+    for node in target, replica:
+        lineage = node.server_state_machine.replication.lineage
+        assert lineage.last_write_offset > record_of(target).offset
+    assert replica.call("CLUSTER", "REPLICATE", "NO", "ONE") == b"OK"
+    assert not record_of(replica).is_unfinished
+    loaded: list[SlotRecord] = []
+
+    def observe(node: Node, event: ProtocolEvent) -> None:
+        if event is SyncStep.SNAPSHOT_LOADED:
+            loaded.append(record_of(node))
+
+    cluster.event_observers.append(observe)
+    cluster.replicate(replica, target)
+    shards.wait(lambda: loaded)
+    assert loaded == [record_of(target)]
+
+
+@pytest.mark.parametrize("role", ["primary", "replica"])
+def test_members_agree_on_record_after_restart_with_data_that_predates_it(
+    simulate: SimulatedClusterFactory, role: str
+) -> None:
+    shards = Shards(simulate, 0, 1, 0, appendfsync="always")
+    cluster, target, replica = shards.cluster, shards.target, shards.replica
+    cluster.write_keys(1, "{c}")
+    cluster.run(0.1)
+    files = target.disk.copy_data_files()
+    cluster.cut([target], [replica])
+    assert setslot(target, "IMPORTING", shards.source.node_id, "TIMEOUT", 1) == b"OK"
+    target.power_off()
+    target.disk.restore_data_files(files)
+    cluster.reset_non_bus_connections(replica, target)
+    if role == "replica":
+        assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+        assert replica.call("SET", "c", "x" * 100) == b"OK"
+    cluster.heal()
+    target.start()
+    assert cluster.run_until_logged("Successful partial resynchronization", 5)
+    cluster.run(0.3)
+    assert target.is_primary == (role == "primary")
+    assert record_of(target).importing_from == record_of(replica).importing_from
+
+
+def test_voter_syncs_claim_before_it_confirms_it(simulate: SimulatedClusterFactory) -> None:
+    shards = Shards(simulate, 0, 0)
+    shards.bump_epoch(shards.target)  # A new epoch would be synced anyway.
+    assert setslot(shards.target, "IMPORTING", shards.source.node_id) == b"OK"
+    assert shards.source.call("FLUSHALL") == b"OK"
+    assert setslot(shards.target, "NODE", shards.target.node_id) == b"OK"
+    shards.wait(lambda: not record_of(shards.target).gains)
+    assert b" %d " % SLOT in shards.source.disk.read("nodes.conf", is_synced=True)
+
+
+# --- key by key -----------------------------------------------------------------------------------
+
+
+def test_source_neither_redirects_nor_migrates_until_lagging_replica_is_skipped(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    cluster, source, target = shards.cluster, shards.source, shards.target
+    assert source.call("CONFIG", "SET", "repl-timeout", 1) == b"OK"
+    shards.stall_data(source, shards.replica)
+    shards.open_slot()
+    request = "MIGRATE", target.ip, PORT, shards.keys[0], 0, 1000
+    task = cluster.spawn(cluster.new_client().call_node(source.ip, *request))
+    assert not is_redirected(source)
+    assert not target.string_values()
+    shards.wait(lambda: task.is_done)
+    assert task.result == b"OK"
+    assert is_redirected(source)
+
+
+def test_failed_replica_is_only_skipped_with_majority(simulate: SimulatedClusterFactory) -> None:
+    shards = Shards(simulate, 1, 0)
+    shards.replica.kill()
+    shards.wait(lambda: shards.source.gossip_state.nodes[shards.replica.node_id].is_failed)
+    shards.stall_bus(shards.target, 0.35)
+    shards.open_slot()
+    assert not is_redirected(shards.source)
+    shards.cluster.run(0.2)
+    assert is_redirected(shards.source)
+
+
+@pytest.mark.parametrize("role", ["target", "replica"])
+def test_migrate_keeps_keys_until_each_aof_of_targets_shard_has_them(
+    simulate: SimulatedClusterFactory, role: str
+) -> None:
+    shards = Shards(simulate, 0, 1, appendfsync="everysec")
+    disk = (shards.target if role == "target" else shards.replica).disk
+    shards.open_slot()
+    disk.is_full = True
+    assert "IOERR" in str(shards.move_keys())
+    assert sorted(shards.source.string_values()) == shards.keys
+    disk.repair()
+    assert shards.cluster.run_until(lambda: not shards.source.string_values(), 3)
+
+
+@pytest.mark.parametrize("receiver", ["importing", "owner"])
+def test_unsettled_batch_is_discarded_unless_clients_could_change_it(
+    simulate: SimulatedClusterFactory, receiver: str
+) -> None:
+    shards = Shards(simulate, 1, 1, cluster_give_up="never")
+    if receiver == "owner":
+        # Move the keys back, as `redis-cli --cluster fix` may do.
+        shards.open_slot_and_move_keys()
+        assert setslot(shards.source, "STABLE") == b"OK"
+        shards.source, shards.target = shards.target, shards.source
+    else:
+        shards.open_slot()
+    target, key = shards.target, shards.keys[0]
+    (replica,) = target.replicas
+    shards.stall_data(target, replica)
+    assert "IOERR" in str(shards.move_keys())
+    assert (target.call("SET", key, "newer") == b"OK") == (receiver == "owner")
+    replica.kill()
+    shards.wait(lambda: not shards.source.cluster_part.is_migrating_keys())
+    assert sorted(shards.source.string_values()) == shards.keys
+    assert target.string_values().get(key) == (b"newer" if receiver == "owner" else None)
+
+
+def test_source_withholds_open_slot_until_target_has_recorded_its_new_epoch(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """The target hears of the new current epoch from the third node, but not who has taken it."""
+    shards = Shards(simulate, 0, 0, 0, cluster_node_timeout=3000)
+    cluster, (source, target, third) = shards.cluster, shards.cluster.nodes
+    shards.bump_epoch(target)
+    shards.open_slot_and_move_keys()
+    shards.stall_bus(source, 2.5, target)
+    epoch = int(source.call("CLUSTER", "BUMPEPOCH").split()[1])
+    shards.wait(lambda: third.gossip_state.current_epoch == epoch)
+    shards.stall_bus(source, 2, third)
+    # Taking another slot makes the target poll the third node, and send heartbeats.
+    assert target.call("CLUSTER", "SETSLOT", 16383, "IMPORTING", third.node_id) == b"OK"
+    assert target.call("CLUSTER", "SETSLOT", 16383, "NODE", target.node_id) == b"OK"
+    cluster.run(0.05)
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    assert target.gossip_state.myself.config_epoch < epoch
+    cluster.run(3)
+    shards.assert_ends_on(target)
+
+
+# --- outdated keys --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("holder", ["primary", "successor"])
+def test_lost_slot_only_returns_after_its_outdated_keys_are_set_aside(
+    simulate: SimulatedClusterFactory, tmp_path: Path, holder: str
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    cluster, source, target = shards.cluster, shards.source, shards.target
+    for node in source, shards.replica:
+        # A file is in the way of the directory.
+        node.disk.link("set-aside", node.disk.lookup_or_raise("nodes.conf"))
+    shards.open_slot()
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    shards.wait(lambda: source.cluster_part.data_guard.disk_error)
+    if holder == "successor":
+        source = shards.replica
+        assert source.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    replies = [
+        setslot(source, "IMPORTING", target.node_id),
+        setslot(source, "NODE", source.node_id),
+    ]
+    assert source.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
+    replies.append(source.call("CLUSTER", "ADDSLOTS", SLOT))
+    replies.append(source.call("CLUSTER", "ADDSLOTSRANGE", SLOT, SLOT))
+    assert all("must first set aside" in str(reply) for reply in replies), replies
+    source.disk.unlink("set-aside")
+    cluster.run(1.2)  # The disk may be tried again, but the periodic check isn't due yet.
+    assert sorted(source.string_values()) == shards.keys
+    assert setslot(source, "IMPORTING", target.node_id) == b"OK"
+    assert setslot(source, "NODE", source.node_id) == b"OK"
+    assert source.call("MGET", *shards.keys) == [None, None]
+    assert restorable_keys(source, tmp_path) == set(shards.keys)
