@@ -101,7 +101,10 @@ def test_minority_partition_stays_down_after_setslot_adds_voter(
     assert cluster.run_until(lambda: replica.is_primary and not source.gossip_state.is_ok, 10)
     slot = source.gossip_state.myself.slot_mask.bit_length() - 1
     assert spare.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id) == b"OK"
-    assert spare.call("CLUSTER", "SETSLOT", slot, "NODE", spare.node_id) == b"OK"
+    # In a transaction, the command doesn't wait for a majority.
+    assert spare.call("MULTI") == b"OK"
+    assert spare.call("CLUSTER", "SETSLOT", slot, "NODE", spare.node_id) == b"QUEUED"
+    assert spare.call("EXEC") == [b"OK"]
     # The source and the spare are now two of the three slot owners that they have heard of.
     assert cluster.run_until(lambda: len(source.gossip_state.voters) == 3, 1)
     assert not cluster.run_until(lambda: source.call("SET", "b", "minority") == b"OK", 4)
@@ -176,7 +179,7 @@ def test_isolated_source_rejects_writes_to_slot_with_unconfirmed_handover(
     keys = cluster.write_keys(3, "{b}")
 
     def cut_off(node: Node, event: ProtocolEvent) -> None:
-        if isinstance(event, MigrationStepped) and event.state == "failover-granted":
+        if isinstance(event, MigrationStepped) and event.state == "accepted":
             cluster.cut([target, other], [source])
 
     cluster.event_observers.append(cut_off)
@@ -190,17 +193,15 @@ def test_isolated_source_rejects_writes_to_slot_with_unconfirmed_handover(
     assert cluster.missing_keys([*keys, "{b}new"]) == []
 
 
-@pytest.mark.parametrize(
-    ("give_up", "result"), [("auto", JobState.SUCCESS), ("never", JobState.FAILED)]
-)
-def test_cluster_give_up_decides_if_slot_handover_requires_targets_replica(
-    simulate: SimulatedClusterFactory, give_up: str, result: JobState
+def test_migration_fails_and_names_targets_replica_that_stays_out_of_sync(
+    simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulate.classic(0, 1, cluster_give_up=give_up)
+    cluster = simulate.classic(0, 1, cluster_node_timeout=4000, repl_diskless_sync_delay=0)
     source, target, replica = cluster.nodes
     keys = cluster.write_keys(3, "{b}")
-    cluster.hold_packets(target, replica, 8, is_bus=False)
+    cluster.hold_packets(target, replica, 20, is_bus=False)
     job = migrate(source, target, "b")
-    assert cluster.run_until(lambda: job.has_ended, 7)
-    assert job.state is result
+    assert cluster.run_until(lambda: job.has_ended, 9)
+    assert job.state is JobState.FAILED
+    assert replica.node_id in job.error_message
     assert cluster.missing_keys(keys) == []

@@ -33,16 +33,13 @@ def migrate(source: Node, target: Node) -> None:
 def delay_targets_slot_claim(
     cluster: Cluster, seconds: float, then: Callable[[], object] = tuple
 ) -> None:
-    """Once the epoch is reserved, delay every bus packet that could reveal the slot's new owner."""
-    source, other, target, replica = cluster.nodes
+    """From the release on, keep the source's replica from hearing of the new owner on the bus."""
+    *primaries, replica = cluster.nodes
 
     def hold(node: Node, event: ProtocolEvent) -> None:
         if isinstance(event, MigrationStepped) and event.state == "failover-granted":
-            for peer in (source, other, replica):
-                cluster.hold_packets(target, peer, seconds, is_bus=True)
-            # Otherwise, the source would send UPDATEs.
-            for peer in (other, replica):
-                cluster.hold_packets(source, peer, seconds, is_bus=True)
+            for primary in primaries:
+                cluster.hold_packets(primary, replica, seconds, is_bus=True)
             then()
 
     cluster.event_observers.append(hold)
@@ -99,6 +96,7 @@ def test_replica_that_missed_handover_gets_new_slot_owner_from_full_sync(
     cluster, keys = start_cluster_with_keys(simulate, repl_backlog_size=16384)
     source, _, target, replica = cluster.nodes
     replica.kill()
+    assert cluster.run_until(lambda: source.gossip_state.nodes[replica.node_id].is_failed, 10)
     delay_targets_slot_claim(cluster, 2.5)
     migrate(source, target)
     assert cluster.run_until(lambda: not source.string_values(), 1)
@@ -228,7 +226,9 @@ def test_replica_unaware_of_primarys_first_imported_slot_still_takes_over(
     cluster.run(3)
 
     def cut_off(node: Node, event: ProtocolEvent) -> None:
-        if isinstance(event, MigrationStepped) and event.state == "failover-granted":
+        if isinstance(event, MigrationStepped) and event.state == "accepted":
+            cluster.hold_packets(target, replica, 60, is_bus=True)
+        if isinstance(event, MigrationStepped) and event.state == "claimed":
             cluster.cut([target], [replica])
 
     cluster.event_observers.append(cut_off)
@@ -275,17 +275,18 @@ def test_replaced_primary_that_keeps_imported_slot_becomes_separate_shard(
     target, source, _, successor, mover = cluster.nodes
     keys = cluster.write_keys(5, "{b}") + cluster.write_keys(2, "{c}")
 
-    def hide_target(node: Node, event: ProtocolEvent) -> None:
-        if isinstance(event, MigrationStepped) and event.state == "failover-granted":
-            for peer in cluster.nodes[1:]:
-                cluster.hold_packets(target, peer, 3.5, is_bus=True)
-            cluster.hold_packets(target, source, 3.5, is_bus=False)
-
-    cluster.event_observers.append(hide_target)
+    # The migration skips the successor, which has never heard of the slot when it takes over.
+    cluster.isolate(successor)
+    assert cluster.run_until(lambda: target.gossip_state.nodes[successor.node_id].is_failed, 5)
     slot = key_slot(b"c")
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id
     assert source.call(*command) == b"OK"
-    cluster.run(5)
+    assert cluster.run_until(lambda: not source.string_values(), 2)
+    # It needs the current epoch, as it would in an election.
+    successor.gossip_state.current_epoch = target.gossip_state.current_epoch
+    assert successor.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster.heal()
+    cluster.run(3)
     assert cluster.owner_of_key("{b}") is successor
     assert cluster.owner_of_key("{c}") is target
     # Give the target a later term than the successor.
@@ -319,50 +320,55 @@ def cluster_with_open_slot(
     return cluster, keys
 
 
-@pytest.mark.parametrize("loses_link", [False, True], ids=["connected", "reconnecting"])
 def test_targets_replica_does_not_claim_slot_after_failed_setslot_node(
-    simulate: SimulatedClusterFactory, loses_link: bool
+    simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate.classic(0, 0, 1, repl_diskless_sync_delay=0, cluster_node_timeout=15000)
     source, other, target, replica = cluster.nodes
+    # The target needs a majority even though it doesn't need a new epoch.
     target.call("CLUSTER", "BUMPEPOCH")
-    cluster.run(1)
     assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
     assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
-    # The replica receives the request, but neither acknowledges it nor gets corrected by gossip.
-    cluster.hold_packets(replica, target, 0.5, is_bus=False)
-    for node in source, other, target:
-        cluster.hold_packets(node, replica, 3, is_bus=True)
+    for node in source, other:
+        cluster.hold_packets(node, target, 0.5, is_bus=True)
     request = "CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id, "TIMEOUT", 100
-    task = cluster.spawn(cluster.new_client().call_node(target.ip, *request))
-    cluster.run(0.05)
-    if loses_link:
-        assert target.call("CLIENT", "KILL", "TYPE", "REPLICA") == 1
-    cluster.run(0.25)
-    assert "NOREPLICAS" in str(task.result)
+    assert "No majority" in str(target.call(*request))
+    cluster.run(0.5)
     for node in source, target:
         assert node.call("CLUSTER", "SETSLOT", SLOT, "STABLE") == b"OK"
     keys = cluster.write_keys(10, "{b}")
-    cluster.run(2)
     target.kill()
     assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    cluster.run(2)
+    cluster.run(1)
     assert cluster.missing_keys(keys) == []
 
 
-def move_keys_and_fail_setslot_node(simulate: SimulatedClusterFactory) -> tuple[Cluster, list[str]]:
-    """Move the keys of `SLOT`, and let SETSLOT NODE fail while the target's stream is delayed."""
+def take_slot_while_stream_is_delayed(
+    simulate: SimulatedClusterFactory,
+) -> tuple[Cluster, list[str]]:
+    """Migrate `SLOT` key by key. The target's replica gets the last records after three seconds."""
     cluster = simulate.classic(0, 0, 1, repl_diskless_sync_delay=0, cluster_node_timeout=15000)
     source, _, target, replica = cluster.nodes
     keys = cluster.write_keys(2, "{b}")
     assert target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id) == b"OK"
     assert source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id) == b"OK"
     assert source.call("MIGRATE", target.ip, 6379, "", 0, 1000, "KEYS", *keys) == b"OK"
-    cluster.run(0.1)
     cluster.hold_packets(target, replica, 3, is_bus=False)
-    request = "CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id, "TIMEOUT", 100
-    assert "NOREPLICAS" in str(target.call(*request))
+    assert target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id) == b"OK"
+    cluster.run(0.2)
     return cluster, keys
+
+
+def replay_stream_and_promote_replica(cluster: Cluster) -> None:
+    """Let the target's replica catch up while gossip can't correct it, and then promote it."""
+    *_, target, replica = cluster.nodes
+    offset = target.server_state_machine.replication.offset
+    assert replica.server_state_machine.replication.offset < offset
+    for node in cluster.nodes[:3]:
+        cluster.hold_packets(node, replica, 4, is_bus=True)
+    assert cluster.run_until(lambda: replica.server_state_machine.replication.offset >= offset, 3)
+    target.kill()
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
 
 
 def take_epoch_and_wait_until_seen(cluster: Cluster, node: Node, observer: Node) -> None:
@@ -371,56 +377,28 @@ def take_epoch_and_wait_until_seen(cluster: Cluster, node: Node, observer: Node)
     assert cluster.run_until(lambda: seen.config_epoch == node.gossip_state.myself.config_epoch, 2)
 
 
-@pytest.mark.parametrize("source_takes_epoch", [False, True])
-def test_replica_that_replays_failed_setslot_node_keeps_slot_from_successful_retry(
-    simulate: SimulatedClusterFactory, source_takes_epoch: bool
+def test_replica_that_replays_setslot_node_late_keeps_slot_despite_sources_newer_epoch(
+    simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster, keys = move_keys_and_fail_setslot_node(simulate)
-    source, other, target, replica = cluster.nodes
-    replication = target.server_state_machine.replication
-    # Without a replica, the retry doesn't wait, and only gossip announces its result.
-    cluster.reset_non_bus_connections(target, replica)
-    cluster.run(0.05)
-    assert target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id) == b"OK"
-    cluster.run(0.2)
-    if source_takes_epoch:
-        take_epoch_and_wait_until_seen(cluster, source, replica)
-    assert replica.server_state_machine.replication.offset < replication.offset
-    for node in source, other, target:
-        cluster.hold_packets(node, replica, 7, is_bus=True)
-    cluster.run(5)
-    assert target.info("stats")["sync_partial_ok"] == "1"
-    target.kill()
-    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster, keys = take_slot_while_stream_is_delayed(simulate)
+    source, *_, replica = cluster.nodes
+    take_epoch_and_wait_until_seen(cluster, source, replica)
+    replay_stream_and_promote_replica(cluster)
     assert replica.owns_key(keys[0])
 
 
-def test_lagging_replica_does_not_take_back_slot_that_moved_on_after_failed_setslot_node(
+def test_replica_that_replays_setslot_node_late_does_not_take_back_slot_that_moved_on(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster, keys = move_keys_and_fail_setslot_node(simulate)
-    source, other, target, replica = cluster.nodes
-    replication = target.server_state_machine.replication
-    cluster.run(4)
-    assert target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id) == b"OK"
-    cluster.run(1)
-    # The stream stalls just before the marks that a reconnecting replica receives.
-    replication.replica_online_listeners.insert(
-        0, lambda: cluster.hold_packets(target, replica, 4, is_bus=False)
-    )
-    cluster.reset_non_bus_connections(target, replica)
-    assert cluster.run_until(lambda: replication.stats.partial_syncs == 1, 5)
-    migrate(target, other)
-    assert cluster.run_until(lambda: other.owns_key(keys[0]), 2)
+    cluster, keys = take_slot_while_stream_is_delayed(simulate)
+    _, other, target, replica = cluster.nodes
+    # Without a migrating mark, nothing waits for the replica.
+    assert other.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", target.node_id) == b"OK"
+    assert target.call("MIGRATE", other.ip, 6379, "", 0, 1000, "KEYS", *keys) == b"OK"
+    assert other.call("CLUSTER", "SETSLOT", SLOT, "NODE", other.node_id) == b"OK"
     cluster.run(0.1)
     take_epoch_and_wait_until_seen(cluster, target, replica)
-    assert replica.server_state_machine.replication.offset < replication.offset
-    for node in source, other, target:
-        cluster.hold_packets(node, replica, 8, is_bus=True)
-    cluster.run(7)
-    assert replica.server_state_machine.replication.offset == replication.offset
-    target.kill()
-    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    replay_stream_and_promote_replica(cluster)
     assert not replica.owns_key(keys[0])
     cluster.run(3)
     assert cluster.missing_keys(keys) == []

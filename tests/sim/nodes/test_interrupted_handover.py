@@ -11,34 +11,37 @@ from .conftest import SimulatedClusterFactory
 SLOT = key_slot(b"b")
 
 
-def interrupt_handover(cluster: Cluster, fault: Callable[[], None]) -> None:
-    """Migrate `SLOT` from the first node to the last, and run until the source ends its job.
+def interrupt_handover(cluster: Cluster, state: str, fault: Callable[[], None]) -> None:
+    """Migrate `SLOT` from the first node to the second, and run until the source ends its job.
 
-    The fault occurs just before the source tells the target to take the slot.
+    The fault occurs when the job of either node enters `state`.
     """
-    source, *_, target = cluster.nodes
+    source, target, *_ = cluster.nodes
     states = []
 
     def observe(node: Node, event: ProtocolEvent) -> None:
-        if node is source and isinstance(event, MigrationStepped):
-            states.append(event.state)
-            if event.state == "failover-granted":
+        if isinstance(event, MigrationStepped):
+            if node is source:
+                states.append(event.state)
+            if event.state == state:
                 fault()
 
     cluster.event_observers.append(observe)
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.node_id
     assert source.call(*command) == b"OK"
     assert cluster.run_until(lambda: {"failed", "success"} & set(states), 30)
-    assert cluster.log_lines_containing("lost the target during the handover")
 
 
 def test_source_keeps_its_keys_if_target_reports_failed_slot_handover(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulate.classic(0, 0)
-    source, target = cluster.nodes
+    # The source waits for its replica, so the reset reaches the target before the offer does.
+    cluster = simulate.classic(1, 0, repl_diskless_sync_delay=0)
+    source, target, _ = cluster.nodes
     keys = cluster.write_keys(3, "{b}")
-    interrupt_handover(cluster, lambda: cluster.reset_non_bus_connections(source, target))
+    interrupt_handover(
+        cluster, "failover-granted", lambda: cluster.reset_non_bus_connections(source, target)
+    )
     cluster.run(1)
     assert (sorted(source.string_values()), target.string_values()) == (keys, {})
     assert cluster.missing_keys(keys) == []
@@ -47,10 +50,13 @@ def test_source_keeps_its_keys_if_target_reports_failed_slot_handover(
 def test_writes_after_unconfirmed_handover_survive_targets_late_slot_claim(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulate.classic(0, 0, 0, cluster_node_timeout=60_000)
-    source, other, target = cluster.nodes
+    cluster = simulate.classic(0, 0, 0, cluster_node_timeout=500)
+    source, target, other = cluster.nodes
     keys = cluster.write_keys(3, "{b}")
-    interrupt_handover(cluster, lambda: cluster.cut([target], [source, other]))
+    for node in source, other:
+        cluster.delay_packets([target], [node], 0.01)
+    interrupt_handover(cluster, "claimed", lambda: cluster.cut([target], [source, other]))
+    assert cluster.log_lines_containing("Giving up on the handover")
     assert source.owns_key("b")
     assert target.owns_key("b")
     assert source.call("SET", "{b}new", "{b}new") == b"OK"

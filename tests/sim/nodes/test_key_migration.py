@@ -55,7 +55,7 @@ def test_failed_migrate_does_not_overwrite_key_on_target_later(
     simulate: SimulatedClusterFactory, ending: str
 ) -> None:
     """The source's kernel must not keep retransmitting the old value."""
-    cluster = cluster_with_open_slot(simulate)
+    cluster = cluster_with_open_slot(simulate, cluster_node_timeout=4000)
     source, target, *_ = cluster.nodes
     assert source.call(*migrate_command(target, "{b}:1")) == b"OK"  # The connection stays open.
     cluster.cut([source], [target])
@@ -63,11 +63,12 @@ def test_failed_migrate_does_not_overwrite_key_on_target_later(
     cluster.run(0.5)
     if ending == "kill":
         source.restart()
-    cluster.run(3)
+    # After a timeout, the key stays locked and its transfer continues for another eight seconds.
+    cluster.run(3 if ending == "kill" else 9)
     cluster.heal()
     assert target.call("ASKING") == b"OK"
     assert target.call("SET", KEY, "newer") == b"OK"
-    cluster.run(4)
+    cluster.run(5)
     assert target.string_values()[KEY] == b"newer"
 
 
@@ -103,8 +104,8 @@ def test_slot_stays_in_migrating_state_after_power_failure(
     """Otherwise, the source would create a second copy of a key that it has migrated."""
     cluster = cluster_with_open_slot(simulate, appendonly="yes", appendfsync="always")
     source, target, _, replica = cluster.nodes
-    replica.kill()
     assert source.call(*migrate_command(target, KEY)) == b"OK"
+    replica.kill()
     source.power_off()
     source.start()
     assert cluster.run_until(lambda: source.is_loaded)
@@ -265,7 +266,6 @@ def test_manual_failover_of_target_with_open_slot_sets_nothing_aside(
 def test_reset_replica_that_rejoins_its_old_shard_sets_aside_keys_of_half_moved_slot(
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
-    """A soft reset keeps the shard ID, so the ID doesn't show that the node changes shards."""
     cluster = simulate.classic(0, 1, 0, repl_diskless_sync_delay=0)
     source, primary, _, node = cluster.nodes
     cluster.write_keys(2, "{b}")
@@ -284,8 +284,8 @@ def test_reset_replica_that_rejoins_its_old_shard_sets_aside_keys_of_half_moved_
     assert restorable_keys(node, tmp_path) == {KEY}
 
 
-def test_target_that_gives_its_last_slot_to_an_empty_primary_sets_aside_imported_keys(
-    simulate: SimulatedClusterFactory, tmp_path: Path
+def test_target_that_gives_its_last_slot_to_an_empty_primary_keeps_imported_keys(
+    simulate: SimulatedClusterFactory,
 ) -> None:
     """Like a former replica, the new primary owned no slots, but it doesn't continue the import."""
     cluster = simulate.classic(0, 0, 0, repl_diskless_sync_delay=0)
@@ -301,5 +301,7 @@ def test_target_that_gives_its_last_slot_to_an_empty_primary_sets_aside_imported
     move_one_key(source, target)
     assert empty.call("CLUSTER", "SETSLOT", last_slot, "IMPORTING", target.node_id) == b"OK"
     assert empty.call("CLUSTER", "SETSLOT", last_slot, "NODE", empty.node_id) == b"OK"
-    assert cluster.run_until(lambda: not (target.is_primary or target.string_values()), 5)
-    assert restorable_keys(target, tmp_path) == {KEY}
+    assert cluster.run_until(lambda: not target.gossip_state.myself.slot_mask, 1)
+    cluster.run(1)
+    assert target.is_primary
+    assert cluster.missing_keys([KEY]) == []

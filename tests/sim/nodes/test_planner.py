@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from clustrio.node.migration.coordinator import SlotMigrationCoordinator
-from clustrio.node.migration.jobs import JobState, MigrationDirection, SlotMigrationJob
+from clustrio.node.migration.jobs import MigrationDirection, SlotMigrationJob
 from clustrio.tools.laboratory.sim.nodes.cluster import Node
 from clustrio.tools.laboratory.sim.nodes.history import Workload
 
@@ -213,9 +213,10 @@ def test_partition_during_scale_out_to_third_shard_leaves_one_side_serving(
     (replica,) = source.replicas
     # The other four nodes never receive the third slot owner's claim, and are a majority of the
     # six.
-    assert cluster.run(5, lambda: job.state is JobState.GRANTED)
+    assert cluster.run(5, lambda: target.gossip_state.myself.slot_mask)
     cluster.isolate(source, target)
-    assert cluster.run_until(lambda: any(map(target.owns_key, keys)), 1)
+    assert cluster.run_until(lambda: len(source.gossip_state.voters) == 3, 1)
+    assert len(replica.gossip_state.voters) == 2
     key = next(filter(source.owns_key, keys))
     assert cluster.run_until(lambda: replica.owns_key(key), 6)
     for _ in range(4):

@@ -58,7 +58,11 @@ def test_replaced_primary_does_not_regain_its_slots_by_finishing_an_import(
     assert cluster.run_until(
         lambda: primary.has_opened_ports and primary.gossip_state.unconfirmed_claims, 5
     )
-    assert "may have been replaced" in str(primary.call(*setslot, "NODE", primary.node_id))
+    assert "not serving" in str(primary.call(*setslot, "NODE", primary.node_id, "TIMEOUT", 1))
+    # A transaction doesn't wait for a majority.
+    assert primary.call("MULTI") == b"OK"
+    assert primary.call(*setslot, "NODE", primary.node_id) == b"QUEUED"
+    assert "may have been replaced" in str(primary.call("EXEC"))
     assert "may have been replaced" in str(primary.call(*setslot, "IMPORTING", source.node_id))
     cluster.heal()
     assert cluster.run_until(lambda: primary.primary is replica, 15)
