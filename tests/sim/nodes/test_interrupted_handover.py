@@ -50,7 +50,9 @@ def test_source_keeps_its_keys_if_target_reports_failed_slot_handover(
 def test_writes_after_unconfirmed_handover_survive_targets_late_slot_claim(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulate.classic(0, 0, 0, cluster_node_timeout=500)
+    cluster = simulate.classic(
+        0, 0, 0, cluster_node_timeout=500, cluster_require_full_coverage="no"
+    )
     source, target, other = cluster.nodes
     keys = cluster.write_keys(3, "{b}")
     for node in source, other:

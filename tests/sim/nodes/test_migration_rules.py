@@ -145,6 +145,18 @@ def test_sources_successor_finishes_handover_without_claiming_released_slot(
     assert not set_aside_files(shards.replica)
 
 
+def test_manual_failover_of_source_waits_for_handover_but_not_for_its_timeout(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0, 0)
+    shards.on_state("accepted", lambda: shards.stall_bus(shards.target, 0.3))
+    shards.migrate_until_accepted()
+    assert shards.replica.call("CLUSTER", "FAILOVER") == b"OK"
+    shards.wait(lambda: shards.replica.is_primary, 1)
+    assert record_of(shards.replica).release is None
+    shards.assert_ends_on(shards.target)
+
+
 def test_source_with_newer_epoch_accepts_targets_claim_to_released_slot(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -342,6 +354,28 @@ def test_importing_shard_without_slots_fails_over(
     assert shards.cluster.missing_keys(shards.keys) == []
 
 
+@pytest.mark.parametrize("claim", ["received", "missed"])
+def test_lagging_successor_promptly_takes_first_slot_from_its_running_predecessor(
+    simulate: SimulatedClusterFactory, claim: str
+) -> None:
+    """Otherwise, the predecessor would keep accepting writes, which are lost when it follows."""
+    shards = Shards(simulate, 0, 0)
+    shards.add_empty_target_shard()
+    target, replica = shards.target, shards.replica
+    shards.bump_epoch(target)
+    shards.open_slot_and_move_keys()
+    shards.stall_data(target, replica, 1)
+    if claim == "missed":
+        shards.stall_bus(target, 0.5, replica)
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    shards.wait(lambda: not record_of(target).is_unfinished)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    shards.wait(lambda: replica.is_primary)
+    assert replica.owns_key("b") == (claim == "received")
+    shards.wait(lambda: target.primary is replica, 1)
+    shards.assert_ends_on(replica)
+
+
 def test_replaced_target_without_slots_cannot_finish_its_import(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -405,6 +439,23 @@ def test_members_agree_on_record_after_restart_with_data_that_predates_it(
     assert record_of(target).importing_from == record_of(replica).importing_from
 
 
+def test_replica_does_not_apply_epoch_from_stream_to_slot_that_owner_withholds(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """Its UPDATEs would take the slot from the target."""
+    shards = Shards(simulate, 1, 0, 0)
+    source, target, third, replica = shards.cluster.nodes
+    shards.open_slot()
+    shards.stall_bus(target, 1)
+    for node in source, third:
+        shards.stall_bus(node, 1, replica)
+    assert source.call("CLUSTER", "SETSLOT", 16383, "IMPORTING", third.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", 16383, "NODE", source.node_id) == b"OK"
+    view = replica.gossip_state.nodes[source.node_id]
+    shards.wait(lambda: view.config_epoch == source.gossip_state.myself.config_epoch, 0.5)
+    assert replica.gossip_state.unclaimed_slots == 1 << SLOT
+
+
 def test_voter_syncs_claim_before_it_confirms_it(simulate: SimulatedClusterFactory) -> None:
     shards = Shards(simulate, 0, 0)
     shards.bump_epoch(shards.target)  # A new epoch would be synced anyway.
@@ -433,6 +484,35 @@ def test_source_neither_redirects_nor_migrates_until_lagging_replica_is_skipped(
     shards.wait(lambda: task.is_done)
     assert task.result == b"OK"
     assert is_redirected(source)
+
+
+def test_reconnecting_replica_is_not_skipped_because_of_lag_in_abandoned_wait(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    source = shards.source
+    shards.stall_data(source, shards.replica, 0.1)
+    shards.open_slot()
+    assert setslot(source, "STABLE") == b"OK"
+    shards.cluster.run(2.5)
+    assert source.call("CONFIG", "SET", "repl-timeout", 2) == b"OK"
+    shards.stall_data(source, shards.replica)
+    assert source.call("CLIENT", "KILL", "TYPE", "REPLICA") == 1
+    shards.open_slot()
+    assert not is_redirected(source)
+
+
+def test_promoted_source_sends_no_ask_until_its_replica_has_earlier_deletions_on_disk(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 2, 0, appendfsync="everysec", cluster_node_timeout=3000)
+    *_, successor, sibling = shards.cluster.nodes
+    shards.open_slot()
+    assert shards.source.call("DEL", shards.keys[0]) == 1
+    assert successor.call("CLUSTER", "FAILOVER") == b"OK"
+    shards.wait(lambda: successor.is_primary)
+    assert shards.cluster.run_until(lambda: is_redirected(successor), 1)
+    assert any(b"DEL" in sibling.disk.read(path, is_synced=True) for path in sibling.disk.files)
 
 
 def test_failed_replica_is_only_skipped_with_majority(simulate: SimulatedClusterFactory) -> None:

@@ -216,7 +216,7 @@ def test_partition_during_scale_out_to_third_shard_leaves_one_side_serving(
     assert cluster.run(5, lambda: target.gossip_state.myself.slot_mask)
     cluster.isolate(source, target)
     assert cluster.run_until(lambda: len(source.gossip_state.voters) == 3, 1)
-    assert len(replica.gossip_state.voters) == 2
+    assert len(replica.gossip_state.slot_owners) == 2
     key = next(filter(source.owns_key, keys))
     assert cluster.run_until(lambda: replica.owns_key(key), 6)
     for _ in range(4):
