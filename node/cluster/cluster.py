@@ -521,6 +521,15 @@ class Cluster:
             self.migration_wait = wait
             self._context.log.warning(f"{wait}.")
 
+    def migration_info_fields(self) -> list[tuple[str, str]]:
+        """Return the INFO fields of unfinished migrations, for which a successor has no jobs."""
+        fields = {
+            "cluster_migration_slots": SlotSet(self._moving_slots).text(),
+            "cluster_migration_closed_slots": SlotSet(self._closed_slots).text(),
+            "cluster_migration_wait": self.migration_wait,
+        }
+        return [(name, value) for name, value in fields.items() if value]
+
     def _apply_slot_record(self) -> None:
         """Replicate the slot record, close the released slots, and hide the keys in transit."""
         state, record = self.core.state, self.core.state.slot_record

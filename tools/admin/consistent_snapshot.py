@@ -21,7 +21,7 @@ from ...slots.hashing import SLOT_COUNT
 from ..common.interrupts import INTERRUPT_CHECK_S
 from .connection import Connection
 from .failures import AdminError, UnreachableError
-from .moving import read_migration_jobs
+from .moving import read_handover_slots, read_migration_jobs
 from .screen import CommandOutput
 from .topology import Cluster, Member, require_reachable
 from .waiting import wait_until
@@ -54,6 +54,7 @@ def require_stable_slot_owners(cluster: Cluster, purpose: str) -> list[Member]:
         jobs = read_migration_jobs(node.connection) if node.is_reachable else []
         moving = [*node.nodes_line.migrating, *node.nodes_line.importing]
         moving += [slot for job in jobs if job.is_active for slot in job.slots]
+        moving += read_handover_slots(node.connection) if node.is_reachable else ()
         if moving:
             raise ClusterUnstableError(
                 f"slot {min(moving)} is moving, according to {node.name}", hint

@@ -20,7 +20,7 @@ from .connection import Connection, parse_address
 from .durable import DurableShard
 from .failures import AdminError, join_hint_lines
 from .load_samples import durable_shards_from_samples, sample_all_nodes
-from .moving import read_migration_jobs
+from .moving import read_handover_slots, read_migration_jobs
 from .screen import format_count
 from .survival import read_layout
 from .topology import Cluster, Member
@@ -89,6 +89,32 @@ def active_migrations(cluster: Cluster) -> list[tuple[Member, SlotMigrationJob]]
     ]
 
 
+def atomically_moving_slots(cluster: Cluster) -> SlotSet:
+    """Return the slots of all atomic migrations, including those that a successor continues."""
+    slots = SlotSet()
+    for _, job in active_migrations(cluster):
+        slots |= job.slots
+    for node in cluster.primaries:
+        if node.is_reachable:
+            slots |= read_handover_slots(node.connection)
+    return slots
+
+
+def find_delayed_migrations(cluster: Cluster) -> list[Problem]:
+    """Return the migrations that are waiting, each with the slots that it keeps closed, if any."""
+    found = []
+    for node in cluster.primaries:
+        info = node.connection.info("cluster") if node.is_reachable else {}
+        if wait := info.get("cluster_migration_wait"):
+            closed = SlotSet.of_text(info.get("cluster_migration_closed_slots", ""))
+            effect = f" does not serve slots {format_slot_ranges(closed)}" if closed else ""
+            hint = "remove the cause of the wait; the migration then continues automatically"
+            found.append(
+                Problem("migration", f"{node.name}{effect}: {wait}", (node.name,), closed, hint)
+            )
+    return found
+
+
 def collect_node_views(cluster: Cluster, *, with_stray_keys: bool = True) -> list[NodeView]:
     """Collect the input for `plan_fix`.
 
@@ -96,9 +122,7 @@ def collect_node_views(cluster: Cluster, *, with_stray_keys: bool = True) -> lis
     """
     # Exclude slots in an active migration. They look inconsistent, but the nodes involved will
     # resolve that themselves.
-    busy = SlotSet()
-    for _, job in active_migrations(cluster):
-        busy |= job.slots
+    busy = atomically_moving_slots(cluster)
     watched = open_slots(cluster) | _slots_with_multiple_owners(cluster) | cluster.uncovered_slots()
     views = []
     for node in cluster.nodes:

@@ -29,6 +29,7 @@ from .connection import Connection
 from .failures import AdminError, ReplyError, UnreachableError
 from .screen import CommandOutput, ProgressCallback
 from .topology import Cluster, Member, read_cluster_nodes, require_reachable
+from .waiting import wait_until
 
 #: Maximum number of slots per atomic migration: large enough to be fast, but small enough to keep
 #: the progress bar moving.
@@ -71,6 +72,11 @@ def read_migration_jobs(connection: Connection) -> list[SlotMigrationJob]:
     return parse_migration_jobs(entries)
 
 
+def read_handover_slots(connection: Connection) -> SlotSet:
+    """Return the slots that a node's shard is receiving or has released, even after a failover."""
+    return SlotSet.of_text(connection.info("cluster").get("cluster_migration_slots", ""))
+
+
 @define
 class SlotMover:
     """Moves slots within a cluster."""
@@ -111,6 +117,7 @@ class SlotMover:
     def _move_slots_between(
         self, source: Member, target: Member, slots: Sequence[int], advance: ProgressCallback
     ) -> None:
+        self._wait_for_release(source, SlotSet.of(slots))
         if self._can_migrate_atomically(source, target):
             for chunk in _slot_batches(slots):
                 self._migrate_atomically(source, target, SlotSet.of(chunk), advance)
@@ -118,6 +125,18 @@ class SlotMover:
         for slot in slots:
             self.move_slot(slot, source, target)
             advance(1, f"slot {slot} to {target.name}")
+
+    def _wait_for_release(self, source: Member, slots: SlotSet) -> None:
+        """Wait for an earlier handover of the slots, which SETSLOT NODE would override."""
+
+        def not_ready_reason() -> str:
+            busy = slots & read_handover_slots(source.connection)
+            return f"{source.name} is handing over slots {busy.text()}" if busy else ""
+
+        hint = f"see what it is waiting for: {self.cluster.hint_command_line('check')}"
+        wait_until(
+            not_ready_reason, "the handover has ended", self.options.timeout_s, self.screen, hint
+        )
 
     # --- atomic -------------------------------------------------------------------------------
 
@@ -186,6 +205,7 @@ class SlotMover:
         advance(len(slots), f"to {target.name}")
 
     def _wait_for_job(self, source: Member, name: str) -> None:
+        shown_wait = ""
         while True:
             job = next(
                 (job for job in read_migration_jobs(source.connection) if job.name == name), None
@@ -198,6 +218,10 @@ class SlotMover:
                     f"{job.message or 'no reason given'}",
                     "the source still serves these slots: try again, or use --method keys",
                 )
+            wait = source.connection.info("cluster").get("cluster_migration_wait", shown_wait)
+            if wait != shown_wait:
+                self.screen.print_progress(f"  {wait}")
+                shown_wait = wait
             time.sleep(_POLL_INTERVAL_S)
 
     def _wait_for_ownership(self, target: Member, slots: SlotSet) -> None:

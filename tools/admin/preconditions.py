@@ -13,6 +13,7 @@ from .diagnosis import is_in_sync, key_counts_by_slot, open_slots
 from .failures import AdminError, join_hint_lines
 from .load_samples import NodeInfoSample
 from .move_plans import slots_by_node_pair
+from .moving import read_handover_slots
 from .screen import format_count, format_size
 from .topology import Cluster, Member, require_reachable
 
@@ -76,6 +77,11 @@ def require_no_only_copy(cluster: Cluster, replica: Member, options: argparse.Na
 
 def require_no_stray_keys(cluster: Cluster, primary: Member) -> None:
     """Refuse to empty a primary that has keys which moving its slots would leave behind."""
+    if read_handover_slots(primary.connection) - primary.nodes_line.slots:
+        raise AdminError(
+            f"{primary.name} has keys of a slot migration that is still in progress",
+            f"try again when it has ended; see {cluster.hint_command_line('check')}",
+        )
     unowned = primary.nodes_line.slots.complement() - open_slots(cluster)
     if key_count(primary) and (count := sum(key_counts_by_slot(primary, unowned).values())):
         raise AdminError(

@@ -11,12 +11,13 @@ from itertools import groupby
 from typing import Final
 
 import hiredis
-from attrs import define
+from attrs import define, evolve
 
 from ...slots import plan_fix
 from ...slots.slotset import SlotSet
 from ..common.wire import Argument
 from .diagnosis import (
+    atomically_moving_slots,
     collect_node_views,
     format_slot_ranges,
     is_single_empty_node,
@@ -37,6 +38,7 @@ def plan_repairs(
     cluster: Cluster, *, with_unreachable: bool = False, search_keys: bool = True
 ) -> plan_fix.FixPlan:
     """Return a plan that repairs the cluster. Raise AdminError if a repair would be unsafe."""
+    busy = atomically_moving_slots(cluster)
     views = collect_node_views(cluster, with_stray_keys=search_keys)
     plan = plan_fix.plan_fix(
         views,
@@ -62,7 +64,8 @@ def plan_repairs(
         raise AdminError(
             plan.no_repair_reason.value, "start a primary, or promote a replica with --takeover"
         )
-    return plan
+    # During a handover, a slot can appear to have no owner or two. A repair would override it.
+    return evolve(plan, repairs=tuple(each for each in plan.repairs if each.slot not in busy))
 
 
 def describe_action(action: plan_fix.RepairAction, cluster: Cluster) -> str:

@@ -22,6 +22,7 @@ from ..advice import (
 from ..diagnosis import (
     Problem,
     active_migrations,
+    find_delayed_migrations,
     find_problems,
     format_slot_ranges,
     maybe_read_cluster_plan,
@@ -56,6 +57,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         layout = read_layout(cluster)
         plan = maybe_read_cluster_plan(cluster.reachable_nodes[0].connection)
         warnings: list[Problem] = []
+        for each in find_delayed_migrations(cluster):
+            (problems if each.slots else warnings).append(each)
         if plan is None or plan.state == "off":
             problems += find_crowded_primaries(cluster, layout)
             warnings += layout_warnings(cluster, layout)
