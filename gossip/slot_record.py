@@ -192,7 +192,7 @@ def parse_slot_record(text: str) -> SlotRecord:
                 marks[name] |= added
             case ["incoming", slots]:
                 record = evolve(record, incoming_slots=parse_slots(slots))
-            case ["released", name, slots, target_id, shard_id, epoch] if slots:
+            case ["released", name, slots, target_id, shard_id, epoch] if parse_slots(slots):
                 target = parse_optional_id(target_id), parse_optional_id(shard_id)
                 release = Release(
                     parse_optional_id(name), parse_slots(slots), *target, parse_number(epoch)

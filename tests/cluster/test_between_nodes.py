@@ -96,7 +96,7 @@ def test_invalid_slot_migration_commands_are_rejected(nodes: list[Node]) -> None
         ),
         (("CANCELSLOTMIGRATIONS", "ALL"), "ERR No migrations ongoing"),
         (("CANCELSLOTMIGRATIONS", "SOME"), "ERR syntax error"),
-        (("SYNCSLOTS", "FINISH", 5), "ERR No such slot migration job"),
+        (("SYNCSLOTS", "PREPARE"), "ERR No such slot migration job"),
         (("SYNCSLOTS", "KEYS"), "ERR No such slot migration job"),
         (("SYNCSLOTS", "NONSENSE"), "ERR syntax error"),
     ]

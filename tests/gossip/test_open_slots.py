@@ -8,10 +8,15 @@ from clustrio.gossip import commands
 from clustrio.gossip.core import GossipCore
 from clustrio.gossip.nodes_conf import decode_nodes_conf, encode_nodes_conf
 from clustrio.gossip.outputs import OpenSlotsChanged
+from clustrio.gossip.slot_record import SlotMarks, SlotRecord
 
 from ..support.gossip_world import SimNode, World, id_of
 
 SLOT = 5
+
+
+def record_marks(migrating_to: SlotMarks, importing_from: SlotMarks) -> commands.SetSlotRecord:
+    return commands.SetSlotRecord(SlotRecord(0, migrating_to, importing_from))
 
 
 def make_migrating_cluster() -> tuple[World, SimNode, SimNode, SimNode, SimNode]:
@@ -25,8 +30,8 @@ def make_migrating_cluster() -> tuple[World, SimNode, SimNode, SimNode, SimNode]
     assert target_replica.myself.replica_of == id_of("B")
     target.run_command_ok(commands.SetSlotImporting(SLOT, id_of("A")))
     source.run_command_ok(commands.SetSlotMigrating(SLOT, id_of("B")))
-    source_replica.run_command_ok(commands.RecordPrimaryOpenSlots(((SLOT, id_of("B")),), ()))
-    target_replica.run_command_ok(commands.RecordPrimaryOpenSlots((), ((SLOT, id_of("A")),)))
+    source_replica.run_command_ok(record_marks(((SLOT, id_of("B")),), ()))
+    target_replica.run_command_ok(record_marks((), ((SLOT, id_of("A")),)))
     return world, source, target, source_replica, target_replica
 
 
@@ -39,7 +44,7 @@ def take_over(world: World, sim: SimNode) -> None:
 def test_replica_reports_primarys_migrating_slots_without_migrating_itself() -> None:
     world, _, _, source_replica, _ = make_migrating_cluster()
     _, outputs = source_replica.core.run_command(
-        commands.RecordPrimaryOpenSlots(((SLOT, id_of("B")), (7, id_of("C"))), ()), world.now
+        record_marks(((SLOT, id_of("B")), (7, id_of("C"))), ()), world.now
     )
     open_slot_changes = [
         change for change in outputs.node_state_changes if isinstance(change, OpenSlotsChanged)
@@ -73,71 +78,29 @@ def test_slot_migration_continues_after_source_and_target_fail_over() -> None:
     assert target_replica.core.state.importing_from == {SLOT: id_of("D")}
 
 
-def test_promoted_replica_claims_slot_that_its_primary_was_about_to_claim() -> None:
-    world, _, _, _, target_replica = make_migrating_cluster()
-    target_replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
-    take_over(world, target_replica)
-    assert world.perceived_owners(SLOT) == {"E"}
-    assert not target_replica.core.state.importing_from
+def test_promoted_replica_keeps_gain_that_its_primary_never_announced() -> None:
+    world, _, target, _, replica = make_migrating_cluster()
+    world.cut("B")
+    target.run_command_ok(commands.SetSlotNode(SLOT, id_of("B")))
+    replica.run_command_ok(commands.SetSlotRecord(target.core.state.slot_record))
+    world.kill("B")
+    world.run_until(lambda: replica.myself.is_primary)
+    assert replica.core.state.slot_record.gained_slots == 1 << SLOT
+    assert replica.core.state.importing_from == {SLOT: id_of("A")}
 
 
-def test_replayed_owner_mark_does_not_take_slot_from_primarys_successor() -> None:
+def test_replayed_owner_report_does_not_take_slot_from_primarys_successor() -> None:
     world, source, _, source_replica, _ = make_migrating_cluster()
     take_over(world, source_replica)
-    source.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (), ((SLOT, id_of("A")),)))
+    source.run_command_ok(commands.RecordOwnerFromPrimary(1 << SLOT, id_of("A"), 100))
     assert source.view_of("D").slot_mask >> SLOT & 1
-
-
-@pytest.mark.parametrize(
-    ("is_confirmed", "reported_owner", "expected_owner"),
-    [(False, "A", "A"), (False, "B", "B"), (True, "A", "B")],
-)
-def test_owner_mark_only_rolls_back_slot_that_primary_has_not_claimed(
-    is_confirmed: bool, reported_owner: str, expected_owner: str
-) -> None:
-    world, _, target, _, replica = make_migrating_cluster()
-    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
-    if is_confirmed:
-        target.run_command_ok(commands.SetSlotNode(SLOT, id_of("B")))
-        world.run(100)
-    owners = ((SLOT, id_of(reported_owner)),)
-    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (), owners))
-    assert replica.core.state.owner_of(SLOT) is replica.view_of(expected_owner)
-
-
-def test_owner_mark_of_successful_retry_overrides_replayed_rollback() -> None:
-    _, _, _, _, replica = make_migrating_cluster()
-    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
-    for owner in "AB":
-        replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (), ((SLOT, id_of(owner)),)))
-        assert replica.core.state.owner_of(SLOT) is replica.view_of(owner)
-
-
-def test_owner_mark_rolls_back_provisional_slot_after_replica_restarts() -> None:
-    world, _, _, _, replica = make_migrating_cluster()
-    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
-    stored = decode_nodes_conf(encode_nodes_conf(replica.core.to_stored_cluster()))
-    restarted = GossipCore(replica.config, random.Random(1), replica, world.now, stored=stored)
-    rollback = commands.RecordPrimaryOpenSlots((), (), (), ((SLOT, id_of("A")),))
-    restarted.run_command(rollback, world.now)
-    assert restarted.state.owner_of(SLOT) is restarted.state.nodes[id_of("A")]
-
-
-def test_replica_gives_up_provisional_slot_even_if_new_owner_has_smaller_epoch() -> None:
-    """The replica replays how its primary took the slot and passed it on, long after the fact."""
-    _, _, _, _, replica = make_migrating_cluster()
-    epoch = replica.view_of("A").config_epoch
-    assert epoch < replica.view_of("B").config_epoch
-    replica.run_command_ok(commands.RecordPrimaryOpenSlots((), (), (SLOT,)))
-    replica.run_command_ok(commands.RecordOwnerFromPrimary(1 << SLOT, id_of("A"), epoch))
-    assert replica.core.state.owner_of(SLOT) is replica.view_of("A")
 
 
 def test_promoted_replica_discards_invalid_migrating_and_importing_states() -> None:
     world, _, _, source_replica, _ = make_migrating_cluster()
     foreign = next(s for s in range(16_384) if world.sims["C"].myself.slot_mask >> s & 1)
     marks = ((SLOT, "9" * 40), (foreign, id_of("B")))
-    source_replica.run_command_ok(commands.RecordPrimaryOpenSlots(marks, ((SLOT + 1, id_of("B")),)))
+    source_replica.run_command_ok(record_marks(marks, ((SLOT + 1, id_of("B")),)))
     take_over(world, source_replica)
     assert not source_replica.core.state.migrating_to
     assert not source_replica.core.state.importing_from
@@ -147,7 +110,7 @@ def test_cluster_reset_clears_replicas_copy_of_migrating_slots() -> None:
     world, _, _, source_replica, _ = make_migrating_cluster()
     source_replica.run_command_ok(commands.Reset(hard=False))
     world.run(100)
-    assert not source_replica.core.state.primary_migrating_to
+    assert not source_replica.core.state.slot_record.migrating_to
 
 
 def nodes_claiming_slot(world: World, slot: int) -> list[str]:

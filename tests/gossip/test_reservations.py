@@ -18,7 +18,7 @@ from clustrio.gossip.messages import (
 )
 from clustrio.gossip.packets import broadcast_pong
 
-from ..support.gossip_world import SimNode, World, id_of
+from ..support.gossip_world import SimNode, World
 
 NODE_TIMEOUT_MS = 1000
 
@@ -30,7 +30,10 @@ def make_five_shard_cluster() -> World:
 
 def reserve_epoch(world: World, name: str, epoch: int = 50) -> commands.CommandResult:
     """Request an epoch, and return the result once the replies have had time to arrive."""
-    request = commands.ReserveEpoch(epoch, id_of(name))
+    request = commands.ReserveEpoch()
+    state = world.sims[name].core.state
+    # Continue a reservation of this epoch, instead of choosing the next free one.
+    state.epoch_reservation.epoch, state.epoch_reservation.requested_at = epoch, 0
     world.sims[name].run_command(request)
     world.run(5)
     return world.sims[name].run_command(request)
@@ -226,7 +229,7 @@ def test_only_the_epochs_module_assigns_a_nodes_own_config_epoch() -> None:
         ("gossip/claims.py", "node"),
         ("gossip/heartbeat.py", "node"),
         ("gossip/planner_transport.py", "node"),
-        ("gossip/slot_handover.py", "owner"),
+        ("gossip/slot_ownership.py", "owner"),
     }
     assert {grant for grant in grants if grant[0] != "gossip/epochs.py"} == {
         ("gossip/election.py", "ELECTION"),

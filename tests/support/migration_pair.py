@@ -99,6 +99,12 @@ class ClusteredNode(MemoryNode):
         skip_startup_delay(self.cluster.core.state, self.machine.clock.monotonic_ms)
         self.cluster.process_bus_input(ConfigChanged(self.cluster.core.config))
 
+    def tick_cluster(self, elapsed_ms: int = 100) -> None:
+        """Advance both clocks, and run the cluster's periodic work."""
+        self.advance(elapsed_ms)
+        self.clock.monotonic_ms += elapsed_ms
+        self.cluster.tick()
+
     def last_job(self, operation: MigrationDirection) -> SlotMigrationJob:
         return next(job for job in self.migration.job_log.jobs if job.direction is operation)
 

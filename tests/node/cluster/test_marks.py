@@ -1,8 +1,10 @@
-"""Tests that CLUSTER SETSLOT waits until the replicas have received the slot's migration state."""
+"""Tests of how CLUSTER SETSLOT replicates the slot record, and of deleting a slot's keys."""
 
 import pytest
 
+from clustrio.gossip.slot_record import SlotRecord, parse_slot_record
 from clustrio.node.cluster.cluster import Cluster
+from clustrio.node.cluster.record_stream import RECORD_COMMAND
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
@@ -35,40 +37,56 @@ def pair() -> MigrationPair:
     return MigrationPair()
 
 
-def test_setslot_migrating_takes_effect_after_replica_acknowledges(pair: MigrationPair) -> None:
+def take_records(replica: MemoryClient) -> list[SlotRecord]:
+    """Return the slot records that a replica has received since the last call."""
+    commands = replica.take_pushed()
+    return [parse_slot_record(args[3].decode()) for args in commands if args[:3] == RECORD_COMMAND]
+
+
+def test_setslot_applies_immediately_but_replies_after_replica_ack(pair: MigrationPair) -> None:
     replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    assert operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id)) == b""
-    assert not pair.a.cluster.routing_state.table.migrating
-    replicated = take_outbox_bytes(replica)
-    assert b"MARKS\r\n$9\r\nMIGRATING\r\n$1\r\n5\r\n$40\r\n" + pair.b.id.encode() in replicated
-    assert b"GETACK" in replicated
-    acknowledge_from_all_replicas(pair)
-    assert b"".join(operator.session.outbox) == b"+OK\r\n"
+    assert operator.send(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id)) == []
     assert pair.a.cluster.routing_state.table.migrating == {5: pair.b.id}
-    # The replica already has the current marks, so they aren't sent again.
-    assert b"MARKS" not in take_outbox_bytes(replica)
+    assert [record.migrating_to for record in take_records(replica)] == [((5, pair.b.id),)]
+    acknowledge_from_all_replicas(pair)
+    assert operator.take_pushed() == ["OK"]
+    assert not take_records(replica)
 
 
-def test_setslot_without_replica_ack_fails_and_is_rolled_back(pair: MigrationPair) -> None:
+@pytest.mark.parametrize("is_disconnected", [False, True])
+def test_setslot_without_replica_ack_is_not_rolled_back(
+    pair: MigrationPair, is_disconnected: bool
+) -> None:
     replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
-    take_outbox_bytes(replica)
+    operator.send(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
+    assert take_records(replica)
+    if is_disconnected:
+        pair.a.machine.clients.disconnect(operator.session)
     pair.a.advance(2001)
     pair.a.tick()
-    assert operator.session.outbox[0] == b"-NOREPLICAS Not enough good replicas to write.\r\n"
-    assert not pair.a.cluster.routing_state.table.migrating
-    assert b"MARKS" in take_outbox_bytes(replica)
+    assert operator.take_pushed() == ([] if is_disconnected else ["OK"])
+    assert pair.a.cluster.routing_state.table.migrating == {5: pair.b.id}
+    assert not take_records(replica)
 
 
-def test_setslot_of_disconnected_client_is_rolled_back_on_replicas(pair: MigrationPair) -> None:
-    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
-    take_outbox_bytes(replica)
-    pair.a.machine.clients.disconnect(operator.session)
-    assert take_outbox_bytes(replica).endswith(b"MARKS\r\n")
+@pytest.mark.parametrize("has_majority", [True, False])
+def test_setslot_node_on_target_only_takes_slot_with_majority(
+    pair: MigrationPair, has_majority: bool
+) -> None:
+    assert pair.a.call("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id) == "OK"
+    replica, table = attach_replica(pair, "slot-marks"), pair.a.cluster.routing_state.table
+    assert pair.a.send(("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id, "TIMEOUT", 50)) == []
+    assert table.owner(9000) == pair.b.id
+    if not has_majority:
+        pair.a.tick_cluster(51)
+    pair.exchange_packets()
+    (reply,) = pair.a.take_pushed()
+    assert reply.startswith("OK" if has_majority else "ERR No majority")
+    assert (table.owner(9000) == pair.a.id) == (not table.importing) == has_majority
+    assert any(record.gained_slots for record in take_records(replica)) == has_majority
 
 
-def test_demoted_primary_sends_no_setslot_rollback_to_its_replicas(pair: MigrationPair) -> None:
+def test_demoted_primary_writes_nothing_for_waiting_setslot(pair: MigrationPair) -> None:
     """A write of its own would make its stream differ from that of the new primary."""
     replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
     operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
@@ -87,18 +105,14 @@ def test_setslot_during_atomic_migration_is_refused_before_replicas_see_it(
     assert pair.a.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", pair.b.id) == "OK"
     reply = pair.a.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
     assert reply.endswith(b"with CLUSTER CANCELSLOTMIGRATIONS on its source\r\n")
-    assert b"MARKS" not in take_outbox_bytes(replica)
+    assert not take_records(replica)
 
 
 def test_concurrent_setslots_keep_each_others_marks_on_replicas(pair: MigrationPair) -> None:
-    replica, first, second = attach_replica(pair, "slot-marks"), pair.a.connect(), pair.a.connect()
-    first.send_undecoded(("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id))
-    take_outbox_bytes(replica)
-    second.send_undecoded(("CLUSTER", "SETSLOT", 9001, "IMPORTING", pair.b.id))
-    assert b"\r\n9000\r\n" in take_outbox_bytes(replica)
-    pair.a.machine.clients.disconnect(first.session)
-    replicated = take_outbox_bytes(replica)
-    assert (b"\r\n9000\r\n" in replicated, b"\r\n9001\r\n" in replicated) == (False, True)
+    replica = attach_replica(pair, "slot-marks")
+    for slot in 9000, 9001:
+        assert pair.a.connect().send(("CLUSTER", "SETSLOT", slot, "IMPORTING", pair.b.id)) == []
+    assert take_records(replica)[-1].importing_from == ((9000, pair.b.id), (9001, pair.b.id))
 
 
 def test_setslot_timeout_option_limits_wait_for_replicas(pair: MigrationPair) -> None:
@@ -107,26 +121,22 @@ def test_setslot_timeout_option_limits_wait_for_replicas(pair: MigrationPair) ->
     operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id, "TIMEOUT", 50))
     pair.a.advance(51)
     pair.a.tick()
-    assert operator.session.outbox[0] == b"-NOREPLICAS Not enough good replicas to write.\r\n"
+    assert operator.session.outbox[0] == b"+OK\r\n"
     wrong = ("CLUSTER", "SETSLOT", 5, "STABLE", "TIMEOUT", "x")
     assert pair.a.call(*wrong) == Failure("ERR timeout is not an integer or out of range")
 
 
-def test_rejected_setslot_is_rolled_back_on_replicas(pair: MigrationPair) -> None:
-    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    operator.send_undecoded(("CLUSTER", "SETSLOT", 9000, "MIGRATING", pair.b.id))
-    assert b"9000" in take_outbox_bytes(replica)
-    acknowledge_from_all_replicas(pair)
-    assert operator.session.outbox[0] == b"-ERR I'm not the owner of hash slot 9000\r\n"
-    replicated = take_outbox_bytes(replica)
-    assert b"MARKS" in replicated
-    assert b"9000" not in replicated
+def test_rejected_setslot_is_not_replicated(pair: MigrationPair) -> None:
+    replica = attach_replica(pair, "slot-marks")
+    reply = pair.a.call("CLUSTER", "SETSLOT", 9000, "MIGRATING", pair.b.id)
+    assert reply == "ERR I'm not the owner of hash slot 9000"
+    assert not take_records(replica)
 
 
 def test_setslot_skips_replica_without_slot_marks_capability(pair: MigrationPair) -> None:
     replica = attach_replica(pair)
     assert pair.a.call("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id) == "OK"
-    assert take_outbox_bytes(replica) == b""
+    assert not take_records(replica)
 
 
 def test_new_replica_receives_migrating_slot_state_after_full_sync(pair: MigrationPair) -> None:
@@ -142,30 +152,20 @@ def test_new_replica_receives_migrating_slot_state_after_full_sync(pair: Migrati
     replication.on_full_sync_snapshot_started([peer])
     late.session.outbox.clear()
     replication.put_replica_online(peer)
-    assert b"MIGRATING" in take_outbox_bytes(late)
+    assert take_records(late)[-1].migrating_to == ((5, pair.b.id),)
 
 
-def test_setslot_node_on_target_waits_for_replicas_before_taking_slot(pair: MigrationPair) -> None:
-    assert pair.a.call("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id) == "OK"
-    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
-    operator.send_undecoded(("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id))
-    assert b"$5\r\nTAKEN\r\n$4\r\n9000\r\n" in take_outbox_bytes(replica)
-    assert pair.a.cluster.routing_state.table.owner(9000) == pair.b.id
-    acknowledge_from_all_replicas(pair)
-    assert pair.a.cluster.routing_state.table.owner(9000) == pair.a.id
-
-
-def test_syncslots_marks_is_rejected_from_normal_client(pair: MigrationPair) -> None:
-    args = ("CLUSTER", "SYNCSLOTS", "MARKS", "MIGRATING", 5, pair.b.id)
+def test_syncslots_record_is_rejected_from_normal_client(pair: MigrationPair) -> None:
+    args = ("CLUSTER", "SYNCSLOTS", "RECORD", "0;incoming:5")
     assert pair.a.call(*args) == Failure("ERR syntax error")
 
 
-@pytest.mark.parametrize(
-    "args", ["MIGRATING", "MIGRATING x y", "AWAY 5 y", "TAKEN -1 -", "OWNER 16384 y"]
-)
-def test_malformed_syncslots_marks_from_primary_is_rejected(pair: MigrationPair, args: str) -> None:
+@pytest.mark.parametrize("args", ["", "0 0", "0;away:5", "0;incoming:16384", "\xff"])
+def test_malformed_syncslots_record_from_primary_is_rejected(
+    pair: MigrationPair, args: str
+) -> None:
     replay = pair.b.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
-    replay.apply([b"CLUSTER", b"SYNCSLOTS", b"MARKS", *args.encode().split()])
+    replay.apply([b"CLUSTER", b"SYNCSLOTS", b"RECORD", *args.encode().split()])
     assert replay.failed_count == 1
 
 
@@ -215,5 +215,5 @@ def test_new_slot_owner_is_replicated_only_if_some_replica_supports_it(
 ) -> None:
     redis_replica = attach_replica(pair)
     replica = attach_replica(pair, "slot-marks") if has_clustrio_replica else redis_replica
-    pair.a.machine.parts[Cluster].open_slot_sender.propagate_owner([5], pair.b.id, 7)
+    pair.a.machine.parts[Cluster].record_stream.send_owner(1 << 5, pair.b.id, 7)
     assert (b"OWNER" in take_outbox_bytes(replica)) == has_clustrio_replica

@@ -7,12 +7,11 @@ from time import process_time
 
 import pytest
 
-from clustrio.gossip import commands as ask
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.holds import RequestHolds
 from clustrio.node.migration.exports import CHUNK_KEYS_MAX
 from clustrio.node.migration.jobs import JobEndedError, JobState, MigrationDirection
-from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES
+from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES, AofState
 
 from ...support.cycles import collect_young_cycles, collections_disabled
 from ...support.memory_node import CommandArg, Failure
@@ -82,18 +81,16 @@ def test_slot_migration_leaves_no_reference_cycles() -> None:
 
 
 def test_migration_target_syncs_aof_before_taking_slots() -> None:
-    pair = MigrationPair()
-    pair.begin()
-    table = pair.b.cluster.routing_state.table
-    owners: list[str | None] = []
-
-    def sync_aof() -> bool:
-        owners.append(table.owner(0))
-        return True
-
-    pair.b.files.sync_aof = sync_aof
-    pair.hand_over()
-    assert owners == [pair.a.id]
+    pair = pair_with_keys_sent()
+    pair.release()
+    table, persistence = pair.b.cluster.routing_state.table, pair.b.machine.persistence
+    persistence.aof_state = AofState.ON
+    pair.b.files.request_fsync = lambda: 100
+    pair.exchange_packets()
+    assert table.owner(0) == pair.a.id
+    assert_imported_keys_hidden(pair)
+    persistence.fsynced_aof_position = 100
+    pair.b.cluster.advance_migrations()
     assert table.owner(0) == pair.b.id
 
 
@@ -161,16 +158,12 @@ def test_writes_during_slot_migration_reach_target(seed: int) -> None:
 def test_requests_for_migrating_slots_wait_only_during_handover() -> None:
     pair = pair_with_keys_sent()
     reader, writer, other, script = (pair.a.connect() for _ in range(4))
-    epoch = pair.send_syncslots("PREPARE")
     pair.pause()
     assert reader.send(("GET", migrating_key(0))) == []
     assert writer.send(("SET", migrating_key(1), "new"), ("PING",)) == []
     assert script.send(("FLUSHALL",)) == []
     assert other.call("SET", "{foo}", 1) != []
-    pair.send_all_chunks()
-    pair.a.migration.grant_handover(pair.job, 5000)
-    assert pair.send_syncslots("FINISH", epoch) == "OK"
-    pair.a.migration.complete_export(pair.job)
+    pair.hand_over()
     for client in (reader, writer):
         reply = pair.a.machine.run_backlog(client.session)
         assert reply.startswith(b"-MOVED ")
@@ -221,9 +214,10 @@ def test_aborted_slot_migration_leaves_source_unchanged(name: str, is_closed: bo
 def test_flushed_migration_target_does_not_take_slots(command: str) -> None:
     """The target's replicas and AOF have lost the keys that were imported before the flush."""
     pair = pair_with_keys_sent()
-    epoch = pair.send_syncslots("PREPARE")
+    pair.release()
     assert pair.b.call(command) == "OK"
-    assert "flushed" in str(pair.send_syncslots("FINISH", epoch))
+    pair.exchange_packets()
+    assert pair.a.call("GET", migrating_key(3)) == b"3"
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
     assert pair.b.cluster.routing_state.table.owner(0) == pair.a.id
     assert pair.b.machine.keyspace.effects.consumers == [pair.b]
@@ -248,7 +242,7 @@ def test_steps_of_canceled_slot_migration_raise_error() -> None:
         lambda: migration.set_active_job_state(pair.job, JobState.SNAPSHOTTING),
         lambda: migration.start_reading_slots(pair.job),
         lambda: migration.pause_slot_requests(pair.job),
-        lambda: migration.grant_handover(pair.job, 5000),
+        lambda: migration.grant_handover(pair.job),
     ):
         with pytest.raises(JobEndedError):
             step()
@@ -258,73 +252,25 @@ def test_steps_of_canceled_slot_migration_raise_error() -> None:
 
 
 def test_slot_migration_cannot_be_canceled_after_handover_is_granted() -> None:
-    pair = MigrationPair()
-    add_migrating_keys(pair.a, 10)
-    pair.begin()
-    epoch = pair.send_syncslots("PREPARE")
-    pair.pause()
-    pair.send_all_chunks()
-    pair.a.migration.grant_handover(pair.job, 5000)
+    pair = pair_with_keys_sent()
+    pair.release()
     assert pair.a.call("CLUSTER", "CANCELSLOTMIGRATIONS", "ALL") == "OK"
     assert pair.job.state.value == "failover-granted"
-    pair.send_syncslots("FINISH", epoch)
-    pair.a.migration.complete_export(pair.job)
+    pair.exchange_packets()
     assert pair.job.state.value == "success"
 
 
-def test_migration_succeeds_if_gossip_reports_new_owner_before_target_replies() -> None:
+def test_migration_target_syncs_new_config_epoch_to_disk() -> None:
     pair = pair_with_keys_sent()
-    pair.pause()
-    pair.a.migration.grant_handover(pair.job, 5000)
-    pair.a.cluster._on_slots_moved(list(range(100)), pair.b.id)
-    assert pair.job.state is JobState.SUCCESS
-    pair.a.migration.complete_export(pair.job)
-    assert not pair.a.machine.parts[RequestHolds].is_active
-
-
-def test_syncslots_status_aborts_unfinished_import() -> None:
-    """A FINISH that is still in flight must no longer find the job."""
-    pair = pair_with_keys_sent()
-    epoch = pair.send_syncslots("PREPARE")
-    again = pair.b.connect()
-    args = ("STATUS", "NAME", pair.job.name, "SLOTSRANGE", 0, 99)
-    assert again.call("CLUSTER", "SYNCSLOTS", *args) == b"failed"
-    assert pair.send_syncslots("FINISH", epoch) == Failure("ERR No such slot migration job")
-    assert pair.b.call("DBSIZE") == 0
-
-
-def test_syncslots_status_reports_success_of_finished_import() -> None:
-    pair = pair_with_keys_sent()
-    assert pair.send_syncslots("FINISH", pair.send_syncslots("PREPARE")) == "OK"
-    args = ("STATUS", "NAME", pair.job.name, "SLOTSRANGE", 0, 99)
-    assert pair.b.connect().call("CLUSTER", "SYNCSLOTS", *args) == b"success"
-
-
-def test_migration_target_syncs_new_config_epoch_to_disk_on_finish() -> None:
-    pair = MigrationPair()
-    pair.begin()
-    epoch = pair.send_syncslots("PREPARE")
-    pair.b.bus.saved.clear()
-    assert pair.send_syncslots("FINISH", epoch) == "OK"
-    stored, must_sync = pair.b.bus.saved[0]
-    assert must_sync
-    assert [node.config_epoch for node in stored.nodes if node.node_id == pair.b.id] == [epoch]
-
-
-def test_migration_source_does_not_bump_epoch_during_handover() -> None:
-    pair = MigrationPair()
-    pair.begin()
-    epoch = pair.send_syncslots("PREPARE")
-    pair.pause()
-    pair.a.migration.grant_handover(pair.job, 5000)
-    before = pair.a.cluster.core.state.myself.config_epoch
-    pair.a.cluster.run_command(ask.BumpEpoch())
-    assert pair.a.cluster.core.state.myself.config_epoch == before
-    pair.send_syncslots("FINISH", epoch)
-    pair.a.migration.complete_export(pair.job)
-    pair.a.cluster.run_command(ask.BumpEpoch())
-    assert pair.a.cluster.core.state.myself.config_epoch > before
-    assert pair.a.cluster.routing_state.table.owner(5) == pair.b.id
+    pair.hand_over()
+    myself = pair.b.cluster.core.state.myself
+    first_save = next(
+        (node.config_epoch, must_sync)
+        for stored, must_sync in pair.b.bus.saved
+        for node in stored.nodes
+        if node.slots == myself.slots
+    )
+    assert first_save == (myself.config_epoch, True)
 
 
 def test_drop_foreign_keys_deletes_only_keys_of_unowned_slots() -> None:

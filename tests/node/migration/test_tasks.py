@@ -58,9 +58,9 @@ def test_canceled_migration_task_rejects_in_flight_export(pair: MigrationPair) -
 
 def test_migration_cancel_on_target_leaves_keys_on_source(pair: MigrationPair) -> None:
     send_keys(pair)
-    epoch = pair.send_syncslots("PREPARE")
+    pair.release()
     assert pair.b.call(*MIGRATION, "CANCEL", "ID", pair.job.task_id) == 1
-    assert pair.send_syncslots("FINISH", epoch) == NO_SUCH_JOB
+    pair.exchange_packets()
     advance_one_second(pair.b)
     assert latest_task_status(pair.b)[b"state"] == b"canceled"
     assert (len(stored_items(pair.a)), len(stored_items(pair.b)), len(pair.b.requested_jobs)) == (
@@ -74,7 +74,7 @@ def test_migration_cancel_on_source_is_ignored_after_handover_is_granted(
     pair: MigrationPair,
 ) -> None:
     send_keys(pair)
-    pair.a.migration.grant_handover(pair.job, 5000)
+    pair.release()
     assert pair.a.call(*MIGRATION, "CANCEL", "ALL") == 0
 
 

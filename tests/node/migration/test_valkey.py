@@ -108,8 +108,7 @@ def test_import_from_valkey_sends_ack_every_second() -> None:
     pair = MigrationPair()
     start_valkey_import(pair)
     for _ in range(3):
-        pair.b.advance(600)
-        pair.b.tick()
+        pair.b.tick_cluster(600)
     assert pair.link.take_pushed() == [[b"CLUSTER", b"SYNCSLOTS", b"ACK"]] * 2
 
 
@@ -123,7 +122,9 @@ def test_export_to_valkey_converts_chunks_to_commands_that_recreate_keys() -> No
     expected = stored_items(pair.a).keys()
     args = ("SLOTSRANGE", 0, 99, "NODE", pair.b.id)
     assert pair.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
-    export = pair.a.migration.start_reading_slots(pair.a.requested_jobs[-1], RdbDialect.VALKEY)
+    pair.job = pair.a.requested_jobs[-1]
+    pair.start_reading_slots(RdbDialect.VALKEY)
+    export = pair.export
     start_valkey_import(pair)
     while chunk := export.next_chunk():
         pair.link.send(*chunk_to_commands(chunk))
@@ -132,25 +133,6 @@ def test_export_to_valkey_converts_chunks_to_commands_that_recreate_keys() -> No
     assert stored_items(pair.b).keys() == expected
     assert pair.b.call("PTTL", migrating_key(1)) == 50_000
     assert pair.b.call("HPTTL", "{06S}hash", "FIELDS", 1, "f") == [50_000]
-
-
-def test_export_to_silent_valkey_target_reclaims_slots_with_higher_epoch() -> None:
-    pair = MigrationPair()
-    add_migrating_keys(pair.a, 3)
-    args = ("SLOTSRANGE", 0, 99, "NODE", pair.b.id)
-    assert pair.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
-    job = pair.a.requested_jobs[-1]
-    pair.a.migration.start_reading_slots(job, RdbDialect.VALKEY)
-    assert pair.a.migration.pause_slot_requests(job)
-    pair.a.migration.grant_handover(job, 5000)
-    # If the target took the slots, it used the next epoch.
-    state = pair.a.cluster.core.state
-    target_epoch = state.current_epoch + 1
-    pair.a.migration.choose_reclaim_epoch(job, job.handover_epoch)
-    assert pair.a.migration.reclaim_unconfirmed_slots(job) is None
-    assert state.myself.config_epoch > target_epoch
-    assert job.state is JobState.FAILED
-    assert pair.a.call("GET", migrating_key(1)) == b"1"
 
 
 @pytest.mark.parametrize("source", ["Clustrio", "Valkey"])

@@ -1,6 +1,7 @@
 """Tests of the source of a slot migration to Valkey. The test acts as the Valkey node."""
 
 from typing import cast
+from unittest.mock import MagicMock
 
 import trio
 import trio.testing
@@ -41,11 +42,25 @@ def test_link_loss_during_valkey_failover_grant_reclaims_slots_with_new_epoch() 
     add_migrating_keys(source, 3)
     assert source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 99, "NODE", pair.b.id) == "OK"
     job, state = source.requested_jobs[-1], source.cluster.core.state
-    export = source.migration.start_reading_slots(job, RdbDialect.VALKEY)
+    pair.job = job
+    pair.start_reading_slots(RdbDialect.VALKEY)
     # The target may have received the grant, and taken the slots with the next epoch.
     target_epoch = state.current_epoch + 1
-    transfer = ValkeyTransfer(source.machine, job, export, cast("SlotLink", LinkLostAtGrant()))
-    trio.run(transfer.run, trio.Lock(), clock=trio.testing.MockClock(autojump_threshold=0))
+    plane = MagicMock(machine=source.machine)
+    transfer = ValkeyTransfer(plane, job, pair.export, cast("SlotLink", LinkLostAtGrant()))
+
+    async def run_until_job_ends() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(transfer.run, trio.Lock())
+            for _ in range(10):
+                await trio.sleep(0.1)
+                pair.exchange_packets()
+            assert job.is_handing_over
+            source.tick_cluster(60_000)
+            pair.exchange_packets()
+            nursery.cancel_scope.cancel()
+
+    trio.run(run_until_job_ends, clock=trio.testing.MockClock(autojump_threshold=0))
     assert job.state is JobState.FAILED
     assert state.myself.config_epoch > target_epoch
     assert source.call("GET", migrating_key(1)) == b"1"

@@ -6,11 +6,10 @@ import pytest
 
 from clustrio.gossip import commands, epoch_reservations
 from clustrio.gossip.messages import Pong
-from clustrio.gossip.outputs import DeleteKeysInSlots
+from clustrio.gossip.slot_record import Release, SlotRecord
 
 from ..support.gossip_world import SimNode, World, id_of
 
-SLOTS = tuple(range(100))
 SLOTS_MASK = (1 << 100) - 1
 NODE_TIMEOUT_MS = 1000
 
@@ -25,26 +24,23 @@ def make_handover_cluster(primaries: int = 3, replicas: int = 0) -> tuple[World,
     return world, source, target
 
 
-def prepare_handover_epoch(world: World, source: SimNode, target: SimNode) -> int:
-    answer = target.run_command(commands.ProposeHandoverEpoch())
-    assert isinstance(answer, commands.Done)
-    assert isinstance(answer.value, int)
-    reserve_epoch(world, answer.value, source, target)
-    source.run_command_ok(commands.FreezeOwnConfigEpoch(world.now + 5000))
-    return answer.value
+def release_slots(source: SimNode, slots: int = SLOTS_MASK) -> None:
+    shard_id = source.view_of("B").shard_id
+    release = Release("1" * 40, slots, id_of("B"), shard_id, source.myself.config_epoch)
+    source.run_command_ok(commands.SetSlotRecord(SlotRecord(release=release)))
 
 
-def reserve_epoch(world: World, epoch: int, *nodes: SimNode) -> None:
-    request = commands.ReserveEpoch(epoch, id_of("A"))
-    for node in nodes:
-        node.run_command(request)
+def reserve_epoch(world: World, node: SimNode) -> None:
+    node.run_command(commands.ReserveEpoch())
     world.run(5)
-    for node in nodes:
-        node.run_command_ok(request)
+    node.run_command_ok(commands.ReserveEpoch())
 
 
-def take_slots(target: SimNode, epoch: int) -> None:
-    target.run_command_ok(commands.TakeSlots(SLOTS, id_of("A"), epoch))
+def release_and_claim(world: World, slots: int = SLOTS_MASK) -> None:
+    """Let B claim slots that A has released. The claim hasn't been delivered yet."""
+    release_slots(world.sims["A"], slots)
+    reserve_epoch(world, world.sims["B"])
+    world.sims["B"].run_command_ok(commands.ClaimSlots(slots))
 
 
 def slot_owners(world: World) -> set[str]:
@@ -53,102 +49,66 @@ def slot_owners(world: World) -> set[str]:
 
 def test_slot_handover_changes_owner_on_all_nodes() -> None:
     world, source, target = make_handover_cluster()
-    epoch = prepare_handover_epoch(world, source, target)
-    take_slots(target, epoch)
-    assert target.myself.config_epoch == epoch
+    release_and_claim(world)
+    assert target.myself.config_epoch > source.myself.config_epoch
     assert target.myself.slot_mask & SLOTS_MASK == SLOTS_MASK
-    source.run_command_ok(commands.GiveSlots(SLOTS, id_of("B")))
+    source.run_command_ok(commands.GiveSlots(SLOTS_MASK, id_of("B")))
     assert not source.myself.slot_mask & SLOTS_MASK
-    assert any(isinstance(change, DeleteKeysInSlots) for change in source.changes)
+    assert source.core.state.slot_record.release is None
     world.run(10)
     assert slot_owners(world) == {"B"}
 
 
 def test_slot_handover_is_synced_to_disk_before_being_announced() -> None:
-    world, source, target = make_handover_cluster()
-    request = commands.TakeSlots(SLOTS, id_of("A"), prepare_handover_epoch(world, source, target))
+    world, _, target = make_handover_cluster()
+    reserve_epoch(world, target)
+    request = commands.ClaimSlots(SLOTS_MASK)
     _, outputs = target.core.run_command(request, world.now)
     assert outputs.must_fsync
     assert outputs.state_to_save is not None
     (myself,) = [node for node in outputs.state_to_save.nodes if node.node_id == id_of("B")]
-    assert myself.config_epoch == request.epoch < outputs.state_to_save.current_epoch
+    assert myself.config_epoch == target.myself.config_epoch < outputs.state_to_save.current_epoch
     assert outputs.packets_to_send
 
 
 def test_source_detects_slot_handover_from_gossip_alone() -> None:
-    world, source, target = make_handover_cluster()
-    take_slots(target, prepare_handover_epoch(world, source, target))
+    world, source, _ = make_handover_cluster()
+    release_and_claim(world)
     world.run(10)
     assert slot_owners(world) == {"B"}
     assert not source.myself.slot_mask & SLOTS_MASK
     # The gossip arrived before the target's direct reply, which must still be accepted.
-    source.run_command_ok(commands.GiveSlots(SLOTS, id_of("B")))
+    source.run_command_ok(commands.GiveSlots(SLOTS_MASK, id_of("B")))
 
 
-@pytest.mark.parametrize("wrong", ["epoch", "owner", "stranger", "replica", "held"])
-def test_invalid_take_slots_request_is_rejected_and_changes_nothing(wrong: str) -> None:
-    world, source, target = make_handover_cluster(replicas=1)
-    epoch = prepare_handover_epoch(world, source, target)
-    source_id, slots = id_of("A"), SLOTS
-    if wrong == "epoch":
-        epoch = source.myself.config_epoch
-    elif wrong == "owner":
-        slots = (*SLOTS, 16_000)
-    elif wrong == "stranger":
-        source_id = id_of("X")
-    elif wrong == "replica":
-        target = next(sim for sim in world.sims.values() if sim.myself.is_replica)
-    else:
-        target.run_command_ok(commands.FreezeOwnConfigEpoch(world.now + 1000))
-    before = target.core.to_stored_cluster()
-    assert isinstance(
-        target.run_command(commands.TakeSlots(slots, source_id, epoch)), commands.Refused
-    )
-    assert target.core.to_stored_cluster() == before
+@pytest.mark.parametrize("name", ["B", "E"], ids=["minority", "replica"])
+def test_claim_without_reserved_epoch_is_refused(name: str) -> None:
+    world, _, _ = make_handover_cluster(replicas=1)
+    world.cut("B")
+    for _ in range(2):
+        answer = world.sims[name].run_command(commands.ClaimSlots(SLOTS_MASK))
+        assert isinstance(answer, commands.Refused)
+        world.run(5)
+    assert slot_owners(world) == {"A"}
 
 
-def test_source_config_epoch_stays_fixed_during_slot_handover() -> None:
-    """With a new epoch, the source would win back the slots whose keys it is about to delete."""
+def test_source_with_new_epoch_does_not_win_back_released_slots() -> None:
     world, source, target = make_handover_cluster()
-    epoch = prepare_handover_epoch(world, source, target)
-    before = source.myself.config_epoch
-    source.run_command(commands.BumpEpoch())
-    assert source.myself.config_epoch == before
-    # An epoch collision doesn't change the epoch either.
-    other = world.sims["C"]
-    other.myself.config_epoch = before
-    world.run(2 * NODE_TIMEOUT_MS)
-    assert source.myself.config_epoch == before
-    source.run_command_ok(commands.SetSlotImporting(16_000, id_of("C")))
-    assert isinstance(
-        source.run_command(commands.SetSlotNode(16_000, id_of("A"))), commands.Refused
-    )
-    take_slots(target, epoch)
-    source.run_command_ok(commands.GiveSlots(SLOTS, id_of("B")))
-    world.run(10)
+    release_and_claim(world)
+    source.run_command_ok(commands.BumpEpoch())
+    assert source.myself.config_epoch > target.myself.config_epoch
+    world.run(3 * NODE_TIMEOUT_MS)
     assert slot_owners(world) == {"B"}
 
 
 def test_bumpepoch_on_source_after_handover_does_not_reclaim_slots() -> None:
     world, source, target = make_handover_cluster()
-    take_slots(target, prepare_handover_epoch(world, source, target))
-    source.run_command_ok(commands.GiveSlots(SLOTS, id_of("B")))
-    source.run_command_ok(commands.FreezeOwnConfigEpoch(None))
+    release_and_claim(world)
+    source.run_command_ok(commands.GiveSlots(SLOTS_MASK, id_of("B")))
     source.run_command_ok(commands.BumpEpoch())
     assert source.myself.config_epoch >= target.myself.config_epoch
     world.run(3 * NODE_TIMEOUT_MS)
     assert slot_owners(world) == {"B"}
-
-
-def test_epoch_hold_for_slot_handover_expires_automatically() -> None:
-    world, source, target = make_handover_cluster()
-    prepare_handover_epoch(world, source, target)
-    world.run(5001)
-    before = source.myself.config_epoch
-    target.run_command_ok(commands.BumpEpoch())
-    world.run(10)
-    source.run_command_ok(commands.BumpEpoch())
-    assert source.myself.config_epoch > before
 
 
 def test_source_permanently_reclaims_slots_if_target_dies_before_announcing() -> None:
@@ -156,11 +116,12 @@ def test_source_permanently_reclaims_slots_if_target_dies_before_announcing() ->
     outdated.
     """
     world, source, target = make_handover_cluster()
-    epoch = prepare_handover_epoch(world, source, target)
+    release_slots(source)
+    reserve_epoch(world, target)
     world.cut("B")
-    take_slots(target, epoch)
+    target.run_command_ok(commands.ClaimSlots(SLOTS_MASK))
     world.kill("B")
-    request = commands.ReclaimSlots(SLOTS, epoch + 2)
+    request = commands.ClaimSlots(SLOTS_MASK)
     assert source.run_command(request) == epoch_reservations.NO_MAJORITY_ERROR
     world.run(5)
     source.run_command_ok(request)
@@ -174,17 +135,14 @@ def test_source_permanently_reclaims_slots_if_target_dies_before_announcing() ->
 
 
 @pytest.mark.parametrize("name", ["A", "B"])
-def test_slot_handover_is_rejected_if_proposed_epoch_has_become_stale(name: str) -> None:
-    world, source, target = make_handover_cluster()
-    epoch = prepare_handover_epoch(world, source, target)
-    source.run_command_ok(commands.FreezeOwnConfigEpoch(None))
+def test_claim_needs_new_reservation_if_its_epoch_has_become_stale(name: str) -> None:
+    world, _, target = make_handover_cluster()
+    reserve_epoch(world, target)
     world.sims[name].run_command_ok(commands.BumpEpoch())
     world.run(2 * NODE_TIMEOUT_MS)
-    assert isinstance(
-        target.run_command(commands.TakeSlots(SLOTS, id_of("A"), epoch)), commands.Refused
-    )
+    assert isinstance(target.run_command(commands.ClaimSlots(SLOTS_MASK)), commands.Refused)
     assert slot_owners(world) == {"A"}
-    take_slots(target, prepare_handover_epoch(world, source, target))
+    release_and_claim(world)
     world.run(10)
     assert slot_owners(world) == {"B"}
 
@@ -198,7 +156,7 @@ def test_failover_right_after_slot_handover_leaves_exactly_one_owner(
     owner.
     """
     world, source, target = make_handover_cluster(primaries=3, replicas=1)
-    take_slots(target, prepare_handover_epoch(world, source, target))
+    release_and_claim(world)
     world.run(delay_ms)
     world.kill(victim)
     world.run_until(partial(_has_live_owner, world), 30 * NODE_TIMEOUT_MS)
@@ -216,44 +174,35 @@ def _has_live_owner(world: World) -> bool:
 
 def test_source_becomes_replica_of_target_after_handing_over_all_slots() -> None:
     world = World().cluster(2, node_timeout_ms=NODE_TIMEOUT_MS)
-    source, target = world.sims["A"], world.sims["B"]
-    everything = tuple(slot for slot in range(16_384) if source.myself.slot_mask >> slot & 1)
-    epoch = prepare_handover_epoch(world, source, target)
-    target.run_command_ok(commands.TakeSlots(everything, id_of("A"), epoch))
+    source = world.sims["A"]
+    everything = source.myself.slot_mask
+    release_and_claim(world, everything)
     source.run_command_ok(commands.GiveSlots(everything, id_of("B")))
     assert source.myself.replica_of == id_of("B")
 
 
-def test_handover_source_cannot_propose_epoch_and_non_owner_cannot_reclaim() -> None:
-    world, source, target = make_handover_cluster()
-    epoch = prepare_handover_epoch(world, source, target)
-    assert isinstance(source.run_command(commands.ProposeHandoverEpoch()), commands.Refused)
-    refusal = target.run_command(commands.ReclaimSlots(SLOTS, epoch))
-    assert refusal == commands.Refused("This node does not own all of the slots")
-
-
 def test_importing_state_clears_on_slot_handover_or_cluster_forget_of_source() -> None:
-    world, source, target = make_handover_cluster()
+    world, _, target = make_handover_cluster()
     for slot in (5, 200):
         target.run_command_ok(commands.SetSlotImporting(slot, id_of("A")))
-    take_slots(target, prepare_handover_epoch(world, source, target))
+    release_and_claim(world)
     assert target.core.state.importing_from == {200: id_of("A")}
     target.run_command_ok(commands.ForgetNode(id_of("A")))
     assert not target.core.state.importing_from
 
 
 def test_source_syncs_the_new_owner_to_disk_before_it_deletes_the_keys() -> None:
-    world, source, target = make_handover_cluster()
-    epoch = prepare_handover_epoch(world, source, target)
-    take_slots(target, epoch)
-    _, outputs = source.core.run_command(commands.GiveSlots(SLOTS, id_of("B"), epoch), world.now)
+    world, source, _ = make_handover_cluster()
+    release_and_claim(world)
+    _, outputs = source.core.run_command(commands.GiveSlots(SLOTS_MASK, id_of("B")), world.now)
     assert outputs.must_fsync
 
 
 def test_delayed_heartbeats_do_not_undo_slot_handover_on_replica() -> None:
     world, source, target = make_handover_cluster(replicas=1)
     replica = world.sims["D"]
-    epoch = prepare_handover_epoch(world, source, target)
+    reserve_epoch(world, target)
+    epoch = target.core.state.epoch_reservation.epoch
     delayed = {"B": Pong(target.header(), ()), "A": Pong(source.header(), ())}
     replica.run_command_ok(commands.RecordOwnerFromPrimary(SLOTS_MASK, id_of("B"), epoch))
     for sender, heartbeat in delayed.items():
