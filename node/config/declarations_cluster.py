@@ -360,7 +360,7 @@ class ClusterDirectives(DirectiveSection):
         "`auto`, it resumes after a short wait with the newest data that is available, or empty if "
         "all of its nodes have lost their data. With `never`, it stays down until the missing "
         "nodes return, unless a connected replica can take over, and a slot migration fails if a "
-        "replica of its target is too slow. Set it on all nodes. (Experimental. Not available in "
+        "replica of its target has failed. Set it on all nodes. (Experimental. Not available in "
         "Redis.)",
     )
     cluster_set_aside = boolean(
