@@ -73,12 +73,13 @@ class AckWaits:
 
     @property
     def healthy_replica_count(self) -> int:
-        """The number of streaming replicas that have responded recently."""
+        """The number of online replicas that keep the slot record and have responded recently."""
         now_ms = self._context.clock.unfrozen_now_ms
         replicas = self._replication.replicas
         return sum(
             replica.is_receiving_stream and replica.idle_ms(now_ms) <= HEALTHY_REPLICA_IDLE_MAX_MS
             for replica in replicas
+            if replica.supports_slot_migration_state
         )
 
     def wait_for_healthy_replicas(self, session: Session, timeout_ms: int, reply: bytes) -> bytes:

@@ -65,8 +65,7 @@ def test_setslot_node_on_source_syncs_to_disk_unless_target_epoch_is_newer(
     slot = 16_383
     source.run_command_ok(commands.BumpEpoch())
     world.run(1_000)
-    source.run_command_ok(commands.SetSlotMigrating(slot, id_of("A")))
-    target.run_command_ok(commands.SetSlotImporting(slot, id_of("C")))
+    # The slot isn't open, because a change of the slot record is always synced.
     if knows_epoch:
         target.run_command_ok(commands.BumpEpoch())
         world.run(1_000)
@@ -76,13 +75,9 @@ def test_setslot_node_on_source_syncs_to_disk_unless_target_epoch_is_newer(
     assert outputs.must_fsync is must_sync
 
 
-@pytest.mark.parametrize(("added", "must_sync"), [(-1, True), (0, True), (1, False)])
-def test_losing_withheld_slot_syncs_to_disk_unless_claim_has_newer_epoch(
-    added: int, must_sync: bool
-) -> None:
-    """If the target's claim is newer, it wins even if the source restarts with its old
-    configuration.
-    """
+@pytest.mark.parametrize("added", [-1, 0, 1])
+def test_losing_withheld_slot_syncs_to_disk(added: int) -> None:
+    """A source that restarted with its old configuration could win the slot back."""
     world = World().cluster(3)
     sim = world.sims["A"]
     sim.run_command_ok(commands.SetSlotMigrating(0, id_of("B")))
@@ -93,7 +88,7 @@ def test_losing_withheld_slot_syncs_to_disk_unless_claim_has_newer_epoch(
     mask = sim.view_of("B").slot_mask | 1
     on_claim(turn, sim.view_of("B"), epoch, mask_to_bitmap(mask))
     assert not sim.myself.slot_mask & 1
-    assert turn.must_fsync is must_sync
+    assert turn.must_fsync
 
 
 @pytest.mark.parametrize(("difference", "wins"), [(-1, False), (0, False), (1, True)])

@@ -41,7 +41,9 @@ class ClusteredNode(MemoryNode):
     """A node of the pair."""
 
     def __init__(self, number: int = 0, **settings: str | int) -> None:
-        super().__init__(**{"cluster_enabled": "yes", "port": 7000, "save": '""', **settings})
+        super().__init__(
+            **{"cluster_enabled": "yes", "port": 7000 if number else 6379, "save": '""', **settings}
+        )
         for _ in range(number):
             # Advance the random generator, or all nodes would get the same ID.
             self.machine.rng.getrandbits(160)
@@ -68,8 +70,8 @@ class ClusteredNode(MemoryNode):
             *(other.id, NodeFlag.PRIMARY, 0),
             shard_id=other.cluster.core.state.myself.shard_id,
             ip="127.0.0.1",
-            port=7000,
-            cport=17000,
+            port=other.machine.config.port,
+            cport=other.machine.config.port + 10_000,
             endorsed_us_in_epoch=MAX_EPOCH,
             supports_data_history=True,
         )

@@ -81,7 +81,8 @@ def test_cluster_setslot_flushes_bus_before_replying() -> None:
     cluster.process_bus_input(MessageReceived(-1, ping))
     assert node.call("CLUSTER", "SETSLOT", 7, "IMPORTING", PEER_ID) == "OK"
     bus.recorded.clear()
-    assert node.call("CLUSTER", "SETSLOT", 7, "NODE", OWN_ID) == "OK"
+    # In a transaction, the command doesn't wait for a majority.
+    assert node.send(("MULTI",), ("CLUSTER", "SETSLOT", 7, "NODE", OWN_ID), ("EXEC",))[-1] == ["OK"]
     assert bus.recorded == ["flush", "Pong", "flush"]
     cluster.tick()
     (link_id,) = (link_id for link_id in cluster.core.state.links if link_id != -1)

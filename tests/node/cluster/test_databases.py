@@ -2,7 +2,6 @@
 
 import pytest
 
-from clustrio.gossip import commands as ask
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 
 from ...support.memory_node import DecodedReply, Failure, MemoryClient, MemoryNode
@@ -148,7 +147,7 @@ def test_slot_migration_propagates_each_key_with_its_database() -> None:
 def test_ask_redirect_for_migrating_slot_depends_on_selected_database() -> None:
     pair = MigrationPair(cluster_databases=DATABASE_COUNT)
     pair.a.call("SET", migrating_key(0), "v")
-    pair.a.cluster.run_command(ask.SetSlotMigrating(0, pair.b.id))
+    assert pair.a.call("CLUSTER", "SETSLOT", 0, "MIGRATING", pair.b.id) == "OK"
     other = connect_to_database(pair.a, 1)
     assert pair.a.call("GET", migrating_key(0)) == b"v"
     assert str(other.call("GET", migrating_key(0))).startswith("ASK 0 ")

@@ -135,7 +135,9 @@ def test_imported_or_unassigned_slots_send_no_maint_notification() -> None:
     client = connect_subscribed_client(pair.a)
     pair.a.cluster.run_command(ask.DelSlots((5,)))
     pair.a.call("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id)
-    pair.a.call("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id)
+    pair.a.send(("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id))
+    pair.exchange_packets()
+    assert pair.a.take_pushed() == ["OK"]
     advance_time(pair.a, 5000)
     assert take_notifications(client) == []
 

@@ -3,15 +3,16 @@
 from typing import cast
 from unittest.mock import MagicMock
 
+import pytest
 import trio
 import trio.testing
 
 from clustrio.node.formats.rdb import RdbDialect
 from clustrio.node.migration import valkey
 from clustrio.node.migration.jobs import JobState
+from clustrio.node.platforms import clocks
 from clustrio.node.runtime.cluster.slot_link import CONNECTION_LOST_MESSAGE, LinkLostError, SlotLink
 from clustrio.node.runtime.cluster.valkey_transfer import ValkeyTransfer
-from clustrio.node.runtime.system.clock import update_clock
 
 from ...support.migration_pair import MigrationPair, add_migrating_keys, migrating_key
 
@@ -34,11 +35,12 @@ class LinkLostAtGrant:
         return await self._received.receive()
 
 
-def test_link_loss_during_valkey_failover_grant_reclaims_slots_with_new_epoch() -> None:
+def test_link_loss_during_valkey_failover_grant_reclaims_slots_with_new_epoch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     pair = MigrationPair(cluster_node_timeout=600_000)
     source = pair.a
-    update_clock(source.machine.clock)
-    source.serve()
+    monkeypatch.setattr(clocks, "monotonic", lambda: source.clock.monotonic_ms / 1000)
     add_migrating_keys(source, 3)
     assert source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 99, "NODE", pair.b.id) == "OK"
     job, state = source.requested_jobs[-1], source.cluster.core.state
@@ -56,7 +58,7 @@ def test_link_loss_during_valkey_failover_grant_reclaims_slots_with_new_epoch() 
                 await trio.sleep(0.1)
                 pair.exchange_packets()
             assert job.is_handing_over
-            source.tick_cluster(60_000)
+            source.tick_cluster(5000)
             pair.exchange_packets()
             nursery.cancel_scope.cancel()
 
