@@ -100,16 +100,15 @@ def test_open_slot_migration_survives_failover_of_source_or_target(
     finish_migration(living, slot, source, target)
 
 
-def test_setslot_migrating_fails_with_noreplicas_if_replica_is_paused(nodes: list[Node]) -> None:
+def test_setslot_migrating_succeeds_even_if_replica_is_paused(nodes: list[Node]) -> None:
     source, target, _, replica, *_ = nodes
     slot = next(slot for slot in range(16_384) if source.serves(slot))
     # SETSLOT doesn't wait for a replica whose link isn't up yet.
     wait_until("in step", partial(out_of_sync_reason, replica, source), nodes)
     replica.pause()
     try:
-        with pytest.raises(CallError, match="NOREPLICAS"):
-            source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
-        assert not has_open_slot(source)
+        source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id, "TIMEOUT", 100)
+        assert has_open_slot(source)
     finally:
         replica.resume()
     wait_for_agreement(nodes)

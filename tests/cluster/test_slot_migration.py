@@ -199,14 +199,15 @@ def test_atomic_migration_is_replicated_on_source_and_target() -> None:
 
 
 def test_atomic_migration_handover_waits_for_replica_of_target() -> None:
-    with running_node_processes(clustrio=4, replicas=1) as nodes:
+    # The target would skip a replica that is marked as failed.
+    with running_node_processes(clustrio=4, replicas=1, timeout_ms=15_000) as nodes:
         source, target, _, replica = nodes
         fill_with_keys(source, 1000)
         key_count = source.call_int("DBSIZE") + target.call_int("DBSIZE")
         wait_for(lambda: replica.call_int("DBSIZE") == target.call_int("DBSIZE"))
         replica.pause()
         start_slot_migration(source, target, 0, 8191)
-        wait_for(lambda: target.serves(0) or target.info("clients")["blocked_clients"] == "1")
+        wait_for(lambda: target.serves(0) or "cluster_migration_wait" in source.info("cluster"))
         assert not target.serves(0)
         replica.resume()
         assert wait_for_migration_end(source)["state"] == "success"

@@ -2,22 +2,14 @@
 handover.
 """
 
-import contextlib
-import socket
-import threading
 import time
-from collections.abc import Callable, Iterator
 from random import Random
 
 import pytest
 
+from clustrio.gossip.messages import MessageType
 from clustrio.slots.hashing import hash_tag_for_slot
-from clustrio.tools.local.bootstrap import (
-    form_cluster,
-    running_node_processes,
-    wait_for_agreement,
-    wait_until_ready,
-)
+from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
@@ -81,131 +73,45 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
         )
 
 
-# --- the connection breaks at the hand-over
+# --- faults during the handover
 
 
-class HandoverCuttingProxy:
-    """A TCP proxy for the target's client port, which closes the first connection that sends
-    FINISH.
-    """
-
-    def __init__(self) -> None:
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.port: int = self._listener.getsockname()[1]
-        self.target_port = 0
-        #: Whether the target still receives FINISH. The source never gets the reply.
-        self.forwards_finish = False
-        #: Returns whether another node has seen that the target owns the slots.
-        self.is_handover_known: Callable[[], bool] = lambda: True
-        self.on_cut: Callable[[], object] = lambda: None
-        self.cuts = 0
-        self.is_cut = threading.Event()
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def close(self) -> None:
-        self._listener.close()
-
-    def _accept(self) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                client, _ = self._listener.accept()
-                threading.Thread(target=self._serve, args=(client,), daemon=True).start()
-
-    def _serve(self, client: socket.socket) -> None:
-        with contextlib.suppress(OSError), client, self._connect() as target:
-            answers = threading.Thread(target=self._copy_stream, args=(target, client), daemon=True)
-            answers.start()
-            while data := client.recv(1 << 16):
-                if b"\r\nFINISH\r\n" in data and not self.cuts:
-                    self.cuts += 1
-                    if self.forwards_finish:
-                        client.shutdown(socket.SHUT_RDWR)
-                        target.sendall(data)
-                        wait_for(self.is_handover_known)
-                    self.on_cut()
-                    self.is_cut.set()
-                    return
-                target.sendall(data)
-
-    def _connect(self) -> socket.socket:
-        return socket.create_connection(("127.0.0.1", self.target_port))
-
-    @staticmethod
-    def _copy_stream(source: socket.socket, sink: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while data := source.recv(1 << 16):
-                sink.sendall(data)
+def drop_handover_messages(node: Node, *, should_drop: bool = True) -> None:
+    node.call(
+        "DEBUG", "DROP-CLUSTER-PACKET-FILTER", MessageType.MODULE.value if should_drop else -1
+    )
 
 
-@contextlib.contextmanager
-def nodes_with_cutting_proxy() -> Iterator[tuple[Node, Node, HandoverCuttingProxy]]:
-    """Yield a source, a target that other nodes can only reach through the proxy, and the proxy."""
-    cutter = HandoverCuttingProxy()
-    options = {"appendonly": "yes"}
+@pytest.mark.parametrize("fault", ["connection loss", "target crash"])
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_fault_during_slot_handover_leaves_one_owner(fault: str, is_committed: bool) -> None:
+    """The fault strikes before the target gets the offer, or before the source gets the answer."""
     with running_node_processes(
-        clustrio=3, formed=False, timeout_ms=1000, options=options
+        clustrio=3, timeout_ms=3000, options={"appendonly": "yes"}
     ) as nodes:
-        source, target, third = nodes
-        target.call("CONFIG", "SET", "cluster-announce-port", cutter.port)
-        cutter.target_port = target.port
-        form_cluster(nodes)
-        fill_slots(source, 100)
-        target_id, slots = target.node_id, third.cluster_nodes()[target.node_id].slots
-        cutter.is_handover_known = lambda: third.cluster_nodes()[target_id].slots != slots
-        yield source, target, cutter
-        cutter.close()
-
-
-def move_until_cut(
-    source: Node, target: Node, cutter: HandoverCuttingProxy, forwards: bool
-) -> None:
-    cutter.forwards_finish = forwards
-    start_slot_migration(source, target, 0, 100)
-    job = wait_for_migration_end(source)
-    assert cutter.is_cut.wait(10)
-    assert job["state"] == ("success" if forwards else "failed"), job
-
-
-def fill_slots(node: Node, last: int) -> None:
-    """Store a key in each slot from 0 to `last`."""
-    for slot in range(last + 1):
-        node.call("SET", hash_tag_for_slot(slot), slot)
-
-
-@pytest.mark.parametrize("forwards", [False, True])
-def test_connection_loss_during_slot_handover_leaves_one_owner(forwards: bool) -> None:
-    with nodes_with_cutting_proxy() as (source, target, cutter):
-        move_until_cut(source, target, cutter, forwards)
-        both = (source, target)
-        wait_for_agreement(both)
-        sizes = [node.call_int("DBSIZE") for node in both]
-        assert sizes == ([0, 101] if forwards else [101, 0])
-        # Requests for the slots are no longer paused.
-        assert source.serves(0) != forwards
-        owner = target if forwards else source
-        for slot in (0, 100):
-            (name,) = owner.call_list("CLUSTER", "GETKEYSINSLOT", slot, 10)
-            assert isinstance(name, bytes)
-            assert owner.call("GET", name) == str(slot).encode()
-        if not forwards:
+        source, target, _ = nodes
+        for slot in range(101):
+            source.call("SET", hash_tag_for_slot(slot), slot)
+        drop_handover_messages(target)
+        start_slot_migration(source, target, 0, 100)
+        wait_for(lambda: "cluster_migration_closed_slots" in source.info("cluster"))
+        if is_committed:
+            drop_handover_messages(source)
+            drop_handover_messages(target, should_drop=False)
+            assert wait_for_migration_end(target)["state"] == "success"
+        if fault == "target crash":
+            target.kill()
+            target.restart()
+        else:
+            assert target.call_int("CLIENT", "KILL", "TYPE", "normal")
+        for node in source, target:
+            drop_handover_messages(node, should_drop=False)
+        assert wait_for_migration_end(source)["state"] == ("success" if is_committed else "failed")
+        wait_until_ready(nodes)
+        owner, other = (target, source) if is_committed else (source, target)
+        wait_for(lambda: other.call("DBSIZE") == 0)
+        assert not other.serves(0)
+        for slot in range(101):
+            assert owner.call("GET", hash_tag_for_slot(slot)) == b"%d" % slot
+        if not is_committed:
             migrate_slot_range(source, target, 0, 100)
-
-
-@pytest.mark.parametrize("forwards", [False, True])
-def test_target_crash_during_slot_handover_leaves_one_owner(forwards: bool) -> None:
-    """The target keeps the slots if another node has seen its claim. Otherwise they stay with the
-    source.
-    """
-    with nodes_with_cutting_proxy() as (source, target, cutter):
-        cutter.on_cut = target.kill
-        move_until_cut(source, target, cutter, forwards)
-        target.restart()
-        both = (source, target)
-        wait_until_ready(both)
-
-        def left_behind() -> str:
-            sizes = [node.call_int("DBSIZE") for node in both]
-            return "" if sizes == ([0, 101] if forwards else [101, 0]) else str(sizes)
-
-        wait_until("no key is left behind", left_behind, both)
-        assert source.serves(0) != forwards
