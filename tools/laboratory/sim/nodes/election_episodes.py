@@ -55,6 +55,8 @@ class ElectionEpisodes:
                 episodes += [self._stale_candidate, self._unequal_candidates]
         if self._settings.kind is ClusterKind.MANAGED:
             episodes.append(self._no_majority)
+        if len(self._settings.layout.alternating_shapes) > 1:
+            episodes.append(self._shapes_in_turn)
         self._rng.shuffle(episodes)
         episode = min(episodes, key=self._played.count)
         self._played.append(episode)
@@ -156,6 +158,17 @@ class ElectionEpisodes:
             if node.gossip_state.availability.serves_clients:
                 raise Violation("split brain", f"{node} serves without reaching any other node")
         cluster.heal()
+
+    def _shapes_in_turn(self, tag: str, primary: Node) -> None:
+        """Two nodes declare shapes in turn, and the latest one must win each time."""
+        cluster, first = self._cluster, self._rng.choice(primary.replicas)
+        for node in (first, primary, first):
+            self._faults.reshape(node)
+            if not cluster.run_until(
+                lambda: all(each.shape == self._faults.shape for each in cluster.nodes),
+                5 * self._timeout_s + 3,
+            ):
+                raise Violation("shape", f"the cluster ignored the shape {self._faults.shape}")
 
     def _rival_candidates(self, tag: str, primary: Node) -> None:
         """Two replicas stand in the same epoch, and a node restarts right after its vote."""

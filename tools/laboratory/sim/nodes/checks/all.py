@@ -88,6 +88,7 @@ class InvariantChecks:
     def on_step(self, node: Node) -> None:
         """Check a node that has run until it would block."""
         if self.slot_owner_checks is not None:
+            self._elections.on_step(node)
             self.slot_owner_checks.on_step(node)
         self._replication.on_step(node)
 

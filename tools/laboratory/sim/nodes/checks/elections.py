@@ -3,9 +3,12 @@
 from math import inf
 
 from ......gossip import events
+from ......gossip.failover_state import Phase
 from ......gossip.manual_failover import TIMEOUT_MS
+from ......gossip.no_failover_promises import MIN_REJOIN_DELAY_MS
 from ......node.protocol_events import PersistenceStep, ProtocolEvent
 from ..cluster import Node
+from ..system.world import Process
 from .report import ViolationReporter
 from .stored_writes import synced_nodes_conf_variable
 
@@ -22,6 +25,26 @@ class ElectionChecks:
         self._candidate_slot_claims: dict[tuple[str, int], tuple[int, int]] = {}
         self._winners: dict[int, str] = {}
         self._manual_failover_started_at: dict[Node, float] = {}
+        #: For each primary in a minority: when it last was, and its latest request for promises.
+        self._minorities: dict[Process, tuple[float, int]] = {}
+
+    def on_step(self, node: Node) -> None:
+        """Check that a primary only skips the wait after a minority with new promises."""
+        state, now = node.gossip_state, node.world.now
+        request_id = state.promise_request.last_id
+        if not state.myself.slot_mask:
+            self._minorities.pop(node.process, None)
+        elif state.availability.phase is Phase.AWAITING_MAJORITY:
+            self._minorities[node.process] = now, request_id
+        elif node.process in self._minorities and state.availability.serves_clients:
+            ended_s, old_id = self._minorities.pop(node.process)
+            count = sum(
+                voter is state.myself or old_id != request_id == voter.promise_id_granted_to_us
+                for voter in state.voters.values()
+            )
+            has_waited = node.process.local_time_s - ended_s > 0.9 * MIN_REJOIN_DELAY_MS / 1000
+            if not has_waited and 2 * count <= len(state.voters):
+                self._report_violation("fencing", f"{node} serves right after a minority")
 
     def on_write(self, node: Node, sent_s: float) -> None:
         """Check that a primary stays paused for as long as its manual failover can succeed."""
