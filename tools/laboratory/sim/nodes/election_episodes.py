@@ -144,7 +144,9 @@ class ElectionEpisodes:
             text = f"{primary} acknowledged a write {last.started_s - cut_s:.2f} s into a partition"
             raise Violation("fencing", text)
         if rng.random() < 0.6:
-            cluster.run(1.5 * self._timeout_s + _time_to_give_up_s(primary))
+            for _ in range(4):
+                self._client_load.send_to_node(primary, tag)
+                cluster.run((1.5 * self._timeout_s + _time_to_give_up_s(primary)) / 4)
             if primary.owns_key(tag) and state.availability.serves_clients:
                 raise Violation("split brain", f"{primary} still serves in a minority")
         cluster.heal()

@@ -247,6 +247,7 @@ class SlotOwnerChecks:
             return cause
         if is_write and node.process is rival.process and self._cluster.now < rival.paused_until:
             return None
+        self.promotion_checks.check_reply_after_fast_failover(node, tag, sent_s, is_write=is_write)
         window_s = rival.fencing_window_s if is_write else 2 * self._settings.node_timeout_s + 1
         if (
             rival.rejected_by_majority_at is not None
@@ -386,7 +387,9 @@ class SlotOwnerChecks:
             # Writes that the primary itself has lost in a restart don't count.
             kept = stored_writes.tokens_in_memory(old.node, tag) if old.node.is_loaded else missing
             own = missing - self.migration_checks.moved_writes(missing)
-            self.promotion_checks.check_fast_failover_loss(node, own & kept, old.owned_since)
+            self.promotion_checks.check_fast_failover_loss(
+                node, own & kept, old.owned_since, (old.process, old.epoch, tag)
+            )
         elif self._is_disk_gone(old):
             cause = LossCause.LOST_DISK
         elif (

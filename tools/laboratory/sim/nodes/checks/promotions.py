@@ -22,6 +22,11 @@ _HANDOVER_TIMEOUT_S: Final = 5.0
 _RECONNECT_GRACE_S: Final = 0.3
 #: The writes that a failover before the node timeout may roll back.
 _FAST_FAILOVER_LOSS_S: Final = 1.0
+#: How long after such a failover the old primary may still serve reads.
+_FAST_FAILOVER_STALE_READS_S: Final = 1.1
+
+#: A primary's process, its config epoch, and the tag of one of its slots.
+_Claim = tuple[Process, int, str]
 
 
 class Promotion(NamedTuple):
@@ -54,6 +59,9 @@ class PromotionChecks:
         self._election_scheduled_at: dict[Node, float] = {}
         #: The candidates that last requested votes before the node timeout.
         self._fast_candidates: set[Node] = set()
+        #: When such a candidate has overridden a claim, and the time of its first lost write.
+        self._fast_failover_at: dict[_Claim, float] = {}
+        self._first_lost_write_at: dict[_Claim, float] = {}
         #: For each candidate, the writes that its siblings had when it scheduled its election.
         self._sibling_writes_at_election: dict[Node, dict[tuple[Node, str], set[bytes]]] = {}
         #: The shards with which each process has been in sync.
@@ -121,14 +129,37 @@ class PromotionChecks:
                 text = f"{node} requested votes, although {sibling.ip} has reported newer data"
                 self._reporter.fail_job("promotion", text)
 
-    def check_fast_failover_loss(self, node: Node, missing: set[bytes], owned_since: float) -> None:
+    def check_fast_failover_loss(
+        self, node: Node, missing: set[bytes], owned_since: float, old_claim: _Claim
+    ) -> None:
         """Check that a failover before the node timeout has lost at most a second of writes."""
         times = [self._ledger.writes[each].acknowledged_at_s for each in missing]
         times = [each for each in times if each >= owned_since]
         lost_s = max(times) - min(times) if times else 0
-        if node in self._fast_candidates and lost_s > _FAST_FAILOVER_LOSS_S:
+        if node not in self._fast_candidates:
+            return
+        self._fast_failover_at[old_claim] = self._cluster.now
+        if times:
+            self._first_lost_write_at[old_claim] = min(times)
+        if lost_s > _FAST_FAILOVER_LOSS_S:
             text = f"{node} was elected before the node timeout without {lost_s:.2f} s of writes"
             self._reporter.fail_job("promotion", text)
+
+    def check_reply_after_fast_failover(
+        self, node: Node, tag: str, sent_s: float, *, is_write: bool
+    ) -> None:
+        """Check that a replaced primary that is still running stays within the same bounds."""
+        claim = node.process, node.gossip_state.myself.config_epoch, tag
+        if claim not in self._fast_failover_at:
+            return
+        if is_write:
+            lost_s = sent_s - self._first_lost_write_at.setdefault(claim, sent_s)
+            if lost_s > _FAST_FAILOVER_LOSS_S:
+                text = f"{node} has lost {lost_s:.2f} s of writes to {tag} in a fast failover"
+                self._reporter.fail_job("fencing", text)
+        elif (late_s := sent_s - self._fast_failover_at[claim]) > _FAST_FAILOVER_STALE_READS_S:
+            text = f"{node} served {tag} {late_s:.2f} s after a fast failover"
+            self._reporter.fail_job("stale read", text)
 
     def classify_promotion(self, node: Node, event: events.BecamePrimary) -> Promotion:
         """Classify a promotion."""
