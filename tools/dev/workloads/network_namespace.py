@@ -27,7 +27,7 @@ def run_in_namespace(function: Callable[[], T]) -> T:
     """Call a picklable function in a new process that only has its own loopback interface."""
     with TemporaryDirectory() as directory:
         path = Path(directory, "call")
-        path.write_bytes(pickle.dumps(function))
+        path.write_bytes(pickle.dumps((sys.path, pickle.dumps(function))))
         command = ["unshare", "--map-root-user", "--net", sys.executable, "-m", __name__, str(path)]
         if code := subprocess.call(command, env={**os.environ, _IN_NAMESPACE_ENV_VAR: "1"}):
             raise LocalServerError(f"the process in the network namespace exited with code {code}")
@@ -77,7 +77,9 @@ def packets_of(pids: Sequence[int]) -> list[str]:
 
 def _main(path: Path) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    path.write_bytes(pickle.dumps(pickle.loads(path.read_bytes())()))
+    # pytest imports test modules from a directory that it adds to the path.
+    sys.path[:], function = pickle.loads(path.read_bytes())
+    path.write_bytes(pickle.dumps(pickle.loads(function)()))
 
 
 if __name__ == "__main__":
