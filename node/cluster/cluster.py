@@ -141,7 +141,7 @@ class Cluster:
         self.routing_state = router.RoutingState(SlotTable(), self.core.node_id)
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
-        self.slot_trimmer = SlotTrimmer(context)
+        self.slot_trimmer = SlotTrimmer(context, self.routing_state)
         shard_parts = context, persistence, replication, self.core.state
         self.record_stream = RecordStream(*shard_parts, self.run_command)
         self.settler = Settler(*shard_parts, self.record_stream, self.run_command)

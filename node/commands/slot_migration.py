@@ -16,6 +16,8 @@ from ..migration.checks import try_again_error
 from ..migration.coordinator import SlotMigrationCoordinator
 from ..migration.durable_handover import DURABILITY_MISMATCH_MESSAGE
 from ..migration.tasks import MigrationTasks
+from ..replication.state import Replication
+from ..replication.waiting import HEALTHY_REPLICA_IDLE_MAX_MS
 from ..resp.encoder import OK, bulk, integer
 from ..values.numbers import parse_integer
 from .arguments import parse_slot
@@ -306,6 +308,18 @@ def _syncslots_establish(
     )
 
 
+def _syncslots_pace_copy(
+    session: Session,
+    args: list[bytes],
+    slot_migration: SlotMigrationCoordinator,
+    replication: Replication,
+) -> bytes:
+    """Let the connected replicas catch up with the copy. The reply promises nothing about them."""
+    slot_migration.import_job_of(session)
+    waits = replication.ack_waits
+    return waits.wait_for_healthy_replicas(session, HEALTHY_REPLICA_IDLE_MAX_MS, OK)
+
+
 def _syncslots_import_keys(
     session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
 ) -> bytes:
@@ -373,6 +387,7 @@ def _syncslots_shard_record(session: Session, args: list[bytes], cluster: Cluste
 _SYNCSLOTS_HANDLERS: Final[dict[bytes, Callable[..., bytes]]] = {
     b"EXPORT": _syncslots_export,
     b"ESTABLISH": _syncslots_establish,
+    b"PACE": _syncslots_pace_copy,
     b"ACK": _syncslots_start_valkey_import,
     b"KEYS": _syncslots_import_keys,
     b"PROBE": _syncslots_probe,

@@ -60,6 +60,9 @@ class Keyspace:
         self.hidden_slots = 0
         self._hidden_slots_by_holder: dict[object, int] = {}
         self._hidden_slot_flags: bytes | None = None
+        #: The slots whose keys are being deleted in the background. They are still stored, but the
+        #: methods of this class that count keys treat them as empty.
+        self.discarded_slots: set[int] = set()
         #: Called with the slots whose keys are about to be deleted together.
         self.slot_deletion_listeners: list[Callable[[Collection[int]], None]] = []
         self.is_replica = False
@@ -136,16 +139,20 @@ class Keyspace:
         count = 0
         for database in self._databases.values():
             count += database.count_keys_in_slot(slot)
-        return count
+        return 0 if slot in self.discarded_slots else count
 
     def key_count(self) -> int:
         """Return the number of keys in all databases."""
-        return sum(database.key_count() for database in self._databases.values())
+        return sum(
+            each.key_count() - sum(map(each.count_keys_in_slot, self.discarded_slots))
+            for each in self._databases.values()
+        )
 
     def non_empty_slots(self) -> list[int]:
         """Return the slots that contain keys in any database."""
         return sorted(
             {slot for each in self._databases.values() for slot in each.non_empty_slots()}
+            - self.discarded_slots
         )
 
     def _count_expired(self, count: int) -> None:

@@ -4,12 +4,13 @@ The keys go straight into the ordinary databases, so replicas, the AOF and snaps
 any others. Their slots are hidden (`Keyspace.hide_slots`) for as long as the import lasts.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection
+from itertools import islice, zip_longest
 from typing import Final
 
-from ...slots.hashing import key_slot
+from ...slots.hashing import SLOT_COUNT, key_slot
 from ...slots.slotset import SlotSet
-from ..data.database import Database
+from ..data.database import Value
 from ..data.effects import ConsumerInterest, EffectBatch
 from ..data.load_compression import StreamThrottle
 from ..dispatch.context import NodeContext
@@ -20,14 +21,16 @@ from ..errors import DB_OUT_OF_RANGE, OUT_OF_MEMORY, SYNTAX_ERROR, CommandError,
 from ..features.eviction import Eviction
 from ..formats.rdb import (
     CorruptSnapshotError,
-    PayloadFooterError,
     decode_value_untrusted,
     is_readable_by_redis_7_0,
+    opcodes,
 )
+from ..formats.rdb.payload import decode_key_untrusted, payload_from_body
 from ..formats.rewriting import commands_to_replace_key
 from ..values.numbers import parse_integer
-from .exports import RAW_STRING_MARKER, SELECT_DB_MARKER
+from .exports import COMMAND_MARKER, RAW_STRING_MARKER, RUN_MARKER, SELECT_DB_MARKER
 from .jobs import slot_byte_mask
+from .large_values import FORWARDED_COMMANDS
 
 _BAD_PAYLOAD = b"ERR The payload of a key is corrupt"
 
@@ -91,45 +94,6 @@ class SlotImport:
             return 0
         return self._throttle.pause_ms_after_input(sum(map(len, args)))
 
-    def store_chunk(self, args: list[bytes]) -> None:
-        """Store a chunk created by `SlotExport.next_chunk`."""
-        if len(args) % 3:
-            raise SYNTAX_ERROR
-        if not self._eviction.evict_to_limit():
-            raise OUT_OF_MEMORY
-        database = self._selected_db
-        propagated: list[Sequence[bytes]] = []
-        #: Alternating keys and values of strings without a TTL.
-        mset_args: list[bytes] = []
-        for key, expiry, payload in zip(args[::3], args[1::3], args[2::3], strict=True):
-            if expiry == SELECT_DB_MARKER:
-                self._propagate(database, mset_args, propagated)
-                mset_args, propagated = [], []
-                self.select_database(self._parse_non_negative_int(payload))
-                database = self._selected_db
-                continue
-            if not self._slot_mask[key_slot(key)]:
-                raise CommandError(b"ERR A key is outside the slots of this migration")
-            if expiry == RAW_STRING_MARKER:
-                database.set(key, payload)
-                mset_args += (key, payload)
-            elif expiry[:1] == RAW_STRING_MARKER:
-                propagated.append(self._store_string_with_ttl(key, expiry[1:], payload))
-            elif payload:
-                propagated += self._store_dump_payload(key, expiry, payload)
-            elif database.remove_even_if_expired(key):
-                propagated.append((b"DEL", key))
-            self._effects.record_change(database.index, key, "g", b"")
-        self._effects.dirty += len(args) // 3
-        self._propagate(database, mset_args, propagated)
-
-    def _propagate(
-        self, database: Database, mset_args: list[bytes], propagated: list[Sequence[bytes]]
-    ) -> None:
-        if mset_args:
-            propagated.append((b"MSET", *mset_args))
-        self._effects.propagate_instead(database.index, *propagated)
-
     # --- importing keys that arrive as commands ---------------------------------------------------
 
     def run_source_command(self, args: list[bytes]) -> None:
@@ -168,36 +132,110 @@ class SlotImport:
 
     # --- chunks ----------------------------------------------------------------------------------
 
-    def _store_string_with_ttl(self, key: bytes, expiry: bytes, text: bytes) -> tuple[bytes, ...]:
-        """Store a string with a TTL and return the command to propagate."""
-        self._selected_db.set(key, text)
-        self._selected_db.expire_at(key, self._parse_non_negative_int(expiry))
-        return (b"SET", key, text, b"PXAT", expiry)
+    def store_chunk(self, args: list[bytes]) -> None:
+        """Store a chunk created by `SlotExport.next_chunk`. May raise CommandError."""
+        if not self._eviction.evict_to_limit():
+            raise OUT_OF_MEMORY
+        remaining = iter(args)
+        try:
+            for key, marker, payload in zip_longest(remaining, remaining, remaining):
+                if payload is None:
+                    raise SYNTAX_ERROR
+                if marker == COMMAND_MARKER:
+                    count = _parse_non_negative_int(payload)
+                    command = [*islice(remaining, count)]
+                    if len(command) < max(count, 1) or command[0] not in FORWARDED_COMMANDS:
+                        raise SYNTAX_ERROR
+                    self.run_source_command(command)
+                elif marker == SELECT_DB_MARKER:
+                    self.select_database(_parse_non_negative_int(payload))
+                elif marker == RUN_MARKER:
+                    self._store_run(_parse_non_negative_int(key), payload)
+                else:
+                    self._store_triple(key, marker, payload)
+        except CorruptSnapshotError:
+            raise CommandError(_BAD_PAYLOAD) from None
+        finally:
+            self._effects.deliver(is_one=False)
+            self._effects.propagate_instead(0)  # The request itself isn't propagated.
 
-    def _store_dump_payload(
-        self, key: bytes, expiry: bytes, payload: bytes
-    ) -> Iterable[Sequence[bytes]]:
-        """Store a serialized value and return the commands to propagate."""
+    def _check_slot(self, slot: int) -> None:
+        if slot >= SLOT_COUNT or not self._slot_mask[slot]:
+            raise CommandError(b"ERR A key is outside the slots of this migration")
+
+    def _propagate(self, *args: bytes) -> None:
+        self._effects.propagate_before_current(self._selected_db.index, args)
+
+    def _store_run(self, slot: int, run: bytes) -> None:
+        self._check_slot(slot)
+        start = 0
+        while (start := self._load_in_core(slot, run, start)) < len(run):
+            key, value, at_ms, start = decode_key_untrusted(
+                run, start, self._context.encoding_limits
+            )
+            self._store_value(key, value, 0 if at_ms is None else max(at_ms, 1))
+
+    def _load_in_core(self, slot: int, run: bytes, start: int) -> int:
+        """Store keys of a run until the core rejects one, and return the position of that key."""
+        database, effects = self._selected_db, self._effects
+        strings: list[bytes] = []
+        others: list[tuple[bytes, int, int, bytes]] = []
+        if effects.has_propagation_consumers or effects.wants_events:
+            end, count = database.load_rdb_keys(run, start, 1, slot, strings, others)
+        else:
+            end, count = database.load_rdb_keys(run, start, 1, slot)
+        effects.dirty += count
+        if strings:
+            self._propagate(b"MSET", *strings)
+        for key, at_ms, type_number, body in others:
+            if type_number == opcodes.STRING:
+                self._propagate(b"SET", key, body, b"PXAT", b"%d" % at_ms)
+            else:
+                self._propagate_restore(key, at_ms, payload_from_body(type_number, body))
+        if effects.wants_events:
+            for key in strings[::2] + [each[0] for each in others]:
+                effects.record_change(database.index, key, "g", b"")
+        return end
+
+    def _propagate_restore(self, key: bytes, at_ms: int, payload: bytes) -> None:
+        self._propagate(b"RESTORE", key, b"%d" % at_ms, payload, b"REPLACE", b"ABSTTL")
+
+    def _store_triple(self, key: bytes, expiry: bytes, payload: bytes) -> None:
+        if expiry[:1] == RAW_STRING_MARKER:
+            self._store_value(key, payload, _parse_non_negative_int(expiry[1:] or b"0"))
+            return
+        self._check_slot(key_slot(key))
         database = self._selected_db
-        expires_at_ms = self._parse_non_negative_int(expiry)
-        value = self._decode_payload(payload)
+        if payload:
+            value = decode_value_untrusted(payload, self._context.encoding_limits)
+            self._store_value(key, value, _parse_non_negative_int(expiry), payload)
+        elif database.contains_even_if_expired(key):
+            self._context.lazy_free.free_many(database.remove_many([key]))
+            database.record_change(key, "g", b"")
+            self._propagate(b"DEL", key)
+
+    def _store_value(self, key: bytes, value: Value, at_ms: int, payload: bytes = b"") -> None:
+        """Replace a key. `at_ms` is 0 without a TTL, and `payload` is the value's DUMP if known."""
+        self._check_slot(key_slot(key))
+        database = self._selected_db
         database.set(key, value)
         database.pack_value_inline(key)
-        if expires_at_ms:
-            database.expire_at(key, expires_at_ms)
-        if not is_readable_by_redis_7_0(payload):
-            return commands_to_replace_key(key, value, expires_at_ms)
-        return ((b"RESTORE", key, expiry, payload, b"REPLACE", b"ABSTTL"),)
+        if at_ms:
+            database.expire_at(key, at_ms)
+        database.record_change(key, "g", b"")
+        if not self._effects.has_propagation_consumers:
+            return
+        if type(value) is bytes:
+            self._propagate(b"SET", key, value, *((b"PXAT", b"%d" % at_ms) if at_ms else ()))
+        elif payload and is_readable_by_redis_7_0(payload):
+            self._propagate_restore(key, at_ms, payload)
+        else:
+            for args in commands_to_replace_key(key, value, at_ms):
+                self._propagate(*args)
 
-    @staticmethod
-    def _parse_non_negative_int(expiry: bytes) -> int:
-        expires_at_ms = parse_integer(expiry)
-        if expires_at_ms is None or expires_at_ms < 0:
-            raise SYNTAX_ERROR
-        return expires_at_ms
 
-    def _decode_payload(self, payload: bytes) -> object:
-        try:
-            return decode_value_untrusted(payload, self._context.encoding_limits)
-        except (PayloadFooterError, CorruptSnapshotError):
-            raise CommandError(_BAD_PAYLOAD) from None
+def _parse_non_negative_int(text: bytes) -> int:
+    number = parse_integer(text)
+    if number is None or number < 0:
+        raise SYNTAX_ERROR
+    return number

@@ -52,7 +52,12 @@ def encode_payload_chunks(
 
 def payload_from_module_body(body: bytes) -> bytes:
     """Build a payload from a module value that is already serialized as in a snapshot."""
-    payload = b"%c%b%b" % (opcodes.MODULE_2, body, _ENCODED_DEFAULT_VERSION)
+    return payload_from_body(opcodes.MODULE_2, body)
+
+
+def payload_from_body(type_number: int, body: bytes) -> bytes:
+    """Build a payload from a serialized value whose type exists in the default RDB version."""
+    payload = b"%c%b%b" % (type_number, body, _ENCODED_DEFAULT_VERSION)
     return payload + checksum(payload).to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
@@ -138,6 +143,30 @@ def decode_value_untrusted(
         raise CorruptSnapshotError(0, "payload contains an empty collection")
     # Like Redis, ignore any data between the value and the version.
     return value
+
+
+def decode_key_untrusted(
+    data: bytes, start: int, limits: CollectionLimits
+) -> tuple[bytes, Value, int | None, int]:
+    """Decode one key as in a snapshot, ignoring its access statistics.
+
+    Return its name, value, expiration time and end. Raise `CorruptSnapshotError` if it is invalid.
+    """
+    cursor, expire_at_ms = Cursor(data, start, len(data)), None
+    try:
+        if (code := cursor.read_byte()) == opcodes.EXPIRE_MS:
+            expire_at_ms, code = cursor.read_unix_time_ms(), cursor.read_byte()
+        if code in (opcodes.IDLE, opcodes.FREQUENCY):
+            (cursor.read_length if code == opcodes.IDLE else cursor.read_byte)()
+            code = cursor.read_byte()
+        key = cursor.read_string()
+        next(read_value(cursor, code, limits, opcodes.DEFAULT_RDB_VERSION))
+    except StopIteration as done:
+        if done.value is not None:
+            return key, done.value, expire_at_ms, cursor.buffer_index
+    except (CorruptDataError, IncompleteDataError) as failure:
+        raise CorruptSnapshotError(cursor.buffer_index, str(failure)) from None
+    raise CorruptSnapshotError(start, "the value is incomplete or empty")
 
 
 def encode_functions(codes: Iterable[bytes], *, compress: bool = True) -> bytes:

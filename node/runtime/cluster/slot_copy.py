@@ -1,6 +1,5 @@
 """Copies the keys of an atomic slot migration to a Clustrio target."""
 
-import math
 from functools import partial
 from typing import Final
 
@@ -8,7 +7,7 @@ from ...machine import Machine
 from ...migration.coordinator import SlotMigrationCoordinator
 from ...migration.exports import PAUSED_CHUNK_SIZE_FACTOR, SlotExport
 from ...migration.jobs import JobState, SlotMigrationJob
-from .slot_link import SlotLink
+from .slot_link import SYNCSLOTS, SlotLink
 
 #: The copy ends when at most this many keys must be sent again...
 _DIRTY_KEYS_BEFORE_PAUSE_MAX: Final = 64
@@ -16,27 +15,37 @@ _DIRTY_KEYS_BEFORE_PAUSE_MAX: Final = 64
 _CATCH_UP_ROUNDS_MAX: Final = 8
 #: ... or if a round makes no progress, because clients change keys as fast as they are sent.
 _DIRTY_KEY_SHRINK_RATIO: Final = 0.8
+#: After this many bytes, the source waits for the target's connected replicas. Otherwise, they
+#: could fall so far behind that they need a full sync.
+_BYTES_PER_REPLICA_WAIT: Final = 8 * 1024 * 1024
 
 
 async def copy_keys(
     machine: Machine, job: SlotMigrationJob, export: SlotExport, link: SlotLink
 ) -> None:
     """Send all keys once, then the changes, until few are left. Call it again to catch up."""
-    await link.send_chunks(lambda: [] if export.has_read_all_slots else export.next_chunk())
     if job.state is JobState.SNAPSHOTTING:
+        await _send_round(job, export, link)
         machine.parts[SlotMigrationCoordinator].set_active_job_state(job, JobState.STREAMING)
-    limit = math.inf
+    # There is always one round, because even a single dirty key may be large.
     for _ in range(_CATCH_UP_ROUNDS_MAX):
+        limit = export.dirty_count * _DIRTY_KEY_SHRINK_RATIO
+        await _send_round(job, export, link)
         if not _DIRTY_KEYS_BEFORE_PAUSE_MAX < export.dirty_count <= limit:
             return
-        limit = export.dirty_count * _DIRTY_KEY_SHRINK_RATIO
-        await _send_round(export, link)
 
 
-async def _send_round(export: SlotExport, link: SlotLink) -> None:
-    """Send the keys that are dirty now, but not the keys that change during the round."""
-    limit = export.sent_key_count + export.dirty_count
-    await link.send_chunks(lambda: [] if export.sent_key_count >= limit else export.next_chunk())
+async def _send_round(job: SlotMigrationJob, export: SlotExport, link: SlotLink) -> None:
+    def next_chunk(start_bytes: int) -> list[bytes]:
+        sent_bytes = job.byte_count - start_bytes
+        is_done = sent_bytes >= _BYTES_PER_REPLICA_WAIT or (sent_bytes and export.is_between_rounds)
+        return [] if is_done else export.next_chunk()
+
+    while True:
+        await link.send_chunks(partial(next_chunk, job.byte_count))
+        if export.is_between_rounds:
+            return
+        await link.call(*SYNCSLOTS, b"PACE")
 
 
 async def send_remaining_changes(export: SlotExport, link: SlotLink) -> None:

@@ -1,8 +1,8 @@
 """The connection from the source of an atomic slot migration to its target.
 
 On an unencrypted socket, the data plane reads replies along with client requests and sends the next
-chunk in the same pass, without a task switch. Each pass sends at most one chunk, so clients are
-served between chunks. An encrypted connection is read and written only by its task.
+chunk in the same pass, without a task switch. Each pass sends at most a few chunks, so clients are
+served in between. An encrypted connection is read and written only by its task.
 """
 
 from collections import deque
@@ -14,10 +14,8 @@ import trio
 
 from ...client.channel import split_for_sending
 from ...data.propagation import encode_command
-from ...migration.exports import CHUNK_BYTES
 from ...migration.jobs import SlotMigrationJob
 from ...migration.valkey import parse_control_message
-from ...migration.window import SendWindow
 from ...platforms import clocks, sockets
 from ..clients.dataplane import DataPlane
 from ..system.clock import unix_time_us, update_clock
@@ -28,8 +26,11 @@ _SYNCSLOTS_KEYS_COMMAND: Final = (*SYNCSLOTS, b"KEYS")
 _RECEIVE_BYTES: Final = 64 * 1024
 CONNECTION_LOST_MESSAGE: Final = "Connection lost to target"
 TARGET_TIMEOUT_MESSAGE: Final = "The target is not responding"
-#: If this much of the send window is free, more than one chunk is sent per reply.
-_EXTRA_CHUNK_WINDOW_MIN_BYTES: Final = 2 * CHUNK_BYTES
+#: With several chunks in flight, both nodes work at the same time. More would delay the target's
+#: clients, because it processes everything that has arrived in one pass.
+_CHUNKS_IN_FLIGHT_MAX: Final = 4
+#: No chunk follows a large value until the target has confirmed it.
+_BYTES_IN_FLIGHT_MAX: Final = 1024 * 1024
 
 #: Returns the arguments of the next chunk, or an empty list if there is nothing left to send.
 ChunkSource = Callable[[], list[bytes]]
@@ -62,7 +63,6 @@ class SlotLink:
         #: The sizes of the chunks in flight, and when each was sent.
         self._chunks_in_flight: deque[tuple[int, float]] = deque()
         self._last_reply_at_s = 0.0
-        self._send_window = SendWindow()
 
     async def close(self) -> None:
         """Close the connection."""
@@ -98,17 +98,22 @@ class SlotLink:
         with self._plane.scheduler.prioritize_trio_tasks():
             while (data := self.maybe_next_chunk(chunk_source)) is not None:
                 await self.send(data)
-                await self._wait_for_chunk_acks(self._send_window.limit_bytes)
+                while not self.can_send_chunk:
+                    await self._receive_chunk_ack()
                 # No sleep is needed, because the data plane limits how long other tasks run.
                 await trio.lowlevel.checkpoint()
-            await self._wait_for_chunk_acks(0)
+            while not self.are_all_chunks_acked:
+                await self._receive_chunk_ack()
 
     # --- chunks and their replies -----------------------------------------------------------------
 
     @property
-    def free_window_bytes(self) -> int:
-        """The free space in the send window. A chunk can be sent unless this is negative."""
-        return self._send_window.limit_bytes - self._job.unacknowledged_bytes
+    def can_send_chunk(self) -> bool:
+        """Whether there is room for another chunk in flight."""
+        return (
+            len(self._chunks_in_flight) < _CHUNKS_IN_FLIGHT_MAX
+            and self._job.unacknowledged_bytes < _BYTES_IN_FLIGHT_MAX
+        )
 
     @property
     def is_job_finished(self) -> bool:
@@ -147,10 +152,9 @@ class SlotLink:
             self._on_chunk_acknowledged()
 
     def _on_chunk_acknowledged(self) -> None:
-        size, sent_s = self._chunks_in_flight.popleft()
-        self._last_reply_at_s = now_s = clocks.monotonic()
+        size, _ = self._chunks_in_flight.popleft()
+        self._last_reply_at_s = clocks.monotonic()
         self._job.unacknowledged_bytes -= size
-        self._send_window.on_chunk_acked(size, now_s - sent_s)
 
     def _feed_reply_parser(self, data: bytes) -> None:
         if not data:
@@ -177,11 +181,9 @@ class SlotLink:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise LinkLostError(CONNECTION_LOST_MESSAGE) from None
 
-    async def _wait_for_chunk_acks(self, max_bytes: int) -> None:
-        """Wait until at most `max_bytes` are in flight."""
-        while self._job.unacknowledged_bytes > max_bytes:
-            await self._receive_reply()
-            self._on_chunk_acknowledged()
+    async def _receive_chunk_ack(self) -> None:
+        await self._receive_reply()
+        self._on_chunk_acknowledged()
 
     async def _receive_reply(self) -> bytes | int:
         while (reply := self._reply_parser.gets()) is False:
@@ -199,8 +201,7 @@ class SlotLink:
 class _DataPlaneChunkSender:
     """Sends chunks over an unencrypted socket, within the passes of the data plane.
 
-    Its task handles only rare situations: the first chunk, a full kernel buffer, and a window that
-    has become large.
+    Its task handles only rare situations: the first chunks, and a full kernel buffer.
     """
 
     def __init__(
@@ -225,7 +226,7 @@ class _DataPlaneChunkSender:
                 if self._unsent_chunk_tail:
                     await self._link.send(self._unsent_chunk_tail)
                     self._unsent_chunk_tail = b""
-                elif self._chunk_source is not None and self._link.free_window_bytes >= 0:
+                elif self._chunk_source is not None and self._link.can_send_chunk:
                     self._send_next()
                     await trio.lowlevel.checkpoint()
                 else:
@@ -247,9 +248,9 @@ class _DataPlaneChunkSender:
             return
         try:
             link.process_replies(sockets.read(self._descriptor, _RECEIVE_BYTES))
-            if (
+            while (
                 self._chunk_source is not None
-                and link.free_window_bytes >= 0
+                and link.can_send_chunk
                 and not self._unsent_chunk_tail
             ):
                 self._send_next()
@@ -263,11 +264,7 @@ class _DataPlaneChunkSender:
         if (
             self._failure is not None
             or self._unsent_chunk_tail
-            or (
-                link.are_all_chunks_acked
-                if self._chunk_source is None
-                else link.free_window_bytes >= _EXTRA_CHUNK_WINDOW_MIN_BYTES
-            )
+            or (self._chunk_source is None and link.are_all_chunks_acked)
         ):
             self._wakeup_event.set()
 

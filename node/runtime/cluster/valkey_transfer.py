@@ -117,7 +117,7 @@ class ValkeyTransfer:
     async def _copy_keys(self) -> None:
         """Send all keys once, then those that have changed, until few are left."""
         export = self._slot_export
-        while not export.has_read_all_slots:
+        while not export.is_between_rounds:
             update_clock(self._machine.clock)
             await self._send_chunk(export.next_chunk())
         await self._write(encode_control_message(SNAPSHOT_END))

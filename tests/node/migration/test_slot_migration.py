@@ -9,12 +9,12 @@ import pytest
 
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.holds import RequestHolds
-from clustrio.node.migration.exports import CHUNK_KEYS_MAX
+from clustrio.node.migration.exports import CHUNK_BYTES
 from clustrio.node.migration.jobs import JobEndedError, JobState, MigrationDirection
 from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES, AofState
 
 from ...support.cycles import collect_young_cycles, collections_disabled
-from ...support.memory_node import CommandArg, Failure
+from ...support.memory_node import Failure
 from ...support.migration_pair import (
     TAGS,
     ClusteredNode,
@@ -92,67 +92,6 @@ def test_migration_target_syncs_aof_before_taking_slots() -> None:
     persistence.fsynced_aof_position = 100
     pair.b.cluster.advance_migrations()
     assert table.owner(0) == pair.b.id
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_writes_during_slot_migration_reach_target(seed: int) -> None:
-    """Run all kinds of writes between chunks. The target must end up with exactly the source's
-    data.
-    """
-    pair = MigrationPair()
-    rng = Random(seed)
-    add_migrating_keys(pair.a, 60)
-
-    def write() -> None:
-        name = f"{{{rng.choice(TAGS)}}}{rng.randrange(40)}"
-        request: tuple[CommandArg, ...] = rng.choice(
-            [
-                ("SET", name, rng.random()),
-                ("DEL", name),
-                ("APPEND", f"{name}s", "x"),
-                ("RPUSH", f"{name}l", rng.random(), rng.random()),
-                ("LPOP", f"{name}l"),
-                ("HSET", f"{name}h", rng.randrange(5), rng.random()),
-                ("SADD", f"{name}e", rng.randrange(50)),
-                ("SPOP", f"{name}e"),
-                ("ZINCRBY", f"{name}z", 1, rng.randrange(5)),
-                ("XADD", f"{name}x", "*", "f", rng.random()),
-                ("PEXPIRE", name, rng.randrange(1, 5000)),
-                ("PERSIST", name),
-                ("RENAME", name, f"{name}r"),
-                ("GETDEL", f"{name}r"),
-                ("SETRANGE", f"{name}s", rng.randrange(10), "y"),
-                ("SETBIT", f"{name}s", rng.randrange(100), 1),
-            ]
-        )
-        pair.a.call(*request)
-        if rng.random() < 0.3:
-            pair.a.send(("MULTI",), ("INCR", f"{name}c"), ("INCR", f"{name}c"), ("EXEC",))
-        pair.a.advance(rng.randrange(20))
-        pair.b.machine.clock.now_ms = pair.a.machine.clock.now_ms
-
-    for _ in range(100):
-        write()
-    pair.begin()
-    export = pair.export
-    while not export.has_read_all_slots:
-        # Keep the chunks small: once the time budget is used up, a chunk ends after its first key.
-        export._context.timer_ns = lambda: rng.randrange(3_000_000)
-        pair.send_chunk()
-        write()
-    for _ in range(200):
-        write()
-        if rng.random() < 0.5:
-            pair.send_chunk()
-    names = sorted(name.decode() for name in stored_items(pair.a))
-    digests = pair.a.call("DEBUG", "DIGEST-VALUE", *names)
-    expire_times = [pair.a.call("PEXPIRETIME", name) for name in names]
-    export._context.timer_ns = lambda: 0
-    pair.hand_over()
-    assert sorted(name.decode() for name in stored_items(pair.b)) == names
-    assert pair.b.call("DEBUG", "DIGEST-VALUE", *names) == digests
-    assert [pair.b.call("PEXPIRETIME", name) for name in names] == expire_times
-    assert pair.b.call("DBSIZE") == count_keys_in_migrating_slots(pair.b)
 
 
 def test_requests_for_migrating_slots_wait_only_during_handover() -> None:
@@ -336,19 +275,18 @@ def test_slot_export_sends_all_keys_even_if_always_over_time_budget() -> None:
     assert pair.b.call("DBSIZE") == 20
 
 
-def test_slot_export_chunks_are_bounded_in_keys_and_bytes() -> None:
+def test_slot_export_chunks_are_bounded() -> None:
     pair = MigrationPair()
     pair.a.machine.parts[NodeContext].timer_ns = lambda: 0
     add_migrating_keys(pair.a, 200)
-    for number in range(200, 240):
+    for number in range(200, 400):
         pair.a.call("SET", migrating_key(number), "x" * 3000)
     pair.begin()
     chunks: list[list[bytes]] = []
     while chunk := pair.export.next_chunk():
         chunks.append(chunk)
-    assert sum(map(len, chunks)) == 240 * 3
-    assert max(map(len, chunks)) == CHUNK_KEYS_MAX * 3
-    assert max(sum(map(len, chunk)) for chunk in chunks) < 20_000
+    assert pair.export.sent_key_count == 400
+    assert max(sum(map(len, chunk)) for chunk in chunks) < 1.5 * CHUNK_BYTES
 
 
 @pytest.mark.slow

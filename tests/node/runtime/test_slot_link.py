@@ -10,7 +10,6 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.node.migration.exports import CHUNK_BYTES
 from clustrio.node.migration.jobs import JobState, MigrationDirection, SlotMigrationJob
 from clustrio.node.platforms import sockets
 from clustrio.node.runtime.clients.dataplane import DataPlane
@@ -78,7 +77,8 @@ class MigrationSource:
 
 
 @pytest.fixture
-def source() -> Iterator[MigrationSource]:
+def source(monkeypatch: pytest.MonkeyPatch) -> Iterator[MigrationSource]:
+    monkeypatch.setattr(slot_link, "_CHUNKS_IN_FLIGHT_MAX", 1)
     source = MigrationSource()
     yield source
     source.plane.close_all()
@@ -141,24 +141,18 @@ async def test_slot_link_waits_when_socket_buffer_is_full(source: MigrationSourc
         assert source.is_done
 
 
-async def test_slot_link_with_large_window_keeps_several_chunks_in_flight(
-    source: MigrationSource,
+async def test_slot_link_keeps_several_chunks_in_flight(
+    source: MigrationSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    value = b"x" * CHUNK_BYTES
-    source.chunks = [[b"key%d" % number, b"=", value] for number in range(12)]
+    monkeypatch.setattr(slot_link, "_CHUNKS_IN_FLIGHT_MAX", 4)
+    source.chunks = make_chunks(12)
     async with sending(source):
-        assert source.receive_chunk()[0] == b"key0"
-        source.link._send_window.limit_bytes = 6 * CHUNK_BYTES
-        source.send_reply()
-        source.run_pass()
-        await trio.testing.wait_all_tasks_blocked()
-        chunks_in_flight = source.job.unacknowledged_bytes // CHUNK_BYTES
-        assert chunks_in_flight >= 3
-        for number in range(1, 12):
-            assert source.receive_chunk()[0] == b"key%d" % number
-            source.send_reply()
+        for start in range(0, 12, 4):
+            assert [source.receive_chunk() for _ in range(4)] == make_chunks(12)[start : start + 4]
+            assert source.has_no_pending_input()
+            source.send_reply(b"\r\n".join([b"+OK"] * 4))
             source.run_pass()
-            await trio.testing.wait_all_tasks_blocked()
+        await trio.testing.wait_all_tasks_blocked()
         assert source.is_done
 
 

@@ -12,7 +12,7 @@ from .....node.cluster import trimming
 from .....node.core import Codec
 from .....node.core.store.dictionaries import train
 from .....node.data.keyspace import Keyspace
-from .....node.migration import exports
+from .....node.migration import exports, large_values
 from .....node.runtime.cluster import slot_copy
 from .....node.runtime.replication import primary_stream
 from .checks.stored_writes import token_for_write
@@ -21,7 +21,10 @@ from .cluster import Cluster
 
 #: For each limit, the small values that it can have instead of its default.
 _SHRUNKEN_LIMIT_CHOICES: Final = (
-    (exports, "CHUNK_KEYS_MAX", (1, 4)),
+    (exports, "CHUNK_BYTES", (1, 1024)),
+    (exports, "RUN_BYTES", (1,)),
+    (large_values, "LARGE_VALUE_BYTES", (0,)),
+    (large_values, "PIECE_BYTES", (1,)),
     (slot_copy, "_DIRTY_KEYS_BEFORE_PAUSE_MAX", (0,)),
     (trimming, "_KEYS_PER_UNLINK_MAX", (1,)),
     (primary_stream, "_READ_BYTES", (1024,)),
