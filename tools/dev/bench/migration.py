@@ -4,15 +4,21 @@ The same slots move from one node to another and back. Meanwhile, a client reads
 the moving slots and in other slots of the same node, and checks every reply.
 """
 
+import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import cycle, takewhile
+from random import Random
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
+from ....node.data.propagation import encode_command
 from ....slots.hashing import hash_tag_for_slot
 from ...local.bootstrap import wait_for_agreement
 from ...local.cluster import LocalCluster
@@ -31,9 +37,12 @@ from .servers import CLUSTRIO, REDIS, VALKEY
 
 _POLL_S: Final = 0.005
 _TIMEOUT_S: Final = 30.0
-_SETTLE_S: Final = 0.5
-_BASELINE_S: Final = 1.5
+_SETTLE_S: Final = 0.3
+_BASELINE_S: Final = 0.4
 _PROBED_SLOT_COUNT: Final = 50
+#: The number of commands that the writer sends before it waits for their replies.
+_WRITER_PIPELINE_DEPTH: Final = 100
+_FIELDS_PER_HSET: Final = 1000
 _COLUMNS: Final = {
     "move_s": "Duration in seconds",
     "p99_before_ms": "p99 before, in ms",
@@ -53,7 +62,11 @@ class MigrationSize:
     slot_count: int = 2000
     keys_per_slot: int = 20
     value_bytes: int = 100
-    move_count: int = 4
+    move_count: int = 2
+    #: The number of fields of each key, or 0 if the keys are strings.
+    field_count: int = 0
+    #: Whether another client overwrites the data as fast as it can.
+    has_writer: bool = False
 
 
 def move_atomically(server: str, source: Node, target: Node, slots: range) -> None:
@@ -85,23 +98,109 @@ def _move_key_by_key(server: str, source: Node, target: Node, slots: range) -> N
         raise LocalServerError(f"{server}: {done.stdout[-1000:]}{done.stderr}")
 
 
-_METHODS: Final[Mapping[str, SlotMover]] = {
-    "Atomic": move_atomically,
-    "Key by key": _move_key_by_key,
+_STRINGS: Final = MigrationSize(4000, 250)
+_HUGE_HASH: Final = MigrationSize(1, 1, value_bytes=10, field_count=1_000_000)
+#: The cases for each number of replicas per primary. Clusters with replicas also have an AOF.
+_CASES: Final[Mapping[int, Mapping[str, tuple[SlotMover, MigrationSize]]]] = {
+    0: {
+        "Strings": (move_atomically, _STRINGS),
+        "Strings, heavy writes": (move_atomically, evolve(_STRINGS, has_writer=True)),
+        "Small hashes": (move_atomically, MigrationSize(4000, 50, value_bytes=10, field_count=5)),
+        "Huge hash": (move_atomically, _HUGE_HASH),
+        "Huge hash, heavy writes": (move_atomically, evolve(_HUGE_HASH, has_writer=True)),
+        "Key by key": (_move_key_by_key, MigrationSize(100, 60)),
+    },
+    1: {
+        "Strings, replicas and AOF": (move_atomically, _STRINGS),
+        "Key by key, replicas and AOF": (_move_key_by_key, MigrationSize(40, 60)),
+    },
 }
 
 
-def _filled_keys(size: MigrationSize) -> Iterator[list[str]]:
-    """Yield the keys of each moving slot."""
-    for slot in range(size.slot_count):
-        tag = hash_tag_for_slot(slot).decode()
-        yield [f"{{{tag}}}{number}" for number in range(size.keys_per_slot)]
+def _keys_of(slot: int, count: int) -> list[bytes]:
+    tag = hash_tag_for_slot(slot)
+    return [b"{%b}%d" % (tag, number) for number in range(count)]
+
+
+def _connect(node: Node) -> socket.socket:
+    return socket.create_connection((node.host, node.port), _TIMEOUT_S)
+
+
+def _run_pipeline(connection: socket.socket, requests: bytes) -> bytes:
+    """Send encoded requests and return their replies. Parsing them would slow down the client."""
+    connection.sendall(requests + b"PING\r\n")
+    replies = b""
+    while not replies.endswith(b"+PONG\r\n"):
+        if not (data := connection.recv(1 << 16)):
+            raise LocalServerError("the server has closed the connection")
+        replies += data
+    return replies.removesuffix(b"+PONG\r\n")
 
 
 def _fill_slots(node: Node, size: MigrationSize) -> None:
-    value = "v" * size.value_bytes
-    for keys in _filled_keys(size):
-        node.call("MSET", *(arg for key in keys for arg in (key, value)))
+    value = b"v" * size.value_bytes
+    with _connect(node) as connection:
+        for slot in range(size.slot_count):
+            keys = _keys_of(slot, size.keys_per_slot)
+            if not size.field_count:
+                pairs = [arg for key in keys for arg in (key, value)]
+                _run_pipeline(connection, encode_command((b"MSET", *pairs)))
+            for start in range(0, size.field_count, _FIELDS_PER_HSET):
+                numbers = range(start, min(start + _FIELDS_PER_HSET, size.field_count))
+                pairs = [arg for number in numbers for arg in (b"f%d" % number, value)]
+                requests = [encode_command((b"HSET", key, *pairs)) for key in keys]
+                _run_pipeline(connection, b"".join(requests))
+
+
+def _count_missing(node: Node, size: MigrationSize) -> int:
+    """Count the missing keys, and the missing fields of the first key."""
+    count = size.slot_count * size.keys_per_slot + size.field_count
+    with _connect(node) as connection:
+        for slot in range(size.slot_count):
+            request = encode_command((b"EXISTS", *_keys_of(slot, size.keys_per_slot)))
+            count -= int(_run_pipeline(connection, request)[1:])
+    return count - (node.call_int("HLEN", *_keys_of(0, 1)) if size.field_count else 0)
+
+
+def _write_pipelines(size: MigrationSize) -> list[bytes]:
+    """Return pipelines that overwrite random keys or fields."""
+    rng, value = Random(1), b"w" * size.value_bytes
+
+    def write() -> bytes:
+        tag = hash_tag_for_slot(rng.randrange(size.slot_count))
+        key = b"{%b}%d" % (tag, rng.randrange(size.keys_per_slot))
+        if size.field_count:
+            return encode_command((b"HSET", key, b"f%d" % rng.randrange(size.field_count), value))
+        return encode_command((b"SET", key, value))
+
+    return [b"".join(write() for _ in range(_WRITER_PIPELINE_DEPTH)) for _ in range(1000)]
+
+
+@contextmanager
+def _writing(node: Node, pipelines: Sequence[bytes]) -> Iterator[None]:
+    """Send the pipelines repeatedly in a thread."""
+    stopped = threading.Event()
+
+    def write() -> None:
+        with _connect(node) as connection:
+            for requests in takewhile(lambda _: not stopped.is_set(), cycle(pipelines)):
+                _run_pipeline(connection, requests)
+
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            yield
+        finally:
+            stopped.set()
+        writer.result()
+
+
+def _wait_for_deletion(source: Node) -> None:
+    deadline_s = time.monotonic() + _TIMEOUT_S
+    while int(source.cluster_info().get("cluster_slot_migration_active_trim_running", 0)):
+        if time.monotonic() > deadline_s:
+            raise LocalServerError("the source didn't delete the moved keys")
+        time.sleep(10 * _POLL_S)
 
 
 def _p99_ms(latencies_s: Sequence[float]) -> float:
@@ -115,62 +214,95 @@ def _move_under_load(
     source, target = (nodes[2], nodes[0]) if turn % 2 else (nodes[0], nodes[2])
     slots = range(size.slot_count)
     staying = range(slots.stop, slots.stop + _PROBED_SLOT_COUNT)
-    probed = [*slots[:: len(slots) // _PROBED_SLOT_COUNT], *staying]
+    probed = [*slots[:: max(1, len(slots) // _PROBED_SLOT_COUNT)], *staying]
     prefixes = [f"{{{hash_tag_for_slot(slot).decode()}}}turn{turn}:" for slot in probed]
     model = PerThreadStringsModel(prefixes, keys_per_prefix=10)
     connect = partial(NonRetryingClient, nodes, _TIMEOUT_S)
+    pipelines = _write_pipelines(size) if size.has_writer else []
     with CheckedWorkload(model, connect, threads=1) as workload:
         time.sleep(_SETTLE_S)
         first_before = workload.completed_step_count
         time.sleep(_BASELINE_S)
         first_during, started_s = workload.completed_step_count, time.perf_counter()
-        move(server, source, target, slots)
-        move_s = time.perf_counter() - started_s
+        with _writing(source, pipelines):
+            move(server, source, target, slots)
+            move_s = time.perf_counter() - started_s
+        _wait_for_deletion(source)
+        first_after = workload.completed_step_count
+        # The source may still be freeing memory, which only counts toward the longest request.
+        time.sleep(_SETTLE_S)
     wait_for_agreement(nodes)
-    missing_count = sum(len(keys) - target.call_int("EXISTS", *keys) for keys in _filled_keys(size))
+    missing_count = _count_missing(target, size)
     during_s = workload.latencies_s[first_during:]
     metrics = {
         "move_s": move_s,
         "p99_before_ms": _p99_ms(workload.latencies_s[first_before:first_during]),
-        "p99_during_ms": _p99_ms(during_s),
+        "p99_during_ms": _p99_ms(workload.latencies_s[first_during:first_after]),
         "max_during_ms": 1000 * max(during_s, default=0.0),
         "errors": len(workload.failures or workload.find_differences()) + missing_count,
     }
     return Sample(server, metrics)
 
 
+@contextmanager
+def _clusters(
+    servers: Mapping[str, ClusterServer], replicas: int
+) -> Iterator[dict[str, Sequence[Node]]]:
+    with ExitStack() as stack:
+        nodes: dict[str, Sequence[Node]] = {}
+        for name, command in servers.items():
+            cluster = LocalCluster(
+                3,
+                replicas,
+                mode="processes",
+                server=command,
+                node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
+                options={
+                    "appendonly": "yes" if replicas else "no",
+                    "auto-aof-rewrite-percentage": "0",
+                },
+                _internal=NO_RELAY_OPTIONS,
+            )
+            nodes[name] = stack.enter_context(cluster).nodes
+        yield nodes
+
+
+def _measure_in(
+    clusters: Mapping[str, Sequence[Node]], move: SlotMover, size: MigrationSize
+) -> Iterator[Sample]:
+    for name, nodes in clusters.items():
+        _fill_slots(nodes[0], size)
+        for turn in range(size.move_count):
+            yield _move_under_load(name, nodes, move, size, turn)
+        nodes[0].call("FLUSHALL", "SYNC")
+
+
 def measure_moves(
     servers: Mapping[str, ClusterServer], move: SlotMover, size: MigrationSize
 ) -> Iterator[Sample]:
     """Move slots back and forth in a cluster of each server, and yield a sample for each move."""
-    with ExitStack() as stack:
-        nodes = {}
-        for name, command in servers.items():
-            cluster = LocalCluster(
-                3,
-                0,
-                mode="processes",
-                server=command,
-                node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
-                _internal=NO_RELAY_OPTIONS,
-            )
-            nodes[name] = stack.enter_context(cluster).nodes
-            _fill_slots(nodes[name][0], size)
-        for turn in range(size.move_count):
-            for name in servers:
-                yield _move_under_load(name, nodes[name], move, size, turn)
+    with _clusters(servers, 0) as clusters:
+        yield from _measure_in(clusters, move, size)
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
     require_program("redis-cli", "redis-tools")
-    size = MigrationSize(slot_count=200, move_count=2) if setup.is_quick else MigrationSize()
-    for name, move in _METHODS.items():
-        yield Case(name, partial(measure_moves, cluster_servers(setup), move, size))
+    for replicas, cases in _CASES.items():
+        with _clusters(cluster_servers(setup), replicas) as clusters:
+            for name, (move, size) in cases.items():
+                small = evolve(
+                    size,
+                    slot_count=size.slot_count // 20 + 1,
+                    field_count=min(size.field_count, 50_000),
+                )
+                yield Case(
+                    name, partial(_measure_in, clusters, move, small if setup.is_quick else size)
+                )
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
     rows = [["Method", "Server", *_COLUMNS.values(), "Errors"]]
-    for method in _METHODS:
+    for method in results.cases:
         for server in (REDIS, VALKEY, CLUSTRIO):
             cells = [format_number(results.median(method, server, each)) for each in _COLUMNS]
             errors = sum(results.values(method, server, "errors"))
@@ -179,11 +311,11 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 
 
 def _violations(results: SectionResults) -> Iterator[str]:
-    for method in _METHODS:
+    for method in results.cases:
         if errors := sum(results.values(method, CLUSTRIO, "errors")):
             yield f"{method}: {errors:.0f} failed requests, wrong replies or lost keys"
 
 
 MIGRATION: Final = Section(
-    "migration", "the speed of slot migrations under load", 5, _cases, _publish, _violations
+    "migration", "the speed of slot migrations under load", 4, _cases, _publish, _violations
 )
