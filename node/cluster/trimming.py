@@ -129,5 +129,8 @@ class SlotTrimmer:
         self.propagated_key_count += len(keys)
         for key in keys if effects.wants_events else ():
             effects.record_change(database.index, key, "g", b"")
-        effects.propagate_before_current(database.index, (b"UNLINK", *keys), target.value)
-        effects.deliver()
+        if target is PropagationTarget.ALL:
+            effects.propagate_bulk_write(database.index, (b"UNLINK", *keys))
+        else:
+            effects.propagate_before_current(database.index, (b"UNLINK", *keys), target.value)
+            effects.deliver()

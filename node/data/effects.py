@@ -22,7 +22,7 @@ from attrs import define
 
 from ...slots.hashing import slots_of
 from ..core import EffectsBase
-from ..resp.encoder import has_large_string, pack_bulk_array
+from ..resp.encoder import has_large_string, pack_bulk_array, pack_many_strings
 
 #: Event classes that are only recorded if a consumer requests them: key miss, new key, overwritten
 #: value and changed type.
@@ -283,6 +283,15 @@ class Effects(EffectsBase):
         if self.has_consumers:
             self.has_pending_effects = True
             self._commands.append(PropagatedCommand(database, args, target))
+
+    def propagate_bulk_write(self, database: int, args: Sequence[bytes]) -> None:
+        """Deliver what is pending, and then a command with many arguments, encoding it only once."""
+        if self.wants_full_effects or self.nesting_depth:
+            self.propagate_before_current(database, args)
+        elif self.has_propagation_consumers:
+            self.deliver(is_one=False)
+            self.propagate_encoded(database, pack_many_strings(args))
+        self.deliver(is_one=False)
 
     def record_removal(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record that a key has expired or was evicted, and propagate a DEL."""

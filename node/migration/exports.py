@@ -37,6 +37,8 @@ _ELEMENT_OVERHEAD_BYTES: Final = 24
 _QUEUED_BYTES_MAX: Final = 16 * 1024 * 1024
 #: A chunk can end after this many slots, even if they are all empty.
 _SLOTS_PER_CHUNK: Final = 1024
+#: Consecutive calls of one of these commands on the same key are sent as one.
+_MERGEABLE_COMMANDS: Final = {b"HSET", b"HDEL", b"SADD", b"SREM", b"ZREM", b"LPUSH", b"RPUSH"}
 _UNCOMPRESSED: Final = string_encoding_params(False)
 #: The payload of a deleted key.
 DELETED_KEY_PAYLOAD: Final = b""
@@ -82,7 +84,7 @@ class SlotExport:
         #: The large values whose commands are forwarded. None of them is dirty.
         self._large_values: dict[tuple[int, bytes], LargeValueSender] = {}
         #: The database, arguments and size of everything that is ready to be sent, in order.
-        self._queue: deque[tuple[int, Sequence[bytes], int]] = deque()
+        self._queue: deque[tuple[int, list[bytes], int]] = deque()
         self._queued_bytes = 0
         #: The remaining steps of the current round, each of which adds a little to the queue.
         self._round: Iterator[None] | None = self._read_slots()
@@ -106,7 +108,8 @@ class SlotExport:
         changed_keys = dict.fromkeys(batch.touched_keys)
         for each in batch.commands:
             # Changes to consumer groups don't count as touching a key, because WATCH ignores them.
-            if each.args[0][:1] in b"Xx" and len(each.args) > 2:
+            args = each.args
+            if args[0][:1] in (b"X", b"x") and [*map(type, args[1:3])] == [bytes, bytes]:
                 changed_keys[each.database, first_key_of(each.args)] = None
         for db_key in changed_keys:
             if (sender := self._large_values.get(db_key)) is not None:
@@ -167,10 +170,20 @@ class SlotExport:
 
     def _enqueue(self, index: int, args: Sequence[bytes], element_count: int = 0) -> None:
         size = sum(map(len, args), _TRIPLE_OVERHEAD_BYTES + element_count * _ELEMENT_OVERHEAD_BYTES)
-        self._queue.append((index, args, size))
+        self._queue.append((index, [*args], size))
         self._queued_bytes += size
 
     def _enqueue_command(self, index: int, args: Sequence[bytes]) -> None:
+        if self._queue and args[0] in _MERGEABLE_COMMANDS:
+            last_index, last, size = self._queue[-1]
+            # Only a command has more arguments than its triple.
+            if size < RUN_BYTES and last_index == index and last[3:5] == [*args[:2]]:
+                last += args[2:]
+                last[2] = b"%d" % (len(last) - 3)
+                more = sum(map(len, args[2:]), len(args) * _ELEMENT_OVERHEAD_BYTES)
+                self._queue[-1] = index, last, size + more
+                self._queued_bytes += more
+                return
         self._enqueue(index, (b"", COMMAND_MARKER, b"%d" % len(args), *args), len(args))
 
     def _read_slots(self) -> Iterator[None]:

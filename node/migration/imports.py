@@ -186,7 +186,7 @@ class SlotImport:
             end, count = database.load_rdb_keys(run, start, 1, slot)
         effects.dirty += count
         if strings:
-            self._propagate(b"MSET", *strings)
+            effects.propagate_bulk_write(database.index, (b"MSET", *strings))
         for key, at_ms, type_number, body in others:
             if type_number == opcodes.STRING:
                 self._propagate(b"SET", key, body, b"PXAT", b"%d" % at_ms)

@@ -63,6 +63,8 @@ def first_key_of(args: Args) -> bytes:
 
 def _as_single_key_command(args: Args, key: bytes) -> Args | None:
     """Return a command with the same effect on `key` that needs no other key, if there is one."""
+    if {*map(type, args)} != {bytes}:
+        return None  # An extension may propagate numbers.
     name = args[0].upper()
     if name in (b"LMOVE", b"RPOPLPUSH") and args[1] == key != args[2]:
         return b"LPOP" if name == b"LMOVE" and args[3].upper() == b"LEFT" else b"RPOP", key

@@ -57,6 +57,16 @@ def bulk(data: bytes | bytearray) -> bytes:
     return b"".join((b"$%d\r\n" % length, data, CRLF))
 
 
+def pack_many_strings(items: Sequence[bytes]) -> bytes:
+    """Like `pack_bulk_array`, but several times as fast for hundreds of strings."""
+    lengths = [*map(len, items)]
+    headers = {length: b"$%d" % length for length in set(lengths)}
+    lines = [b""] * (2 * len(items) + 2)
+    lines[0] = b"*%d" % len(items)
+    lines[1:-1:2], lines[2:-1:2] = map(headers.__getitem__, lengths), items
+    return CRLF.join(lines)
+
+
 def has_large_string(parts: Iterable[bytes]) -> bool:
     """Return whether any of the strings is too large to be copied."""
     # Unlike `len`, this accepts the numbers that an extension may propagate.

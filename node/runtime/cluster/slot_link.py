@@ -17,6 +17,7 @@ from ...data.propagation import encode_command
 from ...migration.jobs import SlotMigrationJob
 from ...migration.valkey import parse_control_message
 from ...platforms import clocks, sockets
+from ...resp.encoder import pack_many_strings
 from ..clients.dataplane import DataPlane
 from ..system.clock import unix_time_us, update_clock
 
@@ -138,7 +139,7 @@ class SlotLink:
         args = chunk_source()
         if not args:
             return None
-        data = encode_command((*_SYNCSLOTS_KEYS_COMMAND, *args))
+        data = pack_many_strings((*_SYNCSLOTS_KEYS_COMMAND, *args))
         self._chunks_in_flight.append((len(data), clocks.monotonic()))
         self._job.unacknowledged_bytes += len(data)
         self._job.byte_count += len(data)

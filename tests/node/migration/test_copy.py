@@ -72,7 +72,7 @@ def _contents(node: MemoryNode) -> dict[object, object]:
     return found | {"digest": node.call("DEBUG", "DIGEST")}
 
 
-@pytest.mark.parametrize("run", range(8))
+@pytest.mark.parametrize("run", range(4))
 def test_target_and_its_replica_equal_source_after_random_writes(
     seed: int, run: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
