@@ -715,12 +715,7 @@ class Cluster:
             self._schedule_foreign_key_check()
             return 0
         self._outdated_slots.difference_update(slots)
-        count = self.slot_trimmer.delete_slot_keys(slots)
-        if self.slot_trimmer.pending_slot_count:
-            # Otherwise, a snapshot without these keys would have the offset of a copy that still
-            # has them.
-            self._replication.bump_offset_for_pending_change()
-        return count
+        return self.slot_trimmer.delete_slot_keys(slots)
 
     def _on_foreign_keys_saved(self) -> None:
         if self.core.state.myself.is_primary and self.may_expire_and_evict:

@@ -285,7 +285,7 @@ class Effects(EffectsBase):
             self._commands.append(PropagatedCommand(database, args, target))
 
     def propagate_bulk_write(self, database: int, args: Sequence[bytes]) -> None:
-        """Deliver what is pending, and then a command with many arguments, encoding it only once."""
+        """Deliver pending effects, then a command with many arguments, encoding it only once."""
         if self.wants_full_effects or self.nesting_depth:
             self.propagate_before_current(database, args)
         elif self.has_propagation_consumers:

@@ -80,9 +80,9 @@ class ImportTarget(Protocol):
 class ValkeyImportHandler:
     """Processes a Valkey source's commands after its first ACK, bypassing the gate."""
 
-    def __init__(self, target: ImportTarget, staged: SlotImport, session: Session) -> None:
+    def __init__(self, target: ImportTarget, slot_import: SlotImport, session: Session) -> None:
         self._coordinator = target
-        self._slot_import = staged
+        self._slot_import = slot_import
         self._session = session
         self._last_ack_sent_ms = 0
         #: The message to send once the keys are settled.

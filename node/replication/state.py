@@ -30,7 +30,7 @@ from ..persistence.status import Persistence
 from ..persistence.stored_history import HistoryRecord
 from ..protocol_events import SyncStep
 from .backlog import Backlog
-from .cron import PING, ReplicationCron
+from .cron import ReplicationCron
 from .failover import Failover
 from .lineage import Lineage, PrimaryHistoryReply, ShardAndTermProvider
 from .primary import ConnectedReplica, ReplicaState, SnapshotSender
@@ -393,11 +393,6 @@ class Replication:
         else:
             self.append_to_stream(command)
             self.lineage.last_write_offset = self.offset
-
-    def bump_offset_for_pending_change(self) -> None:
-        """Record a change to a primary's data that its stream will only contain later."""
-        if not self.is_replica and self.backlog is not None:
-            self.append_write(PING)
 
     def _set_consuming_effects(self, is_enabled: bool) -> None:
         (self._effects.add_consumer if is_enabled else self._effects.remove_consumer)(self)

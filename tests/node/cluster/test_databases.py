@@ -114,6 +114,7 @@ def test_slot_migration_fails_if_target_has_too_few_databases() -> None:
     )
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
     assert (values_by_database(pair.a), values_by_database(pair.b)) == (before, {})
+    pair.b.tick()
     assert not pair.b.machine.keyspace.hidden_slots
 
 

@@ -66,7 +66,9 @@ def test_slot_migration_moves_all_keys_and_hides_them_until_handover() -> None:
         JobState.SUCCESS,
         JobState.SUCCESS,
     )
+    pair.a.tick()
     assert not pair.a.machine.keyspace.hidden_slots
+    pair.b.tick()
     assert not pair.b.machine.keyspace.hidden_slots
 
 
@@ -143,6 +145,7 @@ def test_aborted_slot_migration_leaves_source_unchanged(name: str, is_closed: bo
     # When the connection closes, the target discards the imported keys.
     pair.b.machine.clients.disconnect(pair.link.session)
     assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
+    pair.b.tick()
     assert not pair.b.machine.keyspace.hidden_slots
     assert pair.b.call("DBSIZE") == 0
     if name != "flush of the source":
@@ -254,6 +257,7 @@ def test_slot_import_fails_on_corrupt_payload() -> None:
     assert pair.send_syncslots("KEYS", migrating_key(0), 0, "nonsense") == Failure(
         "ERR The payload of a key is corrupt"
     )
+    pair.b.tick()
     assert not pair.b.machine.keyspace.hidden_slots
 
 

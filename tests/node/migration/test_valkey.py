@@ -99,6 +99,7 @@ def test_import_from_valkey_fails_on_unexpected_command(words: tuple[CommandArg,
     assert import_state(pair) is JobState.FAILED
     assert pair.link.session.is_closing_now
     assert pair.link.send(("SET", migrating_key(2), "v")) == []
+    pair.b.tick()
     assert not pair.b.machine.keyspace.hidden_slots
     assert pair.b.call("DBSIZE") == len(stored_items(pair.b))
     assert pair.b.cluster.routing_state.table.owner(0) == pair.a.id
