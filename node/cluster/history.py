@@ -86,8 +86,7 @@ class ShardHistory:
         )
         if is_continued or (not loaded.has_stored_history and self._has_shard_keys()):
             lineage.assign_to_shard(self.shard_id())
-        if self._is_replica_without_persistence():
-            # Its snapshot may be of any age, and would outrank a primary that starts empty.
+        if self._is_unranked_replica():
             lineage.assign_to_shard("")
         has_unknown_keys = self._context.keyspace.key_count() and not lineage.history
         if (
@@ -119,9 +118,13 @@ class ShardHistory:
             if self._state.replicas_of(self._state.myself):
                 replication.ensure_backlog()
 
-    def _is_replica_without_persistence(self) -> bool:
-        config = self._context.config
-        return self._context.keyspace.is_replica and not (config.appendonly or config.save)
+    def _is_unranked_replica(self) -> bool:
+        """Return whether this replica has loaded data that must never replace its primary's."""
+        config, loaded = self._context.config, self._persistence.loaded_history_reader
+        if not self._context.keyspace.is_replica or config.cluster_durable:
+            return False
+        # Without persistence, a snapshot may be of any age, and the primary rightly starts empty.
+        return loaded.has_standalone_writes or not (config.appendonly or config.save)
 
     def _raise_own_term(self) -> Term:
         """Return a term above that of the loaded data, although Redis has dropped the count."""

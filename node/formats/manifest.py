@@ -22,6 +22,7 @@ _LINE_MAX_BYTES: Final = 1024
 _MIN_TOKENS_PER_LINE: Final = 6
 #: Starts a comment line, which other servers ignore.
 _NODE_ID_COMMENT_PREFIX: Final = b"# clustrio-node-id "
+_BASE_COMMENT_PREFIX: Final = b"# clustrio-base "
 _CHECKSUM_COMMENT_PREFIX: Final = b"# clustrio-crc "
 
 
@@ -57,6 +58,8 @@ class Manifest:
     #: The cluster node that created the base. A base of commands can't name it, and the snapshot of
     #: a full sync names the primary.
     base_creator_node_id: bytes | None = None
+    #: Identifies the contents of that base, since a backup in its place has a valid checksum too.
+    base_fingerprint: bytes | None = None
     #: Whether the file from which this manifest was read is corrupt, or has been edited.
     has_wrong_checksum: bool = False
 
@@ -89,6 +92,7 @@ class Manifest:
             self.base_sequence,
             self.incremental_file_sequence,
             self.base_creator_node_id,
+            self.base_fingerprint,
         )
 
     def files(self) -> list[ManifestEntry]:
@@ -102,6 +106,8 @@ class Manifest:
         if self.base_creator_node_id is None:
             return data
         data += b"%b%b\n" % (_NODE_ID_COMMENT_PREFIX, self.base_creator_node_id)
+        if self.base_fingerprint is not None:
+            data += b"%b%b\n" % (_BASE_COMMENT_PREFIX, self.base_fingerprint)
         # A single bit distinguishes the type of an incremental file from that of an obsolete one.
         return data + _checksum_comment(data)
 
@@ -109,7 +115,7 @@ class Manifest:
 
     def add_base_file(self, is_snapshot: bool, node_id: bytes | None = None) -> str:
         """Add a new base file and return its name. The old base is marked as history."""
-        self.base_creator_node_id = node_id
+        self.base_creator_node_id, self.base_fingerprint = node_id, None
         if self.base is not None:
             self.history_files.insert(
                 0, ManifestEntry(self.base.name, self.base.sequence, HISTORY_FILE_TYPE)
@@ -161,6 +167,8 @@ def decode_manifest_untrusted(
     for number, line in enumerate(lines, 1):
         if line.startswith(_NODE_ID_COMMENT_PREFIX):
             manifest.base_creator_node_id = line.removeprefix(_NODE_ID_COMMENT_PREFIX)
+        if line.startswith(_BASE_COMMENT_PREFIX):
+            manifest.base_fingerprint = line.removeprefix(_BASE_COMMENT_PREFIX)
         if line.startswith(b"#"):
             continue
         if len(line) > _LINE_MAX_BYTES:

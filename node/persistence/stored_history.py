@@ -91,6 +91,8 @@ class HistoryReader:
         self.is_file_corrupt = is_file_corrupt
         #: False for the files of Redis and of standalone servers, which name no shard.
         self.has_stored_history = False
+        #: Whether a standalone server has added writes to a cluster node's AOF.
+        self.has_standalone_writes = False
         #: The approximate size of the commands that the record doesn't account for.
         self.command_bytes_after_record = 0
 
@@ -98,7 +100,7 @@ class HistoryReader:
         """Start over with the metadata of a snapshot."""
         record = parse_history_record(metadata.get(HISTORY_AUX_FIELD, b""))
         self.record, self.has_stored_history = record or HistoryRecord(), record is not None
-        self.command_bytes_after_record = 0
+        self.command_bytes_after_record, self.has_standalone_writes = 0, False
         if record is None and (position := position_from_rdb_aux_fields(metadata)) is not None:
             self._advance_to_position(position)
 
@@ -127,6 +129,7 @@ class HistoryReader:
     def _on_annotation_line(self, line: bytes) -> None:
         if line.startswith(_HISTORY_LINE_PREFIX):
             record = parse_history_record(line.removeprefix(_HISTORY_LINE_PREFIX))
+            self.has_standalone_writes = False
             # After a corrupt line, the writes that follow can't be attributed to any branch.
             self.record, self.has_stored_history, self.command_bytes_after_record = (
                 record or HistoryRecord(),
@@ -147,6 +150,7 @@ class HistoryReader:
         """Derive the history from a position, as written by durable and standalone nodes."""
         lineage, branch = self.record.lineage, branch_id_of(position.replication_id)
         if last_tip(lineage).branch_id != branch:
+            self.has_standalone_writes = self.has_stored_history
             # A standalone server may restart its offsets, and an equal one would hide its writes.
             min_offset = self.record.last_write_offset + min(self.command_bytes_after_record, 1)
             is_later = position.offset >= min_offset

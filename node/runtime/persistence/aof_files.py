@@ -36,7 +36,7 @@ from ...platforms import clocks, files
 from ..system.disk import Disk, FatalDiskError, fatal_fsync_error, file_size_or_zero
 from ..system.file_lock import SEPARATE_DIRECTORIES_HINT, FileLock
 from .aof_increment import NewIncrementalAof
-from .snapshots import node_id_of, snapshot_chunks, write_file
+from .snapshots import fingerprint_of, node_id_of, snapshot_chunks, write_file
 
 _SYNC_EVERY_S: Final = 1.0
 #: Faster writes are not recorded in the latency history, whatever its threshold.
@@ -165,6 +165,9 @@ class AofFiles:
         path = self.path_in_aof_directory(manifest.file_name)
         temporary = self.path_in_aof_directory(f"temp-{manifest.file_name}")
         disk, directory = self.disk, self._machine.config.appenddirname
+        if manifest.base and manifest.base_creator_node_id and not manifest.base_fingerprint:
+            with files.open_for_reading(self.path_in_aof_directory(manifest.base.name)) as file:
+                manifest.base_fingerprint = fingerprint_of(file)
         descriptor = disk.create(temporary)
         try:
             disk.write_all(descriptor, manifest.encode())

@@ -29,6 +29,7 @@ from ...persistence.replay import CommandReplayer, ReplayError
 from ...platforms import files
 from ..system.disk import Disk
 from .set_aside import set_aside_tail
+from .snapshots import fingerprint_of
 
 #: The chunk size. A chunk takes a few milliseconds to load.
 _CHUNK_BYTES: Final = 64 * 1024
@@ -136,7 +137,11 @@ def load_aof(
         started_ms = machine.clock.unix_time_us() // 1000
         try:
             with _open(path) as file:
-                if not (yield from _load_aof_file(machine, file, path, disk, can_truncate=is_last)):
+                is_intact = yield from _load_aof_file(
+                    machine, file, path, disk, can_truncate=is_last
+                )
+                expected = manifest.base_fingerprint if each is manifest.base else None
+                if not is_intact or (expected and expected != fingerprint_of(file)):
                     corrupt_names.append(each.name)
         except FileNotFoundError as failure:
             raise LoadError(

@@ -5,7 +5,7 @@ SAVE does this in the foreground. `background.py` uses the same building blocks.
 
 import os
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import IO, Final
 
 from attrs import evolve
 
@@ -22,6 +22,7 @@ from ..system.disk import Disk, require_spare_space
 
 #: With `rdb-save-incremental-fsync`, the file is synced after every this many bytes.
 _INCREMENTAL_FSYNC_BYTES: Final = 4 * 1024 * 1024
+_FINGERPRINT_BYTES: Final = 16
 
 
 def node_id_of(machine: Machine) -> bytes | None:
@@ -129,6 +130,13 @@ def write_file(disk: Disk, path: str, chunks: Iterable[bytes], *, incremental_fs
         disk.unlink_ignoring_errors(path)
         raise
     disk.close(file.descriptor)
+
+
+def fingerprint_of(file: IO[bytes]) -> bytes:
+    """Return the size and the last bytes of a snapshot or an AOF, which contain its checksum."""
+    size_bytes = files.size_of_open_file(file.fileno())
+    file.seek(max(0, size_bytes - _FINGERPRINT_BYTES))
+    return f"{size_bytes}:{file.read(_FINGERPRINT_BYTES).hex()}".encode()
 
 
 def temporary_spill_path(path: str, pid: int | str) -> str:

@@ -223,6 +223,8 @@ def replace_aof_as_redis(node: Node, commands: bytes) -> None:
     for path, data in aof_files(node).items():
         if path.endswith(".aof"):
             data[:] = commands if "incr" in path else b""
+        elif path.endswith(".manifest"):
+            del data[data.index(b"#") :]
 
 
 @pytest.mark.parametrize("is_rewritten", [True, False])
@@ -303,6 +305,41 @@ def test_primary_without_history_only_outranks_its_replica_if_its_aof_is_intact(
     expected = {"key": b"other" if is_from_redis else b"first"}
     assert primary.string_values() == replica.string_values() == expected
     assert (b"first" in set_aside_data(replica)) == is_from_redis
+
+
+def test_replica_that_ran_standalone_does_not_outrank_its_primary(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic")
+    cluster.call("SET", "key", "precious")
+    stop(cluster, replica, primary)
+    replica.start(cluster_enabled="no")
+    cluster.run(0.2)
+    assert replica.call("FLUSHALL") == b"OK"
+    stop(cluster, replica)
+    replica.start(cluster_enabled="yes")
+    recover(cluster)
+    assert primary.string_values() == replica.string_values() == {"key": b"precious"}
+
+
+@pytest.mark.parametrize("is_authoritative", [False, True])
+def test_backup_copied_over_the_aof_base_counts_as_an_edit(
+    simulate: SimulatedClusterFactory, is_authoritative: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic")
+    cluster.call("SET", "key", "old")
+    primary.call("SAVE")
+    cluster.call("SET", "key", "new")
+    primary.call("BGREWRITEAOF")
+    assert cluster.run_until_logged("rewrite finished successfully")
+    stop(cluster, replica, primary)
+    (base,) = [data for path, data in aof_files(primary).items() if ".base." in path]
+    base[:] = primary.disk.read("dump.rdb")
+    primary.start(cluster_refuse_stale_primary="no" if is_authoritative else "yes")
+    recover(cluster)
+    expected = {"key": b"old" if is_authoritative else b"new"}
+    assert primary.string_values() == replica.string_values() == expected
+    assert cluster.log_lines_containing(AUTHORITATIVE_STEP)
 
 
 def test_first_start_with_appendonly_loads_the_snapshot(simulate: SimulatedClusterFactory) -> None:
