@@ -21,7 +21,7 @@ from .config import (
 )
 from .config.syntax import decode_lossless
 from .core import IS_COMPILED
-from .platforms import UnsupportedError, files, process
+from .platforms import UnsupportedError, files, process, signals
 from .runtime.clients.idle import ServeWhileIdleClock
 from .runtime.clients.listeners import CannotListenError
 from .runtime.server import Server, startup_banner
@@ -132,6 +132,7 @@ def serve(
         except UnsupportedError as failure:
             print(failure, file=sys.stderr)
             return 1
+    signals.ignore_hangups()
     enable_crash_reports(config)
     keep_title_updated(config, invoked_name(), path)
     try:

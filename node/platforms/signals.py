@@ -32,6 +32,9 @@ if sys.platform == "win32":
         """Block all signals, so that threads started in this context never receive any."""
         return nullcontext()  # Windows starts a new thread for each signal.
 
+    def ignore_hangups() -> None:
+        """Keep running when the terminal closes, which needs a signal that Windows doesn't have."""
+
 else:
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
     _ALARM_SIGNAL: Final = signal.SIGALRM
@@ -52,6 +55,10 @@ else:
             yield
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+    def ignore_hangups() -> None:
+        """Keep running when the terminal closes, or when a tool such as logrotate sends SIGHUP."""
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
 def open_stop_signal_receiver() -> AbstractContextManager[AsyncIterator[int]]:

@@ -24,7 +24,7 @@ _RECORD_REPL_OFFSET_INTERVAL_S: Final = 1.0
 
 
 def _fsync_and_close(
-    disk: Disk, descriptors: list[int], directory: str | None
+    disk: Disk, descriptors: list[int], directory: str | None, earlier_error: str | None
 ) -> tuple[str | None, int]:
     """Sync and close files. Return the error, if any, and the duration in nanoseconds."""
     started_ns = clocks.monotonic_ns()
@@ -33,7 +33,7 @@ def _fsync_and_close(
             disk.sync(descriptor)
         if directory is not None:
             disk.sync_directory(directory)
-        return None, clocks.monotonic_ns() - started_ns
+        return earlier_error, clocks.monotonic_ns() - started_ns
     except OSError as failure:
         return failure.strerror or str(failure), clocks.monotonic_ns() - started_ns
     finally:
@@ -141,6 +141,10 @@ class AofSyncer:
         files.holds_replies_until_fsync = holds_replies
         self._reply_sender.set_reply_hold_guard(self if holds_replies else None)
 
+    def reserve_descriptors(self) -> None:
+        """Open the descriptors that the thread needs."""
+        self._thread.open_waker()
+
     def end_pass(self) -> tuple[int, int]:
         """Return the AOF position that must be on disk before this pass's replies are sent."""
         return self._files.buffer.total_appended_bytes, 0
@@ -162,9 +166,17 @@ class AofSyncer:
         )
         self._file_generation_at_fsync_start = files.buffer.started_file_count
         descriptors, files.old_descriptors_to_sync = files.old_descriptors_to_sync, []
-        if files.incremental_file_descriptor is not None:
-            descriptors.append(files.disk.duplicate_descriptor(files.incremental_file_descriptor))
-        job = partial(_fsync_and_close, files.disk, descriptors, files.unsynced_directory)
+        error = None
+        if (current := files.incremental_file_descriptor) is not None:
+            try:
+                descriptors.append(files.disk.duplicate_descriptor(current))
+            except OSError:
+                # The process has no descriptor left, and may close this one during the job.
+                try:
+                    files.disk.sync(current)
+                except OSError as failure:
+                    error = failure.strerror or str(failure)
+        job = partial(_fsync_and_close, files.disk, descriptors, files.unsynced_directory, error)
         if self._is_closed:
             self._on_synced(job(), None)
         else:

@@ -57,6 +57,11 @@ class BackgroundSaver:
             SpillFiles(machine, disk, self.close_file_in_background)
         )
 
+    def reserve_descriptors(self) -> None:
+        """Open the descriptors that the thread needs."""
+        assert self._thread is not None
+        self._thread.open_waker()
+
     def start_run(
         self, kind: BackgroundSaveKind, on_end: CompletionCallback, *, feeds_replicas: bool = False
     ) -> None:

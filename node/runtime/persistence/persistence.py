@@ -109,6 +109,8 @@ class ServerPersistence:
         caller can start other tasks.
         """
         self._is_started = True
+        self._syncer.reserve_descriptors()
+        self.background_saver.reserve_descriptors()
         if not await self._loader.load_at_start(on_slow_or_done):
             return False
         machine = self._machine

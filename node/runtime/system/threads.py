@@ -69,9 +69,14 @@ class WorkerThreadPool:
         self._unfinished_job_count = 0
         self._loop_waker: LoopWaker | None = None
 
+    def open_waker(self) -> LoopWaker:
+        """Open the pool's descriptors, so that `submit` works even if the process has none left."""
+        self._loop_waker = self._loop_waker or LoopWaker(self._plane)
+        return self._loop_waker
+
     def submit(self, job: Callable[[], Any], done: DoneCallback) -> None:
         """Run a job in a thread; the loop calls `done` with its result or its failure."""
-        self._loop_waker = wakeup = self._loop_waker or LoopWaker(self._plane)
+        wakeup = self.open_waker()
         self._pool.grow_to(min(self._unfinished_job_count + 1, self._max_threads))
         self._unfinished_job_count += 1
         self._pool.submit(job, partial(self._post_result_to_loop, wakeup, done))
