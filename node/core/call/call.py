@@ -36,6 +36,9 @@ NEVER_EXPIRES: Final = INTEGER_MINIMUM
 KEEP_TTL: Final = INTEGER_MINIMUM + 1
 T = TypeVar("T")
 
+#: The default of `proto-max-bulk-len`. It keeps a corrupt offset from using up the memory.
+_LOADED_STRING_MAX_BYTES: Final = 512 * 1024 * 1024
+
 
 def parse_int_or_raise(text: Slice) -> int:
     """Parse a string as an integer, or raise CommandError."""
@@ -85,9 +88,18 @@ def slices_equal(one: Slice, other: Slice) -> bool:
     return one == other
 
 
+def is_valid_string_length(client: Any, size: int) -> bool:
+    """Return whether a client may create a string of this size."""
+    context = client.context
+    if size <= context.config.proto_max_bulk_len or client.kind.value == "master":
+        return True
+    # The limit may have been lowered since the AOF was written.
+    return bool(context.clock.is_loading_data) and size <= _LOADED_STRING_MAX_BYTES
+
+
 def check_string_length(client: Any, size: int) -> None:
-    """Raise CommandError if `size` exceeds the string limit, unless the client is our primary."""
-    if size > client.context.config.proto_max_bulk_len and client.kind.value != "master":
+    """Raise CommandError unless a client may create a string of this size."""
+    if not is_valid_string_length(client, size):
         raise STRING_TOO_LONG
 
 

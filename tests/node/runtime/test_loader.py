@@ -191,3 +191,15 @@ def test_rdb_load_warns_when_dropping_no_evict_flags(
     list(load_snapshot(node.machine, str(path), drop_expired=True))
     assert node.call("DBSIZE") == 3
     assert ["NO-EVICT flag of 2 key" in each for each in warnings] == [True]
+
+
+@pytest.mark.parametrize("commands", ["SETRANGE a 1999999 x|APPEND a y"])
+def test_aof_keeps_strings_that_exceed_a_lowered_limit(tmp_path: Path, commands: str) -> None:
+    (tmp_path / "0").write_bytes(encode_commands(commands))
+    node = MemoryNode(proto_max_bulk_len="1mb")
+    node.machine.loading.begin(0, "a file")
+    manifest = Manifest("log", None, [ManifestEntry("0", 1, "i")])
+    list(load_aof(node.machine, manifest, str(tmp_path), Disk()))
+    node.machine.loading.end()
+    assert node.call("STRLEN", "a") == 2_000_001
+    assert "exceeds maximum" in str(node.call("APPEND", "a", "z"))
