@@ -231,6 +231,9 @@ class Server:
             planning.check_bus_is_protected(self.config)
             self.config.host_name = sockets.host_name()
         nodes_file = NodesFile(self.config.cluster_config_file, self.persistence.disk)
+        # A durable member must not leave an outdated copy of its votes behind.
+        if not self.config.cluster_durable:
+            self.config.on_change("dir", nodes_file.follow_working_directory)
         try:
             stored = nodes_file.load()
             self.bus = Bus(self.machine, self.log, nodes_file)

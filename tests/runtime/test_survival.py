@@ -1,6 +1,7 @@
-"""Events in the operating system that don't stop Redis don't stop Clustrio either."""
+"""A server survives the same changes to its environment as Redis."""
 
 import signal
+from pathlib import Path
 from typing import Any
 
 import psutil
@@ -40,3 +41,13 @@ def test_server_without_free_descriptors_keeps_syncing_and_can_save_later() -> N
         wait_for(lambda: save_ends_with("err"))
         process.rlimit(_RLIMIT_NOFILE, limits)
         wait_for(lambda: save_ends_with("ok"))
+
+
+def test_cluster_node_keeps_its_identity_in_a_new_directory(tmp_path: Path) -> None:
+    arguments = "--cluster-enabled", "yes", "--enable-protected-configs", "yes"
+    with start_clustrio(*arguments) as server, client_of(server) as client:
+        node_id = client.call("CLUSTER", "MYID")
+        client.call("CONFIG", "SET", "dir", str(tmp_path))
+        client.call("CLUSTER", "SAVECONFIG")
+    with start_clustrio(*arguments, "--dir", str(tmp_path)) as server, client_of(server) as client:
+        assert client.call("CLUSTER", "MYID") == node_id

@@ -34,6 +34,7 @@ class NodesFile:
     """The nodes.conf of one process."""
 
     def __init__(self, path: str, disk: Disk | None = None) -> None:
+        self._configured_path = path
         self.path = files.absolute_path(path)
         self._disk = disk or Disk()
         self._lock_descriptor: int | None = None
@@ -41,6 +42,10 @@ class NodesFile:
         #: that version, which blocks until it has been written to disk. That takes 2-5 ms right
         #: after the file is replaced, but is instant a moment later.
         self._replaced_file_descriptors: deque[int] = deque()
+
+    def follow_working_directory(self) -> None:
+        """Save future versions in the new `dir`, along with the data."""
+        self.path = files.absolute_path(self._configured_path)
 
     def load(self) -> StoredCluster | None:
         """Lock and read the file. Return None if it doesn't exist. May raise NodesFileError."""
