@@ -248,9 +248,11 @@ def test_stale_replica_does_not_take_over_after_redis_wrote_the_aofs(
     assert primary.string_values() == replica.string_values() == {"key": b"new"}
 
 
-@pytest.mark.parametrize("is_from_redis", [True, False])
+@pytest.mark.parametrize(
+    ("is_from_redis", "is_renamed"), [(True, False), (True, True), (False, False)]
+)
 def test_commands_after_the_history_only_outrank_a_replica_if_redis_wrote_them(
-    simulate: SimulatedClusterFactory, is_from_redis: bool
+    simulate: SimulatedClusterFactory, is_from_redis: bool, is_renamed: bool
 ) -> None:
     cluster, primary, replica = start_pair(simulate, "classic")
     for _ in range(2):  # Each start raises the term.
@@ -262,6 +264,9 @@ def test_commands_after_the_history_only_outrank_a_replica_if_redis_wrote_them(
     cluster.call("SET", "key", "x" * 100)
     stop(cluster, replica)
     primary.kill()
+    if is_renamed:  # Only the replica has recorded the ID that Redis gave the shard.
+        record = re.findall(rb"#HISTORY:\w+(:.*\n)", log)[-1]
+        log += b"#HISTORY:" + b"a" * 40 + record
     primary.disk.files[path][:] = log + b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$3\r\nnew\r\n"
     if is_from_redis:
         data = primary.disk.files["/data/nodes.conf"]
