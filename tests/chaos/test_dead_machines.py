@@ -64,7 +64,7 @@ def inject_faults(cluster: LocalCluster, outages_s: list[float]) -> None:
             else:
                 primary.resume()
                 # The other clients have given up on this node by now.
-                with pytest.raises(CallError):
+                with pytest.raises((CallError, ConnectionError)):
                     old_connection.call("GET", key)
         cluster.wait_for_ok(120)
 
