@@ -45,7 +45,7 @@ _LIVELOCK_THRESHOLD: Final = 30
 #: More slots than the operator of a classic cluster migrates in one run.
 _MAX_MIGRATED_SLOTS: Final = 100
 _CPU_LIMIT_S: Final = 120
-#: How long a fork runs after its faults. Runs with a longer node timeout don't fork.
+#: How long a fork runs after its faults. Runs with the default node timeout don't fork.
 _MAX_FORK_LENGTH_S: Final = 3
 #: The share of the forks that also wait for a recovery, which takes several times as long.
 _RECOVERING_FORK_SHARE: Final = 0.25
@@ -150,7 +150,7 @@ class Run(Cluster):
         episodes = self._episodes = FaultEpisodeRunner(self, settings, self._checks, load)
         self.outcome.event_counts = episodes.triggers.event_counts
         self.outcome.fault_counts = episodes.faults.counts
-        if settings.node_timeout_s < _MAX_FORK_LENGTH_S:
+        if not settings.uses_defaults:
             self._forks = Forks(self, episodes, self._fork_options, self._run_fork)
         is_ordinary = settings.kind is not ClusterKind.DURABLE
         if is_ordinary and not settings.uses_defaults and "elections" in settings.faults:
