@@ -227,9 +227,9 @@ class SlotExport:
         ):
             send = partial(self._enqueue_command, database.index)
             sender = self._large_values[db_key] = LargeValueSender(database, key, send)
-            if sender.has_pieces_left:
-                while sender.has_pieces_left and db_key in self._large_values:
-                    sender.send_piece()
+            if sender.has_parts_left:
+                while sender.has_parts_left and db_key in self._large_values:
+                    sender.send_part()
                     yield
                 return
         self._enqueue(database.index, self._encode_key(key, value, database.expiry(key)))

@@ -1,4 +1,4 @@
-"""Sends a large value in pieces, and then forwards its commands instead of sending it again.
+"""Sends a large value in parts, and then forwards its commands instead of sending it again.
 
 | Stage | The target has | A write to the key |
 |---|---|---|
@@ -6,7 +6,7 @@
 | `COPYING` | part of a private copy of the value | is held back until the copy has been sent |
 | `FORWARDING` | the whole value | is forwarded |
 
-Strings and streams are sent in one piece, so they start in the last stage.
+Strings and streams are sent in one step, so they start in the last stage.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -22,8 +22,8 @@ Args = Sequence[bytes]
 
 #: A value that uses more memory than this is large.
 LARGE_VALUE_BYTES: Final = 64 * 1024
-#: The approximate memory of the elements in one piece.
-PIECE_BYTES: Final = 32 * 1024
+#: The approximate memory of the elements in one step.
+PART_BYTES: Final = 32 * 1024
 _FORWARDED_TYPES: Final = {bytes, bytearray, HashValue, ListValue, SetValue, StreamValue, ZSetValue}
 #: Commands that have the right effect on any subset of the members.
 _SUBSET_COMMANDS: Final = {
@@ -86,10 +86,10 @@ def _commands_to_add(key: bytes, value: Value, texts: list[bytes]) -> list[Args]
     return commands
 
 
-def _pieces_of(key: bytes, value: Value) -> Iterator[list[Args]]:
-    """Yield commands that replace a key. Except for a list, it may change between the pieces."""
+def _parts_of(key: bytes, value: Value) -> Iterator[list[Args]]:
+    """Yield commands that replace a key. Except for a list, it may change between the parts."""
     yield [(b"UNLINK", key)]
-    count = max(1, PIECE_BYTES * len(value) // value_size(value))
+    count = max(1, PART_BYTES * len(value) // value_size(value))
     if type(value) is ListValue:
         for start in range(0, len(value), count):
             yield [(b"RPUSH", key, *value.range(start, min(start + count, len(value))))]
@@ -107,21 +107,21 @@ class LargeValueSender:
         self._database, self._key, self._send = database, key, send
         value: Value = database.get_even_if_expired(key)
         self._value = value
-        has_pieces = type(value) is ListValue or not getattr(value, "is_compact", True)
-        self._stage = _Stage.SCANNING if has_pieces else _Stage.FORWARDING
-        self._pieces = _pieces_of(key, value)
-        #: The commands that follow the last piece, and their approximate memory.
+        has_parts = type(value) is ListValue or not getattr(value, "is_compact", True)
+        self._stage = _Stage.SCANNING if has_parts else _Stage.FORWARDING
+        self._parts = _parts_of(key, value)
+        #: The commands that follow the last part, and their approximate memory.
         self._held_commands: list[Args] = []
         self.held_bytes = 0
 
     @property
-    def has_pieces_left(self) -> bool:
-        """Whether `send_piece` must be called. If it never must, the caller sends the value."""
+    def has_parts_left(self) -> bool:
+        """Whether `send_part` must be called. If it never must, the caller sends the value."""
         return self._stage is not _Stage.FORWARDING
 
-    def send_piece(self) -> None:
-        """Send the next piece."""
-        commands = next(self._pieces, None)
+    def send_part(self) -> None:
+        """Send the next part."""
+        commands = next(self._parts, None)
         if commands is None:
             if self._stage is _Stage.SCANNING:
                 self._hold_current_ttl()
@@ -153,7 +153,7 @@ class LargeValueSender:
         elif all(args[0] in _SCANNING_COMMANDS for args in commands):
             self._update_members(commands)
         else:
-            self._stage, self._pieces = _Stage.COPYING, _pieces_of(key, self._value.copy())
+            self._stage, self._parts = _Stage.COPYING, _parts_of(key, self._value.copy())
             self._hold_current_ttl()
         return True
 

@@ -82,7 +82,7 @@ def test_target_and_its_replica_equal_source_after_random_writes(
     monkeypatch.setattr(exports, "_CHUNK_TIME_LIMIT_NS", -1)
     monkeypatch.setattr(exports, "_QUEUED_BYTES_MAX", rng.choice([3000, 1 << 20, 1 << 20]))
     monkeypatch.setattr(large_values, "LARGE_VALUE_BYTES", 0 if run % 4 else 1 << 20)
-    monkeypatch.setattr(large_values, "PIECE_BYTES", 1000)
+    monkeypatch.setattr(large_values, "PART_BYTES", 1000)
     pair, replica = MigrationPair(cluster_databases=2), MemoryNode()
     pair.a.set_effect_recording(False)
     for tag in TAGS[:2]:
@@ -123,7 +123,7 @@ def test_consumer_group_changes_reach_target(write: str) -> None:
     ("fill", "write"),
     [("HSET", "HINCRBY n 1"), ("ZADD", "ZPOPMIN"), ("RPUSH", "LPOP"), ("SADD", "SPOP")],
 )
-def test_large_collection_is_sent_once_in_pieces_while_it_is_written(fill: str, write: str) -> None:
+def test_large_collection_is_sent_once_in_parts_while_it_is_written(fill: str, write: str) -> None:
     pair = MigrationPair()
     pair.a.call(fill, _TAG, *(f"{number:040}" for number in range(10_000)))
     pair.begin()
