@@ -24,7 +24,7 @@ _SHRUNKEN_LIMIT_CHOICES: Final = (
     (exports, "CHUNK_BYTES", (1, 1024)),
     (exports, "RUN_BYTES", (1,)),
     (large_values, "LARGE_VALUE_BYTES", (0,)),
-    (large_values, "PIECE_BYTES", (1,)),
+    (large_values, "PART_BYTES", (1,)),
     (slot_copy, "_DIRTY_KEYS_BEFORE_PAUSE_MAX", (0,)),
     (trimming, "_KEYS_PER_UNLINK_MAX", (1,)),
     (primary_stream, "_READ_BYTES", (1024,)),
