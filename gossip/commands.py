@@ -242,7 +242,7 @@ class ClaimSlots:
 
 @frozen
 class GiveSlots:
-    """On the source, give up released slots for good."""
+    """On the source, give up released slots permanently."""
 
     #: A slot mask; see `state`.
     slots: int

@@ -75,6 +75,7 @@ from .clients import ClusterClients
 from .guard import DataGuard
 from .history import SAVED_HISTORY_VAR, ShardHistory
 from .interfaces import ClusterListener, ClusterRuntime, Planning
+from .migration_steps import MigrationSteps
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
 from .record_stream import RecordStream
 from .replicas import find_member_at, is_replication_link_of
@@ -88,8 +89,6 @@ _OWNERSHIP_SETTLE_MS: Final = 2000
 #: How long a command may run before other nodes may consider this one failing.
 _HEARTBEATS_WHILE_BUSY_MAX_MS: Final = 10_000
 
-#: Shorter waits are part of every migration, and aren't reported.
-_REPORT_MIGRATION_WAIT_AFTER_MS: Final = 1000
 HANDOVER_MESSAGE_PREFIX: Final = b"handover "
 
 _BACKUP_TIME_KEY: Final = "backup-time"
@@ -142,28 +141,7 @@ class Cluster:
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
         self.slot_trimmer = SlotTrimmer(context, self.routing_state)
-        shard_parts = context, persistence, replication, self.core.state
-        self.record_stream = RecordStream(*shard_parts, self.run_command)
-        self.settler = Settler(*shard_parts, self.record_stream, self.run_command)
-        #: Called when the slot record, this node's slots or `is_serving_primary` change.
-        self.slot_record_listeners: list[Callable[[], None]] = []
-        self.handover_message_listeners: list[Callable[[NodeId, str], None]] = []
-        #: Each of these advances some migrations, and returns a description of its wait, if any.
-        self.migration_steps: list[Callable[[], str | None]] = []
-        self._is_advancing_migrations = False
-        self._migration_wait_since = "", 0
-        #: What a migration has been waiting for, or an empty string.
-        self.migration_wait = ""
-        #: The connections whose batch of MIGRATE this node is settling.
-        self.unsettled_key_senders: set[Session] = set()
-        self._applied_slot_state: tuple[SlotRecord, int, bool, bool] | None = None
-        self._moving_slots = self._closed_slots = 0
-        #: Whether the current changes are caused by `give_up_exported_slots`.
-        self.is_giving_up_slots = False
-        #: Other nodes' slots in which this node has outdated keys that it hasn't set aside yet.
-        self._outdated_slots: set[int] = set()
-        replication.ack_listeners.append(self.advance_migrations)
-        persistence.background_fsync_listeners.append(self.advance_migrations)
+        self._set_up_migrations()
         #: Notified when slots move or the node's role changes.
         self.listeners: list[ClusterListener] = []
         #: None without `cluster-join`.
@@ -191,6 +169,25 @@ class Cluster:
         for name in GOSSIP_DIRECTIVES:
             context.config.on_change(name, self._on_config_changed)
         context.config.on_change("tls-replication", self._on_replication_transport_changed)
+
+    def _set_up_migrations(self) -> None:
+        shard_parts = self._context, self._persistence, self._replication, self.core.state
+        self.record_stream = RecordStream(*shard_parts, self.run_command)
+        self.settler = Settler(*shard_parts, self.record_stream, self.run_command)
+        #: Called when the slot record, this node's slots or `is_serving_primary` change.
+        self.slot_record_listeners: list[Callable[[], None]] = []
+        self.handover_message_listeners: list[Callable[[NodeId, str], None]] = []
+        self.migration_steps = MigrationSteps(self._context)
+        #: The connections whose batch of MIGRATE this node is settling.
+        self.unsettled_key_senders: set[Session] = set()
+        self._applied_slot_state: tuple[SlotRecord, int, bool, bool] | None = None
+        self._moving_slots = self._closed_slots = 0
+        #: Whether the current changes are caused by `give_up_exported_slots`.
+        self.is_giving_up_slots = False
+        #: Other nodes' slots in which this node has outdated keys that it hasn't set aside yet.
+        self._outdated_slots: set[int] = set()
+        self._replication.ack_listeners.append(self.migration_steps.advance)
+        self._persistence.background_fsync_listeners.append(self.migration_steps.advance)
 
     def attach_planner(self, planning: Planning) -> None:
         """Set the planner of a node with `cluster-join`."""
@@ -329,7 +326,7 @@ class Cluster:
             self.process_bus_input(WallClockChanged(offset_ms))
         self._apply_outputs(self.core.tick(now_ms))
         self.record_stream.on_tick()
-        self.advance_migrations()
+        self.migration_steps.advance()
         if self._foreign_key_check_due_ms is not None:
             self._drop_foreign_keys_if_due()
         if self.planning is not None:
@@ -364,7 +361,7 @@ class Cluster:
         """Process an input from the bus."""
         self._apply_outputs(self.core.step(event, self._now_ms()))
         if isinstance(event, MessageReceived):
-            self.advance_migrations()
+            self.migration_steps.advance()
 
     def run_command(self, request: Request) -> CommandResult:
         """Execute an operator's command. Its packets are sent before the operator's reply."""
@@ -504,29 +501,12 @@ class Cluster:
         """Whether this node is a primary that answers clients."""
         return self.core.state.myself.is_primary and self.core.state.availability.serves_clients
 
-    def advance_migrations(self) -> None:
-        """Take the steps that an acknowledgment, a message or a timeout has made possible."""
-        if self._is_advancing_migrations or self._context.keyspace.effects.nesting_depth:
-            return
-        self._is_advancing_migrations = True
-        try:
-            waits = [wait for step in self.migration_steps if (wait := step())]
-        finally:
-            self._is_advancing_migrations = False
-        wait, now_ms = waits[0] if waits else "", self._context.clock.monotonic_ms
-        last_wait, since_ms = self._migration_wait_since
-        if wait != last_wait:
-            self._migration_wait_since, self.migration_wait = (wait, now_ms), ""
-        elif wait != self.migration_wait and now_ms - since_ms >= _REPORT_MIGRATION_WAIT_AFTER_MS:
-            self.migration_wait = wait
-            self._context.log.warning(f"{wait}.")
-
     def migration_info_fields(self) -> list[tuple[str, str]]:
         """Return the INFO fields of unfinished migrations, for which a successor has no jobs."""
         fields = {
             "cluster_migration_slots": SlotSet(self._moving_slots).text(),
             "cluster_migration_closed_slots": SlotSet(self._closed_slots).text(),
-            "cluster_migration_wait": self.migration_wait,
+            "cluster_migration_wait": self.migration_steps.reported_wait,
         }
         return [(name, value) for name, value in fields.items() if value]
 

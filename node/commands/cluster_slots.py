@@ -327,7 +327,7 @@ def cluster_setslot(
             partial(execute_cluster_request, session, request, cluster),
         )
     reply = execute_cluster_request(session, request, cluster)
-    cluster.advance_migrations()
+    cluster.migration_steps.advance()
     if parts[Replication].is_replica:
         return reply
     # The change is never rolled back, so a replica that is late doesn't make the command fail.

@@ -110,7 +110,7 @@ class SlotMigrationCoordinator:
         #: Sources that send commands instead of chunks.
         self._valkey_import_handlers: dict[SlotMigrationJob, ValkeyImportHandler] = {}
         self._preparations: dict[SlotMigrationJob, _Preparation] = {}
-        cluster.migration_steps.append(self._advance)
+        cluster.migration_steps.add(self._advance)
 
     def set_transport(self, transport: SlotTransport) -> None:
         """Attach the runtime."""

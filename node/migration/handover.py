@@ -448,7 +448,7 @@ class Handovers:
         self._migration = migration
         self._start_over()
         cluster.handover_message_listeners.append(self._on_message)
-        cluster.migration_steps.append(self._advance)
+        cluster.migration_steps.add(self._advance)
         cluster.slot_record_listeners.append(self._start_over_unless_serving)
 
     def _start_over(self) -> None:
@@ -480,7 +480,7 @@ class Handovers:
         release = Release(job.name, job.slot_mask, job.target_id, job.target_shard_id, epoch)
         record = evolve(self._state.slot_record, release=release)
         self._cluster.run_command(commands.SetSlotRecord(record))
-        self._cluster.advance_migrations()
+        self._cluster.migration_steps.advance()
         return None
 
     @property

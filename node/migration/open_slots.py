@@ -61,7 +61,7 @@ class OpenSlotWaits:
         self._blocked: dict[Session, Callable[[], bytes | None]] = {}
         self._snapshot_due_ms: int | None = None
         cluster.slot_record_listeners.append(self._hold_unsettled_slots)
-        cluster.migration_steps.append(self._advance)
+        cluster.migration_steps.add(self._advance)
 
     # --- the source -------------------------------------------------------------------------------
 
@@ -92,7 +92,7 @@ class OpenSlotWaits:
     def call_when_settled(self, callback: Callable[[], None]) -> None:
         """Call a function once all writes so far are settled, or this node has been demoted."""
         self._callbacks[self._settler.start(Subject.WRITES)] = callback
-        self._cluster.advance_migrations()
+        self._cluster.migration_steps.advance()
 
     # --- the target -------------------------------------------------------------------------------
 

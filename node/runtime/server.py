@@ -136,9 +136,8 @@ class Server:
         ]
         YoungGenerationCollector(self.machine.chores, self.machine.keyspace.effects)
         self._compression_training_thread = WorkerThreadPool(self.plane, "compression", 1)
-        self.machine.parts[NodeContext].compression.set_job_runner(
-            self._compression_training_thread.submit
-        )
+        compression = self.machine.parts[NodeContext].compression
+        compression.set_job_runner(self._compression_training_thread.submit)
         own_process.set_callbacks(self.plane.serve_during_long_command, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
         self.plane.open_write_through = self.persistence.aof_files.open_write_through

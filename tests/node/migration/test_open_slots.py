@@ -38,7 +38,7 @@ def test_settle_waits_for_aof(target: ClusteredNode, ending: str) -> None:
         target.clock.monotonic_ms += 60_000
     else:
         target.machine.clients.disconnect(target.session)
-    target.cluster.advance_migrations()
+    target.cluster.migration_steps.advance()
     expected = {"synced": ["OK"], "timeout": ["NOREPLICAS"], "disconnect": []}[ending]
     assert [reply.split()[0] for reply in target.take_pushed()] == expected
     assert not target.cluster.is_migrating_keys()

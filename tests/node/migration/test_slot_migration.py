@@ -92,7 +92,7 @@ def test_migration_target_syncs_aof_before_taking_slots() -> None:
     assert table.owner(0) == pair.a.id
     assert_imported_keys_hidden(pair)
     persistence.fsynced_aof_position = 100
-    pair.b.cluster.advance_migrations()
+    pair.b.cluster.migration_steps.advance()
     assert table.owner(0) == pair.b.id
 
 

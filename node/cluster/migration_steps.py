@@ -1,0 +1,44 @@
+"""Advances a node's migrations whenever something that they may wait for has happened."""
+
+from collections.abc import Callable
+from typing import Final
+
+from ..dispatch.context import NodeContext
+
+#: Shorter waits are part of every migration, and aren't reported.
+_REPORT_WAIT_AFTER_MS: Final = 1000
+
+
+class MigrationSteps:
+    """Calls the parts of `node/migration` that wait, and reports what they wait for."""
+
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        self._steps: list[Callable[[], str | None]] = []
+        self._is_advancing = False
+        self._current_wait = ""
+        self._waiting_since_ms = 0
+        #: The description of a long wait, or an empty string.
+        self.reported_wait = ""
+
+    def add(self, step: Callable[[], str | None]) -> None:
+        """Add a function that does what it can, and returns a description of its wait, if any."""
+        self._steps.append(step)
+
+    def advance(self) -> None:
+        """Take the steps that an acknowledgment, a message or a timeout has made possible."""
+        if self._is_advancing or self._context.keyspace.effects.nesting_depth:
+            return
+        self._is_advancing = True
+        try:
+            waits = [wait for step in self._steps if (wait := step())]
+        finally:
+            self._is_advancing = False
+        wait, now_ms = waits[0] if waits else "", self._context.clock.monotonic_ms
+        if wait != self._current_wait:
+            self._current_wait, self._waiting_since_ms, self.reported_wait = wait, now_ms, ""
+        elif (
+            wait != self.reported_wait and now_ms - self._waiting_since_ms >= _REPORT_WAIT_AFTER_MS
+        ):
+            self.reported_wait = wait
+            self._context.log.warning(f"{wait}.")
