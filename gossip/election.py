@@ -44,7 +44,7 @@ from .turn import GossipTurn
 
 MIN_DELAY_STEP_MS: Final = 50
 MAX_DELAY_STEP_MS: Final = 500
-#: Delay for each shard that is ahead of ours. It ends early once that shard has a primary.
+#: The minimum delay for each shard that is ahead of ours.
 DELAY_PER_SHARD_MS: Final = 100
 #: Number of steps to wait if a sibling requests votes first. The sibling's own retry would start
 #: after 2 to 4 steps.
@@ -215,6 +215,11 @@ def delay_step_ms(turn: GossipTurn) -> int:
     return min(max(turn.config.node_timeout_ms // 10, MIN_DELAY_STEP_MS), MAX_DELAY_STEP_MS)
 
 
+def _shard_delay_ms(turn: GossipTurn) -> int:
+    """Return the delay for each shard that is ahead of ours. It ends once they have primaries."""
+    return max(DELAY_PER_SHARD_MS, delay_step_ms(turn))
+
+
 def replica_rank(turn: GossipTurn, primary: Node) -> int:
     """Return the number of siblings that are better candidates than this node."""
     my_id, offset = turn.state.myself.node_id, turn.local_data.replication_offset()
@@ -234,7 +239,7 @@ def replica_rank(turn: GossipTurn, primary: Node) -> int:
 
 def failed_primary_rank(turn: GossipTurn, primary: Node) -> int:
     """Return the number of other shards that need an election and are ahead of ours."""
-    with_replicas = {node.replica_of for node in turn.state.nodes.values()}
+    with_replicas = {node.replica_of for node in turn.state.nodes.values() if not node.is_failing}
     return sum(
         owner.is_failing and owner.shard_id < primary.shard_id and owner.node_id in with_replicas
         for owner in turn.state.slot_owners.values()
@@ -254,7 +259,7 @@ def _schedule_election(turn: GossipTurn, primary: Node, *, manual: bool) -> None
         delay_ms = step + turn.rng.randrange(step) + 2 * step * rank
     else:
         delay_ms = 0
-    delay_ms += DELAY_PER_SHARD_MS * failed_rank
+    delay_ms += _shard_delay_ms(turn) * failed_rank
     state.election = Election(now + delay_ms, rank, failed_rank, is_manual=False)
     turn.emit(events.ElectionScheduled(delay_ms, rank, failed_rank))
     # Send the siblings our tip and our failure report for the primary.
@@ -269,7 +274,7 @@ def _reschedule_by_rank(turn: GossipTurn, election: Election, primary: Node) -> 
     step = delay_step_ms(turn)
     rank, failed_rank = replica_rank(turn, primary), failed_primary_rank(turn, primary)
     added_ms = 2 * step * max(0, rank - election.rank)
-    added_ms += DELAY_PER_SHARD_MS * max(0, failed_rank - election.failed_primary_rank)
+    added_ms += _shard_delay_ms(turn) * max(0, failed_rank - election.failed_primary_rank)
     election.rank = max(rank, election.rank)
     election.failed_primary_rank = max(failed_rank, election.failed_primary_rank)
     if added_ms:
@@ -380,7 +385,9 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
     is_overtaken |= (state.current_epoch > epoch or is_lost) and not _may_be_overtaken_by_sibling(
         turn, election
     )
-    may_retry = election.early_retries < MAX_EARLY_RETRIES and waited_ms >= 2 * delay_step_ms(turn)
+    # The votes that precede a winner's claim have arrived by now.
+    patience_ms = DELAY_PER_SHARD_MS if is_lost else 2 * delay_step_ms(turn)
+    may_retry = election.early_retries < MAX_EARLY_RETRIES and waited_ms >= patience_ms
     if may_retry and (is_overtaken or election.has_rival):
         is_split = election.has_rival and not is_overtaken
         turn.emit(
@@ -395,7 +402,7 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
         election.starts_at += 2 * delay_step_ms(turn) * election.rank
         # Both candidates may detect the split simultaneously, so the one from the later shard
         # waits.
-        election.starts_at += DELAY_PER_SHARD_MS * election.failed_primary_rank if is_split else 0
+        election.starts_at += _shard_delay_ms(turn) * election.failed_primary_rank
         return
     primary = state.primary_of(state.myself)
     has_advanced = turn.local_data.replication_offset() > election.requested_at_offset

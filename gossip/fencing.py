@@ -31,7 +31,15 @@ nodes. Durable shards use a lease instead.
 import heapq
 from typing import Final
 
-from . import availability, fast_failure, former_voters, manual_failover, no_failover_promises
+from . import (
+    availability,
+    fast_failure,
+    former_voters,
+    manual_failover,
+    no_failover_promises,
+    polls,
+)
+from .commands import StartPoll
 from .failover_state import Phase
 from .failure import FAIL_UNDO_TIME_FACTOR, MAX_VOTERS_TO_NOTIFY
 from .heartbeat import TICK_MS
@@ -177,6 +185,9 @@ def _update_fencing(turn: GossipTurn) -> None:
     if _is_fenced(turn) and fence.last_checked_epoch != state.current_epoch:
         # The new epoch may belong to our successor, whose claim can arrive after a voter's reply.
         fence.election_seen_at = now
+        polls.start_poll(turn, StartPoll())
+    if fence.election_seen_at is not None and _have_voters_ruled_out_successor(state):
+        fence.election_seen_at = None
     fence.last_checked_epoch = state.current_epoch
     replicas = _failover_candidates(state)
     contact_at = min((replica.replied_to_us_at for replica in replicas), default=now)
@@ -194,6 +205,13 @@ def _update_fencing(turn: GossipTurn) -> None:
     )
     is_overdue |= now < fence.own_replica_stands_until
     _set_fenced(turn, is_fenced=is_overdue or now - fence.last_contact_at >= silence_limit_ms(turn))
+
+
+def _have_voters_ruled_out_successor(state: ClusterState) -> bool:
+    """Return whether the new epoch belongs to another shard. Redis and Valkey can't report that."""
+    voters = (voter for voter in state.voters.values() if voter is not state.myself)
+    can_report = all(voter.supports_data_history for voter in voters)
+    return can_report and polls.is_endorsed(state, state.poll.number)
 
 
 def _is_fast_failover_ruled_out(

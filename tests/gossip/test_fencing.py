@@ -41,7 +41,7 @@ def test_partitioned_primary_stops_writes_within_half_a_second(
     assert measure_writable_ms(world, 2_000) <= 550
     assert world.sims["A"].core.state.is_ok
     world.heal()
-    world.run_until(lambda: world.sims["A"].may_write(0), NODE_TIMEOUT_MS)
+    world.run_until(lambda: world.sims["A"].core.state.myself.is_replica, NODE_TIMEOUT_MS)
 
 
 @pytest.mark.parametrize(("primaries", "replicas", "names"), [(3, 2, "AD"), (1, 4, "AB")])

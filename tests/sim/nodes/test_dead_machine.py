@@ -271,3 +271,18 @@ def test_fault_does_not_replace_live_primary(
     assert cluster.owner_of_key(KEY) is primary
     values = workload.final_values()
     assert list(linearizability_violations(workload.records, values)) == []
+
+
+def test_fenced_primary_with_dead_replica_resumes_promptly_after_another_shards_new_epoch(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0)
+    primary, *_, replica = cluster.nodes
+    replica.power_off()
+    for node in cluster.nodes[1:]:
+        cluster.hold_packets(node, primary, 1.5, is_bus=True)
+    assert cluster.run_until_logged("Holding back writes", 1.4)
+    assert any(
+        node.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED") for node in cluster.nodes[1:3]
+    )
+    assert cluster.run_until_logged("No longer holding back writes", 2)
