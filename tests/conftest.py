@@ -9,7 +9,7 @@ import gc
 import os
 import re
 import signal
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from random import Random
 
@@ -40,7 +40,7 @@ _WORK_PER_SECOND_MIN = 100
 _CRASH_ROUNDS_DEFAULT = 2
 #: For each marker of tests that need a server: an availability check, and installation
 #: instructions.
-_SERVERS = {
+_SERVERS: dict[str, tuple[Callable[[], bool], str]] = {
     "redis_server": (has_redis, "install redis-server (Debian: apt-get install redis-server)"),
     "postgres": (has_postgres, "install postgresql (Debian: apt-get install postgresql)"),
     "nftables": (can_drop_packets, "install nftables and iproute2, and allow user namespaces"),

@@ -17,17 +17,17 @@ from attrs import evolve
 
 from clustrio.slots.address import Address
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.dev.bench.harness import (
+from clustrio.tools.dev.workloads.network_namespace import (
+    dropping_packets,
+    packets_of,
+    run_in_namespace,
+)
+from clustrio.tools.dev.workloads.outages import (
     DURABLE_OPTIONS,
     SETTLE_S,
     fixed_node_timeout,
     key_served_by,
     wait_for_write,
-)
-from clustrio.tools.dev.workloads.network_namespace import (
-    dropping_packets,
-    packets_of,
-    run_in_namespace,
 )
 from clustrio.tools.dev.workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 from clustrio.tools.laboratory.chaos.durable_guarantee import plan_for_scenario

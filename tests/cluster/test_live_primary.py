@@ -14,17 +14,17 @@ import pytest
 
 from clustrio.node.platforms import sockets
 from clustrio.tools.common.wire import Argument
-from clustrio.tools.dev.bench.harness import (
+from clustrio.tools.dev.workloads.network_namespace import (
+    dropping_packets,
+    packets_of,
+    run_in_namespace,
+)
+from clustrio.tools.dev.workloads.outages import (
     DURABLE_OPTIONS,
     SETTLE_S,
     fixed_node_timeout,
     key_served_by,
     wait_for_write,
-)
-from clustrio.tools.dev.workloads.network_namespace import (
-    dropping_packets,
-    packets_of,
-    run_in_namespace,
 )
 from clustrio.tools.dev.workloads.production import production_cluster
 from clustrio.tools.local.cluster import LocalCluster

@@ -1,5 +1,6 @@
 """Run a full sync, a failover, both kinds of migration and a restart with combined settings."""
 
+import os
 import shutil
 import signal
 import time
@@ -147,8 +148,9 @@ class Scenario:
 
     def hang_and_lose_machine(self) -> None:
         primary, replica = self._shard()
-        primary.process.send_signal(signal.Signals["SIGSTOP"])
-        time.sleep(4)
+        os.kill(primary.process.pid, signal.Signals["SIGSTOP"])
+        ends_s = time.monotonic() + 4
+        _eventually(lambda: replica.myself().slots or time.monotonic() > ends_s)
         assert not replica.myself().slots
         drop_packets(*packets_of([primary.process.pid]))
         self._write_batch(replica)

@@ -2,7 +2,6 @@
 handover.
 """
 
-import time
 from random import Random
 
 import pytest
@@ -49,7 +48,7 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
             workload.wait_for_more_steps(100)
             start_slot_migration(source, target, 0, 1999)
             # Kill the node at a random point of the migration.
-            time.sleep(Random(f"{victim}{seed}").uniform(0.0, 0.25))
+            workload.wait_for_more_steps(Random(f"{victim}{seed}").randrange(1, 60))
             killed = source if victim == "source" else target
             killed.kill()
             survivor = target if killed is source else source

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.gossip import core, inputs, messages
 from clustrio.gossip.messages import Ping, Pong
-from clustrio.gossip.outputs import CloseLink, Connect, Outputs
+from clustrio.gossip.outputs import CloseLink, Connect, LinkAction, Outputs
 
 from ..support.gossip_world import World, header, id_of
 
@@ -85,7 +85,7 @@ def test_bus_link_that_never_connects_is_closed_and_retried() -> None:
     world = World().cluster(2)
     world.cut("B")
     world.run(3_000)
-    orders: list[Connect | CloseLink] = []
+    orders: list[LinkAction] = []
     for _ in range(30):
         world.run(100)
         orders += world.sims["A"].core.tick(world.now).link_actions

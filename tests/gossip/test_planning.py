@@ -7,6 +7,7 @@ from clustrio.gossip.config import Config
 from clustrio.gossip.core import GossipCore
 from clustrio.gossip.messages import PlanMessage
 from clustrio.gossip.nodes_conf import encode_nodes_conf
+from clustrio.gossip.outputs import Connect
 from clustrio.gossip.planner.consent import ConsentPromise
 from clustrio.gossip.wire import decode_untrusted, encode
 from clustrio.slots.history import NO_TIP, BranchTip
@@ -50,6 +51,7 @@ def send_probe_to(other: GossipCore) -> outputs.Outputs:
     (order,) = prober.run_command(commands.ProbeAddress("10.0.0.2", 17_000, b"who?", 1), 0)[
         1
     ].link_actions
+    assert isinstance(order, Connect)
     (packet,) = prober.step(inputs.LinkEstablished(order.link_id, "10.0.0.1"), 0).packets_to_send
     message = decode_untrusted(encode(packet.message))
     assert isinstance(message, PlanMessage)
@@ -144,6 +146,7 @@ def test_light_header_message_is_ignored_on_link_with_unidentified_peer() -> Non
     core, message = start_gossip_core(1), PlanMessage(None, b"news")
     core.step(inputs.LinkAccepted(-1, "10.0.0.2", "10.0.0.1"), 0)
     (order,) = core.run_command(commands.MeetNode("10.0.0.2", 7_000, 17_000), 0)[1].link_actions
+    assert isinstance(order, Connect)
     core.step(inputs.LinkEstablished(order.link_id, "10.0.0.1"), 0)
     for link_id in (-1, order.link_id):
         assert core.step(inputs.MessageReceived(link_id, message), 0).node_state_changes == ()

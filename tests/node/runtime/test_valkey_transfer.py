@@ -1,16 +1,19 @@
 """Tests of the source of a slot migration to Valkey. The test acts as the Valkey node."""
 
+from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import cast
-from unittest.mock import MagicMock
 
 import pytest
 import trio
 import trio.testing
 
+from clustrio.node.callbacks import do_nothing
 from clustrio.node.formats.rdb import RdbDialect
 from clustrio.node.migration import valkey
 from clustrio.node.migration.jobs import JobState
 from clustrio.node.platforms import clocks
+from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.cluster.slot_link import CONNECTION_LOST_MESSAGE, LinkLostError, SlotLink
 from clustrio.node.runtime.cluster.valkey_transfer import ValkeyTransfer
 
@@ -48,21 +51,26 @@ def test_link_loss_during_valkey_failover_grant_reclaims_slots_with_new_epoch(
     pair.start_reading_slots(RdbDialect.VALKEY)
     # The target may have received the grant, and taken the slots with the next epoch.
     target_epoch = state.current_epoch + 1
-    plane = MagicMock(machine=source.machine)
+    scheduler = SimpleNamespace(prioritize_trio_tasks=nullcontext)
+    fake = SimpleNamespace(
+        machine=source.machine, scheduler=scheduler, flush_woken_clients=do_nothing
+    )
+    plane, clock = cast("DataPlane", fake), trio.testing.MockClock()
     transfer = ValkeyTransfer(plane, job, pair.export, cast("SlotLink", LinkLostAtGrant()))
 
     async def run_until_job_ends() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(transfer.run, trio.Lock())
             for _ in range(10):
-                await trio.sleep(0.1)
+                clock.jump(0.1)
+                await trio.testing.wait_all_tasks_blocked()
                 pair.exchange_packets()
             assert job.is_handing_over
             source.tick_cluster(5000)
             pair.exchange_packets()
             nursery.cancel_scope.cancel()
 
-    trio.run(run_until_job_ends, clock=trio.testing.MockClock(autojump_threshold=0))
+    trio.run(run_until_job_ends, clock=clock)
     assert job.state is JobState.FAILED
     assert state.myself.config_epoch > target_epoch
     assert source.call("GET", migrating_key(1)) == b"1"

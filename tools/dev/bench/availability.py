@@ -19,16 +19,14 @@ from ...local.node import Node
 from ..workloads.backup import fill_cluster
 from ..workloads.checked import CheckedWorkload, NewKeyPerWriteModel
 from ..workloads.network_namespace import run_in_namespace
+from ..workloads.outages import DURABLE_OPTIONS, SETTLE_S, fixed_node_timeout
 from ..workloads.redis_py import Client
 from ..workloads.rolling_restart import NON_DURABLE_OPTIONS, probed_cluster, restart_in_turn
 from .harness import (
     CRASH,
     DEAD_MACHINE,
-    DURABLE_OPTIONS,
     FAULTS,
     HUNG_PROCESS,
-    SETTLE_S,
-    fixed_node_timeout,
     format_seconds,
     inject_fault,
     run_cluster_command,

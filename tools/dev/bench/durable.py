@@ -22,8 +22,9 @@ from ...local.cluster import LocalCluster
 from ...local.internal_options import NO_RELAY_OPTIONS
 from ...local.node import Node
 from ...local.shape import HOST
+from ..workloads.outages import DURABLE_OPTIONS
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
-from .harness import DURABLE, DURABLE_OPTIONS, ClusterServer, cluster_servers
+from .harness import DURABLE, ClusterServer, cluster_servers
 from .measure import require_program, run_workload_without_setup
 from .report import format_number
 from .results import Sample, SectionResults

@@ -18,22 +18,24 @@ from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
 from ...local.node import Node
 from ..workloads.network_namespace import drop_packets, packets_of, run_in_namespace
+from ..workloads.outages import (
+    DURABLE_OPTIONS,
+    SETTLE_S,
+    fixed_node_timeout,
+    key_served_by,
+    wait_for_write,
+)
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 from .harness import (
     CRASH,
     DEAD_MACHINE,
     DURABLE,
-    DURABLE_OPTIONS,
     FAULTS,
     HUNG_PROCESS,
-    SETTLE_S,
     ClusterServer,
     cluster_servers,
-    fixed_node_timeout,
     format_seconds,
     inject_fault,
-    key_served_by,
-    wait_for_write,
 )
 from .measure import require_program
 from .report import print_progress

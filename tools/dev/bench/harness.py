@@ -2,17 +2,12 @@
 
 import subprocess
 import sys
-import time
-from collections.abc import Mapping
 from typing import Final
 
-from ....slots.hashing import hash_tag_for_slot
-from ...common.wire import CallError
 from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
 from ...local.node import Node
 from ..workloads.network_namespace import drop_packets, packets_of
-from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
 from .section import Setup
 from .servers import CLUSTRIO, REDIS, VALKEY
 
@@ -22,10 +17,6 @@ HUNG_PROCESS: Final = "Hung process"
 FAULTS: Final = (CRASH, DEAD_MACHINE, HUNG_PROCESS)
 #: Takes the place of a server's name in the samples of Clustrio with `cluster-durable`.
 DURABLE: Final = "clustrio-durable"
-DURABLE_OPTIONS: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}
-#: A failover may be delayed until this long after the primary has started or was elected.
-SETTLE_S: Final = 5.0
-_OUTAGE_TIMEOUT_S: Final = 150.0
 
 #: The `server` argument of `LocalCluster`, which is None for Clustrio.
 ClusterServer = tuple[str, ...] | None
@@ -40,16 +31,6 @@ def cluster_servers(setup: Setup) -> dict[str, ClusterServer]:
     }
 
 
-def fixed_node_timeout(timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS) -> dict[str, str]:
-    """Return options that keep `LocalCluster` from raising the timeout when the load is high."""
-    return {"cluster-node-timeout": str(timeout_ms)}
-
-
-def key_served_by(node: Node) -> str:
-    """Return a key in one of the node's slots."""
-    return hash_tag_for_slot(next(iter(node.myself().slots))).decode()
-
-
 def inject_fault(cluster: LocalCluster, fault: str, victim: Node) -> float:
     """Inject one of `FAULTS`, and return the `monotonic` time at which it began.
 
@@ -61,20 +42,6 @@ def inject_fault(cluster: LocalCluster, fault: str, victim: Node) -> float:
     if fault == DEAD_MACHINE:
         drop_packets(*packets_of([victim.pid]))
     return fault_at_s
-
-
-def wait_for_write(node: Node, key: str, fault_at_s: float) -> float:
-    """Repeat a SET until it succeeds, and return the seconds since the `monotonic` time."""
-    while True:
-        try:
-            node.call("SET", key, "value")
-        except CallError as failure:
-            if (elapsed_s := time.monotonic() - fault_at_s) > _OUTAGE_TIMEOUT_S:
-                raise LocalServerError(f"{node} wasn't promoted: {failure}") from None
-            # This limits both the error of the result and the load from long outages.
-            time.sleep(max(0.002, min(0.02, elapsed_s / 200)))
-        else:
-            return time.monotonic() - fault_at_s
 
 
 def run_cluster_command(*args: str) -> None:

@@ -21,15 +21,8 @@ from ...local.cluster import LocalCluster
 from ...local.internal_options import InternalOptions
 from ...local.links import LinkDelay
 from ...local.node import Node
-from .harness import (
-    DURABLE,
-    DURABLE_OPTIONS,
-    SETTLE_S,
-    ClusterServer,
-    cluster_servers,
-    fixed_node_timeout,
-    key_served_by,
-)
+from ..workloads.outages import DURABLE_OPTIONS, SETTLE_S, fixed_node_timeout, key_served_by
+from .harness import DURABLE, ClusterServer, cluster_servers
 from .results import Sample, SectionResults
 from .section import Case, Publication, Section, Setup, Table
 from .servers import CLUSTRIO, REDIS, VALKEY

@@ -13,17 +13,9 @@ from attrs import frozen
 from ....node.platforms import children
 from ...local.cluster import LocalCluster
 from ...local.node import Node
+from ..workloads.outages import SETTLE_S, fixed_node_timeout, key_served_by, wait_for_write
 from ..workloads.production import production_cluster
-from .harness import (
-    CRASH,
-    HUNG_PROCESS,
-    SETTLE_S,
-    fixed_node_timeout,
-    inject_fault,
-    key_served_by,
-    run_cluster_command,
-    wait_for_write,
-)
+from .harness import CRASH, HUNG_PROCESS, inject_fault, run_cluster_command
 from .measure import require_program
 from .report import format_number
 from .results import Sample, SectionResults
