@@ -13,7 +13,8 @@ import pytest
 from clustrio.gossip.members import forget_node
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.nodes.cli import BUGS
-from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_CLUSTER_DIRECTIVES, Cluster
+from clustrio.tools.laboratory.sim.nodes.cluster import Cluster
+from clustrio.tools.laboratory.sim.nodes.configuration import CLASSIC_CLUSTER_DIRECTIVES
 from clustrio.tools.laboratory.sim.nodes.isolation import run_in_simulated_child
 
 

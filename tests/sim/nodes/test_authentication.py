@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from clustrio.tools.laboratory.sim.nodes.cluster import DEFAULT_DIRECTIVES, Cluster
+from clustrio.tools.laboratory.sim.nodes.cluster import Cluster
+from clustrio.tools.laboratory.sim.nodes.configuration import DEFAULT_DIRECTIVES
 
 from .conftest import SimulatedClusterFactory
 

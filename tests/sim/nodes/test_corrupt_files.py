@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_CLUSTER_DIRECTIVES, Cluster, Node
+from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
+from clustrio.tools.laboratory.sim.nodes.configuration import CLASSIC_CLUSTER_DIRECTIVES
 
 from .conftest import SimulatedClusterFactory
 from .durable import durable

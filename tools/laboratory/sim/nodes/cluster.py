@@ -22,9 +22,9 @@ from .....node.replication.shutdown import Shutdown
 from .....node.runtime.clients.listeners import CannotListenError
 from .....node.runtime.server import Server
 from .....node.runtime.system.config_files import DiskFiles
-from .....node.runtime.system.log import RedisLog
 from .....slots.hashing import SLOT_COUNT, key_slot
 from .clients import PORT, Argument, Client, SimCoroutine, Task
+from .configuration import DEFAULT_DIRECTIVES, DNS_NAME, MergedLog
 from .system.disk import DATA_DIRECTORY, Disk
 from .system.tcp import Socket
 from .system.trio_process import TrioProcess, seed_trio
@@ -32,37 +32,7 @@ from .system.world import CurrentProcess, FirewallAction, Host, Process, Process
 
 T = TypeVar("T")
 
-DNS_NAME: Final = "cache.internal"
-#: The directives of every node, unless a test overrides them. None removes a directive.
-DEFAULT_DIRECTIVES: Final[Mapping[str, object]] = {
-    "cluster_join": DNS_NAME,
-    "cluster_secret": "7c1e9f4ab2d8406395fe0c7b1a3d58e6",
-    "protected_mode": "no",
-    "appendonly": "yes",
-    "save": '""',
-}
-#: The changes to `DEFAULT_DIRECTIVES` for a classic cluster, which an operator creates and manages.
-CLASSIC_CLUSTER_DIRECTIVES: Final[dict[str, Any]] = {
-    "cluster_enabled": "yes",
-    **dict.fromkeys(("cluster_join", "cluster_secret", "cluster_shards", "cluster_replicas")),
-}
 _ZONES: Final = "abc"
-
-
-class _Log(RedisLog):
-    """Writes to the merged log of the cluster."""
-
-    def __init__(self, node: "Node", level: str) -> None:
-        super().__init__("", level)
-        self._node = node
-
-    def write_raw(self, text: str) -> None:
-        process = CurrentProcess.process
-        if process.is_alive and "is using the pure-Python core" not in text:
-            # Drop the process ID, role and timestamp.
-            line = text.split(" ", 5)[-1].rstrip() if text[:1].isdigit() else text
-            line = line.encode("utf-8", "replace").decode()
-            self._node.world.log_line(self._node.name, line, process.local_time_s)
 
 
 class Node(Host):
@@ -83,7 +53,7 @@ class Node(Host):
         config = Config(DiskFiles(), directory=DATA_DIRECTORY)
         options = {name: value for name, value in self.directives.items() if value is not None}
         config.load("\n".join(f"{name.replace('_', '-')} {options[name]}" for name in options))
-        log = _Log(self, config.loglevel)
+        log = MergedLog(self, config.loglevel)
         try:
             server = Server(config, log, shares_process=True)
             server.open_listeners()

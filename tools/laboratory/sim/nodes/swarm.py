@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from attrs import frozen
 
 from .....gossip.members import BAN_DURATION_MS
-from .cluster import CLASSIC_CLUSTER_DIRECTIVES
+from .configuration import CLASSIC_CLUSTER_DIRECTIVES
 
 Shape = tuple[int, int]
 
