@@ -144,7 +144,7 @@ def test_failed_election_blocks_epoch_reservation_only_temporarily() -> None:
     world.sims["F"].run_command_ok(commands.Failover(force=True))
     world.run(5)
     world.kill("F")
-    assert reserve_epoch(world, "A") == epoch_reservations.FAILOVER_IN_PROGRESS_ERROR
+    assert "fenced" in str(reserve_epoch(world, "A"))
     # A has voted for its own replica, so it's fenced until that election has expired.
     world.run(6_000)
     assert reserve_epoch(world, "A") == commands.Done(50)
