@@ -164,6 +164,8 @@ class ClientLoad:
 
     def _on_appended(self, node: Node, key: str, token: bytes, length: int, sent_s: float) -> None:
         counts = self._checks.on_write(node, key, token, sent_s)
+        if token in self._checks.ledger.unredirected_writes:
+            counts &= key not in self._checks.ledger.keys_on_both_sides
         earlier = self._checks.writes_request_must_see(key, sent_s)
         if counts and length <= len(earlier) * WRITE_TOKEN_BYTES:
             text = f"{node} appended to {key}, but without {len(earlier)} earlier writes"
@@ -226,6 +228,8 @@ class ClientLoad:
             for key, token in tokens.items():
                 if not isinstance(reply, Exception):
                     reply = yield from client.call_on_same_connection("APPEND", key, token)
+                    if str(reply).startswith("ASK"):
+                        self._checks.ledger.unredirected_writes |= {*tokens.values()} - {token}
             if isinstance(reply, Exception):
                 client.disconnect(ip)
                 return reply

@@ -207,7 +207,7 @@ class SlotMigrationOperator:
             if not keys:
                 return True
             checks.follow_open_slots()
-            opened.on_migrate_sent(keys)
+            opened.on_migrate_sent(source, keys)
             arguments: list[Argument] = [target.ip, PORT, "", 0, 400, "REPLACE", "KEYS", *keys]
             self._on_step(OperatorStep.MIGRATE, source, target)
             reply = yield from ask(source.ip, "MIGRATE", *arguments)

@@ -74,6 +74,8 @@ class WriteLedger:
         self._keepers: dict[bytes, list[Node]] = {}
         #: The keys of an open slot whose deletion may reveal an older copy on the target.
         self.keys_on_both_sides: set[str] = set()
+        #: The writes that a transaction took to the target after an ASK for another of its keys.
+        self.unredirected_writes: set[bytes] = set()
         #: The values that each register may have. A register is a key with a TTL, which one client
         #: overwrites and deletes.
         self.possible_register_values: dict[str, set[bytes | None]] = {}

@@ -3,7 +3,7 @@
 `owners` applies the ordinary rules for failovers and restarts to each shard's share of the writes.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 from ..cluster import Node
 from . import stored_writes
@@ -47,8 +47,9 @@ class OpenSlot:
         self.writes_on_target.add(token)
         self._acknowledged_by_target.add(token)
 
-    def on_migrate_sent(self, keys: Iterable[bytes]) -> None:
+    def on_migrate_sent(self, source: Node, keys: Collection[bytes]) -> None:
         """Record that some keys may be on both sides, until MIGRATE has succeeded."""
+        self.permit_hidden_writes(source, [key.decode() for key in keys])
         self._keys_in_transit = {key.decode() for key in keys} - self._ledger.keys_on_both_sides
         self._sent_keys |= self._keys_in_transit
         self._ledger.keys_on_both_sides |= self._keys_in_transit
@@ -85,10 +86,13 @@ class OpenSlot:
         return {each for each in required if self._ledger.writes[each].key in keys}
 
     def permit_hidden_writes(self, node: Node, keys: Collection[str]) -> None:
-        """If the source is missing a settled record, let a node's keys hide the other side's."""
+        """Let a node's keys hide those writes on the other side that no settled ASK protects."""
+        hidden = self._writes_to(keys) - self.share_of(anchor_slot(node))
         if self._source_lacks_record:
             self._ledger.keys_on_both_sides.update(keys)
-            hidden = self._writes_to(keys) - self.share_of(anchor_slot(node))
+        else:
+            hidden &= self._ledger.unredirected_writes & self._acknowledged_by_target
+        if hidden or self._source_lacks_record:
             hidden -= stored_writes.tokens_in_memory(node, self._tag)
             self._ledger.permit_loss(self._tag, hidden, LossCause.KEY_ON_BOTH_SIDES, node)
 
