@@ -1,6 +1,7 @@
 """Access to keys and values for a core command. See `call.py` for documentation."""
 
 from .call.call import check_string_length as check_string_length
+from .call.call import is_valid_string_length
 
 cdef extern from "Python.h":
     void PyErr_Clear()
@@ -326,7 +327,7 @@ cdef class Call(CallBase):
         return 0
 
     cdef inline bint is_valid_string_length(self, int64_t size) except -1:
-        return size <= UNCHECKED_LENGTH_MAX or size <= self.client.context.config.proto_max_bulk_len
+        return size <= UNCHECKED_LENGTH_MAX or is_valid_string_length(self.client, size)
 
     cdef Slice editable_string(self, int index, Slice old, int64_t min_size) except *:
         cdef Entry *entry = self.first.position.entry

@@ -365,7 +365,7 @@ class Call:
 
     def is_valid_string_length(self, size: int) -> bool:
         """Return whether `size` is within the maximum string length."""
-        return bool(size <= self.client.context.config.proto_max_bulk_len)
+        return is_valid_string_length(self.client, size)
 
     def editable_string(self, index: int, old: Slice, size: int) -> Slice:
         """Return an open key's string for use with `set_byte`, zero-padded to at least `size`."""

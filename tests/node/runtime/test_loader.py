@@ -193,7 +193,7 @@ def test_rdb_load_warns_when_dropping_no_evict_flags(
     assert ["NO-EVICT flag of 2 key" in each for each in warnings] == [True]
 
 
-@pytest.mark.parametrize("commands", ["SETRANGE a 1999999 x|APPEND a y"])
+@pytest.mark.parametrize("commands", ["SETRANGE a 1999999 x|APPEND a y", "SETBIT a 16000000 1"])
 def test_aof_keeps_strings_that_exceed_a_lowered_limit(tmp_path: Path, commands: str) -> None:
     (tmp_path / "0").write_bytes(encode_commands(commands))
     node = MemoryNode(proto_max_bulk_len="1mb")
