@@ -4,11 +4,16 @@
 """
 
 from collections.abc import Collection
+from typing import Final
 
+from ......slots.hashing import SLOT_COUNT
 from ..cluster import Node
 from . import stored_writes
 from .ledger import LossCause, WriteLedger
 from .migrations import MigrationChecks
+
+#: An operator only moves the tracked slots, and the first few slots of each shard.
+_ANCHOR_SLOTS: Final = sum(1 << slot for slot in range(1023, SLOT_COUNT, 1024))
 
 
 class OpenSlot:
@@ -116,5 +121,4 @@ class OpenSlot:
 
 def anchor_slot(node: Node) -> int:
     """Return a slot that identifies a primary's shard because no operator moves it, or -1."""
-    tracked = sum(1 << slot for slot in stored_writes.TRACKED_SLOTS.values())
-    return (node.gossip_state.myself.slot_mask & ~tracked).bit_length() - 1
+    return (node.gossip_state.myself.slot_mask & _ANCHOR_SLOTS).bit_length() - 1
