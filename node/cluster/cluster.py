@@ -272,8 +272,8 @@ class Cluster:
         """Reconcile slot ownership with the keys that were just loaded from a file.
 
         Unassigned slots are claimed and other nodes' slots are marked as importing, so that no keys
-        are lost and they can be migrated to their owner. However, if this node wrote the file as a
-        cluster member, keys in other nodes' slots are normally left over from a handover, and
+        are lost and they can be migrated to their owner. However, if a member of this shard wrote
+        the file, keys in other nodes' slots are normally left over from a handover, and
         the owner has newer data. They are set aside once slot ownership has settled.
 
         `metadata` is the file's metadata. Not every file identifies its writer, so a node with
@@ -284,7 +284,11 @@ class Cluster:
         if self.core.state.myself.is_replica:
             return
         my_id = self.routing_state.my_id
-        is_ours = self.planning is not None or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
+        is_ours = (
+            self.planning is not None
+            or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
+            or self._persistence.loaded_history_reader.record.shard_id == self.history.shard_id()
+        )
         table, log = self.routing_state.table, self._context.log
         moving = SlotSet(self._moving_slots).flags()
         filled_slots = [s for s in self._context.keyspace.non_empty_slots() if not moving[s]]
@@ -748,7 +752,9 @@ class Cluster:
         self._outdated_slots.clear()
         for listener in self.listeners:
             listener.on_demoted()
-        if self.slot_trimmer.pending_slot_count:
+        if self._replication.lineage.shard_id == self.core.state.myself.shard_id:
+            self.slot_trimmer.cancel_pending()
+        elif self.slot_trimmer.pending_slot_count:
             self.slot_trimmer.discard_pending()
             self._replication.invalidate_history()
         if self.durable_shard.controls_replication_role:

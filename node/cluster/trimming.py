@@ -77,8 +77,14 @@ class SlotTrimmer:
         table, my_id = self._routing_state.table, self._routing_state.my_id
         return [slot for slot in slots if table.owner(slot) == my_id or slot in table.importing]
 
+    def cancel_pending(self) -> None:
+        """Leave the remaining keys to this node's successor, so the data matches the stream."""
+        self.cancelled_slot_count += len(self._pending_slots)
+        self._pending_slots.clear()
+        self._keyspace.hide_slots(self, 0)
+
     def discard_pending(self) -> None:
-        """Finish all deletions but withhold them from the stream, as this node becomes a replica.
+        """Finish all deletions but withhold them from the stream, as this node leaves its shard.
 
         The AOF still needs them, since the node may be promoted or restart before a full sync.
         """
@@ -99,7 +105,9 @@ class SlotTrimmer:
         self._keyspace.hide_slots(self, SlotSet.of(self._pending_slots).mask)
 
     def _delete_until_time_up(self, is_time_up: Callable[[], bool]) -> bool:
-        """Delete keys until time is up. Return whether any remain."""
+        """Delete keys until time is up. Return whether the next step can follow immediately."""
+        if self._context.clock.are_clients_paused:
+            return False  # A successor may be taking over at the current offset.
         while self._pending_slots:
             slot = next(iter(self._pending_slots))
             self.completed_slot_count += self._delete_batch(slot, PropagationTarget.ALL)

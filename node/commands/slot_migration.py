@@ -9,7 +9,7 @@ from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
 from ..cluster.cluster import Cluster
 from ..dispatch.parts import NodeParts
-from ..dispatch.registry import command, since
+from ..dispatch.registry import Command, Flag, command, since
 from ..dispatch.session import ClientKind, Session
 from ..errors import SYNTAX_ERROR, CommandError, wrong_arity
 from ..migration.checks import try_again_error
@@ -219,7 +219,13 @@ def _parse_and_merge_ranges(args: list[bytes]) -> SlotRanges:
 # --- between nodes -------------------------------------------------------------------------------
 
 
-@command("CLUSTER SYNCSLOTS step [argument...]", CLUSTER_ADMIN_FLAGS)
+def _sync_slots_variant(declared: Command, args: list[bytes]) -> Command:
+    """Make imported keys wait while writes are paused, such as during a manual failover."""
+    has_keys = len(args) > 2 and args[2].upper() == b"KEYS"
+    return declared.with_flags(declared.flags | Flag.MAY_REPLICATE) if has_keys else declared
+
+
+@command("CLUSTER SYNCSLOTS step [argument...]", CLUSTER_ADMIN_FLAGS, variant=_sync_slots_variant)
 @since("9.0.0", "Depends on the step", tips="nondeterministic_output")
 def sync_slots(session: Session, args: list[bytes], cluster: Cluster, parts: NodeParts) -> bytes:
     """Transfers slots between nodes; not for clients."""

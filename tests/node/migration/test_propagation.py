@@ -135,3 +135,27 @@ def test_migrated_keys_are_deleted_before_their_slots_are_imported_back() -> Non
     assert back.call("CLUSTER", "SYNCSLOTS", *args) == "OK"
     assert pair.a.cluster.slot_trimmer.pending_key_count == 0
     assert pair.a.take_propagated()
+
+
+def test_source_deletes_no_moved_keys_while_its_writes_are_paused() -> None:
+    """After a manual failover, it would be ahead of its successor, and need a full sync."""
+    pair = pair_with_keys_sent()
+    pair.hand_over()
+    pair.a.take_batches()
+    assert pair.a.call("CLIENT", "PAUSE", 10_000, "WRITE") == "OK"
+    pair.a.tick()
+    assert not pair.a.take_propagated()
+    assert pair.a.call("CLIENT", "UNPAUSE") == "OK"
+    pair.a.tick()
+    assert pair.a.take_propagated()
+
+
+def test_target_imports_no_keys_while_its_writes_are_paused() -> None:
+    pair = pair_with_keys_sent()
+    pair.b.take_batches()
+    assert pair.b.call("CLIENT", "PAUSE", 10_000, "WRITE") == "OK"
+    pair.link.send(("CLUSTER", "SYNCSLOTS", "KEYS", migrating_key(0), "=", "new"))
+    assert not pair.b.take_propagated()
+    assert pair.b.call("CLIENT", "UNPAUSE") == "OK"
+    assert pair.link.send() == ["OK"]
+    assert pair.b.take_propagated()

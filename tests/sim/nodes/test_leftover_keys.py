@@ -1,4 +1,4 @@
-"""A node that restarts with outdated keys in its files deletes them, and opens no slot."""
+"""Restarts and failovers of nodes that still have outdated keys from a slot migration."""
 
 import pytest
 
@@ -7,6 +7,7 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.laboratory.sim.nodes.cluster import Node
 
 from .conftest import SimulatedClusterFactory
+from .test_migration_rules import Shards
 
 SLOT = key_slot(b"b")
 
@@ -65,22 +66,66 @@ def test_former_replica_that_imports_its_old_slot_does_not_reload_deleted_keys(
 def test_source_demoted_right_after_handover_does_not_reload_moved_keys(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    """It restarts before the full sync that would have replaced its AOF."""
-    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, hz=1)
-    source, target, _, replica = cluster.nodes
-    cluster.write_keys(5, "{b}")
-    cluster.run(1)
-    assert replica.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"
-
-    def fail_over(node: Node, event: ProtocolEvent) -> None:
-        if node is source and isinstance(event, MigrationStepped) and event.state == "success":
-            cluster.spawn(cluster.client.call_node(replica.ip, "CLUSTER", "FAILOVER", "TAKEOVER"))
-
-    cluster.event_observers.append(fail_over)
-    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.node_id)
+    """It joins the target's shard, and restarts before a full sync has replaced its AOF."""
+    shards = Shards(simulate, 0, 0, hz=1)
+    cluster, source, target = shards.cluster, shards.source, shards.target
+    assert target.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"
+    last_slot = source.gossip_state.myself.slot_mask.bit_length() - 1
+    shards.migrate()
+    shards.wait(lambda: source.cluster_part.slot_trimmer.pending_slot_count)
+    rest = 0, SLOT - 1, SLOT + 1, last_slot
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *rest, "NODE", target.node_id)
     assert cluster.run_until(lambda: not source.is_primary, 2)
+    assert source.cluster_part.slot_trimmer.cancelled_slot_count
     cluster.run(2)
     assert not source.string_values()
     source.restart()
     assert cluster.run_until(lambda: source.is_loaded, 1)
     assert not source.string_values()
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+def test_primary_demoted_with_hidden_keys_can_replace_its_successor(
+    simulate: SimulatedClusterFactory, side: str
+) -> None:
+    """The successor dies before a full sync could have finished."""
+    shards = Shards(simulate, *((1, 0, 0) if side == "source" else (0, 1, 0)), hz=1)
+    cluster, successor = shards.cluster, shards.replica
+    primary = shards.source if side == "source" else shards.target
+    keys = shards.keys + cluster.write_keys(20, "key")
+    assert successor.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"
+    if side == "source":
+        shards.migrate()
+        shards.wait(lambda: primary.cluster_part.slot_trimmer.pending_slot_count)
+    else:
+        shards.on_state("prepared", lambda: shards.stall_data(primary, shards.source, 1))
+        shards.migrate_until_prepared()
+    assert successor.call("CLUSTER", "FAILOVER") == b"OK"
+    shards.wait(lambda: not primary.is_primary)
+    cluster.run(0.5)
+    successor.kill()
+    shards.wait(lambda: primary.is_primary)
+    shards.wait(lambda: all(map(primary.owns_key, primary.string_values())))
+    assert cluster.missing_keys(keys) == []
+
+
+def test_moved_keys_in_snapshot_of_former_primary_open_no_slot(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """`redis-cli --cluster fix` would bring back the keys that were deleted on the new owner."""
+    shards = Shards(simulate, 1, 0, 0, appendonly="no", save="3600 1")
+    cluster, former, node = shards.cluster, shards.source, shards.replica
+    # A full sync leaves the primary's snapshot on the replica's disk.
+    for primary in shards.target, former:
+        assert node.call("CLUSTER", "REPLICATE", primary.node_id) == b"OK"
+        cluster.run(1)
+    former.kill()
+    shards.wait(lambda: node.is_primary and node.gossip_state.is_ok)
+    shards.source = node
+    shards.migrate()
+    shards.wait(lambda: not node.string_values())
+    node.restart()
+    shards.wait(lambda: node.is_loaded)
+    cluster.run(0.1)
+    assert node.string_values()
+    assert not node.gossip_state.importing_from
