@@ -226,7 +226,7 @@ def test_target_deletes_keys_of_half_moved_slot_without_file_if_set_aside_is_off
     cluster = cluster_with_half_moved_closed_slot(simulate, cluster_set_aside="no")
     target = restart_target(cluster)
     assert cluster.run_until_logged("cluster-set-aside is no", 10)
-    assert KEY not in target.string_values()
+    assert cluster.run_until(lambda: KEY not in target.string_values(), 1)
     assert not set_aside_files(*cluster.nodes)
 
 

@@ -119,6 +119,22 @@ def is_redirected(source: Node) -> bool:
 # --- the source of a handover ---------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("obstacle", ["replica", "pause"])
+def test_source_keeps_serving_while_it_could_not_finish_a_release(
+    simulate: SimulatedClusterFactory, obstacle: str
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    if obstacle == "replica":
+        shards.stall_data(shards.source, shards.replica, 0.6)
+        shards.write(shards.source)
+        shards.migrate()
+    else:
+        shards.migrate_until_prepared()
+        assert shards.source.call("CLIENT", "PAUSE", 600, "WRITE") == b"OK"
+    assert not shards.cluster.run(0.5, lambda: record_of(shards.source).release)
+    shards.assert_ends_on(shards.target)
+
+
 def test_released_slot_is_closed_but_not_offered_until_sources_replica_has_the_record(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -244,6 +260,7 @@ def test_target_claims_with_greater_epoch_than_source_had_at_release(
     assert source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
     shards.wait(lambda: target.owns_key("b"))
     shards.write(target)
+    assert target.gossip_state.myself.config_epoch > source.gossip_state.myself.config_epoch
     shards.assert_ends_on(target)
 
 
@@ -292,6 +309,18 @@ def test_target_without_slots_that_restarts_without_gained_keys_yields_to_its_re
     shards.wait(lambda: record_of(shards.replica).gains)
     shards.target.restart()
     shards.assert_ends_on(shards.replica)
+
+
+def test_targets_former_replica_takes_no_part_in_handover_after_soft_reset(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 1)
+    assert shards.replica.call("CLUSTER", "RESET", "SOFT") == b"OK"
+    for node in shards.source, shards.target:
+        assert shards.replica.call("CLUSTER", "MEET", node.ip, PORT) == b"OK"
+    shards.cluster.run(1)
+    shards.migrate()
+    shards.assert_ends_on(shards.target)
 
 
 def test_returning_target_does_not_claim_slot_that_source_has_taken_back(
@@ -374,6 +403,19 @@ def test_lagging_successor_promptly_takes_first_slot_from_its_running_predecesso
     assert replica.owns_key("b") == (claim == "received")
     shards.wait(lambda: target.primary is replica, 1)
     shards.assert_ends_on(replica)
+
+
+def test_isolated_target_without_slots_stops_writing_before_it_is_replaced(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0, 0, cluster_node_timeout=5000)
+    shards.add_empty_target_shard()
+    shards.open_slot_and_move_keys()
+    shards.cluster.run(1)
+    shards.cluster.isolate(shards.target)
+    shards.wait(lambda: shards.replica.is_primary, 15)
+    assert shards.target.call("ASKING") == b"OK"
+    assert shards.target.call("SET", "b", "lost") != b"OK"
 
 
 def test_replaced_target_without_slots_cannot_finish_its_import(
@@ -583,6 +625,30 @@ def test_source_withholds_open_slot_until_target_has_recorded_its_new_epoch(
     assert target.gossip_state.myself.config_epoch < epoch
     cluster.run(3)
     shards.assert_ends_on(target)
+
+
+@pytest.mark.xfail(strict=True, reason="nothing waits for the mark of a slot without keys")
+def test_writes_to_empty_slot_survive_failover_to_sources_replica_that_missed_the_mark(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 1, 0, 0, cluster_node_timeout=5000)
+    cluster = shards.cluster
+    source, target, *others, successor, _ = cluster.nodes
+    assert source.call("DEL", *shards.keys) == len(shards.keys)
+    shards.keys.clear()
+    cluster.run(1)
+    shards.stall_data(source, successor)
+    shards.open_slot()
+    cluster.delay_packets([target], [source, *others, successor], 0.01)
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    cluster.isolate(target, shards.replica)
+    shards.write(target)
+    assert target.call("WAIT", 1, 100) == 1
+    assert successor.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    shards.wait(lambda: successor.is_primary)
+    cluster.heal()
+    cluster.run(2)
+    assert cluster.missing_keys(shards.keys) == []
 
 
 # --- outdated keys --------------------------------------------------------------------------------
