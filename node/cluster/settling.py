@@ -166,10 +166,12 @@ class Settler:
     def _members(self) -> list[Node]:
         """Return the other nodes that could become, or remain, the primary of this shard."""
         state = self._state
+        # A new replica may have synced before its role has arrived on the bus.
+        connected_ids = {peer.cluster_node_id for peer in self._replication.replicas}
         return [
             node
             for node in state.other_members()
-            if is_in_own_shard(state, node)
+            if (is_in_own_shard(state, node) or node.node_id in connected_ids)
             # Redis keeps its shard ID after CLUSTER RESET, so it may be in another shard by now.
             and (
                 node.supports_data_history

@@ -28,9 +28,15 @@ class Shards:
         defaults = {"cluster_node_timeout": 1000, "repl_diskless_sync_delay": 0}
         self.cluster = simulate.classic(*replica_counts, **defaults | options)
         self.source, self.target = self.cluster.nodes[:2]
+        self.wait(self._are_roles_known)
         #: The last node, in the scenarios that have a replica.
         self.replica = self.cluster.nodes[-1]
         self.keys = self.cluster.write_keys(2, "{b}")
+
+    def _are_roles_known(self) -> bool:
+        states = [node.gossip_state for node in self.cluster.nodes]
+        views = [{key: n.replica_of for key, n in state.nodes.items()} for state in states]
+        return all(view == views[0] for view in views)
 
     def add_empty_target_shard(self) -> None:
         cluster = self.cluster
@@ -557,6 +563,22 @@ def test_promoted_source_sends_no_ask_until_its_replica_has_earlier_deletions_on
     assert any(b"DEL" in sibling.disk.read(path, is_synced=True) for path in sibling.disk.files)
 
 
+def test_migrate_waits_for_targets_replica_whose_role_has_not_arrived_on_the_bus(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 1)
+    target, replica = shards.target, shards.replica
+    assert replica.call("CLUSTER", "REPLICATE", "NO", "ONE") == b"OK"
+    shards.cluster.run(0.2)
+    shards.stall_bus(replica, 1, target)
+    shards.cluster.replicate(replica, target)
+    shards.wait(lambda: replica.server_state_machine.replication.is_link_up)
+    shards.open_slot()
+    shards.stall_data(target, replica)
+    assert "IOERR" in str(shards.move_keys())
+    assert sorted(shards.source.string_values()) == shards.keys
+
+
 def test_failed_replica_is_only_skipped_with_majority(simulate: SimulatedClusterFactory) -> None:
     shards = Shards(simulate, 1, 0)
     shards.replica.kill()
@@ -647,7 +669,7 @@ def test_writes_to_empty_slot_survive_failover_to_sources_replica_that_missed_th
     assert successor.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
     shards.wait(lambda: successor.is_primary)
     cluster.heal()
-    cluster.run(2)
+    shards.wait(lambda: target.owns_key("b") != successor.owns_key("b"), 10)
     assert cluster.missing_keys(shards.keys) == []
 
 
