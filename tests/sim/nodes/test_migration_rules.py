@@ -662,7 +662,9 @@ def test_writes_to_empty_slot_survive_failover_to_sources_replica_that_missed_th
     shards.stall_data(source, successor)
     shards.open_slot()
     cluster.delay_packets([target], [source, *others, successor], 0.01)
-    assert setslot(target, "NODE", target.node_id) == b"OK"
+    request = "CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id
+    cluster.spawn(cluster.new_client().call_node(target.ip, *request))
+    shards.wait(lambda: target.owns_key("b"))
     cluster.isolate(target, shards.replica)
     shards.write(target)
     assert target.call("WAIT", 1, 100) == 1
