@@ -330,6 +330,12 @@ def cluster_setslot(
     cluster.migration_steps.advance()
     if parts[Replication].is_replica:
         return reply
+    waits, is_opening = parts[OpenSlotWaits], isinstance(request, ask.SetSlotMigrating)
+    if is_opening and session.may_block and waits.is_mark_unsettled(slot):
+        default_ms = session.context.config.repl_timeout * 1000 + STEP_RETRY_TIMEOUT_MS
+        return waits.reply_when_mark_is_settled(
+            session, slot, default_ms if timeout_ms is None else timeout_ms
+        )
     # The change is never rolled back, so a replica that is late doesn't make the command fail.
     return parts[Replication].ack_waits.wait_for_healthy_replicas(
         session, _REPLICA_ACK_TIMEOUT_MS if timeout_ms is None else timeout_ms, reply

@@ -25,7 +25,7 @@ from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.holds import RequestHolds
 from ..dispatch.session import Session, Wait
-from ..errors import CommandError
+from ..errors import FORCED_UNBLOCK, CommandError
 from ..persistence.status import Persistence
 from ..resp.encoder import OK
 
@@ -88,6 +88,29 @@ class OpenSlotWaits:
             self._settling_slots, self._has_inherited_marks = set(), False
             self._hold_unsettled_slots()
         return None
+
+    def is_mark_unsettled(self, slot: int) -> bool:
+        """Return whether a slot is migrating, but a successor may not know that."""
+        return slot in self._state.migrating_to and slot not in self._settled_slots
+
+    def reply_when_mark_is_settled(self, session: Session, slot: int, timeout_ms: int) -> bytes:
+        """Answer SETSLOT MIGRATING. If the slot is empty, nothing else waits for its mark."""
+        clock = self._context.clock
+        deadline_ms = clock.monotonic_ms + (timeout_ms or inf)
+
+        def attempt() -> bytes | None:
+            if self._state.myself.is_replica:
+                raise FORCED_UNBLOCK
+            if not self.is_mark_unsettled(slot):
+                return OK
+            if clock.monotonic_ms > deadline_ms:
+                raise CommandError(
+                    b"NOREPLICAS Slot %d is marked as migrating, but not on all replicas yet. "
+                    b"Repeat this command before you continue" % slot
+                )
+            return None
+
+        return self._reply_when_ready(session, attempt)
 
     def call_when_settled(self, callback: Callable[[], None]) -> None:
         """Call a function once all writes so far are settled, or this node has been demoted."""

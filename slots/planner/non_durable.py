@@ -96,7 +96,8 @@ def _plan_reassigning_lost_slots(layout: Layout, shard: Shard) -> Plan:
     if idle_nodes_with_keys := [node for node in idle if node.self_report.has_keys]:
         return Plan(
             PlanState.BLOCKED,
-            f"{format_node_names(idle_nodes_with_keys)} may have the data of {lost.display_name}",
+            f"{format_node_names(idle_nodes_with_keys)} may have the data of {lost.display_name}; "
+            "save their keys with 'redis-cli --rdb FILE', and then run FLUSHALL on them",
         )
     if objectors := [
         node for node in layout.nodes_not_gone if not node.self_report.may_accept_data_loss

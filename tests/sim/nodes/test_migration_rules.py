@@ -84,7 +84,8 @@ class Shards:
 
     def open_slot(self) -> None:
         assert setslot(self.target, "IMPORTING", self.source.node_id) == b"OK"
-        assert setslot(self.source, "MIGRATING", self.target.node_id, "TIMEOUT", 10) == b"OK"
+        setslot(self.source, "MIGRATING", self.target.node_id, "TIMEOUT", 10)
+        assert self.source.gossip_state.migrating_to
 
     def move_keys(self) -> object:
         return self.source.call("MIGRATE", self.target.ip, PORT, "", 0, 200, "KEYS", *self.keys)
@@ -649,7 +650,6 @@ def test_source_withholds_open_slot_until_target_has_recorded_its_new_epoch(
     shards.assert_ends_on(target)
 
 
-@pytest.mark.xfail(strict=True, reason="nothing waits for the mark of a slot without keys")
 def test_writes_to_empty_slot_survive_failover_to_sources_replica_that_missed_the_mark(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -659,8 +659,9 @@ def test_writes_to_empty_slot_survive_failover_to_sources_replica_that_missed_th
     assert source.call("DEL", *shards.keys) == len(shards.keys)
     shards.keys.clear()
     cluster.run(1)
-    shards.stall_data(source, successor)
+    shards.stall_data(source, successor, 1)
     shards.open_slot()
+    shards.wait(lambda: setslot(source, "MIGRATING", target.node_id, "TIMEOUT", 10) == b"OK")
     cluster.delay_packets([target], [source, *others, successor], 0.01)
     request = "CLUSTER", "SETSLOT", SLOT, "NODE", target.node_id
     cluster.spawn(cluster.new_client().call_node(target.ip, *request))

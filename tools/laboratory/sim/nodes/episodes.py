@@ -171,6 +171,10 @@ class FaultEpisodeRunner:
             for node in nodes:
                 node.directives["cluster_give_up"] = "auto"
                 node.call("CONFIG", "SET", "cluster-give-up", "auto")
+        for node in nodes:
+            is_blocked = "run FLUSHALL" in node.plan_state_and_reason[1]
+            if is_blocked and node.is_primary and not node.gossip_state.myself.slot_mask:
+                node.call("FLUSHALL")
 
     def _write_until_success(self, tag: str, since_s: float, seconds: float) -> bool:
         """Keep writing to a slot until a request sent after some time succeeds."""
