@@ -229,7 +229,11 @@ class Server:
 
             planning.check_bus_is_protected(self.config)
             self.config.host_name = sockets.host_name()
-        nodes_file = NodesFile(self.config.cluster_config_file, self.persistence.disk)
+        nodes_file = NodesFile(
+            self.config.cluster_config_file,
+            self.persistence.disk,
+            self.persistence.background_saver.close_file_in_background,
+        )
         # A durable member must not leave an outdated copy of its votes behind.
         if not self.config.cluster_durable:
             self.config.on_change("dir", nodes_file.follow_working_directory)

@@ -3,6 +3,7 @@ leak.
 """
 
 import os
+from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
@@ -44,6 +45,29 @@ def test_repeated_nodes_conf_saves_do_not_leak_descriptors(
     file.close()
     assert _count_open_descriptors(path) == 0
     assert os.listdir(tmp_path) == ["nodes.conf"]
+
+
+@pytest.mark.posix
+def test_few_old_versions_wait_for_a_busy_thread(tmp_path: Path, stored: StoredCluster) -> None:
+    waiting: dict[int, Callable[[], None]] = {}
+    file = NodesFile(str(tmp_path / "nodes.conf"), close_in_background=waiting.__setitem__)
+    for _ in range(2):
+        for _ in range(30):
+            file.save(stored, must_sync=False)
+        assert len(waiting) == 4
+        for descriptor in [*waiting]:
+            os.close(descriptor)
+            waiting.pop(descriptor)()
+    file.close()
+
+
+def test_only_the_latest_version_counts_as_synced(tmp_path: Path, stored: StoredCluster) -> None:
+    file, newer = NodesFile(str(tmp_path / "nodes.conf")), evolve(stored, last_vote_epoch=1)
+    file.save(stored, must_sync=True)
+    assert (file.is_synced(stored), file.is_synced(newer)) == (True, False)
+    file.save(newer, must_sync=False)
+    assert (file.is_synced(stored), file.is_synced(newer)) == (False, False)
+    file.close()
 
 
 @pytest.mark.parametrize("must_sync", [False, True])

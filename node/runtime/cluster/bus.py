@@ -118,12 +118,14 @@ class Bus:
     # --- orders from the gossip core --------------------------------------------------------------
 
     def save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> None:
-        """Write nodes.conf synchronously.
+        """Write nodes.conf synchronously, unless the disk already has this state.
 
         If the write fails and `must_sync` is set, exit, because other nodes are about to rely on
         this state. Any other state could be lost in a power failure anyway, so retry until the
         write succeeds instead of exiting as Redis does.
         """
+        if self._nodes_file.is_synced(stored):
+            return
         reason = self.try_save_nodes_conf(stored, must_sync)
         if not reason:
             return

@@ -10,6 +10,7 @@ from typing import Final
 
 from attrs import define
 
+from ...callbacks import do_nothing
 from ...formats.rdb.layout import SnapshotLayout
 from ...machine import Machine
 from ...persistence.snapshot import KeySelection, Snapshot
@@ -201,12 +202,15 @@ class BackgroundSaver:
         """End the run, because it is no longer needed."""
         self.finish(SnapshotCanceledError())
 
-    def close_file_in_background(self, descriptor: int) -> None:
+    def close_file_in_background(
+        self, descriptor: int, on_closed: Callable[[], None] = do_nothing
+    ) -> None:
         """Close a file in the thread, because freeing a deleted file can be slow."""
         if self._thread is None:
             files.close(descriptor)
+            on_closed()
         else:
-            self._thread.submit(partial(files.close, descriptor), lambda *_: None)
+            self._thread.submit(partial(files.close, descriptor), lambda *_: on_closed())
 
     def close(self) -> None:
         """Stop the thread and then the run, so that the run can't submit more jobs."""

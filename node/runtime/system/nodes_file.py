@@ -9,6 +9,7 @@
 
 import os
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 from typing import Final, NoReturn
 
@@ -24,6 +25,8 @@ from .file_lock import SEPARATE_DIRECTORIES_HINT
 
 #: The descriptor of an old version is closed after this many newer versions.
 _REPLACED_FILES_OPEN_MAX: Final = 16
+#: The limit on descriptors that wait for the thread, which may be busy with a snapshot.
+_BACKGROUND_CLOSES_MAX: Final = 4
 
 
 class NodesFileError(Exception):
@@ -33,15 +36,24 @@ class NodesFileError(Exception):
 class NodesFile:
     """The nodes.conf of one process."""
 
-    def __init__(self, path: str, disk: Disk | None = None) -> None:
+    def __init__(
+        self,
+        path: str,
+        disk: Disk | None = None,
+        close_in_background: Callable[[int, Callable[[], None]], None] | None = None,
+    ) -> None:
         self._configured_path = path
         self.path = files.absolute_path(path)
         self._disk = disk or Disk()
         self._lock_descriptor: int | None = None
         #: PERFORMANCE: the descriptors of old versions, which are closed later. Closing one deletes
         #: that version, which blocks until it has been written to disk. That takes 2-5 ms right
-        #: after the file is replaced, but is instant a moment later.
+        #: after the file is replaced, and later too if the file system discards freed blocks.
         self._replaced_file_descriptors: deque[int] = deque()
+        self._close_in_background = close_in_background
+        self._background_close_count = 0
+        #: The path and the contents of the latest version, if it has been synced.
+        self._synced_version: tuple[str, StoredCluster] | None = None
 
     def follow_working_directory(self) -> None:
         """Save future versions in the new `dir`, along with the data."""
@@ -88,21 +100,37 @@ class NodesFile:
             raise
         self._lock_descriptor = descriptor
 
+    def is_synced(self, stored: StoredCluster) -> bool:
+        """Return whether exactly this state would be loaded after a power failure."""
+        return self._synced_version == (self.path, stored)
+
     def save(self, stored: StoredCluster, must_sync: bool) -> None:
         """Replace the file durably."""
+        self._synced_version = None
         replace = partial(self._disk.replace_atomically, self.path, encode_nodes_conf(stored))
         if files.CAN_REPLACE_OPEN_FILES:
             descriptor = replace(must_sync=must_sync, claim=files.try_lock)
             if self._lock_descriptor is not None:
                 self._replaced_file_descriptors.append(self._lock_descriptor)
                 if len(self._replaced_file_descriptors) > _REPLACED_FILES_OPEN_MAX:
-                    files.close(self._replaced_file_descriptors.popleft())
+                    self._close_old_version(self._replaced_file_descriptors.popleft())
             self._lock_descriptor = descriptor
         else:
             self._acquire_lock()
             files.close(replace(must_sync=must_sync))
         if must_sync:
             self._disk.sync_directory(os.path.dirname(self.path))
+            self._synced_version = self.path, stored
+
+    def _close_old_version(self, descriptor: int) -> None:
+        if self._close_in_background and self._background_close_count < _BACKGROUND_CLOSES_MAX:
+            self._background_close_count += 1
+            self._close_in_background(descriptor, self._on_old_version_closed)
+        else:
+            files.close(descriptor)
+
+    def _on_old_version_closed(self) -> None:
+        self._background_close_count -= 1
 
     def exit_on_save_failure(self) -> NoReturn:
         """Exit, because the node must not continue with state that it could not save."""
