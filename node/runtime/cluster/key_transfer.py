@@ -9,7 +9,7 @@ transfer, which could overwrite newer values long after the migration has finish
 """
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import Final
 
 import trio
@@ -85,9 +85,9 @@ class KeySender:
         self._plane = plane
         self._tls_contexts = contexts
         self._cached_connections: dict[Address, list[_Connection]] = {}
-        self._send_channel, self._receive_channel = trio.open_memory_channel[KeyTransfer](
-            float("inf")
-        )
+        self._send_channel, self._receive_channel = trio.open_memory_channel[
+            tuple[KeyTransfer, ExitStack]
+        ](float("inf"))
         machine.parts[KeyTransfers].set_transport(self)
 
     def count_connections(self) -> int:
@@ -99,8 +99,8 @@ class KeySender:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._close_idle_connections)
-                async for transfer in self._receive_channel:
-                    nursery.start_soon(self._transfer, transfer)
+                async for transfer, priority in self._receive_channel:
+                    nursery.start_soon(self._transfer, transfer, priority)
         finally:
             # Close the sockets explicitly, because a node that runs in a thread doesn't exit its
             # process.
@@ -133,15 +133,18 @@ class KeySender:
             is_other_server = node and node.replied_to_us_at and not node.supports_data_history
             transfer.is_in_open_slot = not transfer.is_copy
             transfer.settles_on_target = not (transfer.is_copy or is_other_server)
-        self._send_channel.send_nowait(transfer)
+        # Otherwise, busy clients would get two time slices before the transfer's task has started.
+        priority = ExitStack()
+        priority.enter_context(self._plane.scheduler.prioritize_trio_tasks())
+        self._send_channel.send_nowait((transfer, priority))
         self._plane.scheduler.call_soon()
 
-    async def _transfer(self, transfer: KeyTransfer) -> None:
+    async def _transfer(self, transfer: KeyTransfer, priority: ExitStack) -> None:
         def fail(failure: str = WRITE_ERROR) -> None:
             transfer.error_message = transfer.error_message or failure
 
         # The transfer outlives its client, and must be finished, or its keys would stay locked.
-        with BugContainment(self._machine.log, fail), self._plane.scheduler.prioritize_trio_tasks():
+        with BugContainment(self._machine.log, fail), priority:
             try:
                 try:
                     await self._attempt_transfer(transfer)
