@@ -1,7 +1,7 @@
 """Measures how fast slots move, and how that affects the latency of a client.
 
-The same slots move from one node to another and back. Meanwhile, a client reads and writes keys in
-the moving slots and in other slots of the same node, and checks every reply.
+Slots move from one node to another. Meanwhile, a client reads and writes keys in the moving slots
+and in other slots of the same node, and checks every reply.
 """
 
 import socket
@@ -18,7 +18,7 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from ....node.data.propagation import encode_command
+from ....node.resp.encoder import pack_many_strings
 from ....slots.hashing import hash_tag_for_slot
 from ...local.bootstrap import wait_for_agreement
 from ...local.cluster import LocalCluster
@@ -62,7 +62,7 @@ class MigrationSize:
     slot_count: int = 2000
     keys_per_slot: int = 20
     value_bytes: int = 100
-    move_count: int = 2
+    move_count: int = 1
     #: The number of fields of each key, or 0 if the keys are strings.
     field_count: int = 0
     #: Whether another client overwrites the data as fast as it can.
@@ -144,11 +144,11 @@ def _fill_slots(node: Node, size: MigrationSize) -> None:
             keys = _keys_of(slot, size.keys_per_slot)
             if not size.field_count:
                 pairs = [arg for key in keys for arg in (key, value)]
-                _run_pipeline(connection, encode_command((b"MSET", *pairs)))
+                _run_pipeline(connection, pack_many_strings((b"MSET", *pairs)))
             for start in range(0, size.field_count, _FIELDS_PER_HSET):
                 numbers = range(start, min(start + _FIELDS_PER_HSET, size.field_count))
                 pairs = [arg for number in numbers for arg in (b"f%d" % number, value)]
-                requests = [encode_command((b"HSET", key, *pairs)) for key in keys]
+                requests = [pack_many_strings((b"HSET", key, *pairs)) for key in keys]
                 _run_pipeline(connection, b"".join(requests))
 
 
@@ -157,7 +157,7 @@ def _count_missing(node: Node, size: MigrationSize) -> int:
     count = size.slot_count * size.keys_per_slot + size.field_count
     with _connect(node) as connection:
         for slot in range(size.slot_count):
-            request = encode_command((b"EXISTS", *_keys_of(slot, size.keys_per_slot)))
+            request = pack_many_strings((b"EXISTS", *_keys_of(slot, size.keys_per_slot)))
             count -= int(_run_pipeline(connection, request)[1:])
     return count - (node.call_int("HLEN", *_keys_of(0, 1)) if size.field_count else 0)
 
@@ -170,8 +170,10 @@ def _write_pipelines(size: MigrationSize) -> list[bytes]:
         tag = hash_tag_for_slot(rng.randrange(size.slot_count))
         key = b"{%b}%d" % (tag, rng.randrange(size.keys_per_slot))
         if size.field_count:
-            return encode_command((b"HSET", key, b"f%d" % rng.randrange(size.field_count), value))
-        return encode_command((b"SET", key, value))
+            return pack_many_strings(
+                (b"HSET", key, b"f%d" % rng.randrange(size.field_count), value)
+            )
+        return pack_many_strings((b"SET", key, value))
 
     return [b"".join(write() for _ in range(_WRITER_PIPELINE_DEPTH)) for _ in range(1000)]
 
@@ -271,10 +273,16 @@ def _measure_in(
     clusters: Mapping[str, Sequence[Node]], move: SlotMover, size: MigrationSize
 ) -> Iterator[Sample]:
     for name, nodes in clusters.items():
+        if nodes[2].serves(0):
+            # Return the slots of the previous case, which are empty by now.
+            _, last = nodes[2].myself().slots.ranges()[0]
+            move_atomically(name, nodes[2], nodes[0], range(last + 1))
+            wait_for_agreement(nodes)
         _fill_slots(nodes[0], size)
         for turn in range(size.move_count):
             yield _move_under_load(name, nodes, move, size, turn)
-        nodes[0].call("FLUSHALL", "SYNC")
+        for node in nodes[0], nodes[2]:
+            node.call("FLUSHALL", "SYNC")
 
 
 def measure_moves(
