@@ -23,6 +23,7 @@ becomes a replica of A1.
 A claim's epoch and slots come from the same packet, and are accepted or rejected together.
 """
 
+from ..slots.slotset import SlotSet
 from . import events, open_slots, outputs, reasons, succession
 from .epochs import raise_current_epoch
 from .manual_failover import PRIMARY_EXTRA_PAUSE_MS
@@ -49,7 +50,8 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
     taken = _slots_won_by_claim(turn, claimer, config_epoch, claimed)
     taken_from_our_primary = 0 if our_primary is None else taken & our_primary.slot_mask
     taken_from_me = taken & myself.slot_mask
-    dirty = _slots_with_keys(turn, taken_from_me)
+    # The keys of released slots are only deleted when their handover ends.
+    dirty = _slots_with_keys(turn, taken_from_me & ~state.slot_record.released_slots)
     if taken:
         for former_id in turn.assign_slots(taken, claimer):
             former = state.nodes[former_id]
@@ -207,7 +209,7 @@ def _slots_migrating_to_claimer(turn: GossipTurn, claimer: Node) -> int:
 
 
 def _slots_with_keys(turn: GossipTurn, mask: int) -> int:
-    return sum(1 << slot for slot in slots_in(mask) if turn.local_data.count_keys_in_slot(slot))
+    return SlotSet.of(filter(turn.local_data.count_keys_in_slot, slots_in(mask))).mask
 
 
 def on_update_packet(turn: GossipTurn, sender: Node, message: Update) -> None:

@@ -40,10 +40,13 @@ class SlotSet:
     @classmethod
     def of(cls, slots: Iterable[int]) -> "SlotSet":
         """Create a set from slots in any order. Duplicates are ignored."""
-        bitmap = bytearray(SLOT_COUNT // 8)
-        for slot in slots:
-            bitmap[validate_slot(slot) >> 3] |= 1 << (slot & 7)
-        return cls(int.from_bytes(bitmap, "little"))
+        if not (ordered := sorted(slots)):
+            return cls()
+        first, last = validate_slot(ordered[0]), validate_slot(ordered[-1])
+        flags = bytearray(last + 1)
+        for slot in ordered:
+            flags[slot] = 1
+        return cls(cls.of_flags(bytes(flags[first:])).mask << first)
 
     @classmethod
     def of_flags(cls, flags: bytes) -> "SlotSet":

@@ -686,7 +686,7 @@ class Cluster:
     def _delete_keys_in_slots(self, slots: bytes) -> None:
         if self.durable_shard.controls_slot_ownership:
             return
-        lost = list(slots_in(bitmap_to_mask(slots) & ~self.core.state.slot_record.released_slots))
+        lost = list(slots_in(bitmap_to_mask(slots)))
         self._discard_outdated_keys("another node has taken their slots", lost)
 
     def _discard_slot_keys(self, reason: str, slots: list[int]) -> int:

@@ -121,7 +121,7 @@ class DataGuard:
 
     def record_exported_slots(self, slots: Iterable[int]) -> None:
         """Record that the new owner of some slots has received all their keys from this node."""
-        self._exported_slots.update(filter(self._context.keyspace.count_keys_in_slot, slots))
+        self._exported_slots |= self._context.keyspace.slots_with_keys(slots)
 
     def record_followed_primary(self, primary_id: str | None) -> None:
         """Record the primary that this node is about to stop following, if their link is up."""
@@ -159,9 +159,10 @@ class DataGuard:
         (`is_saving`), or the disk has failed. `reason` completes "because ..." in the log, and
         `source` is the history of the data that replaces the keys.
         """
-        filled_slots = set(self._context.keyspace.non_empty_slots())
-        if slots is not None:
-            filled_slots.intersection_update(slots)
+        keyspace = self._context.keyspace
+        filled_slots = (
+            set(keyspace.non_empty_slots()) if slots is None else keyspace.slots_with_keys(slots)
+        )
         self._replication.add_unstreamed_writes_to_offset()
         history = self._replication.lineage.history
         others = list(self._histories_of_other_copies(source))

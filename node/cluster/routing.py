@@ -23,7 +23,6 @@ from ...slots.router import (
     ServeLocally,
     TryAgain,
 )
-from ...slots.slotset import SlotSet
 from ..dispatch.bypass import (
     REDIRECTS_OTHERS,
     SERVES_AFTER_ASKING,
@@ -40,8 +39,8 @@ from ..features.maintenance import NodeAddresses
 from ..features.watching import remote_watched_keys
 
 _ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
-#: From this many slots on, recomputing all slots in bulk is faster than visiting each one.
-_FULL_REFRESH_SLOTS_MIN: Final = 1_000
+#: From this many slots on, recomputing their whole range is faster than visiting each one.
+_BULK_REFRESH_SLOTS_MIN: Final = 1_000
 #: An operator needs these commands to reset a node whose cluster is gone.
 _FLUSH_COMMANDS: Final = ("flushall", "flushdb")
 _VIEW_OPTIONS: Final = {
@@ -88,11 +87,14 @@ class Routing:
             return
         by_owner = {view.primary_id: SERVES_REPLICA_READS | REDIRECTS_OTHERS}
         by_owner |= {view.my_id: SERVES_ALL, None: 0}
-        if len(slots) >= _FULL_REFRESH_SLOTS_MIN:
-            owners = map(table.owner, range(SLOT_COUNT))
-            permissions[:] = map(by_owner.get, owners, repeat(REDIRECTS_OTHERS))
-            barred = table.slots_of(view.my_id) - SlotSet(self._allowed_slot_mask)
-            slots = [*barred, *table.migrating, *table.importing]
+        if len(slots) >= _BULK_REFRESH_SLOTS_MIN:
+            start, stop = min(slots), max(slots) + 1
+            owners = map(table.owner, range(start, stop))
+            permissions[start:stop] = map(by_owner.get, owners, repeat(REDIRECTS_OTHERS))
+            for slot in self.slots_not_to_serve:
+                if permissions[slot] & _SERVES_AS_PRIMARY:
+                    permissions[slot] = 0
+            slots = [*table.migrating, *table.importing]
         for slot in slots:
             permitted = by_owner.get(table.owner(slot), REDIRECTS_OTHERS)
             if slot in table.migrating or slot in table.importing:

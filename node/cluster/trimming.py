@@ -59,16 +59,16 @@ class SlotTrimmer:
         slots, keyspace = list(slots), self._keyspace
         for listener in keyspace.slot_deletion_listeners:
             listener(slots)
-        counts = {slot: count for slot in slots if (count := keyspace.count_keys_in_slot(slot))}
-        if not counts:
+        filled_slots = keyspace.slots_with_keys(slots)
+        if not (key_count := keyspace.count_keys_in_slots(filled_slots)):
             return 0
         if not self._pending_slots:
             self.propagated_key_count = 0
-        self._pending_slots.update(counts)
-        self.started_slot_count += len(counts)
-        self._context.observers.notify(SlotKeysDeleted(sum(counts.values())))
-        self.propagate_pending(self._slots_that_cannot_wait(counts))
-        return sum(counts.values())
+        self._pending_slots.update(filled_slots)
+        self.started_slot_count += len(filled_slots)
+        self._context.observers.notify(SlotKeysDeleted(key_count))
+        self.propagate_pending(self._slots_that_cannot_wait(filled_slots))
+        return key_count
 
     def _slots_that_cannot_wait(self, slots: Iterable[int]) -> Iterable[int]:
         # In a durable shard, the data must match the log even if this node steps down.

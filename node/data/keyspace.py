@@ -1,6 +1,6 @@
 """A node's databases, their shared state, and operations that span every database."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from functools import reduce
 from operator import or_
 from typing import Final
@@ -140,6 +140,18 @@ class Keyspace:
         for database in self._databases.values():
             count += database.count_keys_in_slot(slot)
         return 0 if slot in self.discarded_slots else count
+
+    def count_keys_in_slots(self, slots: Iterable[int]) -> int:
+        """Return the sum of `count_keys_in_slot` for distinct slots."""
+        kept = set(slots) - self.discarded_slots
+        return sum(sum(map(each.count_keys_in_slot, kept)) for each in self._databases.values())
+
+    def slots_with_keys(self, slots: Iterable[int]) -> set[int]:
+        """Return the given slots for which `count_keys_in_slot` isn't 0."""
+        kept = set(slots) - self.discarded_slots
+        return set[int]().union(
+            *(filter(each.count_keys_in_slot, kept) for each in self._databases.values())
+        )
 
     def key_count(self) -> int:
         """Return the number of keys in all databases."""

@@ -53,6 +53,22 @@ SELECT_DB_MARKER: Final = b"SELECT"
 RUN_MARKER: Final = b"RUN"
 #: Marks a command. The payload is the number of its arguments, which follow the triple.
 COMMAND_MARKER: Final = b"COMMAND"
+#: Marks a command with short arguments: the key has one byte for the length of each, and the
+#: payload is their concatenation. PERFORMANCE: the core doesn't parse requests with thousands of
+#: arguments.
+PACKED_COMMAND_MARKER: Final = b"PACKED"
+PACKED_ARGS_MAX: Final = 4096
+
+
+def _pack_if_short_command(entry: list[bytes]) -> Sequence[bytes]:
+    """Return the packed form of a queued triple and its arguments, or else the entry itself."""
+    args = entry[3:]
+    if not 0 < len(args) <= PACKED_ARGS_MAX:
+        return entry
+    try:
+        return bytes(map(len, args)), PACKED_COMMAND_MARKER, b"".join(args)
+    except ValueError:  # A length doesn't fit in a byte.
+        return entry
 
 
 class SlotExport:
@@ -150,7 +166,7 @@ class SlotExport:
             if index != self._selected_db or not args:
                 self._selected_db = index
                 chunk += (b"", SELECT_DB_MARKER, b"%d" % index)
-            chunk += args
+            chunk += _pack_if_short_command(args)
             self._queued_bytes -= size
         return chunk
 

@@ -5,6 +5,7 @@ any others. Their slots are hidden (`Keyspace.hide_slots`) for as long as the im
 """
 
 from collections.abc import Collection
+from io import BytesIO
 from itertools import islice, zip_longest
 from typing import Final
 
@@ -28,7 +29,14 @@ from ..formats.rdb import (
 from ..formats.rdb.payload import decode_key_untrusted, payload_from_body
 from ..formats.rewriting import commands_to_replace_key
 from ..values.numbers import parse_integer
-from .exports import COMMAND_MARKER, RAW_STRING_MARKER, RUN_MARKER, SELECT_DB_MARKER
+from .exports import (
+    COMMAND_MARKER,
+    PACKED_ARGS_MAX,
+    PACKED_COMMAND_MARKER,
+    RAW_STRING_MARKER,
+    RUN_MARKER,
+    SELECT_DB_MARKER,
+)
 from .jobs import slot_byte_mask
 from .large_values import FORWARDED_COMMANDS
 
@@ -70,7 +78,7 @@ class SlotImport:
             self._effects.remove_consumer(self)
             self._keyspace.slot_deletion_listeners.remove(self._on_deleting_slots)
             self._keyspace.hide_slots(self, 0)
-        return sum(map(self._keyspace.count_keys_in_slot, self._slots))
+        return self._keyspace.count_keys_in_slots(self._slots)
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Detect FLUSHALL and FLUSHDB."""
@@ -121,7 +129,8 @@ class SlotImport:
             command.function(session, list(args))
         finally:
             clock.is_replaying, session.may_block = False, may_block
-        if effects.dirty != dirty_before or effects.has_pending_effects:
+        must_propagate = effects.dirty != dirty_before and effects.has_propagation_consumers
+        if must_propagate or effects.has_pending_effects:
             effects.finish_command_and_deliver(session.db.index, args, dirty_before)
 
     def _writes_only_imported_slots(self, command: Command, args: list[bytes]) -> bool:
@@ -144,9 +153,11 @@ class SlotImport:
                 if marker == COMMAND_MARKER:
                     count = _parse_non_negative_int(payload)
                     command = [*islice(remaining, count)]
-                    if len(command) < max(count, 1) or command[0] not in FORWARDED_COMMANDS:
+                    if len(command) < count:
                         raise SYNTAX_ERROR
-                    self.run_source_command(command)
+                    self._run_forwarded_command(command)
+                elif marker == PACKED_COMMAND_MARKER:
+                    self._run_forwarded_command(_unpack_command(key, payload))
                 elif marker == SELECT_DB_MARKER:
                     self.select_database(_parse_non_negative_int(payload))
                 elif marker == RUN_MARKER:
@@ -158,6 +169,11 @@ class SlotImport:
         finally:
             self._effects.deliver(is_one=False)
             self._effects.propagate_instead(0)  # The request itself isn't propagated.
+
+    def _run_forwarded_command(self, args: list[bytes]) -> None:
+        if not args or args[0] not in FORWARDED_COMMANDS:
+            raise SYNTAX_ERROR
+        self.run_source_command(args)
 
     def _check_slot(self, slot: int) -> None:
         if slot >= SLOT_COUNT or not self._slot_mask[slot]:
@@ -232,6 +248,12 @@ class SlotImport:
         else:
             for args in commands_to_replace_key(key, value, at_ms):
                 self._propagate(*args)
+
+
+def _unpack_command(lengths: bytes, payload: bytes) -> list[bytes]:
+    if len(lengths) > PACKED_ARGS_MAX or sum(lengths) != len(payload):
+        raise SYNTAX_ERROR
+    return [*map(BytesIO(payload).read, lengths)]
 
 
 def _parse_non_negative_int(text: bytes) -> int:

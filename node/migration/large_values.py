@@ -22,7 +22,7 @@ Args = Sequence[bytes]
 
 #: A value that uses more memory than this is large.
 LARGE_VALUE_BYTES: Final = 64 * 1024
-#: The approximate memory of the elements in one step.
+#: The approximate memory of the elements in one part.
 PART_BYTES: Final = 32 * 1024
 _FORWARDED_TYPES: Final = {bytes, bytearray, HashValue, ListValue, SetValue, StreamValue, ZSetValue}
 #: Commands that have the right effect on any subset of the members.
@@ -165,6 +165,8 @@ class LargeValueSender:
             elif args[0] in _MEMBER_COMMANDS:
                 # Sending the state of an argument that isn't a member does no harm.
                 names += args[2:3] if args[0] == b"HINCRBY" else args[2:]
+        if not names:
+            return
         value, texts = self._value, list[bytes]()
         is_hash = type(value) is HashValue
         for name in names:

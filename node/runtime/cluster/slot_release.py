@@ -105,7 +105,8 @@ async def pause_and_release(
 async def wait_for_result(plane: DataPlane, job: SlotMigrationJob) -> None:
     """Wait until the end of the job cancels this task."""
     migration = plane.machine.parts[SlotMigrationCoordinator]
-    await trio.sleep(migration.handover_pause_max_s)
+    with plane.scheduler.prioritize_trio_tasks():
+        await trio.sleep(migration.handover_pause_max_s)
     # Return errors to clients from now on, rather than blocking them indefinitely.
     migration.release_export_resources(job)
     plane.flush_woken_clients()

@@ -152,6 +152,11 @@ def test_large_collection_is_sent_once_in_parts_while_it_is_written(fill: str, w
         ("", "COMMAND", 4, "SADD", _TAG, "x"),
         ("", "COMMAND", 3, "SET", _TAG, "x"),
         ("", "COMMAND", 0),
+        (b"\x04\x03\x01", "PACKED", "SADDfoox"),
+        (b"\x04\x05\x02", "PACKED", f"SADD{_TAG}x"),
+        (b"\x03\x05\x01", "PACKED", f"SET{_TAG}x"),
+        (b"\x04\x05" + bytes(5000), "PACKED", f"SADD{_TAG}"),
+        ("", "PACKED", ""),
     ],
 )
 def test_target_rejects_invalid_chunk(chunk: tuple[int | str | bytes, ...]) -> None:
