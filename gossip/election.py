@@ -13,7 +13,8 @@
   aware of the failure.
 * A candidate waits max(2T, 2 s) for votes, where T is the node timeout, and retries max(4T, 4 s)
   after the previous attempt. If another shard's election overtakes its epoch or splits the vote, it
-  retries immediately in a new epoch, but first lets a sibling that asked earlier finish.
+  retries immediately in a new epoch, but first lets a sibling that asked earlier finish. It also
+  retries early if some of the slots that it requested have moved to another shard.
 * Until the node timeout has elapsed (see `fast_failure`), only a replica that was keeping up with
   its primary may stand. Any other replica is missing writes that the primary may still come back
   with (see `replica_lag`).
@@ -315,6 +316,7 @@ def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     election.epoch, election.votes_requested_at = state.current_epoch, turn.now
     election.has_rival = election.is_overtaken_by_other_shard = False
     election.requested_at_offset = turn.local_data.replication_offset()
+    election.requested_slots = primary.slot_mask
     election.votes.clear()
     election.quorum = state.quorum
     mark_vote_used(turn, election.epoch)
@@ -404,10 +406,7 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
         # waits.
         election.starts_at += _shard_delay_ms(turn) * election.failed_primary_rank
         return
-    primary = state.primary_of(state.myself)
-    has_advanced = turn.local_data.replication_offset() > election.requested_at_offset
-    if may_retry and has_advanced and primary is not None and primary.is_fast_failure:
-        # The voters may have refused because this replica was still applying the last writes.
+    if may_retry and _is_request_outdated(turn, election):
         election.epoch, election.starts_at = None, now
         election.early_retries += 1
         return
@@ -415,6 +414,20 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
         # As in Redis, this is measured from the scheduled start of this attempt.
         state.election_retry_at = election.starts_at + 4 * election_node_timeout_ms(turn)
         end_election(turn, reasons.ElectionEndReason.NO_VOTES)
+
+
+def _is_request_outdated(turn: GossipTurn, election: Election) -> bool:
+    """Return whether the voters may have refused for a reason that no longer applies.
+
+    This replica may have been applying the last writes, or have claimed slots that had just moved.
+    """
+    state, primary = turn.state, turn.state.primary_of(turn.state.myself)
+    has_advanced = turn.local_data.replication_offset() > election.requested_at_offset
+    return (has_advanced and primary is not None and primary.is_fast_failure) or any(
+        owner.slot_mask & election.requested_slots
+        for owner in state.slot_owners.values()
+        if owner is not primary and owner.shard_id != state.myself.shard_id
+    )
 
 
 def _may_be_overtaken_by_sibling(turn: GossipTurn, election: Election) -> bool:

@@ -124,6 +124,8 @@ class Election:
     votes_requested_at: int = 0
     #: The replication offset in the vote request.
     requested_at_offset: int = 0
+    #: The mask of the primary's slots at that time.
+    requested_slots: int = 0
     votes: set[NodeId] = Factory(set)
     #: The quorum at the time of the vote request. It doesn't shrink if voters disappear.
     quorum: int = 0

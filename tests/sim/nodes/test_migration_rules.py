@@ -155,6 +155,24 @@ def test_released_slot_is_closed_but_not_offered_until_sources_replica_has_the_r
     shards.assert_ends_on(shards.target)
 
 
+def test_sources_replica_repeats_vote_request_that_crossed_the_targets_claim(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """The voters refuse the first request, and a regular retry takes up to four node timeouts."""
+    shards = Shards(simulate, 1, 0, 0, cluster_node_timeout=3000)
+    cluster, candidate = shards.cluster, shards.replica.gossip_state
+    cluster.run(5)
+    shards.migrate_until_accepted()
+    shards.stall_bus(shards.target, 1, shards.replica)
+    shards.stall_bus(shards.replica, 1)
+    shards.source.kill()
+    shards.wait(lambda: candidate.election and candidate.election.epoch)
+    assert shards.target.owns_key("b")
+    assert candidate.nodes[shards.source.node_id].slot_mask >> SLOT & 1
+    shards.wait(lambda: shards.replica.is_primary, 2)
+    shards.assert_ends_on(shards.target)
+
+
 def test_sources_successor_finishes_handover_without_claiming_released_slot(
     simulate: SimulatedClusterFactory,
 ) -> None:
