@@ -118,3 +118,19 @@ def test_slots_only_move_to_a_shard_with_dead_replicas_on_request(operator: Hint
             assert f"no replica of {degraded} is in sync" in refused.err
             assert "--allow-no-replica" in refused.err
         operator.run(*reshard, "--yes", "--allow-no-replica").assert_exit_code()
+
+
+def test_del_node_refuses_node_with_hidden_keys_of_a_migration(operator: HintRunner) -> None:
+    with make_cluster(2, formed=False) as cluster:
+        source, target = cluster.nodes
+        operator.run("create", source.address).assert_exit_code()
+        operator.run("meet", source.address, target.address).assert_exit_code()
+        remove = "del-node", source.address, target.address, "--yes"
+        operator.run(*remove, "--dry-run").assert_exit_code()
+        # The test acts as the source, so the migration doesn't finish.
+        job = "SOURCE", source.node_id, "NAME", "c" * 40, "SLOTSRANGE", 0, 0
+        target.call("CLUSTER", "SYNCSLOTS", "ESTABLISH", *job)
+        target.call("CLUSTER", "SYNCSLOTS", "KEYS", "{06S}key", "=", "value")
+        assert target.call("DBSIZE") == 0
+        assert "has keys of a slot migration" in operator.run(*remove).assert_exit_code(1).err
+        assert target.node_id in source.cluster_nodes()
