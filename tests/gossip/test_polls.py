@@ -4,7 +4,8 @@ import pytest
 
 from clustrio.gossip import commands, polls
 from clustrio.gossip.inputs import MessageReceived
-from clustrio.gossip.messages import ShardMessage
+from clustrio.gossip.messages import Pong, ShardMessage
+from clustrio.gossip.slot_record import Gain, SlotRecord
 
 from ..support.gossip_world import World, id_of
 
@@ -32,6 +33,39 @@ def test_poll_needs_replies_from_majority(cut: str, is_endorsed: bool) -> None:
     number = start_poll(world)
     world.run(5)
     assert polls.is_endorsed(world.sims["A"].core.state, number) == is_endorsed
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_voter_only_endorses_claim_that_it_has_recorded(is_newer: bool) -> None:
+    """A claim with the same epoch as the owner's isn't stale, but doesn't win the slot either."""
+    world = World().cluster(3)
+    world.sims["C"].run_command_ok(commands.BumpEpoch())
+    world.run(1000)
+    world.cut("C")
+    state, slots = world.sims["A"].core.state, 1 << 16383
+    epoch = world.sims["A"].view_of("C").config_epoch
+    state.current_epoch = state.myself.config_epoch = epoch + is_newer
+    state.assign_slots(slots, state.myself)
+    state.slot_record = SlotRecord(gains=(Gain("", slots, epoch),))
+    number = start_poll(world)
+    world.run(5)
+    assert polls.is_endorsed(state, number) == is_newer
+
+
+@pytest.mark.parametrize("is_ping_older", [False, True])
+def test_pong_of_valkey_voter_counts_unless_its_ping_predates_poll(is_ping_older: bool) -> None:
+    world = World().cluster(3)
+    node, voter = world.sims["A"], world.sims["A"].view_of("B")
+    voter.supports_data_history = False
+    world.cut("A")
+    if is_ping_older:
+        start_poll(world)
+        world.run(1)
+    number = start_poll(world)
+    assert voter.outbound_link is not None
+    pong = Pong(world.sims["B"].header(message_flags=0))
+    node.core.step(MessageReceived(voter.outbound_link.link_id, pong), world.now)
+    assert polls.is_endorsed(node.core.state, number) != is_ping_older
 
 
 @pytest.mark.parametrize("is_inbound", [False, True])

@@ -2,8 +2,9 @@
 
 import pytest
 
-from clustrio.gossip.commands import SendShardMessage
+from clustrio.gossip.commands import SendShardMessage, SetSlotRecord
 from clustrio.gossip.messages import ShardMessage
+from clustrio.gossip.slot_record import SlotRecord
 from clustrio.node.cluster.cluster import HANDOVER_MESSAGE_PREFIX
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 
@@ -92,7 +93,7 @@ def test_valid_offer_completes_handover(pair: MigrationPair) -> None:
         *("offer {other} {shard} 0-99 0", "offer {name} {other} 0-99 0"),
         *("offer {name} {shard} 0-100 0", "offer {name} {shard} 0-16384 0"),
         *("offer {name} {shard} 0-99 -1", "offer {name} {shard} 0-99 99999999999999999999"),
-        "accepted {name}",
+        *("offer {name} {shard} 0-99 99", "accepted {name}"),
     ],
 )
 def test_invalid_offer_moves_no_slots(pair: MigrationPair, text: str) -> None:
@@ -100,6 +101,25 @@ def test_invalid_offer_moves_no_slots(pair: MigrationPair, text: str) -> None:
     assert not pair.b.cluster.core.state.slot_record.gains
     assert pair.b not in serving_nodes(pair)
     assert stores_keys(pair.a)
+
+
+def test_offer_fails_import_that_has_not_been_prepared() -> None:
+    pair = pair_with_keys_sent()
+    pair.job.target_shard_id = pair.b.cluster.core.state.myself.shard_id
+    forge(pair, pair.a, "offer {name} {shard} 0-99 0")
+    assert pair.b.last_job(MigrationDirection.IMPORT).state is JobState.FAILED
+    assert serving_nodes(pair) == [pair.a]
+
+
+def test_incoming_slots_without_a_job_are_only_dropped_after_a_poll() -> None:
+    """A predecessor may have claimed them, in which case this is the last copy of their keys."""
+    pair = MigrationPair()
+    state = pair.b.cluster.core.state
+    pair.b.cluster.run_command(SetSlotRecord(SlotRecord(incoming_slots=1)))
+    pair.b.tick_cluster()
+    assert state.slot_record.incoming_slots == 1
+    pair.exchange_packets()
+    assert not state.slot_record.is_unfinished
 
 
 @pytest.mark.parametrize("text", ["accepted", "accepted {other}", "declined {other}", "ok {name}"])

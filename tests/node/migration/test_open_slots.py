@@ -44,6 +44,18 @@ def test_settle_waits_for_aof(target: ClusteredNode, ending: str) -> None:
     assert not target.cluster.is_migrating_keys()
 
 
+def test_target_without_aof_schedules_snapshot_a_second_after_last_batch(
+    target: ClusteredNode,
+) -> None:
+    assert target.call("CONFIG", "SET", "save", "3600 1") == "OK"
+    for _ in range(2):
+        assert target.call(*SETTLE) == "OK"
+        target.tick_cluster(900)
+        assert not target.machine.persistence.rdb_save_stats.is_scheduled
+    target.tick_cluster(100)
+    assert target.machine.persistence.rdb_save_stats.is_scheduled
+
+
 @pytest.mark.parametrize("option", ["SETTLE", "DISCARD"])
 def test_batch_option_is_rejected_in_any_other_context(target: ClusteredNode, option: str) -> None:
     request = ("RESTORE-ASKING", KEY, 0, "", option)

@@ -6,11 +6,19 @@ import pytest
 
 from clustrio.node.data.compression import Compression
 from clustrio.node.formats.rdb import RdbDialect
+from clustrio.node.migration.handover import Handovers
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 from clustrio.node.migration.valkey import chunk_to_commands, parse_control_message
+from clustrio.node.persistence.status import AofState
 
 from ...support.memory_node import CommandArg, DecodedReply
-from ...support.migration_pair import MigrationPair, add_migrating_keys, migrating_key, stored_items
+from ...support.migration_pair import (
+    MigrationPair,
+    add_migrating_keys,
+    migrating_key,
+    pair_with_keys_sent,
+    stored_items,
+)
 
 
 def start_valkey_import(pair: MigrationPair) -> None:
@@ -103,6 +111,60 @@ def test_import_from_valkey_fails_on_unexpected_command(words: tuple[CommandArg,
     assert not pair.b.machine.keyspace.hidden_slots
     assert pair.b.call("DBSIZE") == len(stored_items(pair.b))
     assert pair.b.cluster.routing_state.table.owner(0) == pair.a.id
+
+
+def test_import_from_valkey_settles_keys_before_each_request() -> None:
+    pair = MigrationPair()
+    start_valkey_import(pair)
+    persistence = pair.b.machine.persistence
+    persistence.aof_state = AofState.ON
+    pair.b.files.request_fsync = lambda: persistence.fsynced_aof_position + 1
+    for step, request in ("SNAPSHOT-EOF", b"REQUEST-PAUSE"), ("PAUSED", b"REQUEST-FAILOVER"):
+        pair.link.send(("SET", migrating_key(0), step))
+        assert request not in send_syncslots_steps(pair, step)
+        persistence.fsynced_aof_position += 1
+        pair.b.tick_cluster()
+        assert [b"CLUSTER", b"SYNCSLOTS", request] in pair.link.take_pushed()
+
+
+@pytest.mark.parametrize("obstacle", ["unsettled", "paused"])
+def test_import_from_valkey_fails_if_target_is_not_ready_for_grant(obstacle: str) -> None:
+    pair = MigrationPair()
+    start_valkey_import(pair)
+    assert send_syncslots_steps(pair, "SNAPSHOT-EOF") == [b"REQUEST-PAUSE"]
+    if obstacle == "unsettled":
+        pair.b.machine.persistence.aof_state = AofState.ON
+        pair.b.files.request_fsync = lambda: 100
+    send_syncslots_steps(pair, "PAUSED")
+    if obstacle == "paused":
+        assert pair.b.call("CLIENT", "PAUSE", 1000, "WRITE") == "OK"
+    send_syncslots_steps(pair, "FAILOVER-GRANTED")
+    assert import_state(pair) is JobState.FAILED
+    assert pair.b.cluster.routing_state.table.owner(0) == pair.a.id
+
+
+def test_slots_from_valkey_stay_in_record_until_majority_has_saved_claim() -> None:
+    pair = MigrationPair()
+    start_valkey_import(pair)
+    send_syncslots_steps(pair, "SNAPSHOT-EOF", "PAUSED", "FAILOVER-GRANTED")
+    pair.b.tick_cluster()
+    assert pair.b.cluster.core.state.slot_record.gained_slots == (1 << 100) - 1
+    pair.exchange_packets()
+    assert not pair.b.cluster.core.state.slot_record.is_unfinished
+
+
+def test_export_to_valkey_keeps_keys_until_targets_claim_arrives() -> None:
+    pair = pair_with_keys_sent()
+    assert pair.pause()
+    # Without PREPARE, the source has no shard ID for the target, and treats it as a Valkey node.
+    assert pair.a.machine.parts[Handovers].hand_over_slots(pair.job) is None
+    pair.b.migration.take_slots_from_valkey(pair.link.session)
+    assert not pair.job.has_ended
+    assert pair.a.machine.keyspace.count_keys_in_slot(0)
+    pair.b.tick_cluster()
+    pair.exchange_packets()
+    assert pair.job.state is JobState.SUCCESS
+    assert not pair.a.machine.keyspace.count_keys_in_slot(0)
 
 
 def test_import_from_valkey_sends_ack_every_second() -> None:

@@ -366,6 +366,23 @@ def test_returning_target_does_not_claim_slot_that_source_has_taken_back(
     shards.assert_ends_on(source)
 
 
+def test_target_repeats_its_poll_after_a_partition(simulate: SimulatedClusterFactory) -> None:
+    """The first poll was endorsed before the source took the slot back."""
+    options = {"cluster_node_timeout": 300, "cluster_require_full_coverage": "no"}
+    shards = Shards(simulate, 0, 1, 0, **options)
+    cluster, source, target = shards.cluster, shards.source, shards.target
+    shards.on_state("accepted", lambda: shards.stall_data(shards.replica, target, 2))
+    shards.migrate_until_accepted()
+    cluster.run(0.05)
+    cluster.isolate(target, shards.replica)
+    shards.wait(lambda: shards.job.has_ended, 6)
+    shards.write(source)
+    cluster.heal()
+    shards.stall_bus(source, FOREVER_S, target, shards.replica)
+    assert not cluster.run(2, lambda: target.owns_key("b"))
+    shards.assert_ends_on(source)
+
+
 # --- failovers of the target ----------------------------------------------------------------------
 
 
@@ -441,6 +458,40 @@ def test_isolated_target_without_slots_stops_writing_before_it_is_replaced(
     shards.wait(lambda: shards.replica.is_primary, 15)
     assert shards.target.call("ASKING") == b"OK"
     assert shards.target.call("SET", "b", "lost") != b"OK"
+
+
+def test_importing_target_without_slots_keeps_announcing_its_offset(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """A replica that is behind this offset isn't elected before the node timeout."""
+    shards = Shards(simulate, 0, 0, cluster_node_timeout=15_000)
+    shards.add_empty_target_shard()
+    shards.open_slot_and_move_keys()
+    lineage = shards.target.server_state_machine.replication.lineage
+    view = shards.replica.gossip_state.nodes[shards.target.node_id]
+    for _ in range(5):
+        assert shards.target.call("ASKING") == b"OK"
+        shards.write(shards.target)
+        shards.wait(lambda: view.announced_offset >= lineage.last_write_offset, 0.45)
+
+
+def test_successor_writes_in_its_term_before_it_declines_unknown_offer(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """Otherwise, a predecessor that returns with the gain would have the newer history."""
+    shards = Shards(simulate, 0, 1, 0)
+    source, target, _, replica = shards.cluster.nodes
+    shards.cluster.write_keys(1, "{c}")
+    replica.pause()
+    shards.stall_data(target, replica)
+    shards.wait(lambda: target.gossip_state.nodes[replica.node_id].is_failed)
+    shards.migrate_until_accepted()
+    target.power_off()
+    replica.resume()
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert not record_of(replica).is_unfinished
+    shards.assert_ends_on(source)
+    assert replica.server_state_machine.replication.lineage.has_current_branch_writes
 
 
 def test_replaced_target_without_slots_cannot_finish_its_import(
@@ -536,6 +587,23 @@ def test_voter_syncs_claim_before_it_confirms_it(simulate: SimulatedClusterFacto
 # --- key by key -----------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("reply", ["OK", "NOREPLICAS", "UNBLOCKED"])
+def test_setslot_migrating_only_succeeds_once_replica_has_the_mark(
+    simulate: SimulatedClusterFactory, reply: str
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    cluster, source, replica = shards.cluster, shards.source, shards.replica
+    shards.stall_data(source, replica, 0.2 if reply == "OK" else FOREVER_S)
+    request = "CLUSTER", "SETSLOT", SLOT, "MIGRATING", shards.target.node_id, "TIMEOUT", 400
+    task = cluster.spawn(cluster.new_client().call_node(source.ip, *request))
+    assert not cluster.run(0.1, lambda: task.is_done)
+    if reply == "UNBLOCKED":
+        assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: task.is_done)
+    assert reply in str(task.result)
+    assert bool(record_of(replica).migrating_to) == (reply == "OK")
+
+
 def test_source_neither_redirects_nor_migrates_until_lagging_replica_is_skipped(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -621,6 +689,31 @@ def test_migrate_keeps_keys_until_each_aof_of_targets_shard_has_them(
     assert sorted(shards.source.string_values()) == shards.keys
     disk.repair()
     assert shards.cluster.run_until(lambda: not shards.source.string_values(), 3)
+
+
+@pytest.mark.parametrize("method", ["failover", "shutdown"])
+def test_planned_failover_of_target_waits_for_unsettled_batch(
+    simulate: SimulatedClusterFactory, method: str
+) -> None:
+    """Otherwise, the batch would fail, and both shards would keep its keys."""
+    shards = Shards(simulate, 0, 2, appendfsync="everysec", cluster_node_timeout=3000)
+    cluster, (source, target, successor, sibling) = shards.cluster, shards.cluster.nodes
+    shards.open_slot()
+    cluster.run(1)  # A pending save of nodes.conf would make the sibling exit.
+    sibling.disk.is_full = True
+    assert "IOERR" in str(shards.move_keys())
+    if method == "failover":
+        assert successor.call("CLUSTER", "FAILOVER") == b"OK"
+    else:
+        cluster.spawn(cluster.new_client().call_node(target.ip, "SHUTDOWN", "FAILOVER"))
+    epoch = target.gossip_state.current_epoch
+    # An election would make the sibling exit, because it can't save the new epoch.
+    assert not cluster.run(
+        0.5, lambda: not sibling.is_up or target.gossip_state.current_epoch > epoch
+    )
+    sibling.disk.repair()
+    shards.wait(lambda: successor.is_primary or sibling.is_primary)
+    shards.wait(lambda: not source.string_values(), 1)
 
 
 @pytest.mark.parametrize("receiver", ["importing", "owner"])
