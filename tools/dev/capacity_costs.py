@@ -106,7 +106,7 @@ def measure_costs() -> Costs:
 
 def _migration_bytes_per_s(bytes_per_key: float) -> float:
     """Return the migration speed in bytes of memory per second, with an active client."""
-    size = MigrationSize(keys_per_slot=50, value_bytes=_VALUE_BYTES)
+    size = MigrationSize(keys_per_slot=50, value_bytes=_VALUE_BYTES, move_count=2)
     moves = measure_moves({CLUSTRIO: None}, move_atomically, size)
     seconds = median(move.metrics["move_s"] for move in moves)
     return size.slot_count * size.keys_per_slot * bytes_per_key / seconds
