@@ -169,6 +169,9 @@ def is_behind_primary(turn: GossipTurn, primary: Node) -> bool:
     """Return whether this replica may be missing too many writes for a fast failover."""
     if turn.local_data.primary_link_down_or_idle_ms() is None:
         return True
+    if failure.is_silent(turn, primary):
+        # The primary may have given up on this replica, and then `fencing` ignores it.
+        return True
     return replica_lag.is_too_far_behind(primary, turn.local_data.replication_offset())
 
 

@@ -149,6 +149,15 @@ class ManualFailover:
     can_start_election: bool = False
 
 
+@define
+class FailureReport:
+    """A member's latest report that another member is failing."""
+
+    received_at: int
+    #: Whether the reporter's node timeout had yet to elapse; see `fast_failure`.
+    is_early: bool = False
+
+
 @define(eq=False)
 class FencingState:
     """A primary's record of its contact with the nodes that could replace it."""
@@ -167,8 +176,6 @@ class FencingState:
     own_replica_stands_until: int = 0
     #: Whether a successor may already be serving, so that reads have to wait as well.
     holds_reads: bool = False
-    #: The nodes whose next reply may be as old as this node's last stall, and so isn't contact.
-    pinged_before_stall: set[NodeId] = Factory(set)
 
 
 @define(eq=False)

@@ -7,7 +7,8 @@
   early PFAIL or FAIL. Without a reply within the timeout, it becomes a regular PFAIL.
 * FAIL requires either a FAIL message, or PFAIL plus failure reports from a majority of the voters
   (including this node if it's a voter). Reports expire after twice the timeout. A new FAIL is
-  broadcast immediately.
+  broadcast immediately. Early reports only count toward an early FAIL. Otherwise, one node with a
+  broken link could lift the restrictions of `fast_failure` for all.
 * A FAIL loaded from nodes.conf isn't treated as evidence. It becomes PFAIL if the node doesn't
   reply in time.
 * Only reports from voters count. When a voter starts to suspect a node, it immediately pings the
@@ -29,6 +30,7 @@ from typing import Final
 
 from . import events, reasons, succession
 from .failover_attempts import end_election
+from .failover_state import FailureReport
 from .messages import Fail, MessageFlag, NodeFlag
 from .packets import send_ping
 from .state import FAILING_FLAGS, Node
@@ -151,7 +153,9 @@ def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
             )
 
 
-def on_failure_report(turn: GossipTurn, node: Node, reporter: Node, *, is_failing: bool) -> None:
+def on_failure_report(
+    turn: GossipTurn, node: Node, reporter: Node, *, is_failing: bool, is_early: bool = False
+) -> None:
     """Handle a member's report about the health of another member."""
     if node is turn.state.myself or node is reporter:
         return
@@ -160,7 +164,7 @@ def on_failure_report(turn: GossipTurn, node: Node, reporter: Node, *, is_failin
         if reporter.node_id not in reports:
             turn.emit(events.NodeReported(node.node_id, reporter.node_id))
             turn.state.liveness.unmark_healthy(node.node_id)
-        reports[reporter.node_id] = turn.now
+        reports[reporter.node_id] = FailureReport(turn.now, is_early)
         mark_failed_if_quorum(turn, node)
         _elect_if_own_primary_failed(turn, node)
     elif turn.state.failure_reports.get(node, {}).pop(reporter.node_id, None) is not None:
@@ -190,7 +194,7 @@ def has_failure_reports(turn: GossipTurn, node: Node) -> bool:
     if reports is None:
         return False
     oldest = turn.now - FAIL_REPORT_VALIDITY_FACTOR * turn.config.node_timeout_ms
-    for reporter in [by for by, at in reports.items() if at < oldest]:
+    for reporter in [by for by, report in reports.items() if report.received_at < oldest]:
         del reports[reporter]
     if not reports:
         del turn.state.failure_reports[node]
@@ -202,7 +206,10 @@ def count_failure_reports(turn: GossipTurn, node: Node) -> int:
     if not has_failure_reports(turn, node):
         return 0
     reports, voters = turn.state.failure_reports[node], turn.state.voters
-    return sum(reporter in voters for reporter in reports)
+    return sum(
+        reporter in voters and not (report.is_early and node.has_timed_out)
+        for reporter, report in reports.items()
+    )
 
 
 def mark_failed_if_quorum(turn: GossipTurn, node: Node) -> None:

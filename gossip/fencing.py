@@ -31,14 +31,7 @@ nodes. Durable shards use a lease instead.
 import heapq
 from typing import Final
 
-from . import (
-    availability,
-    fast_failure,
-    former_voters,
-    manual_failover,
-    no_failover_promises,
-    polls,
-)
+from . import availability, former_voters, manual_failover, no_failover_promises, polls
 from .commands import StartPoll
 from .failover_state import Phase
 from .failure import FAIL_UNDO_TIME_FACTOR, MAX_VOTERS_TO_NOTIFY
@@ -104,7 +97,8 @@ def on_stall_ended(turn: GossipTurn) -> None:
     fence.role_unconfirmed_since = turn.now - _FAST_FAILOVER_REPLY_TIMEOUT_MS
     _update_fencing(turn)
     if _is_fenced(turn):
-        fence.pinged_before_stall = {node.node_id for node in state.awaiting_pong}
+        for link in state.links.values():
+            link.stale_ping_count = link.unanswered_ping_count
         _ping_silent_nodes(turn, turn.now)
 
 
@@ -163,12 +157,14 @@ def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
     """Return whether a node is our replica and hasn't been declared failed by a majority.
 
     A failure only counts once this primary has been in contact since. While it is cut off, it can
-    reach a quorum with old failure reports about a replica that has recovered and replaced it.
+    reach a quorum with old failure reports about a replica that has recovered and replaced it. An
+    early failure never counts, because the voters clear it as soon as the replica replies to them.
 
     A node that follows one of our replicas also counts, because that replica has probably been
     elected, even if we regard it as failed.
     """
     is_confirmed = (node.failed_at or 0) <= state.fencing.last_contact_at
+    is_confirmed &= not node.is_fast_failure
     is_dead = node.is_confirmed_failed and is_confirmed and not state.former_voters
     followed = state.primary_of(node)
     primary_ids = node.replica_of, followed and followed.replica_of
@@ -231,8 +227,15 @@ def _is_fast_failover_ruled_out(
 
 
 def _may_be_replaced_early(turn: GossipTurn) -> bool:
-    is_allowed = not turn.config.prefers_restart_to_failover
-    return is_allowed and fast_failure.is_fast_failure_enabled_everywhere(turn)
+    """Return whether the others may use early suspicion.
+
+    They may know the setting of a member that this node hasn't heard from since it started.
+    """
+    is_allowed = turn.config.allows_fast_failover and not turn.config.prefers_restart_to_failover
+    return is_allowed and all(
+        node.allows_fast_failover or node.is_failing or node.data_received_at is None
+        for node in turn.state.other_members()
+    )
 
 
 def _may_still_be_marked_as_failed(turn: GossipTurn) -> bool:

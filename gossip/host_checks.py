@@ -49,7 +49,7 @@ def on_tick(turn: GossipTurn) -> None:
         if turn.config.is_durable or not node.prefers_restart_to_failover:
             _check_if_silent(turn, node)
     for node, reports in state.failure_reports.items():
-        if turn.now - max(reports.values(), default=0) < _REPORT_AGE_MAX_MS:
+        if any(turn.now - each.received_at < _REPORT_AGE_MAX_MS for each in reports.values()):
             on_failure_report(turn, node)
 
 

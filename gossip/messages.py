@@ -110,6 +110,8 @@ class NodeFlag:
     NOFAILOVER: Final = 512
     #: The node supports ping extensions. This isn't sent, but Redis 7.2 also keeps it in the flags.
     EXTENSIONS_SUPPORTED: Final = 1024
+    #: Only in Clustrio's gossip entries: the PFAIL or FAIL came before the node timeout.
+    FAST_FAILURE: Final = 32768
 
 
 class MessageFlag:

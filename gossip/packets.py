@@ -157,6 +157,7 @@ def send_ping(turn: GossipTurn, node: Node) -> None:
     if needs_meet and _may_send_meet(turn, link):
         kind, link.meet_sent_at = Meet, turn.now
     turn.send_on_link(link, _build_heartbeat(turn, kind, node))
+    link.unanswered_ping_count += 1
     turn.state.start_awaiting_pong(node, turn.now)
 
 

@@ -28,6 +28,7 @@ from .failover_state import (
     DataWait,
     Election,
     EpochReservation,
+    FailureReport,
     FencingState,
     ManualFailover,
     OffsetAnnouncements,
@@ -102,6 +103,9 @@ class Link:
     #: The peer. None on an inbound link until the peer is identified as a member.
     node: "Node | None" = None
     meet_sent_at: int | None = None  # When this node last sent a MEET.
+    unanswered_ping_count: int = 0
+    #: How many of those pings predate this node's last stall. Their replies may be just as old.
+    stale_ping_count: int = 0
     #: The probe request, if this is a probe link; see `planner_transport`.
     probe_request: ProbeAddress | None = None
     peer_has_planner: bool = False  # Whether the last heartbeat on this link had HAS_PLANNER.
@@ -269,8 +273,8 @@ class ClusterState:
     unlinked_nodes: dict[Node, None] = Factory(dict)
     #: The nodes with a pending ping.
     awaiting_pong: dict[Node, None] = Factory(dict)
-    #: For each reported node, the time of each reporter's latest failure report.
-    failure_reports: dict[Node, dict[NodeId, int]] = Factory(dict)
+    #: For each reported node, each reporter's latest failure report.
+    failure_reports: dict[Node, dict[NodeId, FailureReport]] = Factory(dict)
     #: In a large cluster, the number of nodes checked for overdue pings so far in this round.
     ping_check_cursor: int = 0
     #: The nodes that own slots; all of them are primaries.
@@ -429,9 +433,11 @@ class ClusterState:
 
     def record_pong(self, node: Node, now: int) -> None:
         """Record a node's reply and stop waiting for it."""
-        node.pong_received_at = now
-        if node.node_id in self.fencing.pinged_before_stall:
-            self.fencing.pinged_before_stall.remove(node.node_id)
+        node.pong_received_at, link = now, node.outbound_link
+        if link is not None and link.unanswered_ping_count:
+            link.unanswered_ping_count -= 1
+        if link is not None and link.stale_ping_count:
+            link.stale_ping_count -= 1
         else:
             node.replied_to_us_at = now
         node.ping_sent_at = None

@@ -184,7 +184,7 @@ class GossipTurn:
             node.ip,
             node.port,
             node.cport,
-            node.flags,
+            node.flags | messages.NodeFlag.FAST_FAILURE if node.is_fast_failure else node.flags,
             node.pport,
         )
 

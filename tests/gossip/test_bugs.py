@@ -345,6 +345,8 @@ def suspect_on_any_failure() -> bool:
     world = fast_failover_cluster(timeout_ms=4 * TIMEOUT_MS)
     world.kill("A")
     world.sims["A"].has_power = False
+    # Otherwise, the replica's host check would find the dead machine.
+    world.freeze("D")
     world.run(2 * TIMEOUT_MS)
     return bool(world.events(events.NodeSuspected))
 

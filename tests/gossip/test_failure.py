@@ -4,6 +4,7 @@ import attrs
 import pytest
 
 from clustrio.gossip import events, failure
+from clustrio.gossip.failover_state import FailureReport
 from clustrio.gossip.inputs import MessageReceived, PartialMessageReceived, WallClockChanged
 from clustrio.gossip.messages import Fail, Message, MessageFlag, NodeFlag, Ping, Pong
 from clustrio.gossip.reasons import LinkCloseReason
@@ -52,7 +53,7 @@ def test_fail_flag_requires_majority_of_recent_failure_reports(
     world = World().cluster(5)
     sim = world.sims["A"]
     sim.core.state.failure_reports[sim.view_of("E")] = dict.fromkeys(
-        map(id_of, reporters), world.now - later_ms
+        map(id_of, reporters), FailureReport(world.now - later_ms)
     )
     mark_pfail(sim, "E")
     turn = sim.core._start_turn(world.now)

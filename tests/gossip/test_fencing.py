@@ -5,6 +5,7 @@ import pytest
 from clustrio.gossip import events, messages
 from clustrio.gossip.commands import Failover
 from clustrio.gossip.outputs import BecomeReplica, PhaseChanged
+from clustrio.gossip.packets import send_ping
 
 from ..support.gossip_world import World
 
@@ -147,3 +148,32 @@ def test_primary_holds_writes_when_its_last_live_replica_follows_a_failed_one() 
     successor_id = world.sims[successor].myself.node_id
     world.run_until(lambda: primary.view_of(sibling).replica_of == successor_id, NODE_TIMEOUT_MS)
     assert measure_writable_ms(world, 2_000) <= 550
+
+
+@pytest.mark.parametrize("ping_count", [1, 2])
+def test_replies_to_pings_from_before_a_stall_do_not_release_writes(ping_count: int) -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    turn = primary.core._start_turn(world.now)
+    for _ in range(ping_count):
+        send_ping(turn, primary.view_of("B"))
+    primary.apply_outputs(primary.core._finish_turn(turn))
+    world.freeze("A")
+    world.run(1_500)
+    world.drop = lambda sender, receiver, message: sender == "A"
+    world.thaw("A")
+    world.run(100)
+    assert (primary.view_of("B").pong_received_at or 0) >= world.now - 100
+    assert measure_writable_ms(world, 500) == 0
+
+
+def test_restarted_primary_holds_reads_although_it_has_not_heard_from_every_node() -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    world.freeze("F")
+    world.kill("A")
+    world.start("A")
+    world.run_until(lambda: primary.may_write(0), 2_500)
+    world.cut("A")
+    world.run(1_100)
+    assert primary.core.state.fencing.holds_reads

@@ -286,3 +286,35 @@ def test_fenced_primary_with_dead_replica_resumes_promptly_after_another_shards_
         node.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED") for node in cluster.nodes[1:3]
     )
     assert cluster.run_until_logged("No longer holding back writes", 2)
+
+
+@pytest.mark.ci_cases("2")
+@pytest.mark.parametrize("shards", [2, 3])
+def test_timeout_of_a_cut_off_replica_does_not_let_it_win_early(
+    simulate: SimulatedClusterFactory, shards: int
+) -> None:
+    cluster, primary = start(simulate, "ordinary_pairs", shards=shards, cluster_node_timeout=8000)
+    (replica,) = primary.replicas
+    cut_link_to_one_replica(cluster, primary)
+    assert primary.call("APPEND", KEY, "kept,") == 9
+    cluster.run(5)
+    assert replica.gossip_state.nodes[primary.node_id].has_timed_out
+    primary.power_off()
+    assert not is_replaced_within(primary, 7)
+    assert is_replaced_within(primary, 4)
+
+
+@pytest.mark.ci_cases("3")
+@pytest.mark.parametrize("absence_s", [3, 18])
+def test_primary_does_not_serve_alongside_a_replica_that_it_regards_as_failed(
+    simulate: SimulatedClusterFactory, absence_s: float
+) -> None:
+    cluster, primary = start(simulate, "ordinary_pairs", repl_ping_replica_period=50)
+    (replica,) = primary.replicas
+    cluster.isolate(replica)
+    cluster.run(absence_s)
+    assert primary.gossip_state.nodes[replica.node_id].is_failed
+    cluster.heal()
+    cluster.isolate(primary)
+    assert is_replaced_within(primary, 20)
+    assert isinstance(primary.call("APPEND", KEY, "late,"), Exception)

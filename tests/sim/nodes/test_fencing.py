@@ -88,10 +88,11 @@ def test_short_partition_delays_writes_without_errors_or_losses(
     primary = cluster.owner_of_key("log")
     workload = Workload(cluster, ["log"])
     cluster.isolate(primary)
-    cluster.run(0.7)
+    cluster.run(0.45)
+    assert primary.call("STRLEN", "log") > 0
+    cluster.run(0.25)
     waiting = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "SET", "{log}", "1"))
     assert not cluster.run_until(lambda: waiting.is_done, 0.5)
-    assert primary.call("STRLEN", "log") > 0
     assert "may have been replaced" in str(primary.not_ready_reason)
     cluster.heal()
     assert cluster.run_until(lambda: waiting.is_done, 3)
