@@ -204,3 +204,12 @@ def test_voters_exclude_spares_but_include_empty_shard_with_replica() -> None:
     world.sims["E"].run_command_ok(Replicate(world.sims["D"].core.node_id))
     world.run(2_000)
     assert len(first.core.state.voters) == 5
+
+
+def test_winner_claims_its_slots_in_the_epoch_of_its_election() -> None:
+    world = World(assigns_distinct_epochs=True).cluster(3, 1)
+    epoch = world.sims["D"].core.state.current_epoch + 1
+    world.sims["D"].run_command_ok(Failover(force=True))
+    world.run_until(lambda: bool(world.events(ElectionWon)))
+    assert world.events(ElectionWon) == [ElectionWon(epoch)]
+    assert world.sims["D"].myself.config_epoch == epoch

@@ -12,6 +12,7 @@ from clustrio.slots.planner.newest_data import (
     maybe_blocked_by_missing_nodes,
     maybe_node_with_newest_data,
 )
+from clustrio.slots.planner.non_durable import plan_succession
 from clustrio.slots.planner.rules import PlannerInput, _shard_rules
 from clustrio.slots.planner.shape import (
     Member,
@@ -139,3 +140,15 @@ def test_plan_is_not_blocked_unless_give_up_never_shard_awaits_missing_node(
     nodes: tuple[Member, ...],
 ) -> None:
     assert maybe_blocked_plan(*nodes) is None
+
+
+def test_restarted_replica_does_not_take_over_while_its_sibling_is_loading() -> None:
+    restarted = replica("a", OLD_HISTORY, may_accept_data_loss=True)
+    loading = replica("b", NEWER_HISTORY, may_accept_data_loss=True)._replace(
+        availability=NodeAvailability.BRIEFLY_UNAVAILABLE
+    )
+    nodes, shape = (silent(primary()), restarted, loading), Shape(1, 2)
+    layout = Layout(nodes, shape, (), _shard_rules(PlannerInput(nodes, shape)))
+    plan = plan_succession(layout, layout.shards["primary"])
+    assert plan.state is PlanState.WAITING
+    assert plan.reason.endswith("may have the data of primary")
