@@ -31,7 +31,7 @@ _PYTEST: Final = "-m pytest -n 4 --seed {seed} --hypothesis-seed {seed}"
 JOBS: Final[Mapping[str, str]] = {
     # With this many runs, the simulator also fails if a kind of protocol event never happens.
     "real nodes in the simulator": "-m clustrio.tools sim cluster --runs 300 --seed {seed}000",
-    "forks at rare events": "-m clustrio.tools sim cluster --runs 40 --forks 4 --seed {seed}500",
+    "forks at rare events": "-m clustrio.tools sim cluster --runs 40 --forks 4 --seed {seed}0000",
     "simulated elections": "-m clustrio.tools sim gossip --runs 300 --seed {seed}",
     "the model of data histories": f"{_PYTEST} -n 0 --full-model --timeout 3600 "
     "tests/slots/history_model",

@@ -499,7 +499,9 @@ class Handovers:
                 if is_for_us and is_plausible and self._cluster.is_serving_primary:
                     self._target.offers[sender] = offer
             case ["accepted" | "declined" as answer, name]:
-                progress = self._source.progress
+                progress, release = self._source.progress, self._state.slot_record.release
+                if release is None or self._state.nodes[sender].shard_id != release.target_shard_id:
+                    return
                 if self.is_offering and progress is not None and progress.migration_id == name:
                     progress.answer = _Answer(sender, answer == "accepted")
             case _:

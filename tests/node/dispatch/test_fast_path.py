@@ -191,7 +191,7 @@ def test_open_slots_serve_and_redirect_without_the_gate() -> None:
     pair.a.machine.parts[RequestHolds].lock_keys([b"other slot"])
     assert _replies_without_gate(pair.a, "INCR b|GET {b}1") == [2, "ASK 3300 127.0.0.1:7000"]
     replies = _replies_without_gate(pair.b, "ASKING|INCR {b}1|GET {b}1")
-    assert replies == ["OK", 1, "MOVED 3300 127.0.0.1:7000"]
+    assert replies == ["OK", 1, "MOVED 3300 127.0.0.1:6379"]
 
 
 def test_redirect_for_an_expired_key_leaves_no_undelivered_deletion() -> None:

@@ -128,6 +128,12 @@ def test_invalid_answer_does_not_end_release(pair: MigrationPair, text: str) -> 
     assert (pair.job.state, serving_nodes(pair)) == (JobState.GRANTED, [])
 
 
+def test_answer_from_another_shard_does_not_end_release(pair: MigrationPair) -> None:
+    pair.a.cluster.core.state.nodes[pair.b.id].shard_id = "f" * 40
+    forge(pair, pair.b, "accepted {name}")
+    assert pair.job.state is JobState.GRANTED
+
+
 def test_info_reports_slots_and_wait_of_stalled_handover(pair: MigrationPair) -> None:
     pair.a.tick_cluster(1000)
     source, target = info(pair.a, "cluster"), info(pair.b, "cluster")
