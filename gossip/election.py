@@ -391,8 +391,8 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
         turn, election
     )
     # The votes that precede a winner's claim have arrived by now.
-    patience_ms = DELAY_PER_SHARD_MS if is_lost else 2 * delay_step_ms(turn)
-    may_retry = election.early_retries < MAX_EARLY_RETRIES and waited_ms >= patience_ms
+    timeout_ms = DELAY_PER_SHARD_MS if is_lost else 2 * delay_step_ms(turn)
+    may_retry = election.early_retries < MAX_EARLY_RETRIES and waited_ms >= timeout_ms
     if may_retry and (is_overtaken or election.has_rival):
         is_split = election.has_rival and not is_overtaken
         turn.emit(
