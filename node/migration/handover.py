@@ -58,6 +58,11 @@ _VALKEY_CLAIM_TIMEOUT_MS: Final = 5000
 _CONFIRM_INTERVAL_MS: Final = 100
 _PREDECESSOR_POLL_INTERVAL_MS: Final = 1000
 _SLOTS_TEXT_MAX_CHARS: Final = 60
+#: Without slot owners there are no voters, so no majority can return the slots to the source.
+_NO_OWNERS_WAIT: Final = (
+    "an owner, because no node has any slots (if the target's shard is lost, assign them to this "
+    "node with CLUSTER ADDSLOTSRANGE, which keeps their keys)"
+)
 _GAVE_UP_MESSAGE: Final = (
     "The target did not confirm that it took over the slots, so they stay on this node"
 )
@@ -525,6 +530,8 @@ class Handovers:
         if self._may_act():
             waits = self._source.advance(), self._target.advance()
             awaited = waits[0] or waits[1]
+        elif record.release and not self._state.slot_owners:
+            awaited = _NO_OWNERS_WAIT
         else:
             awaited = "this node to accept writes again" if slots else None
         if awaited is None:

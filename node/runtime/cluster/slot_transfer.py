@@ -50,7 +50,7 @@ from .slot_release import (
 from .valkey_transfer import ValkeyTransfer
 
 _RETRY_DELAY_S: Final = 0.1
-#: Errors from the source that are temporary.
+#: Errors from the other node that are temporary.
 _TEMPORARY_ERROR_PREFIXES: Final = ("LOADING", "BUSY")
 
 
@@ -275,9 +275,9 @@ class SlotSender:
         """Return whether the target supports our protocol. If not, it may be a Valkey node."""
         try:
             await link.call(*SYNCSLOTS, b"PROBE", *args)
-        except LinkLostError:
-            raise
-        except SlotLinkError:
+        except TargetReplyError as failure:
+            if failure.reply.startswith(_TEMPORARY_ERROR_PREFIXES):
+                raise
             return False
         return True
 

@@ -3,12 +3,14 @@
 `tests/mutants/bugs/migration_rules.toml` removes the rules one at a time.
 """
 
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from clustrio.gossip.slot_record import SlotRecord
+from clustrio.node.errors import CommandError
 from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent, SyncStep
 from clustrio.tools.laboratory.sim.nodes.clients import PORT
 from clustrio.tools.laboratory.sim.nodes.cluster import Node
@@ -238,6 +240,45 @@ def test_source_with_give_up_never_keeps_slot_closed_until_dead_target_is_forgot
     assert shards.source.call("CLUSTER", "FORGET", shards.target.node_id) == b"OK"
     shards.wait(lambda: shards.job.has_ended, 1)
     assert shards.source.call("CONFIG", "SET", "cluster-require-full-coverage", "no") == b"OK"
+    shards.assert_ends_on(shards.source)
+
+
+def test_source_explains_how_to_recover_after_losing_the_target_of_all_slots(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without any slot owner there are no voters, so the source can't reclaim the slots itself."""
+    shards = Shards(simulate, 0, 0)
+    source, target = shards.source, shards.target
+    request = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 8191, "NODE", target.node_id
+    # The target's claim arrives, but its answers don't.
+    monkeypatch.setattr("clustrio.node.migration.handover.HandoverTarget._send", lambda *_: None)
+    assert source.call(*request) == b"OK"
+    shards.wait(lambda: not source.gossip_state.myself.slot_mask)
+    target.kill()
+    assert source.call("CLUSTER", "FORGET", target.node_id) == b"OK"
+    shards.cluster.run(1.5)
+    assert b"CLUSTER ADDSLOTSRANGE" in source.call("INFO", "cluster")
+    assert source.call("CLUSTER", "ADDSLOTSRANGE", 0, 8191) == b"OK"
+    assert source.call("CONFIG", "SET", "cluster-require-full-coverage", "no") == b"OK"
+    shards.wait(lambda: source.gossip_state.is_ok)
+    shards.assert_ends_on(source)
+
+
+@pytest.mark.parametrize("error", [b"LOADING", b"BUSY"])
+def test_briefly_unavailable_target_is_not_mistaken_for_valkey(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, error: bytes
+) -> None:
+    """With Valkey's protocol, the source wouldn't wait for a majority to save the claim."""
+
+    def refuse(session: object, args: list[bytes]) -> bytes:
+        raise CommandError(error + b" for a moment")
+
+    shards = Shards(simulate, 0, 0)
+    steps = sys.modules["clustrio.node.commands.slot_migration"]._SYNCSLOTS_HANDLERS
+    monkeypatch.setitem(steps, b"PROBE", refuse)
+    shards.migrate()
+    shards.wait(lambda: shards.job.has_ended)
+    assert error.decode() in shards.job.error_message
     shards.assert_ends_on(shards.source)
 
 
