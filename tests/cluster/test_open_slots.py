@@ -107,7 +107,8 @@ def test_setslot_migrating_succeeds_even_if_replica_is_paused(nodes: list[Node])
     wait_until("in step", partial(out_of_sync_reason, replica, source), nodes)
     replica.pause()
     try:
-        source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id, "TIMEOUT", 100)
+        # This returns once the replica has been marked as failed.
+        source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
         assert has_open_slot(source)
     finally:
         replica.resume()
