@@ -54,7 +54,11 @@ def remove_node(turn: GossipTurn, node: Node) -> None:
         turn.assign_slots(node.slot_mask, None)
     for migrations in (state.migrating_to, state.importing_from):
         for slot in [slot for slot, peer in migrations.items() if peer == node.node_id]:
-            del migrations[slot]
+            # The other nodes of its shard still have their part of the slot's keys.
+            if (successor := _likely_successor(turn, node)) is not None:
+                migrations[slot] = successor.node_id
+            else:
+                del migrations[slot]
             turn.report_open_slots()
     for reports in state.failure_reports.values():
         reports.pop(node.node_id, None)
@@ -64,6 +68,13 @@ def remove_node(turn: GossipTurn, node: Node) -> None:
     primary = state.primary_of(node)
     if primary is not None and not state.replicas_of(primary):
         primary.flags &= ~NodeFlag.MIGRATE_TO
+
+
+def _likely_successor(turn: GossipTurn, node: Node) -> Node | None:
+    """Return another node of a node's shard, preferably its newest primary."""
+    others = (each for each in turn.state.other_members() if each is not node)
+    shard = [each for each in others if each.shard_id == node.shard_id]
+    return max(shard, key=lambda each: (each.is_primary, each.config_epoch), default=None)
 
 
 def mark_replica_migration_target(turn: GossipTurn, node: Node) -> None:

@@ -30,12 +30,12 @@ class Shards:
         defaults = {"cluster_node_timeout": 1000, "repl_diskless_sync_delay": 0}
         self.cluster = simulate.classic(*replica_counts, **defaults | options)
         self.source, self.target = self.cluster.nodes[:2]
-        self.wait(self._are_roles_known)
+        self.wait(self.are_roles_known)
         #: The last node, in the scenarios that have a replica.
         self.replica = self.cluster.nodes[-1]
         self.keys = self.cluster.write_keys(2, "{b}")
 
-    def _are_roles_known(self) -> bool:
+    def are_roles_known(self) -> bool:
         states = [node.gossip_state for node in self.cluster.nodes]
         views = [{key: n.replica_of for key, n in state.nodes.items()} for state in states]
         return all(view == views[0] for view in views)
@@ -643,6 +643,27 @@ def test_setslot_migrating_only_succeeds_once_replica_has_the_mark(
     shards.wait(lambda: task.is_done)
     assert reply in str(task.result)
     assert bool(record_of(replica).migrating_to) == (reply == "OK")
+
+
+@pytest.mark.parametrize("does_replica_survive", [True, False])
+def test_slot_stays_open_until_the_targets_whole_shard_is_forgotten(
+    simulate: SimulatedClusterFactory, does_replica_survive: bool
+) -> None:
+    shards = Shards(simulate, 0, 0)
+    shards.add_empty_target_shard()
+    source, replica = shards.source, shards.replica
+    shards.wait(shards.are_roles_known)
+    shards.open_slot_and_move_keys()
+    shards.target.kill()
+    assert source.call("CLUSTER", "FORGET", shards.target.node_id) == b"OK"
+    assert is_redirected(source)
+    if does_replica_survive:
+        assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+        shards.wait(lambda: replica.gossip_state.is_ok)
+        assert shards.cluster.missing_keys(shards.keys) == []
+    else:
+        assert source.call("CLUSTER", "FORGET", replica.node_id) == b"OK"
+        assert not source.gossip_state.migrating_to
 
 
 def test_source_neither_redirects_nor_migrates_until_lagging_replica_is_skipped(
