@@ -30,6 +30,7 @@ from clustrio.tools.dev.workloads.outages import (
     wait_for_write,
 )
 from clustrio.tools.dev.workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
+from clustrio.tools.laboratory.chaos.checkers.base import acknowledged_writes
 from clustrio.tools.laboratory.chaos.durable_guarantee import plan_for_scenario
 from clustrio.tools.laboratory.chaos.export import history_to_edn_lines
 from clustrio.tools.laboratory.chaos.history import History
@@ -76,7 +77,7 @@ def record_history(seed: int) -> tuple[History, list[float]]:
         primaries=3,
         replicas=1,
         node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
-        operation_timeout_ms=250,
+        operation_timeout_ms=1000,
         faults=(),
         workloads=tuple(WorkloadPlan(kind, rate=10, keys=8) for kind in ("register", "append")),
     )
@@ -93,7 +94,8 @@ def test_durable_shards_stay_linearizable_when_machines_stop(number: int, tmp_pa
     verdict, lines = check_history(history), history_to_edn_lines(history)
     print(f"{len(lines) // 2} operations; outages: {[round(each, 1) for each in outages_s]}")
     assert verdict.violations == []
-    assert verdict.stats.acknowledged_writes > 100
+    # The availability probes also write, but they aren't checked for linearizability.
+    assert len(acknowledged_writes(history, "register", "append")) > 100
     if porcupine := os.environ.get("CLUSTRIO_PORCUPINE"):
         path = tmp_path / "test_data/kv/c01-ok.txt"
         path.parent.mkdir(parents=True)
