@@ -1,5 +1,6 @@
 """A self-managed local cluster, as seen through its control port and the other tools."""
 
+import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any
@@ -90,7 +91,8 @@ def test_set_aside_keys_are_reported_by_check_and_can_be_restored(local: LocalCl
     run_admin("restore", primary.address, str(path), "--skip-existing", "--yes").assert_exit_code()
     assert local.client().set(updated, KEYS[updated], get=True) == b"newer"
     assert has_all_keys(local)
-    path.unlink()
+    # The corrupt file has been kept too.
+    shutil.rmtree(path.parent)
     wait_for(lambda: "set-aside" not in run_admin("check", primary.address).out)
 
 
