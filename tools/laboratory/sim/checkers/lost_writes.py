@@ -107,7 +107,9 @@ class LostWriteChecker(Checker):
             other = self.world.processes[index]
             if index == write.node_index or not other.myself.slot_mask >> write.slot & 1:
                 continue
-            if other.myself.config_epoch <= process.myself.config_epoch:
+            # If an override gave the old primary the same epoch, the later promotion counts.
+            own_at = self.promoted_at.get(process.index, -1)
+            if (other.myself.config_epoch, at) <= (process.myself.config_epoch, own_at):
                 continue
             since = max(at, process.up_since, self.world.last_fault_change_at)
             late_ms = self.now - since
