@@ -82,7 +82,7 @@ class Settings:
     uses_defaults: bool
     uses_scripts: bool
     compresses_values: bool
-    #: Whether the run hardly waits for recoveries, and so has more faults and fewer calm episodes.
+    #: Whether the run cuts recoveries short, and so has more faults and fewer calm episodes.
     is_dense: bool
     max_episodes: int
 
