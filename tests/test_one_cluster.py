@@ -12,7 +12,7 @@ def test_local_cluster_keeps_all_keys_after_primary_is_killed() -> None:
         for key, value in written.items():
             client.set(key, value)
         primary = cluster.primary_of("key:0")
-        assert primary.call("WAIT", 1, 10_000) == 1
+        primary.wait_for_replicas()
         cluster.wait_for_failover(cluster.kill(primary), timeout_s=60)
         assert {key: client.get(key) for key in written} == written
         assert cluster.primary_of("key:0") is not primary

@@ -357,7 +357,7 @@ def test_forwarded_requests_wait_for_failover_and_succeed() -> None:
         key = next(key for key in KEYS if cluster.primary_of(key) is not cluster.nodes[0])
         owner = cluster.primary_of(key)
         assert client.call("SET", key, "value") == OK
-        owner.call("WAIT", 1, 10_000)
+        owner.wait_for_replicas()
         owner.kill()
         assert client.call("GET", key) == bulk("value")
         assert client.call("SET", key, "new") == OK

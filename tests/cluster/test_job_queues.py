@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO
 
@@ -15,7 +15,6 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
 from ..support.proxies import proxy_environment, running_proxy
-from ..support.raw import RawClient
 from .job_queues import LIBRARIES
 
 pytestmark = pytest.mark.slow
@@ -57,7 +56,6 @@ def test_job_queue_libraries_survive_failover_behind_one_slot_proxy(tmp_path: Pa
             workers.enter_context(run_job_queues(tmp_path, port, name))
         assert results.readline() == "ready\n"
         owner = cluster.primary_of("{jobs}")
-        with closing(RawClient("127.0.0.1", owner.port)) as client:
-            client.pipeline([[b"SET", b"{jobs}", b""], [b"WAIT", b"1", b"10000"]])
+        owner.wait_for_replicas()
         owner.kill()
         assert results.readline() == "done\n"

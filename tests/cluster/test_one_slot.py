@@ -155,7 +155,7 @@ def test_one_slot_proxy_drops_blocked_and_subscribed_clients_on_failover(kind: s
             closing(RawClient("127.0.0.1", port)) as subscriber,
         ):
             waiting.call("SET", "key", "value")
-            owner.call("WAIT", 1, 10_000)
+            owner.wait_for_replicas()
             subscriber.call("SUBSCRIBE", "news")
             waiting.send("BLPOP", "queue", "other", 0)
             wait_for(partial(has_blocked_clients, owner, 1))

@@ -129,7 +129,7 @@ def test_proxy_requests_wait_for_failover_and_succeed(kind: str) -> None:
         ):
             key = next(key for key in KEYS if cluster.primary_of(key) is first)
             assert client.call("SET", key, "value") == OK
-            first.call("WAIT", 1, 10_000)
+            first.wait_for_replicas()
             first.kill()
             assert client.call("GET", key) == bulk("value")
             assert client.call("SET", key, "new") == OK

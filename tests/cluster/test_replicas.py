@@ -193,9 +193,7 @@ def test_killed_primary_is_replaced_under_load(kinds: tuple[str, str]) -> None:
             # Writes that the replica has acknowledged must survive.
             wait_for(lambda: sum(counter.promised.values()) > 500)
             safe = dict(counter.promised)
-            wait_for(lambda: old.call_int("WAIT", 1, 2000))
-            offset = int(old.info("replication")["master_repl_offset"])
-            wait_for(lambda: int(new.info("replication")["slave_repl_offset"]) >= offset)
+            old.wait_for_replicas()
             old.kill()
             wait_until("taken over", lambda: role_mismatch(new, "master"), survivors)
             before = sum(counter.promised.values())

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 from itertools import count
 from typing import Final
 
@@ -18,6 +19,7 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.connection import Connection
 from clustrio.tools.admin.diagnosis import maybe_read_cluster_plan
 from clustrio.tools.admin.failures import AdminError
+from clustrio.tools.common.replicas import ReplicationCheckpoint
 from clustrio.tools.common.wire import Argument, Reply
 from clustrio.tools.dev.workloads.checked import CheckedWorkload, NewKeyPerWriteModel
 from clustrio.tools.dev.workloads.clients import RetryingClient
@@ -206,10 +208,8 @@ class ClusterUnderTest:
         wait_for(is_written)
         for shard in self.shards():
             with self.connect(shard.pods[0].address) as primary:
-                # WAIT only covers the writes of its own connection.
-                primary.call("PUBLISH", "all", "written")
-                copies = len(shard.pods) - 1
-                assert primary.call("WAIT", copies, 50_000) == copies
+                checkpoint = ReplicationCheckpoint(primary.call)
+                wait_for(partial(checkpoint.is_acknowledged_by, len(shard.pods) - 1))
 
     def count_missing_keys(self, keys: Sequence[str]) -> int:
         """Wait until the cluster serves all of these keys' slots, and return how many of the keys

@@ -29,7 +29,7 @@ from clustrio.tools.local.errors import (
     WaitTimeoutError,
 )
 
-from ..support.waiting import wait_for
+from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 from .clusters import NODE_TIMEOUT_MS, new_cluster
 
 if TYPE_CHECKING:
@@ -170,12 +170,29 @@ def test_add_node_retries_lost_cluster_meet(
 # ---- failover ------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    "server", [None, pytest.param("redis-server", marks=pytest.mark.redis_server)]
+)
+def test_wait_for_replicas_covers_other_clients_and_slowest_replica(server: str | None) -> None:
+    with LocalCluster(1, 2, server=server, node_timeout_ms=LONG_NODE_TIMEOUT_MS) as cluster:
+        primary, _, replica = cluster.nodes
+        with primary.client() as writer:
+            with cluster.slow(primary, latency_ms=300, peers=replica):
+                writer.set("delayed", 1)
+                primary.wait_for_replicas()
+                assert replica.call("DBSIZE") == 1
+            with replica.pause():
+                writer.set("unacknowledged", 1)
+                with pytest.raises(WaitTimeoutError, match="is behind"):
+                    primary.wait_for_replicas(timeout_s=0.05)
+
+
 @pytest.mark.ci_cases("threads", "processes")
 def test_key_of_killed_primary_is_readable_after_failover(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
     client.set("key", "value")
-    cluster.primary_of("key").call("WAIT", 1, 5000)
+    cluster.primary_of("key").wait_for_replicas()
     lost = cluster.kill(cluster.primary_of("key")).node
     cluster.wait_for_failover(lost)
     assert client.get("key") == b"value"

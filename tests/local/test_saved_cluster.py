@@ -41,7 +41,7 @@ def test_saved_cluster_resumes_with_same_state_after_failover_and_reshard(
         client = first.client()
         client.set("a", "old")
         client.set("b", "moved")
-        first.primary_of("a").call("WAIT", 1, 5000)
+        first.primary_of("a").wait_for_replicas()
         lost = first.kill(first.primary_of("a")).node
         first.wait_for_failover(lost)
         client.set("a", "new")

@@ -27,7 +27,7 @@ PYTEST_OPTIONS: Final = (
 FAILOVER_SYNC: Final = """
 def test_my_code_survives_a_failover(redis_cluster, redis_cluster_proc):
     redis_cluster.set("key", "value")
-    redis_cluster_proc.primary_of("key").call("WAIT", 1, 5000)
+    redis_cluster_proc.primary_of("key").wait_for_replicas()
     lost = redis_cluster_proc.kill(redis_cluster_proc.primary_of("key"))
     redis_cluster_proc.wait_for_failover(lost)
     assert redis_cluster.get("key") == b"value"
@@ -40,7 +40,7 @@ import pytest
 @pytest.mark.asyncio
 async def test_my_code_survives_a_failover(async_redis_cluster, redis_cluster_proc):
     await async_redis_cluster.set("key", "value")
-    redis_cluster_proc.primary_of("key").call("WAIT", 1, 5000)
+    redis_cluster_proc.primary_of("key").wait_for_replicas()
     lost = redis_cluster_proc.kill(redis_cluster_proc.primary_of("key"))
     await asyncio.to_thread(redis_cluster_proc.wait_for_failover, lost)
     assert await async_redis_cluster.get("key") == b"value"
@@ -53,7 +53,7 @@ import trio
 @pytest.mark.trio
 async def test_my_code_survives_a_failover(trio_redis_cluster, redis_cluster_proc):
     await trio_redis_cluster.set("key", "value")
-    redis_cluster_proc.primary_of("key").call("WAIT", 1, 5000)
+    redis_cluster_proc.primary_of("key").wait_for_replicas()
     lost = redis_cluster_proc.kill(redis_cluster_proc.primary_of("key"))
     await trio.to_thread.run_sync(redis_cluster_proc.wait_for_failover, lost)
     assert await trio_redis_cluster.get("key") == b"value"
@@ -66,7 +66,7 @@ import pytest
 pytestmark = pytest.mark.anyio
 
 async def lose_the_primary(cluster):
-    cluster.primary_of("key").call("WAIT", 1, 5000)
+    cluster.primary_of("key").wait_for_replicas()
     lost = cluster.kill(cluster.primary_of("key"))
     await anyio.to_thread.run_sync(cluster.wait_for_failover, lost)
 

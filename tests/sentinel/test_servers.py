@@ -29,7 +29,7 @@ def assert_failover_works(servers: LocalSentinel) -> None:
     """
     client: Any = servers.client(retry_on_timeout=True)
     client.set("key", "value")
-    assert servers.primary.call("WAIT", 1, 10_000)
+    servers.primary.wait_for_replicas()
     lost = servers.kill()
     new = servers.wait_for_failover(lost, timeout_s=60)
     assert new is not lost

@@ -17,6 +17,7 @@ from .engine import NodeEngine
 from .errors import NodeDownError
 from .faults import Fault
 from .redis_py import import_redis_class
+from .replicas import wait_for_replicas
 from .shape import HOST, NodePlan
 
 if TYPE_CHECKING:
@@ -236,6 +237,14 @@ class Node:
     def info(self, section: str) -> Mapping[str, str]:
         """Return the fields of an INFO section."""
         return parse_info_fields(self.call_str("INFO", section))
+
+    def wait_for_replicas(self, timeout_s: float = 30.0) -> None:
+        """Wait until this primary's replicas have received all writes so far, from any client.
+
+        In contrast, `WAIT` only covers the writes of its own connection. This waits for all
+        connected replicas, and for at least one. Raises WaitTimeoutError on timeout.
+        """
+        wait_for_replicas(str(self), self.call, timeout_s)
 
     def log(self) -> str:
         """Return the contents of the node's log file."""

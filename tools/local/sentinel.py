@@ -16,6 +16,7 @@ from ..common.wire import Argument, LocalConnection, Reply
 from .directories import ClusterDirectory
 from .errors import LocalServerError, NodeDownError, NodeStartError
 from .ports import ReservedClusterPorts
+from .replicas import wait_for_replicas
 from .server_process import CLUSTRIO_SERVER_COMMAND
 from .shape import HOST
 from .views import wait_until
@@ -89,6 +90,14 @@ class SentinelNode:
             LocalConnection(self.port, timeout_s=5.0, password=self._password)
         ) as caller:
             return caller.call(*args)
+
+    def wait_for_replicas(self, timeout_s: float = 30.0) -> None:
+        """Wait until this primary's replicas have received all writes so far, from any client.
+
+        In contrast, `WAIT` only covers the writes of its own connection. This waits for all
+        connected replicas, and for at least one. Raises WaitTimeoutError on timeout.
+        """
+        wait_for_replicas(str(self), self.call, timeout_s)
 
     def log(self) -> str:
         """Return the server's log output."""

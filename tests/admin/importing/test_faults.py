@@ -130,14 +130,8 @@ def _inject_fault(
         follower.wait_for("following")
         for node in deployment.nodes:
             if node.role == "primary":
-                _wait_for_replica(deployment, node)
+                node.wait_for_replicas()
         _fail_over(deployment, rng)
-
-
-def _wait_for_replica(cluster: LocalCluster, primary: Node) -> None:
-    offset = int(primary.info("replication")["master_repl_offset"])
-    (replica,) = cluster.replicas_of(primary)
-    wait_for(lambda: int(replica.info("replication")["master_repl_offset"]) >= offset)
 
 
 @pytest.mark.skipif(not _IS_MATRIX_ENABLED, reason="needs CLUSTRIO_IMPORT_MATRIX=1")

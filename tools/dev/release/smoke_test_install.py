@@ -27,7 +27,7 @@ with LocalCluster(mode="processes") as cluster:
     core = owner.info("server")["clustrio_core"]
     assert core == sys.argv[1], f"the core is {core}"
     owner.call("SET", "greeting", "hello")
-    assert owner.call("WAIT", 1, 30_000) == 1
+    owner.wait_for_replicas()
     cluster.kill(owner)
     cluster.wait_for_failover(owner, timeout_s=120)
     assert cluster.primary_of("greeting").call("GET", "greeting") == b"hello"
