@@ -13,6 +13,7 @@ from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
 from ...support.admin_commands import run_admin
 from ...support.rdb.harness import build_snapshot, metadata_field
+from ...support.waiting import LONG_NODE_TIMEOUT_MS
 from .harness import LIBRARY, call_in_database, flush_keys_and_functions
 
 pytestmark = pytest.mark.slow
@@ -206,3 +207,21 @@ def test_restore_fails_if_restored_keys_are_evicted(cluster: LocalCluster, tmp_p
         assert "missing" in refused.err
     finally:
         first.call("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+
+
+def test_resumed_restore_waits_until_replicas_have_keys_of_first_attempt(tmp_path: Path) -> None:
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(build_snapshot(b"\x00\x01c\x01x"))
+    options = {"cluster-await-restore": "yes"}
+    with LocalCluster(
+        1, 1, join=True, formed=False, options=options, node_timeout_ms=LONG_NODE_TIMEOUT_MS
+    ) as cluster:
+        cluster.wait_for_shape()
+        primary = cluster.primary_of("c")
+        (replica,) = cluster.replicas_of(primary)
+        primary.wait_for_replicas()
+        cluster.slow(primary, latency_ms=2000, peers=replica)
+        primary.call("CLUSTER", "RESTORE", "BEGIN")
+        primary.call("SET", "c", "x")
+        run_admin("restore", primary.address, path, "--skip-existing", "--yes").assert_exit_code()
+        assert replica.call("DBSIZE") == 1

@@ -28,6 +28,7 @@ import hiredis
 from ....node.formats.rdb.options import no_evict_flag_dropped_warning
 from ....slots.hashing import hash_tag_for_slot
 from ....slots.slotset import SlotSet
+from ...common.replicas import ReplicationCheckpoint
 from ...common.wire import Argument
 from .. import non_key_restore
 from ..backup_storage import (
@@ -364,8 +365,12 @@ class _Restorer:
         for (node, _), connection in self._connections.items():
             replica_count = sum(each.is_reachable for each in cluster.replicas_of(node))
             has_aof = connection.info("persistence").get("aof_enabled") == "1"
+            # WAIT wouldn't cover the keys of an earlier attempt, which --skip-existing keeps.
+            checkpoint = ReplicationCheckpoint(connection.call)
             wait_until(
-                partial(_not_persisted_reason, connection, replica_count, has_aof=has_aof),
+                partial(
+                    _not_persisted_reason, connection, checkpoint, replica_count, has_aof=has_aof
+                ),
                 "the restored keys are replicated and saved",
                 _REPLICATION_TIMEOUT_S,
                 self._screen,
@@ -454,12 +459,11 @@ class _Restorer:
         return [*args, "REPLACE"] if self._options.replace else args
 
 
-def _not_persisted_reason(connection: Connection, replica_count: int, *, has_aof: bool) -> str:
-    """Return what is still missing this connection's writes, or an empty string."""
-    if (
-        replica_count
-        and connection.call_for_int("WAIT", replica_count, _WAIT_COMMAND_TIMEOUT_MS) < replica_count
-    ):
+def _not_persisted_reason(
+    connection: Connection, checkpoint: ReplicationCheckpoint, replica_count: int, *, has_aof: bool
+) -> str:
+    """Return what is still missing the restored keys, or an empty string."""
+    if replica_count and not checkpoint.is_acknowledged_by(replica_count):
         return f"a replica of {connection.address} is behind"
     if has_aof and not connection.call_list("WAITAOF", 1, 0, _WAIT_COMMAND_TIMEOUT_MS)[0]:
         return f"{connection.address} has not synced its AOF"
