@@ -13,7 +13,7 @@ epoch.
 """
 
 from .messages import Header, NodeId
-from .slot_record import EMPTY_RECORD
+from .slot_record import EMPTY_RECORD, marked_slots
 from .state import Node, bitmap_to_mask
 from .turn import GossipTurn
 
@@ -51,6 +51,12 @@ def stop_migrating(turn: GossipTurn, *, leaves_shard: bool) -> None:
 def inherit_open_slots(turn: GossipTurn) -> None:
     """Continue the former primary's slot migrations after this replica is promoted."""
     state, myself, record = turn.state, turn.state.myself, turn.state.slot_record
+    # A predecessor that withheld a slot never claimed it. Our table has no owner for that slot, or
+    # still has an earlier primary of this shard.
+    others = (node for node in state.slot_owners.values() if node.shard_id != myself.shard_id)
+    assigned = myself.slot_mask | sum(node.slot_mask for node in others)
+    if withheld := marked_slots(record.migrating_to) & ~assigned:
+        turn.assign_slots(withheld, myself)
     for marks, inherited, slots in (
         (state.migrating_to, record.migrating_to, myself.slot_mask),
         (state.importing_from, record.importing_from, ~myself.slot_mask),

@@ -849,6 +849,27 @@ def test_writes_to_empty_slot_survive_failover_to_sources_replica_that_missed_th
     assert cluster.missing_keys(shards.keys) == []
 
 
+@pytest.mark.parametrize("last", ["former-primary", "sibling"])
+def test_migrating_slot_survives_two_failovers_while_its_target_is_down(
+    simulate: SimulatedClusterFactory, last: str
+) -> None:
+    shards = Shards(simulate, 2, 0, 0, cluster_require_full_coverage="no")
+    source, (first, second) = shards.source, shards.source.replicas
+    shards.open_slot()
+    shards.target.kill()
+    if last == "sibling":
+        source.kill()
+    else:
+        second = source
+    assert first.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: second.primary is first)
+    shards.wait(lambda: second.server_state_machine.replication.is_link_up)
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert second.owns_key("b")
+    assert second.gossip_state.migrating_to.keys() == {SLOT}
+    assert sorted(second.string_values()) == shards.keys
+
+
 # --- outdated keys --------------------------------------------------------------------------------
 
 
