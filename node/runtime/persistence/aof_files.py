@@ -183,8 +183,12 @@ class AofFiles:
             files.close(descriptor)
         # A restart would already use the new manifest, so there is no way back.
         self.manifest = manifest
+        self._sync_directory_or_warn()
+
+    def _sync_directory_or_warn(self) -> None:
+        directory = self._machine.config.appenddirname
         try:
-            disk.sync_directory(directory)
+            self.disk.sync_directory(directory)
         except OSError as failure:
             self._machine.log.warning(
                 f"Fail to fsync AOF directory {directory}: {failure.strerror}"
@@ -226,13 +230,23 @@ class AofFiles:
         if is_changed:
             self._save_manifest_or_close(manifest, descriptor)
         self._switch_to_file(descriptor, checksum)
-        if self._incremental_file_bytes:
-            # The previous process may have been killed before it synced its last writes.
-            self.disk.sync(descriptor)
+        if not is_changed:
+            self._sync_inherited_files()
         self._update_total_size()
         self._persistence_state.aof_base_bytes = self._persistence_state.aof_bytes
         self._persistence_state.aof_state = AofState.ON
         self.remove_history_files()
+
+    def _sync_inherited_files(self) -> None:
+        """Sync the last writes and the manifest, in case the previous process was killed."""
+        for entry in self.manifest.incremental_files:
+            if file_size_or_zero(path := self.path_in_aof_directory(entry.name)):
+                descriptor = self.disk.open(path, _APPEND_FLAGS)
+                try:
+                    self.disk.sync(descriptor)
+                finally:
+                    files.close(descriptor)
+        self._sync_directory_or_warn()
 
     def _write_base(self, path: str) -> None:
         chunks = (

@@ -183,8 +183,10 @@ def _load_aof_file(
     is_corrupt = integrity is Integrity.MISMATCH
     file.seek(0)
     yield from replayer.replay_all(b"", 0, is_corrupt=is_corrupt)
-    if files.size_of_open_file(file.fileno()) != checksum.size_bytes:  # It was truncated.
-        integrity, checksum = yield from _verify_checksums(file)
+    if files.size_of_open_file(file.fileno()) != checksum.size_bytes:
+        # The file was truncated, but the reader's buffer may still have the removed bytes.
+        with files.open_for_reading(path) as truncated:
+            integrity, checksum = yield from _verify_checksums(truncated)
     state.loaded_aof_checksum = checksum
     if integrity is Integrity.UNVERIFIED_TAIL and state.aof_position_reader is None:
         state.on_unverified_commands_loaded()
