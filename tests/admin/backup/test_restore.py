@@ -220,6 +220,8 @@ def test_resumed_restore_waits_until_replicas_have_keys_of_first_attempt(tmp_pat
         primary = cluster.primary_of("c")
         (replica,) = cluster.replicas_of(primary)
         primary.wait_for_replicas()
+        # The first command of a test run can take longer to start than the delay below.
+        run_admin("restore", primary.address, path, "--dry-run").assert_exit_code()
         cluster.slow(primary, latency_ms=2000, peers=replica)
         primary.call("CLUSTER", "RESTORE", "BEGIN")
         primary.call("SET", "c", "x")
