@@ -84,10 +84,10 @@ class NodeParts:
         part_types = _parameter_types(function, skip_count)
         if not part_types:
             return function
-        if all(part_type in self._by_type for part_type in part_types.values()):
-            return partial(
-                function, **{name: self[part_type] for name, part_type in part_types.items()}
-            )
+        by_type = self._by_type
+        parts = {name: by_type[kind] for name, kind in part_types.items() if kind in by_type}
+        if len(parts) == len(part_types):
+            return partial(function, **parts)
 
         def call_in_cluster(*args: Any) -> T:
             return function(*args, *[self[part_type] for part_type in part_types.values()])

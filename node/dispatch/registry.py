@@ -214,12 +214,12 @@ class CommandSpec:
         own = self.name.lower()
         return f"{self.parent.lower()}|{own}" if self.parent else own
 
-    @property
+    @cached_property
     def max_args(self) -> int:
         """The maximum number of arguments, including the command name."""
         return self.arity if self.arity >= 0 else 1 << 31
 
-    @property
+    @cached_property
     def untimed_max_args(self) -> int:
         """The maximum number of arguments for which a request is always fast."""
         if self.subcommands or Flag.BLOCKING in self.flags:
@@ -228,7 +228,7 @@ class CommandSpec:
             return self.max_args
         return SHORT_REQUEST_MAX_ARGS if Trait.TIME_LINEAR_IN_ARG_COUNT in self.traits else 0
 
-    @property
+    @cached_property
     def ungated_max_args(self) -> int:
         """The maximum number of arguments for which the function is just called and timed."""
         is_plain = (
@@ -238,7 +238,7 @@ class CommandSpec:
         )
         return self.max_args if is_plain else self.untimed_max_args
 
-    @property
+    @cached_property
     def can_queue_in_multi(self) -> bool:
         """Whether MULTI can queue the command without further checks."""
         return (
@@ -248,12 +248,12 @@ class CommandSpec:
             and self.variant_selector is None
         )
 
-    @property
+    @cached_property
     def is_allowed_in_scripts(self) -> bool:
         """Whether scripts can call the command."""
         return not self.subcommands and Flag.NOSCRIPT not in self.flags
 
-    @property
+    @cached_property
     def is_write(self) -> bool:
         """Whether the command modifies data."""
         return Flag.WRITE in self.flags

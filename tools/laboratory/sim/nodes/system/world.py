@@ -10,7 +10,6 @@ import hashlib
 import heapq
 import os
 from collections.abc import Callable
-from contextlib import suppress
 from random import Random
 from typing import Any, Final, Literal
 
@@ -193,8 +192,10 @@ class Process:
             self._calls_held_by_pause.append(function)
         elif self.is_alive:
             CurrentProcess.process = self
-            with suppress(ProcessKilled):
+            try:
                 function()
+            except ProcessKilled:
+                return
 
     def resume(self) -> None:
         """Continue after a pause, as SIGCONT does."""
