@@ -192,6 +192,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if deselected:
         config.hook.pytest_deselected(items=deselected)
         items[:] = [item for item in items if not any(map(item.get_closest_marker, missing))]
+    # The crash tests fork a thousand times, and a fork gets slower as the process grows.
+    items.sort(key=lambda item: not item.nodeid.startswith("tests/crash/"))
     if config.option.shuffle is not None:
         _shuffle(items, Random(config.option.shuffle))
     # Extend the timeout if the options request a long run.
@@ -244,6 +246,9 @@ def pytest_runtest_setup() -> None:
     # The simulators and the server disable the garbage collector for the rest of their process.
     # Later tests must not inherit that from a test that calls their entry points directly.
     gc.enable()
+    # Free the previous test's nodes while they're still in the CPU's cache. The next test then
+    # reuses their memory, which makes a node a third cheaper than with infrequent collections.
+    gc.collect(0)
 
 
 def pytest_collection_finish() -> None:
