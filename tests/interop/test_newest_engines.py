@@ -14,7 +14,7 @@ import pytest
 
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import quote_arg
-from clustrio.slots.hashing import key_slot
+from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
 from clustrio.tools.local.bootstrap import form_cluster, running_node_processes, wait_for_agreement
 from clustrio.tools.local.node import Node
@@ -227,26 +227,31 @@ def test_cluster_with_newest_engines_reshards_and_fails_over_both_ways(engine: E
     with running_node_processes(clustrio=3, redis=2, formed=False, timeout_ms=1500) as nodes:
         ours, our_replica, other, theirs, their_replica = nodes
         form_cluster([ours, theirs, other], [(their_replica, ours), (our_replica, theirs)])
-        for number in range(300):
+        # The first 20 slots are moved below, and half of them have a key.
+        filled_slots = [*range(0, 20, 2), *range(500, 16_000, 500)]
+        for slot in filled_slots:
+            key = hash_tag_for_slot(slot)
             for node in (ours, theirs, other):
-                if node.serves(slot_of(number)):
-                    node.call("HSET", number, "field", number)
-                    node.call("HPEXPIREAT", number, FAR_FUTURE_MS, "FIELDS", 1, "field")
+                if node.serves(slot):
+                    node.call("HSET", key, "field", slot)
+                    node.call("HPEXPIREAT", key, FAR_FUTURE_MS, "FIELDS", 1, "field")
         for source, target in ((ours, theirs), (theirs, ours)):
-            reshard(source, source, target, 200)
+            reshard(source, source, target, 20)
             wait_for_agreement(nodes)
-        assert sum(node.call_int("DBSIZE") for node in (ours, theirs, other)) == 300
+        assert sum(node.call_int("DBSIZE") for node in (ours, theirs, other)) == len(filled_slots)
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
             wait_until("a replica is ready", partial(not_synced_reason, replica), nodes)
             slots = primary.myself().slots
             replica_id = replica.node_id
+            primary.wait_for_replicas()
             primary.kill()
             survivors = [other, replica]
             check = partial(nodes_disagreeing_on_owner, survivors, replica_id, slots)
             wait_until("the replica took over", check, survivors)
             primary.restart()
             wait_for_agreement(nodes)
-        assert sum(node.call_int("DBSIZE") for node in (their_replica, our_replica, other)) == 300
+        primaries = their_replica, our_replica, other
+        assert sum(node.call_int("DBSIZE") for node in primaries) == len(filled_slots)
 
 
 #: The hash tag of slot 0.
@@ -356,10 +361,6 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
 def not_synced_reason(replica: Node) -> str:
     text = replica.call_str("INFO", "replication")
     return "" if "master_link_status:up" in text else text
-
-
-def slot_of(number: int) -> int:
-    return key_slot(b"%d" % number)
 
 
 def test_config_file_of_newest_redis_and_valkey_loads_with_warnings(
