@@ -28,6 +28,8 @@ _DEFAULT_TESTS: Final = (
     "--ignore=tests/security/test_script_memory.py",
     # This measures CPU time and resident memory, which the sanitizers inflate.
     "--ignore=tests/security/test_junk_floods.py",
+    # These start many interpreters, but don't exercise the core.
+    *("--ignore=tests/node/core/test_core_selection.py", "--ignore=tests/security/test_tools.py"),
 )
 #: These then run again with every value compressed.
 _COMPRESSED_TESTS: Final = (
@@ -35,6 +37,7 @@ _COMPRESSED_TESTS: Final = (
     *("tests/node/core/test_snapshots.py", "tests/node/commands/test_sort.py"),
     *("tests/fuzz/test_core.py", "--compress-values"),
 )
+_PYTEST_ARGS: Final = ("-m", "pytest", "-n", "2", "--dist", "worksteal")
 _SANITIZER_FLAGS: Final = "-fsanitize=address,undefined"
 #: Python runs this module whenever it starts.
 _SITECUSTOMIZE_SOURCE: Final = """
@@ -127,9 +130,9 @@ def main() -> int:
             return 1
         # Only the arguments that name tests are paths.
         paths = () if any(map(os.path.exists, sys.argv[1:])) else _DEFAULT_TESTS
-        code = run("-m", "pytest", "-n", "2", *sys.argv[1:], *paths)
+        code = run(*_PYTEST_ARGS, *sys.argv[1:], *paths)
         if paths:
-            code |= run("-m", "pytest", "-n", "2", *sys.argv[1:], *_COMPRESSED_TESTS)
+            code |= run(*_PYTEST_ARGS, *sys.argv[1:], *_COMPRESSED_TESTS)
         report = _take_reports(directory)
         print(report)
         return int(code != 0 or bool(report))
