@@ -138,6 +138,7 @@ def reader(tmp_path: Path) -> Iterator[GuideRunner]:
             run_in_shell("clustrio down --all || true", tmp_path)
 
 
+@pytest.mark.ci_cases("*/application.md", "*/by-hand.md")
 @pytest.mark.parametrize("page", GUIDES)
 def test_guide_commands_run_and_print_documented_output(page: str, reader: GuideRunner) -> None:
     reader.follow(page)

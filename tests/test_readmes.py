@@ -219,6 +219,7 @@ def test_pytest_examples_in_documentation_pass(tmp_path: Path) -> None:
     _run_successfully([_PYTHON, "-m", "pytest", *options], tmp_path)
 
 
+@pytest.mark.ci_cases("README.md:*", "docs/*", "node/*", "slots/*", "tests/*")
 @pytest.mark.parametrize(
     "block", [each for each in STANDALONE_BLOCKS if not _is_test(each)], ids=str
 )

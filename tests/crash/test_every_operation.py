@@ -136,6 +136,7 @@ def test_kill_at_any_aof_operation_loses_no_acknowledged_write(tmp_path: Path) -
     assert inject_fault_at_each_operation(tmp_path, KILL, FSYNC_ALWAYS_CONFIG, check) > 25
 
 
+@pytest.mark.ci_cases("short", "EIO")
 @pytest.mark.parametrize("fault", [SHORT_WRITE, "ENOSPC", "EIO"])
 def test_disk_error_with_fsync_always_loses_no_acknowledged_write(
     fault: str, tmp_path: Path
@@ -147,6 +148,7 @@ def test_disk_error_with_fsync_always_loses_no_acknowledged_write(
     inject_fault_at_each_operation(tmp_path, fault, FSYNC_ALWAYS_CONFIG, check)
 
 
+@pytest.mark.ci_cases("short", "ENOSPC")
 @pytest.mark.parametrize("fault", [SHORT_WRITE, "ENOSPC", "EIO"])
 def test_disk_error_with_fsync_everysec_loses_no_acknowledged_write(
     fault: str, tmp_path: Path
@@ -158,6 +160,7 @@ def test_disk_error_with_fsync_everysec_loses_no_acknowledged_write(
     inject_fault_at_each_operation(tmp_path, fault, FSYNC_EVERYSEC_CONFIG, check)
 
 
+@pytest.mark.ci_cases("*-kill", "SAVE-ENOSPC", "BGSAVE-short")
 @pytest.mark.parametrize("fault", [KILL, SHORT_WRITE, "ENOSPC", "EIO"])
 @pytest.mark.parametrize("order", ["SAVE", "BGSAVE"])
 def test_fault_during_save_leaves_either_old_or_new_snapshot(

@@ -70,6 +70,7 @@ def test_power_loss_with_fsync_always_loses_no_acknowledged_write(
     cut_power_at_each_operation(tmp_path, FSYNC_ALWAYS_CONFIG, survives, seed, check)
 
 
+@pytest.mark.ci_cases("anything")
 @FOR_EACH_SURVIVAL_MODE
 def test_power_loss_with_fsync_everysec_loses_only_latest_writes(
     survives: str, tmp_path: Path, seed: int

@@ -74,6 +74,7 @@ def test_primary_accepts_writes_while_no_replica_can_be_elected(
     assert measure_writable_ms(world, NODE_TIMEOUT_MS - 500) == NODE_TIMEOUT_MS - 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "option", [{"allows_fast_failover": False}, {"prefers_restart_to_failover": True}]
 )

@@ -302,6 +302,7 @@ def run_client_scenario(nodes: list[Node], command: Sequence[str], directory: Pa
         assert script.wait() == 0
 
 
+@pytest.mark.ci_cases("ioredis-*")
 @pytest.mark.parametrize(
     ("name", "text"), [("ioredis", IOREDIS_SCRIPT), ("node-redis", NODE_REDIS_SCRIPT)]
 )

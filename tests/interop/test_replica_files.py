@@ -107,6 +107,7 @@ def test_replicaof_is_read_from_config_file_and_updated_by_config_rewrite(tmp_pa
 # --- disks ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases("clustrio-*", "redis-disabled")
 @pytest.mark.parametrize("load", ["disabled", "swapdb", "on-empty-db"])
 @pytest.mark.parametrize("upper", ["clustrio", "redis"])
 def test_replica_aof_matches_primary_data_after_full_sync(upper: str, load: str) -> None:
@@ -137,6 +138,7 @@ def test_replica_aof_matches_primary_data_after_full_sync(upper: str, load: str)
             assert keys == [b"copied", b"later", b"streamed"]
 
 
+@pytest.mark.ci_cases("clustrio-*", "redis-disabled")
 @pytest.mark.parametrize("load", ["disabled", "swapdb", "on-empty-db"])
 @pytest.mark.parametrize("upper", ["clustrio", "redis"])
 def test_replica_promoted_right_after_full_sync_loses_no_data_in_crash(

@@ -80,6 +80,7 @@ def replicated_pair(
         yield [primary_server, replica_server], [old, new]
 
 
+@pytest.mark.ci_cases("disabled-yes-*", "swapdb-no-*")
 @pytest.mark.parametrize(("upper", "lower"), PRIMARY_REPLICA_KINDS)
 @pytest.mark.parametrize("diskless", ["yes", "no"])
 @pytest.mark.parametrize("load", ["disabled", "swapdb"])

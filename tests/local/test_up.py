@@ -168,6 +168,7 @@ def test_status_cleans_up_cluster_whose_supervisor_was_killed(shell: Shell) -> N
     assert shell.run("up", "--detach", "--primaries", "1", "--replicas", "0").returncode == 0
 
 
+@pytest.mark.ci_cases("2")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.posix
 def test_foreground_up_exits_cleanly_on_sigint_or_sigterm(
@@ -216,6 +217,7 @@ def test_up_uses_consecutive_ports_and_can_reuse_them_on_next_run(shell: Shell) 
         assert json.loads(again.stdout)["nodes"] == first
 
 
+@pytest.mark.ci_cases("None")
 @pytest.mark.parametrize("server", [None, pytest.param("redis-server", marks=NEEDS_REDIS_SERVER)])
 def test_killing_foreground_up_leaves_no_process_port_or_file(
     shell: Shell, server: str | None

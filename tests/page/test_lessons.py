@@ -11,6 +11,7 @@ import pytest
 from clustrio.tools.dev.docs.simulator.lessons import MEASUREMENTS_BY_LESSON, measure, story_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lesson", "first", "second"),
     [

@@ -88,6 +88,7 @@ def test_unauthenticated_flood_evicts_neither_keys_nor_other_clients(
     assert slow.read_available() == b"+OK\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "data",
     [_PARTIAL_REQUEST, encode_command([b"x" * 16_000] * 10), b"HELLO 3 %b\n" % (b"x" * 16_000)],

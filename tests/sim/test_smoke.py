@@ -45,6 +45,9 @@ def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
         check_all(process.core.state)
 
 
+@pytest.mark.ci_cases(
+    "96", "565", "900", "2134", "589", "480", "920053", "300458", "301808", "400044"
+)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", read_seeds(), ids=lambda seed: str(seed.number))
 def test_gossip_simulation_passes_regression_seeds(seed: RegressionSeed) -> None:

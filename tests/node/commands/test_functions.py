@@ -209,6 +209,7 @@ def _wait_for_reply(client: RawClient, *request: str, value: DecodedReply) -> No
     wait_for(lambda: client.call(*request).value == value)
 
 
+@pytest.mark.slow
 @pytest.mark.redis_model
 @pytest.mark.parametrize("is_ours", [True, False])
 def test_functions_replicate_to_and_from_redis_and_survive_restart(is_ours: bool) -> None:

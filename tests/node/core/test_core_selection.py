@@ -41,6 +41,7 @@ def _import_core_in_subprocess(clone: Path) -> tuple[str, bool]:
     return found.stdout, _STALE_CORE_WARNING in found.stderr
 
 
+@pytest.mark.ci_cases("commands/*", "*.pxi")
 @pytest.mark.parametrize("source", ["commands/lists.py", "core/state.pxi", "core/compiled.pyx"])
 def test_stale_compiled_core_falls_back_to_pure_core_with_warning(clone: Path, source: str) -> None:
     assert _import_core_in_subprocess(clone) == ("True", False)

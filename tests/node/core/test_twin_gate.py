@@ -253,6 +253,7 @@ def test_generated_requests_cover_all_core_commands_with_keys() -> None:
     assert {rule.full_name for rule in _RULES} == _CORE_COMMANDS
 
 
+@pytest.mark.ci_cases("compiled-*", "python-cluster-*")
 @pytest.mark.parametrize("rounds", [2500, pytest.param(25_000, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("mode", ["cluster", "standalone"])
 @pytest.mark.usefixtures("each_loop")

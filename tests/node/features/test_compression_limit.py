@@ -255,6 +255,7 @@ def test_dictionary_is_trained_inline_when_too_many_writers_wait(policy: str) ->
     assert node.budget.used_bytes < LIMIT_BYTES
 
 
+@pytest.mark.ci_cases("request_0-*", "*-OOM")
 @pytest.mark.parametrize(
     ("request_", "reply"),
     [
@@ -274,6 +275,7 @@ def test_writers_resume_when_dictionary_training_is_no_longer_needed(
     assert [each.split()[0] for each in node.resume()] == [reply]
 
 
+@pytest.mark.ci_cases("set_requests")
 @pytest.mark.parametrize(
     "make", [set_requests, hset_requests, partial(set_requests, make=incompressible_value)]
 )

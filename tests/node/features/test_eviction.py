@@ -113,6 +113,7 @@ def fill_and_evict_half(node: MemoryNode, policy: str, count: int, tag: str = ""
     return {int(key[len(tag) :]) for key in node.call("KEYS", "*")}
 
 
+@pytest.mark.ci_cases("allkeys-lru-", "volatile-lru-{*", "allkeys-lfu-{*", "volatile-lfu-")
 @pytest.mark.slow
 @pytest.mark.parametrize("tag", ["", "{one slot}"])
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru", "allkeys-lfu", "volatile-lfu"])

@@ -87,6 +87,7 @@ def test_metrics_pass_promtool_check() -> None:
     _run_promtool("check", "metrics", text=_metrics())
 
 
+@pytest.mark.slow
 @needs_promtool
 def test_alert_rules_pass_promtool_unit_tests() -> None:
     _run_promtool("check", "rules", str(_DEPLOY / "chart" / "alerts.yml"))

@@ -72,6 +72,7 @@ def _contents(node: MemoryNode) -> dict[object, object]:
     return found | {"digest": node.call("DEBUG", "DIGEST")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", range(4))
 def test_target_and_its_replica_equal_source_after_random_writes(
     seed: int, run: int, monkeypatch: pytest.MonkeyPatch

@@ -75,6 +75,7 @@ def test_snapshot_blocks_only_client_that_modifies_large_value(node: MemoryNode,
     assert finish_and_digest(snapshot) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_count", [0, 2, 4, 7, 11, 16, 24])
 @pytest.mark.parametrize("change", ["write", "delete", "flush"])
 def test_partial_snapshot_has_exactly_the_old_values_of_selected_keys(

@@ -110,6 +110,7 @@ def queue_random_request(client: CheckingClient, pusher: CheckingClient, random:
             client.queue_request(b"GET", client.name, reply=bulk(text))
 
 
+@pytest.mark.slow
 def test_io_threads_keep_replies_intact_and_ordered_as_clients_disconnect(
     plane: DataPlane, seed: int
 ) -> None:

@@ -310,6 +310,7 @@ def run_simulation(seed: str) -> str:
     return ""
 
 
+@pytest.mark.slow
 def test_simulated_write_behind_saves_all_changes_in_order(seed: int) -> None:
     for number in range(8):
         assert not run_simulation(f"{seed}.{number}"), f"seed {seed}.{number}"

@@ -72,6 +72,7 @@ def serves_all(cluster: Cluster, keys: Sequence[str]) -> bool:
     )
 
 
+@pytest.mark.ci_cases("0-classic")
 @pytest.mark.parametrize("mode", _MODES)
 @pytest.mark.parametrize(
     "layout", [0, *(pytest.param(number, marks=pytest.mark.nightly) for number in range(1, 8))]

@@ -74,6 +74,7 @@ def recover(cluster: Cluster) -> None:
     assert cluster.run_until(is_recovered, 15), cluster.unsettled_reason()
 
 
+@pytest.mark.ci_cases("value-primary-classic", "syntax-replica-classic")
 @both_kinds
 @pytest.mark.parametrize("role", ["primary", "replica"])
 @pytest.mark.parametrize("damage", [b"balance=900", b"balance=9000"], ids=["value", "syntax"])
@@ -147,6 +148,9 @@ def test_undone_flushall_reaches_replica_of_standalone_primary(
     assert cluster.run_until(lambda: replica.string_values() == {"key": b"precious"}, 5)
 
 
+@pytest.mark.ci_cases(
+    "False-no-classic", "False-yes-managed", "True-no-managed", "True-yes-classic"
+)
 @pytest.mark.parametrize("kind", ["classic", "managed"])
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
 @pytest.mark.parametrize("is_authoritative", [False, True])

@@ -50,6 +50,7 @@ def test_failed_bgsave_is_retried_although_no_save_point_is_due(
     assert not rejects_writes(node)
 
 
+@pytest.mark.ci_cases("primary-no", "primary-always", "replica-everysec")
 @pytest.mark.parametrize("policy", ["no", "everysec", "always"])
 @pytest.mark.parametrize("role", ["primary", "replica"])
 def test_fsync_error_is_cleared_under_every_policy(

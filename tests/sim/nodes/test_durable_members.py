@@ -83,6 +83,7 @@ def test_durable_shard_with_slots_keeps_its_data_while_quorum_is_lost(
     assert cluster.missing_keys(keys) == []
 
 
+@pytest.mark.ci_cases("5", "11", "17")
 @pytest.mark.parametrize("operation", range(2, 22, 3))
 def test_first_node_recovers_from_power_loss_while_creating_durable_shard(
     simulate: SimulatedClusterFactory, operation: int

@@ -65,6 +65,7 @@ def test_sources_replica_promoted_after_handover_does_not_claim_moved_slot(
     assert cluster.missing_keys(keys) == []
 
 
+@pytest.mark.ci_cases("2-source", "4-replica", "6-source", "7-replica")
 @pytest.mark.parametrize("role", ["source", "replica"])
 @pytest.mark.parametrize("operation", [2, 4, 6, 7])
 def test_power_failure_while_source_shard_records_handover_loses_no_keys(

@@ -15,6 +15,7 @@ from .conftest import SimulatedClusterFactory
 SETTLE_S = 6
 
 
+@pytest.mark.ci_cases("3-1")
 @pytest.mark.parametrize(("shards", "replicas"), [(3, 1), (1, 2), (2, 1)])
 def test_primary_behind_rejecting_firewall_loses_at_most_550_ms_of_writes(
     simulate: SimulatedClusterFactory, shards: int, replicas: int

@@ -174,6 +174,7 @@ def test_target_sets_aside_keys_of_half_moved_slot_before_deleting_them(
     assert restorable_keys(node, tmp_path) == {KEY}
 
 
+@pytest.mark.ci_cases("restart_target")
 @pytest.mark.parametrize("start_cleanup", TARGET_CLEANUPS)
 def test_target_keeps_keys_of_half_moved_slot_if_it_cannot_set_them_aside(
     simulate: SimulatedClusterFactory, start_cleanup: Callable[[Cluster], Node]

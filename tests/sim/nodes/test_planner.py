@@ -29,6 +29,7 @@ def test_cluster_with_one_or_two_shards_fails_over(
     assert cluster.missing_keys(keys) == []
 
 
+@pytest.mark.ci_cases("2-1")
 @pytest.mark.parametrize(("shards", "replicas"), [(1, 2), (2, 1)])
 def test_isolated_primary_of_small_cluster_keeps_rejecting_writes(
     simulate: SimulatedClusterFactory, shards: int, replicas: int

@@ -56,6 +56,7 @@ def are_all_ready(cluster: Cluster) -> bool:
     return not any(node.not_ready_reason for node in cluster.nodes if node.is_up)
 
 
+@pytest.mark.ci_cases("3-no")
 @pytest.mark.parametrize(("shards", "durable"), [(3, "no"), (2, "yes")])
 def test_replacing_machines_whenever_all_are_ready_loses_no_keys(
     simulate: SimulatedClusterFactory, shards: int, durable: str
