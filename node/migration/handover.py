@@ -532,6 +532,8 @@ class Handovers:
             awaited = waits[0] or waits[1]
         elif record.release and not self._state.slot_owners:
             awaited = _NO_OWNERS_WAIT
+        elif slots and self._state.availability.phase in (Phase.STARTING, Phase.AWAITING_MAJORITY):
+            awaited = MAJORITY_WAIT
         else:
             awaited = "this node to accept writes again" if slots else None
         if awaited is None:

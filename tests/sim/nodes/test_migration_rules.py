@@ -144,6 +144,18 @@ def test_source_keeps_serving_while_it_could_not_finish_a_release(
     shards.assert_ends_on(shards.target)
 
 
+def test_source_without_majority_reports_what_the_operator_can_do(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0)
+    shards.migrate_until_accepted()
+    shards.target.kill()
+    shards.cluster.run(4)
+    assert (
+        "a majority of the primaries (" in shards.source.cluster_part.migration_steps.reported_wait
+    )
+
+
 def test_released_slot_is_closed_but_not_offered_until_sources_replica_has_the_record(
     simulate: SimulatedClusterFactory,
 ) -> None:
