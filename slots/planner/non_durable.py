@@ -97,7 +97,9 @@ def _plan_reassigning_lost_slots(layout: Layout, shard: Shard) -> Plan:
         return Plan(
             PlanState.BLOCKED,
             f"{format_node_names(idle_nodes_with_keys)} may have the data of {lost.display_name}; "
-            "save their keys with 'redis-cli --rdb FILE', and then run FLUSHALL on them",
+            "save their keys with 'redis-cli --rdb FILE', run FLUSHALL on the primaries among "
+            "them, and then add the keys back with 'clustrio cluster restore HOST:PORT FILE "
+            "--skip-existing', because they may be the only copy",
         )
     if objectors := [
         node for node in layout.nodes_not_gone if not node.self_report.may_accept_data_loss

@@ -172,6 +172,16 @@ def test_slots_are_not_reassigned_while_former_primary_may_return_with_aof() -> 
     assert found.reason.startswith("n-3 may have the data of n-0")
 
 
+def test_advice_to_flush_node_without_slots_includes_restoring_its_keys() -> None:
+    """The node may be importing a slot from a healthy shard, which has deleted those keys."""
+    first, *others = (node for node in cluster(3) if node.name != "n-3")
+    lost = first._replace(availability=NodeAvailability.LONG_UNRESPONSIVE)
+    report = NodeReport(has_keys=True, has_open_slots=True)
+    importer = unconfigured("n-3")._replace(self_report=report)
+    reason = plan([lost, *others, importer, unconfigured("n-0")]).reason
+    assert reason.index("--rdb") < reason.index("FLUSHALL") < reason.index("cluster restore")
+
+
 def test_retired_former_primary_is_forgotten_only_once_replicas_are_in_sync() -> None:
     def with_replacement(*, is_in_sync: bool) -> Plan:
         nodes = cluster(3)
