@@ -82,7 +82,7 @@ from .replicas import find_member_at, is_replication_link_of
 from .routing import Routing
 from .settling import Settler
 from .topology_replies import TopologyReplies
-from .trimming import SlotTrimmer
+from .trimming import ReplicaLeftovers, SlotTrimmer
 
 #: How long slot ownership may take to settle after startup or a promotion.
 _OWNERSHIP_SETTLE_MS: Final = 2000
@@ -140,6 +140,7 @@ class Cluster:
         self.routing_state = router.RoutingState(SlotTable(), self.core.node_id)
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
+        self._replica_leftovers = ReplicaLeftovers(context.keyspace)
         self.slot_trimmer = SlotTrimmer(context, self.routing_state)
         self._set_up_migrations()
         #: Notified when slots move or the node's role changes.
@@ -186,6 +187,8 @@ class Cluster:
         self.is_giving_up_slots = False
         #: Other nodes' slots in which this node has outdated keys that it hasn't set aside yet.
         self._outdated_slots: set[int] = set()
+        #: The outdated slots that their target took while this node still had keys to migrate.
+        self._half_moved_slots: set[int] = set()
         self._replication.ack_listeners.append(self.migration_steps.advance)
         self._persistence.background_fsync_listeners.append(self.migration_steps.advance)
 
@@ -330,6 +333,7 @@ class Cluster:
             self.process_bus_input(WallClockChanged(offset_ms))
         self._apply_outputs(self.core.tick(now_ms))
         self.record_stream.on_tick()
+        self._replica_leftovers.on_tick()
         self.migration_steps.advance()
         if self._foreign_key_check_due_ms is not None:
             self._drop_foreign_keys_if_due()
@@ -532,6 +536,8 @@ class Cluster:
         if state.myself.is_primary and (left := ended & state.assigned_slots & ~owned):
             slots = [slot for slot in slots_in(left) if slot not in state.importing_from]
             self._discard_outdated_keys("their migration has ended", slots)
+        if state.myself.is_replica:
+            self._replica_leftovers.update(ended, needed=owned | record.arriving_slots)
         self._context.keyspace.hide_slots(self, moving & ~owned | closed)
         for listener in self.slot_record_listeners:
             listener()
@@ -573,6 +579,7 @@ class Cluster:
             self._persistence.rewrite_stats.schedule()
 
     def _on_slots_moved(self, slots: list[int], owner_id: NodeId | None) -> None:
+        self._update_half_moved_slots(slots, owner_id)
         table = self.routing_state.table
         shard = {self.routing_state.my_id, self.routing_state.primary_id} - {None}
         if owner_id not in shard:
@@ -605,6 +612,20 @@ class Cluster:
             self.slot_trimmer.propagate_pending(slots)
         for listener in self.listeners:
             listener.on_slots_moved(slots, owner_id)
+
+    def _update_half_moved_slots(self, slots: list[int], owner_id: NodeId | None) -> None:
+        """Let `redis-cli --cluster fix` move the keys of a slot that it has given to the target.
+
+        Its next command is DELSLOTS on the source, which keeps the keys. The target's claim may
+        arrive first, so they are only set aside if that command doesn't follow shortly.
+        """
+        self._half_moved_slots &= self._outdated_slots
+        if owner_id is None:
+            self._outdated_slots -= self._half_moved_slots.intersection(slots)
+        elif migrating := self.routing_state.table.migrating:
+            taken = (slot for slot in slots if migrating.get(slot) == owner_id)
+            self._half_moved_slots |= self._context.keyspace.slots_with_keys(taken)
+            self._outdated_slots |= self._half_moved_slots
 
     def _propagate_new_owner(self, slots: Collection[int], owner_id: NodeId) -> None:
         """Notify the replicas if this primary has lost slots to another shard."""
@@ -687,10 +708,14 @@ class Cluster:
         if self.durable_shard.controls_slot_ownership:
             return
         lost = list(slots_in(bitmap_to_mask(slots)))
+        if self._half_moved_slots.issuperset(lost):
+            self._schedule_foreign_key_check()
+            return
         self._discard_outdated_keys("another node has taken their slots", lost)
 
     def _discard_slot_keys(self, reason: str, slots: list[int]) -> int:
         """Delete the keys in other nodes' slots and return their number, or postpone that."""
+        self._half_moved_slots.difference_update(slots)
         guard = self.data_guard
         # The guard can only save keys that are completely loaded.
         if self._loading.is_active or not guard.prepare_to_discard_keys(reason, slots):
@@ -768,6 +793,7 @@ class Cluster:
             self._replication.replicate_from(address.host, address.port, is_same_node=is_same_node)
 
     def _become_primary(self) -> None:
+        self._replica_leftovers.reveal()
         self.routing_state.primary_id = None
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         if self.durable_shard.controls_replication_role:

@@ -13,6 +13,7 @@ from ...slots.router import RoutingState
 from ...slots.slotset import SlotSet
 from ..data.database import Database
 from ..data.effects import PropagationTarget
+from ..data.keyspace import Keyspace
 from ..dispatch.context import NodeContext
 from ..protocol_events import SlotKeysDeleted
 
@@ -20,6 +21,28 @@ from ..protocol_events import SlotKeysDeleted
 _HIGH_BACKLOG_SLOTS: Final = 256
 #: The maximum number of keys per UNLINK command.
 _KEYS_PER_UNLINK_MAX: Final = 400
+
+
+class ReplicaLeftovers:
+    """Hides the keys that a migration has left on a replica, until its primary has deleted them."""
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        self._keyspace = keyspace
+        self._slots = 0
+
+    def update(self, ended: int, *, needed: int) -> None:
+        """Hide the slots whose migration has ended, but none that the shard owns or imports."""
+        self._slots = (self._slots | ended) & ~needed
+        self._keyspace.hide_slots(self, self._slots)
+
+    def reveal(self) -> None:
+        """Stop hiding any slots. A promoted node only sets aside the keys that aren't hidden."""
+        self.update(0, needed=self._slots)
+
+    def on_tick(self) -> None:
+        """Stop hiding the slots once they are all empty."""
+        if self._slots and not self._keyspace.slots_with_keys(SlotSet(self._slots)):
+            self.reveal()
 
 
 class SlotTrimmer:

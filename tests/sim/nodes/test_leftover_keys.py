@@ -4,10 +4,13 @@ import pytest
 
 from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent
 from clustrio.slots.hashing import key_slot
+from clustrio.tools.laboratory.sim.nodes.clients import PORT
 from clustrio.tools.laboratory.sim.nodes.cluster import Node
 
 from .conftest import SimulatedClusterFactory
-from .test_migration_rules import Shards
+from .test_last_copy import set_aside_files
+from .test_migration_guarantee import setslot
+from .test_migration_rules import Shards, record_of
 
 SLOT = key_slot(b"b")
 
@@ -129,3 +132,54 @@ def test_moved_keys_in_snapshot_of_former_primary_open_no_slot(
     cluster.run(0.1)
     assert node.string_values()
     assert not node.gossip_state.importing_from
+
+
+@pytest.mark.parametrize("sequel", ["fix", "import", "nothing"])
+def test_source_keeps_keys_of_overridden_half_moved_slot_only_for_redis_cli_fix(
+    simulate: SimulatedClusterFactory, sequel: str
+) -> None:
+    """The target's claim reaches the source before the tool's next command does."""
+    shards = Shards(simulate, 0, 0)
+    source, target = shards.source, shards.target
+    shards.open_slot()
+    assert source.call("MIGRATE", target.ip, PORT, shards.keys[0], 0, 200) == b"OK"
+    assert setslot(target, "STABLE") == b"OK"
+    assert target.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
+    assert target.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
+    shards.bump_epoch(target)
+    shards.wait(lambda: not source.owns_key("b"))
+    shards.cluster.run(0.3)
+    if sequel == "fix":
+        assert source.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
+        assert setslot(source, "NODE", target.node_id) == b"OK"
+        assert setslot(source, "IMPORTING", target.node_id) == b"OK"
+        shards.cluster.run(3)
+        assert shards.move_keys() == b"OK"
+        assert setslot(source, "STABLE") == b"OK"
+        shards.assert_ends_on(target)
+        return
+    if sequel == "import":
+        assert setslot(source, "IMPORTING", target.node_id) == b"OK"
+    shards.wait(lambda: not source.string_values())
+    assert set_aside_files(source)
+
+
+@pytest.mark.parametrize("sequel", ["deletion", "promotion"])
+def test_replica_hides_moved_keys_until_they_are_deleted(
+    simulate: SimulatedClusterFactory, sequel: str
+) -> None:
+    shards = Shards(simulate, 1, 0, 0, hz=1)
+    source, replica = shards.source, shards.replica
+    shards.migrate()
+    shards.wait(lambda: source.cluster_part.slot_trimmer.pending_slot_count)
+    assert source.call("CLIENT", "PAUSE", 1000, "WRITE") == b"OK"
+    shards.wait(lambda: not record_of(replica).release)
+    assert replica.string_values()
+    assert (replica.call("DBSIZE"), replica.call("KEYS", "*")) == (0, [])
+    if sequel == "promotion":
+        assert replica.call("CLUSTER", "FAILOVER") == b"OK"
+        shards.wait(lambda: replica.is_primary)
+        assert setslot(replica, "IMPORTING", shards.target.node_id, "TIMEOUT", 10) == b"OK"
+        assert not replica.string_values()
+    else:
+        shards.wait(lambda: not (replica.string_values() or replica.has_unfinished_migration))
