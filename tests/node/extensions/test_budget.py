@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from clustrio.node import extensions
+from clustrio.node import extensions, modules
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse_arguments
 from clustrio.node.extensions import budget
 
@@ -168,7 +168,7 @@ def _measure_request(node: MemoryNode, args: Sequence[CommandArg]) -> tuple[int,
     """Return the peak memory of a request in bytes, and how many lines of extension code it
     executed.
     """
-    lines, directory = 0, str(Path(extensions.__file__).parent)
+    lines, directories = 0, (*extensions.__path__, *modules.__path__)
 
     def count(frame: FrameType, event: str, value: Any) -> Any:
         nonlocal lines
@@ -179,7 +179,7 @@ def _measure_request(node: MemoryNode, args: Sequence[CommandArg]) -> tuple[int,
 
     tracemalloc.start()
     sys.settrace(
-        lambda frame, *_: count if frame.f_code.co_filename.startswith(directory) else None
+        lambda frame, *_: count if frame.f_code.co_filename.startswith(directories) else None
     )
     try:
         # In a transaction, a command can't renew its step budget by yielding to other clients.
