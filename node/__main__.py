@@ -28,6 +28,7 @@ from .runtime.server import Server, startup_banner
 from .runtime.system.config_files import DiskFiles
 from .runtime.system.crashes import enable_crash_reports, exit_on_out_of_memory
 from .runtime.system.garbage import tune_garbage_collector
+from .runtime.system.import_reserve import IMPORT_RESERVE
 from .runtime.system.log import RedisLog
 from .runtime.system.process_title import invoked_name, keep_title_updated
 from .version import CLUSTRIO_VERSION, REDIS_VERSION
@@ -153,6 +154,7 @@ def serve(
     else:
         log.notice(f"Running mode={config.server_mode}, port={config.port}.")
     log.warning("Server initialized")
+    IMPORT_RESERVE.install()
     tune_garbage_collector()
     with exit_on_out_of_memory(log):
         exit_code = trio.run(server.run, clock=ServeWhileIdleClock(server.plane))

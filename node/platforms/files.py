@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import BinaryIO, Final
 
 StrPath = str | os.PathLike[str]
+NULL_DEVICE_PATH: Final = os.devnull
 
 #: Whether `replace` always works while the replaced file is open.
 CAN_REPLACE_OPEN_FILES: Final[bool] = sys.platform != "win32"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from ...config import Config
 from ...dispatch.request_stats import RequestStats
 from ...platforms import UnsupportedError, clocks, sockets
+from ..system.import_reserve import IMPORT_RESERVE
 from ..system.log import RedisLog
 
 if TYPE_CHECKING:
@@ -81,6 +82,7 @@ class Acceptor:
         )
         if count <= 0:
             self._pause_listener(self._listener.fileno())
+        IMPORT_RESERVE.refill()
         for _ in range(count):
             try:
                 client = sockets.accept(self._listener, self._family)

@@ -27,6 +27,7 @@ from ...machine import Machine
 from ...platforms import sockets
 from ..clients.listeners import AcceptErrorLogger, unmap_ipv4
 from ..system.clock import update_clock
+from ..system.import_reserve import IMPORT_RESERVE
 from ..system.log import RedisLog
 from ..system.nodes_file import NodesFile
 from ..system.tls import TlsContexts, wrap_incoming, wrap_outgoing
@@ -276,6 +277,7 @@ class Bus:
     async def _accept(self, listener: trio.socket.SocketType) -> None:
         failures = AcceptErrorLogger(self._log, "cluster node")
         while True:
+            IMPORT_RESERVE.refill()
             try:
                 peer, _ = await listener.accept()
             except OSError as failure:

@@ -14,6 +14,7 @@ from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerP
 from ...support.platforms import IS_LINUX, limit_open_descriptors
 from ...support.raw import simple
 from ...support.servers import client_of, start_clustrio
+from ...support.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix]
 
@@ -63,3 +64,29 @@ def test_flood_of_bus_and_client_connections_leaves_fds_for_saving(descriptors: 
         assert b"rdb_last_bgsave_status:ok" in client.call("INFO", "persistence").text
         assert client.call("CLUSTER", "ADDSLOTS", 1) == simple("OK")
         assert "Too many open files" not in server.log()
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="changes the limits of another process")
+def test_commands_that_import_modules_work_without_free_descriptors() -> None:
+    # A forked server may already have the modules.
+    command = ("sh", "-c", 'exec "$0" "$@"', *CLUSTRIO_SERVER_COMMAND)
+    with (
+        ServerProcess(command, (), name="clustrio-server") as server,
+        client_of(server) as client,
+        contextlib.ExitStack() as connections,
+        limit_open_descriptors(server.pid, 3),
+    ):
+        for _ in range(20):
+            connections.enter_context(server.connect())
+
+        def wait_for_failed_accept() -> None:
+            count = server.log().count("Too many open files")
+            wait_for(lambda: server.log().count("Too many open files") > count)
+
+        wait_for_failed_accept()
+        assert client.call("EVAL", "return redis.call('PING')", 0) == simple("PONG")
+        wait_for_failed_accept()
+        assert client.call("JSON.SET", "json", "$", "1") == simple("OK")
+        assert client.call("TS.CREATE", "series") == simple("OK")
+        client.call("VADD", "vectors", "VALUES", 2, 1, 2, "element")
+        assert client.call("TYPE", "vectors") == simple("vectorset")
