@@ -172,6 +172,8 @@ def is_behind_primary(turn: GossipTurn, primary: Node) -> bool:
     if failure.is_silent(turn, primary):
         # The primary may have given up on this replica, and then `fencing` ignores it.
         return True
+    if turn.local_data.may_primary_have_other_data():
+        return True
     return replica_lag.is_too_far_behind(primary, turn.local_data.replication_offset())
 
 

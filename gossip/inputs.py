@@ -31,6 +31,9 @@ class LocalData(Protocol):
     def history_tip(self) -> BranchTip | None:
         """Return the newest tip of the data's history in this shard, or None while loading."""
 
+    def may_primary_have_other_data(self) -> bool:
+        """Return whether the primary may restart with data that the offsets don't reveal."""
+
     def primary_link_down_or_idle_ms(self) -> int | None:
         """Return how long the link to the primary has been down or idle; None if never up."""
 

@@ -237,6 +237,11 @@ class Cluster:
             return None
         return last_tip(self._replication.history_in_own_shard() or ())
 
+    def may_primary_have_other_data(self) -> bool:
+        """Return whether the primary may restart with data that the offsets don't reveal."""
+        replication = self._replication
+        return replication.has_local_changes or replication.lineage.is_empty_since_restart
+
     def primary_link_down_or_idle_ms(self) -> int | None:
         """Return the time since the primary last sent data, or None if it never has."""
         return self._replication.primary_idle_ms()

@@ -43,6 +43,7 @@ class ShardHistory:
         self._state = state
         text = state.extra_vars.get(_START_COUNT_VAR, "")[:10]
         self._follows_other_server = not text
+        self._epoch_at_start = state.myself.config_epoch
         self._start_count = min(int(text), PRIMARY_START_COUNT_MAX - 1) if text.isdigit() else 0
         if state.myself.is_primary and (state.myself.slot_mask or len(state.nodes) > 1):
             self._start_count += 1
@@ -63,7 +64,9 @@ class ShardHistory:
         return self._own_term()
 
     def _own_term(self) -> Term:
-        return self._state.myself.config_epoch, self._start_count
+        epoch = self._state.myself.config_epoch
+        # This node hasn't restarted in a later epoch, which outranks any count anyway.
+        return epoch, 0 if epoch > self._epoch_at_start else self._start_count
 
     def update_shard_id(self, followed_id: NodeId | None) -> None:
         """Keep the history's shard ID up to date, since a shard can be renamed."""

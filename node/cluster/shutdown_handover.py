@@ -58,6 +58,11 @@ class ShutdownHandover:
         if self._cluster.unsettled_key_senders:
             # The source of a MIGRATE needs its reply, or it would keep its copy of the keys.
             return True
+        if self._replication.lineage.is_empty_since_restart:
+            self._context.log.notice(
+                "Not handing over: this node started without data, and may restart with its files."
+            )
+            return False
         for peer in current:
             if (node_id := self._replica_id(peer)) is not None:
                 self._context.log.notice(f"Asking replica {node_id} to take over.")

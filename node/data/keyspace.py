@@ -66,6 +66,9 @@ class Keyspace:
         #: Called with the slots whose keys are about to be deleted together.
         self.slot_deletion_listeners: list[Callable[[Collection[int]], None]] = []
         self.is_replica = False
+        #: Whether this replica's data may differ from its primary's at the same offset, because of
+        #: a client's write, an eviction or a failed command. A full sync or a promotion ends that.
+        self.has_local_changes = False
         #: Memory accounting for all keys.
         self.budget = MemoryBudget()
         #: The part of the budget used by extension metadata and scratch data, as last measured.
@@ -200,9 +203,18 @@ class Keyspace:
         for database in self._databases.values():
             database.hits = database.misses = database.expired_field_count = 0
 
+    def record_local_change(self) -> None:
+        """Record a difference from the primary's data, if this node is a replica."""
+        self.has_local_changes = self.is_replica
+
+    def clear_local_changes(self) -> None:
+        """Record that the primary's data has replaced this replica's."""
+        self.has_local_changes = False
+
     def set_is_replica(self, is_replica: bool) -> None:
         """Set whether this node is a replica, which leaves expiration to its primary."""
         self.is_replica = is_replica
+        self.has_local_changes &= is_replica
         for database in self._databases.values():
             _set_role(database, is_replica)
 

@@ -348,6 +348,8 @@ class Eviction:
             _, key, database = max(candidates, key=lambda candidate: candidate[0])
             keys, values = [key], database.remove_many([key], True)
         budget.evicted_count += len(keys)
+        if keys:
+            keyspace.record_local_change()
         if keyspace.field_ttl_index_bytes:
             keyspace.measure_field_ttl_index()
         self._context.lazy_free.free_many(values)

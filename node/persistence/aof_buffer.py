@@ -16,7 +16,12 @@ from .aof_positions import (
     encode_position_line,
     encode_shard_record_lines,
 )
-from .stored_history import WRITTEN_OFFSET_LINE_FORMAT, HistoryRecord
+from .stored_history import (
+    FIRST_WRITE_PREFIXES,
+    OWN_BATCH_LINE,
+    WRITTEN_OFFSET_LINE_FORMAT,
+    HistoryRecord,
+)
 
 
 def timestamp_line(now_s: int) -> bytes:
@@ -149,6 +154,7 @@ class AofBuffer:
     def on_effects(self, batch: EffectBatch) -> None:
         """Add the effects of a command, transaction or script."""
         if chunks := self._command_encoder.encode(batch):
+            self._mark_own_batch(chunks[0])
             if self.writes_timestamps:
                 self._append_timestamp()
             self._chunks += chunks
@@ -156,11 +162,20 @@ class AofBuffer:
 
     def on_encoded_commands(self, database: int, encoded: bytes) -> None:
         """Add a batch of independent, already encoded commands."""
-        if self.writes_timestamps:
-            self._append_timestamp()
         if database != self._command_encoder.selected_database:
             encoded = self._command_encoder.prepend_select(database, encoded)
+            self._mark_own_batch(encoded)
+        if self.writes_timestamps:
+            self._append_timestamp()
         self._add(encoded)
+
+    def _mark_own_batch(self, encoded: bytes) -> None:
+        """Keep the next commands from looking like another server's if the write is torn."""
+        if self._get_history is None or not encoded.startswith(FIRST_WRITE_PREFIXES):
+            return
+        follows_history = self.total_appended_bytes == self._offset_after_history_line
+        if self.shard_stream is None and (follows_history or self._last_history is None):
+            self._add(OWN_BATCH_LINE)
 
     def allows_write_through(self, database: int) -> bool:
         """Return whether the next commands only need to be followed by their replication offset."""

@@ -227,6 +227,8 @@ class CommandReplayer:
     def _on_failure(self, name: str, text: str) -> None:
         """Count and log the failure of a command that succeeded at its source."""
         self.failed_count += 1
+        if self._is_from_primary:
+            self._context.keyspace.record_local_change()
         self._context.request_stats.unexpected_errors += 1
         self._context.observers.notify(ReplayFailed(f"{name}: {text}"))
         if self.failed_count <= _FAILURES_LOGGED_MAX:

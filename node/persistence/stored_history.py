@@ -8,6 +8,9 @@ In a separate file, a history could survive a power failure that the data doesn'
 
 Commands after the last such line come from a torn write or from another server. They are loaded,
 and count as a write on a new branch, which no other copy can cover.
+
+Every server selects a database before it appends to an AOF. A cluster node therefore writes
+`#CLUSTER` before a batch that starts with SELECT, which distinguishes its own torn writes.
 """
 
 import re
@@ -24,6 +27,8 @@ from ...slots.history import (
     parse_history,
     with_branch,
 )
+from ..data.propagation import encode_command
+from ..formats.aof_reader import CommandRun
 from ..formats.rdb.writer import HISTORY_AUX_FIELD
 from .aof_positions import StreamPosition, parse_position_line, position_from_rdb_aux_fields
 
@@ -34,6 +39,12 @@ KEEP_LOADED_DATA_HINT: Final = (
 _HISTORY_LINE_PREFIX: Final = b"#HISTORY:"
 _WRITTEN_OFFSET_LINE_PREFIX: Final = b"#WRITES:"
 WRITTEN_OFFSET_LINE_FORMAT: Final = _WRITTEN_OFFSET_LINE_PREFIX + b"%d\r\n"
+_OWN_BATCH_MARK: Final = b"#CLUSTER"
+OWN_BATCH_LINE: Final = _OWN_BATCH_MARK + b"\r\n"
+_SELECT_PREFIX: Final = b"*2\r\n$6\r\nSELECT\r\n"
+#: The ways in which a server's first write to an AOF can start.
+FIRST_WRITE_PREFIXES: Final = _SELECT_PREFIX, encode_command([b"MULTI"]) + _SELECT_PREFIX
+_TAIL_START_BYTES: Final = max(map(len, FIRST_WRITE_PREFIXES))
 _RECORD_PATTERN: Final = re.compile(rb"([0-9a-z]{0,40}):([0-9]{1,18}):([!-~]*)")
 _WRITTEN_OFFSET_PATTERN: Final = re.compile(rb"#(?:WRITES|HISTORY:[0-9a-z]*):([0-9]{1,18})(?::|$)")
 #: Also matches the positions that a durable shard writes instead of #WRITES lines.
@@ -91,16 +102,25 @@ class HistoryReader:
         self.is_file_corrupt = is_file_corrupt
         #: False for the files of Redis and of standalone servers, which name no shard.
         self.has_stored_history = False
-        #: Whether a standalone server has added writes to a cluster node's AOF.
-        self.has_standalone_writes = False
+        #: Whether a standalone server has recorded its position in a cluster node's AOF.
+        self._has_standalone_position = False
+        #: The first bytes of the commands after the record, including any `#CLUSTER` line.
+        self._tail_start = b""
         #: The approximate size of the commands that the record doesn't account for.
         self.command_bytes_after_record = 0
+
+    @property
+    def has_standalone_writes(self) -> bool:
+        """Whether a server that keeps no history has added writes to a cluster node's AOF."""
+        has_foreign_tail = self._tail_start.startswith(FIRST_WRITE_PREFIXES)
+        return self._has_standalone_position or (self.has_stored_history and has_foreign_tail)
 
     def on_snapshot(self, metadata: Mapping[bytes, bytes]) -> None:
         """Start over with the metadata of a snapshot."""
         record = parse_history_record(metadata.get(HISTORY_AUX_FIELD, b""))
         self.record, self.has_stored_history = record or HistoryRecord(), record is not None
-        self.command_bytes_after_record, self.has_standalone_writes = 0, False
+        self.command_bytes_after_record, self._has_standalone_position = 0, False
+        self._tail_start = b""
         if record is None and (position := position_from_rdb_aux_fields(metadata)) is not None:
             self._advance_to_position(position)
 
@@ -114,9 +134,16 @@ class HistoryReader:
             if args[0].startswith(b"#"):
                 self._on_annotation_line(args[0])
             else:
+                self._extend_tail_start(args)
                 self.command_bytes_after_record += sum(
                     map(len, args)
                 ) + _MIN_FRAMING_BYTES_PER_ARG * len(args)
+
+    def _extend_tail_start(self, args: list[bytes]) -> None:
+        if len(self._tail_start) < _TAIL_START_BYTES:
+            starts = [arg[:_TAIL_START_BYTES] for arg in args[:2]]
+            is_encoded = isinstance(args, CommandRun)
+            self._tail_start += starts[0] if is_encoded else encode_command(starts)
 
     def add_unknown_write(self) -> None:
         """Record that the data may have a write that the record doesn't account for."""
@@ -129,14 +156,17 @@ class HistoryReader:
     def _on_annotation_line(self, line: bytes) -> None:
         if line.startswith(_HISTORY_LINE_PREFIX):
             record = parse_history_record(line.removeprefix(_HISTORY_LINE_PREFIX))
-            self.has_standalone_writes = False
+            self._has_standalone_position, self._tail_start = False, b""
             # After a corrupt line, the writes that follow can't be attributed to any branch.
             self.record, self.has_stored_history, self.command_bytes_after_record = (
                 record or HistoryRecord(),
                 True,
                 0,
             )
+        elif line == _OWN_BATCH_MARK:
+            self._tail_start = self._tail_start or line
         elif (found := _WRITTEN_OFFSET_PATTERN.match(line)) is not None:
+            self._tail_start = b""
             self.record, self.command_bytes_after_record = (
                 self.record._replace(last_write_offset=int(found[1])),
                 0,
@@ -150,7 +180,7 @@ class HistoryReader:
         """Derive the history from a position, as written by durable and standalone nodes."""
         lineage, branch = self.record.lineage, branch_id_of(position.replication_id)
         if last_tip(lineage).branch_id != branch:
-            self.has_standalone_writes = self.has_stored_history
+            self._has_standalone_position = self.has_stored_history
             # A standalone server may restart its offsets, and an equal one would hide its writes.
             min_offset = self.record.last_write_offset + min(self.command_bytes_after_record, 1)
             is_later = position.offset >= min_offset
@@ -159,6 +189,7 @@ class HistoryReader:
             )
         self.record = self.record._replace(last_write_offset=position.offset, lineage=lineage)
         self.command_bytes_after_record = 0
+        self._tail_start = b""
 
 
 def commands_after_offset(

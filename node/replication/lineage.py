@@ -52,6 +52,14 @@ class Lineage:
         """Whether the history includes a write of the current branch."""
         return last_tip(self.history).branch_id == last_tip(self.branch_tips).branch_id
 
+    @property
+    def is_empty_since_restart(self) -> bool:
+        """Whether the primary restarted without any data, and hasn't had a write since.
+
+        It may have been started without its files by mistake, and return with them.
+        """
+        return not self.history and last_tip(self.branch_tips).primary_start_count > 0
+
     def replace_history(self, record: HistoryRecord) -> None:
         """Replace the history, because the data has been replaced."""
         self.shard_id, self.last_write_offset, self.branch_tips = record

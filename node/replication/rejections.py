@@ -92,7 +92,9 @@ class ReplicationChecks:
         if replication.is_replica:
             # A cluster node can become a durable member, which is read-only, at any time.
             is_read_only = config.replica_read_only or config.cluster_enabled
-            return WRITES_NEVER_MS if is_read_only else WRITES_ALWAYS_MS
+            # The gate has to record the first local write.
+            needs_gate = is_read_only or not self._context.keyspace.has_local_changes
+            return WRITES_NEVER_MS if needs_gate else WRITES_ALWAYS_MS
         required = config.min_replicas_to_write
         if not (required and config.min_replicas_max_lag):
             return WRITES_ALWAYS_MS
@@ -134,6 +136,9 @@ class ReplicationChecks:
             error = self.write_denied_error(session)
             if error is not None:
                 raise error
+            if self._replication.is_replica and session.kind is not ClientKind.MASTER:
+                self._context.keyspace.record_local_change()
+                self.update_write_deadline()
 
     def _redirect_to_primary(self, session: Session, flags: Flag) -> None:
         primary = self._replication.primary

@@ -146,6 +146,11 @@ class Replication:
         return self._sync_state is ReplicaDataState.IN_SYNC
 
     @property
+    def has_local_changes(self) -> bool:
+        """Whether this replica has left its history, and must not resume it from its AOF."""
+        return self._context.keyspace.has_local_changes and not self.is_durable_member
+
+    @property
     def is_durable_member(self) -> bool:
         """Whether this node belongs to a durable shard."""
         return self.durable_hooks is not None
@@ -251,7 +256,9 @@ class Replication:
         if self.shard_and_term_provider is None or self.is_data_ahead_of_offset:
             return None
         self.add_unstreamed_writes_to_offset()
-        return self.lineage.history_record
+        record = self.lineage.history_record
+        # Without a shard, the loaded data can neither outrank another copy nor skip a full sync.
+        return record._replace(shard_id="") if self.has_local_changes else record
 
     def snapshot_position_and_history(self) -> tuple[StreamPosition | None, HistoryRecord | None]:
         """Return the stream position and the history to store in a snapshot of the current data.
@@ -262,7 +269,7 @@ class Replication:
         if not (self.is_data_ahead_of_offset or self._effects.has_undelivered_commands):
             return self.stream_position(), self.history_record()
         lineage = self.lineage
-        if self.shard_and_term_provider is None or not lineage.shard_id:
+        if self.shard_and_term_provider is None or not lineage.shard_id or self.has_local_changes:
             return None, None
         self.add_unstreamed_writes_to_offset()
         term, branch = last_tip(lineage.branch_tips)[:2], branch_id_of(self.new_replid())
@@ -712,6 +719,8 @@ class Replication:
     def on_full_sync_loaded(self, resync: FullResync, database: int = 0) -> None:
         """Handle a loaded snapshot, which was taken with `database` selected in the stream."""
         self._sync_state, self.is_data_ahead_of_offset = ReplicaDataState.RESUMABLE, False
+        self._context.keyspace.clear_local_changes()
+        self.gate_checks.update_write_deadline()
         loaded = self._persistence.loaded_history_reader
         if self.shard_and_term_provider is not None and loaded.has_stored_history:
             self.lineage.replace_history(loaded.record)

@@ -23,6 +23,9 @@ class EmptyDataStub:
 
     primary_link_down_or_idle_ms = current_primary_silence_ms = total_key_count = replication_offset
 
+    def may_primary_have_other_data(self) -> bool:
+        return False
+
     def history_tip(self) -> BranchTip:
         return NO_TIP
 

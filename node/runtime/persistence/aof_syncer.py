@@ -110,6 +110,7 @@ class AofSyncer:
             files.buffer.shard_stream is not None
             or self._persistence_state.aof_state is not AofState.ON
             or files.pending_bytes
+            or self._machine.replication.has_local_changes
             or position in (None, files.buffer.last_recorded_position)
             or not (
                 is_last

@@ -33,6 +33,8 @@ def node_id_of(machine: Machine) -> bytes | None:
 def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMetadata:
     """Return this node's metadata for a snapshot."""
     position, record = machine.replication.snapshot_position_and_history()
+    if is_aof_base and machine.replication.has_local_changes:
+        position = None
     identity, offset, database = position or (None, 0, 0)
     cluster = machine.cluster
     slot_record = EMPTY_RECORD if cluster is None else cluster.core.state.slot_record

@@ -93,6 +93,9 @@ def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: b
         [("MULTI",), ("INCR", "k"), ("INCR", "k"), ("EXEC",)],
         [("INCR", "k"), ("DEBUG", "CHANGE-REPL-ID"), ("INCR", "k")],
     ):
+        if batch[0][0] != "INCR":  # As after a restart, the batch starts with SELECT.
+            buffer.start_file()
+            data += b"".join(buffer.drain())
         for command in batch:
             if command[0] == "DEBUG":
                 replication.change_replid()
@@ -108,6 +111,7 @@ def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: b
         found, count = load_aof([data[:size]])
         claimed = counts[found.record.history_to_last_write]
         assert claimed <= count, size
+        assert not found.has_standalone_writes, size
         assert (found.command_bytes_after_record > 0) == (claimed < count), size
     assert (found.record, found.command_bytes_after_record) == (
         replication.lineage.history_record,

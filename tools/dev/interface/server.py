@@ -85,6 +85,7 @@ def format_entries() -> Iterator[Entry]:
             aof_reader.CHECKSUM_LINE_PREFIX,
             aof_positions._OFFSET_LINE_PREFIX,
             stored_history._HISTORY_LINE_PREFIX,
+            stored_history._OWN_BATCH_MARK,
             stored_history._WRITTEN_OFFSET_LINE_PREFIX,
         ],
         "cluster bus": [f"version {limits.PROTOCOL_VERSION}", signing.MAGIC],

@@ -118,6 +118,10 @@ class Process(Peer):
         """Return a tip for the offset. The model has no terms, so it ranks copies by offset."""
         return None if self.is_loading else NO_TIP._replace(offset=self.replication_offset())
 
+    def may_primary_have_other_data(self) -> bool:
+        """Return False, because the model's data is only an offset."""
+        return False
+
     def primary_link_down_or_idle_ms(self) -> int | None:
         """Return how long the link to the primary has been down, or None if not synced."""
         if not self.is_synced:
