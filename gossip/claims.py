@@ -30,7 +30,7 @@ from .manual_failover import PRIMARY_EXTRA_PAUSE_MS
 from .messages import Update
 from .packets import send_ping
 from .roles import become_replica, record_role, resolve_chained_replication, set_shard_id
-from .slot_record import EMPTY_RECORD, marked_slots
+from .slot_record import EMPTY_RECORD
 from .state import Link, Node, bitmap_to_mask, mask_to_bitmap, slots_in
 from .storage import new_node_id
 from .turn import GossipTurn
@@ -102,7 +102,7 @@ def _has_only_moving_slots(turn: GossipTurn) -> bool:
     if our_primary is None or turn.config.is_durable:
         return False
     record = state.slot_record
-    moving = marked_slots(record.migrating_to) | record.released_slots | record.arriving_slots
+    moving = record.leaving_slots | record.arriving_slots | record.retained_slots
     return not our_primary.slot_mask & ~state.unclaimed_slots & ~moving
 
 
@@ -113,6 +113,8 @@ def _find_successor(turn: GossipTurn, primary: Node) -> Node | None:
             node.is_primary
             and node.shard_id == primary.shard_id
             and node.config_epoch > primary.config_epoch
+            # Redis keeps its shard ID after CLUSTER RESET, so it may be in another shard by now.
+            and (node.supports_data_history or turn.state.slot_record.is_unfinished)
             and (node.slot_mask or succession.peer_has_newer_data(turn, node))
         ):
             return node
@@ -190,7 +192,9 @@ def _slots_won_by_claim(turn: GossipTurn, claimer: Node, config_epoch: int, clai
         handed_over &= turn.state.unadvertised_slot_mask
     won |= handed_over
     release = state.slot_record.release
-    if release is not None and config_epoch > release.epoch:
+    # A predecessor may have taken the slots back, but it did so for this shard.
+    is_other_shard = claimer.shard_id != state.myself.shard_id
+    if release is not None and config_epoch > release.epoch and is_other_shard:
         # This node's own epoch may be even greater, but it hasn't claimed these slots with it.
         won |= newly_claimed & release.slots & state.myself.slot_mask
     return won

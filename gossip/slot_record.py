@@ -71,6 +71,9 @@ class SlotRecord:
     gains: tuple[Gain, ...] = ()
     #: The IDs of the last migrations that this shard has committed, oldest first.
     receipts: tuple[str, ...] = ()
+    #: The slots that stayed in this shard after an aborted migration. A successor with an older
+    #: record still regards them as leaving, and doesn't claim them at first.
+    retained_slots: int = field(default=0, repr=encode_slots)
 
     @property
     def is_changing_owner(self) -> bool:
@@ -102,6 +105,11 @@ class SlotRecord:
     def arriving_slots(self) -> int:
         """The slots that are on their way to this shard, in either kind of migration."""
         return self.incoming_slots | self.gained_slots | marked_slots(self.importing_from)
+
+    @property
+    def leaving_slots(self) -> int:
+        """The slots that are on their way to another shard, in either kind of migration."""
+        return self.released_slots | marked_slots(self.migrating_to)
 
     @property
     def atomically_moving_slots(self) -> int:
@@ -146,6 +154,8 @@ class SlotRecord:
         ]
         if self.receipts:
             parts.append(":".join(("receipts", *self.receipts)))
+        if self.retained_slots:
+            parts.append(f"retained:{encode_slots(self.retained_slots)}")
         return ";".join(parts)
 
 
@@ -192,6 +202,8 @@ def parse_slot_record(text: str) -> SlotRecord:
                 marks[name] |= added
             case ["incoming", slots]:
                 record = evolve(record, incoming_slots=parse_slots(slots))
+            case ["retained", slots]:
+                record = evolve(record, retained_slots=parse_slots(slots))
             case ["released", name, slots, target_id, shard_id, epoch] if parse_slots(slots):
                 target = parse_optional_id(target_id), parse_optional_id(shard_id)
                 release = Release(

@@ -238,7 +238,7 @@ class GossipTurn:
         return lost
 
     def set_slot_record(self, record: SlotRecord) -> None:
-        """Replace the slot record. A primary adds its open slots and its offset."""
+        """Replace the slot record. A primary adds its open and retained slots, and its offset."""
         state = self.state
         if state.myself.is_primary:
             gained = record.gained_slots
@@ -248,6 +248,9 @@ class GossipTurn:
                 migrating_to=tuple(sorted(state.migrating_to.items())),
                 importing_from=tuple(sorted((kept | state.importing_from).items())),
             )
+            retained = record.retained_slots | state.slot_record.leaving_slots
+            retained &= state.myself.slot_mask & ~record.leaving_slots
+            record = evolve(record, retained_slots=retained)
             if record != state.slot_record:
                 record = evolve(record, offset=self.local_data.replication_offset())
         if record != state.slot_record:

@@ -24,6 +24,7 @@ RECORD = SlotRecord(
     release=Release(A, 0b11 << 20, B, "", 4),
     gains=(Gain(B, 0b11 << 30, 5, 60), Gain("", 1 << 40, 6)),
     receipts=(A, B),
+    retained_slots=1 << 50,
 )
 
 

@@ -187,6 +187,37 @@ def test_sources_replica_repeats_vote_request_that_crossed_the_targets_claim(
     shards.assert_ends_on(shards.target)
 
 
+@pytest.mark.parametrize("ending", ["declined", "stable", "assigned"])
+def test_source_follows_successor_that_missed_the_end_of_an_aborted_migration(
+    simulate: SimulatedClusterFactory, ending: str
+) -> None:
+    """The successor withholds the slot, which must not leave it to the old primary."""
+    shards = Shards(simulate, 1, 0, 0)
+    source, replica = shards.source, shards.replica
+    if ending == "declined":
+        shards.on_state("failover-granted", lambda: shards.stall_bus(source, 0.2, shards.target))
+        shards.migrate()
+        shards.wait(lambda: record_of(replica).release)
+        shards.cluster.run(0.05)
+        shards.stall_data(source, replica, 3)
+        assert shards.target.call("FLUSHALL") == b"OK"
+        shards.wait(lambda: not record_of(source).release)
+    else:
+        shards.open_slot()
+        if ending == "assigned":
+            assert shards.move_keys() == b"OK"
+        shards.stall_data(source, replica, 3)
+        args = ["STABLE"] if ending == "stable" else ["NODE", source.node_id]
+        assert setslot(source, *args, "TIMEOUT", 10) == b"OK"
+    shards.cluster.run(0.3)
+    # This delays the successor's claim to the slot.
+    shards.stall_bus(shards.target, 0.5, replica)
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: not source.is_primary, 0.3)
+    shards.wait(lambda: not record_of(replica).release)
+    assert shards.cluster.missing_keys(shards.keys) == []
+
+
 def test_sources_successor_finishes_handover_without_claiming_released_slot(
     simulate: SimulatedClusterFactory,
 ) -> None:
