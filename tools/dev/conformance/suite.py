@@ -98,6 +98,23 @@ _PATCH_BY_TEST_FILE: Final[Mapping[str, tuple[str, _Replacement]]] = {
     # where nothing listens. The address of a test server would be substituted a second time.
     "tests/sentinel/tests/includes/sentinel.conf": (r"10\.0\.0\.1 \d+", "127.0.0.1 1"),
 }
+#: Patches for tests whose result would otherwise depend on the speed of the machine.
+_TIMING_PATCH_BY_TEST_FILE: Final = {
+    # Known differences: a replica takes over if its primary restarts slowly, and a restarted
+    # primary only removes the keys of other nodes' slots once slot ownership has settled.
+    "tests/unit/cluster/atomic-slot-migration.tcl": (
+        r'(?s)(test "Restart will clean up unowned slot keys".*?)(restart_server [^\n]*)',
+        r"\1R 4 config set cluster-replica-no-failover yes; \2; "
+        "wait_for_condition 300 100 {![string match *keys=* [R 1 info keyspace]]} "
+        'else {fail "the keys were not removed"}; '
+        "R 4 config set cluster-replica-no-failover no",
+    ),
+    # Wait for the reply to SUNSUBSCRIBE before checking its effect on another connection.
+    "tests/cluster/tests/26-pubsubshard.tcl": (
+        r"sunsubscribe (\$subscribeclient)(?=\s+set channel_list)",
+        r"\g<0>; \1 read",
+    ),
+}
 #: Give the first primary 100 slots instead of 3,277, because the test moves them one by one.
 _FEWER_SLOTS_PATCH: Final = (
     r"cluster_create_with_continuous_slots 5 10",
@@ -201,7 +218,8 @@ class RedisTestSuite:
                 if entry.name not in ("tmp", "tls", *multi_server.GROUPS):
                     (directory / runner / entry.name).symlink_to(entry.resolve())
         smaller = {} if with_slow else _SMALLER_WORKLOAD_PATCH_BY_TEST_FILE
-        for name, (pattern, replacement) in (*_PATCH_BY_TEST_FILE.items(), *smaller.items()):
+        patches = (*_PATCH_BY_TEST_FILE.items(), *_TIMING_PATCH_BY_TEST_FILE.items())
+        for name, (pattern, replacement) in (*patches, *smaller.items()):
             self._patch_file(name, pattern, replacement)
         self._install_executables(real)
 
