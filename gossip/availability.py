@@ -1,18 +1,12 @@
 """The state that decides whether this node may act, and the transitions between its phases.
 
-```text
-STARTING ---------+--> COMPARING --> REJOINING --> SERVING <--> FENCED
-                  |      |   ^                        |           |
-AWAITING_MAJORITY +      v   |                        |           |
-        ^              YIELDING --> (a replica)       |           |
-        +------------------ a stall, or a minority ---+-----------+
-```
+This module, `succession` and `fencing` observe events, and `PHASE_TRANSITIONS` determines the phase
+that follows. The README has a diagram of that table. One step can pass through several phases, and
+only the last is reported to the node. For example, a replica has no data to compare and no reason
+to wait, so it's in SERVING as soon as it reaches a majority.
 
-Only a primary that has just restarted passes through COMPARING (see `succession`), and a replica
-goes straight to SERVING once it reaches a majority. `enter_phase` is the only function that changes
-the phase. Everything else, including `/ready`, the planner and PSYNC, only reads it. A slot owner
-only changes its data in SERVING, whether for a client, an expiration, an eviction or a slot
-handover.
+A slot owner only changes its keys in SERVING, whether for a client, an expiration, an eviction or a
+slot handover. PSYNC, writes without keys and the planner depend on the `DataState` instead.
 
 Slot coverage is separate from the phase: with `cluster-require-full-coverage`, a node in SERVING
 still rejects clients while any slot has no working owner.
@@ -33,7 +27,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from . import events, former_voters, links, no_failover_promises, outputs, reasons, succession
-from .failover_state import Phase
+from .failover_state import Phase, PhaseEvent, ReplyWait
 from .reasons import UnhealthyReason
 from .state import ALL_SLOTS, ClusterState, Node
 from .turn import GossipTurn
@@ -41,27 +35,49 @@ from .turn import GossipTurn
 STARTUP_WRITABLE_DELAY_MS: Final = 2_000
 
 _PHASES_WITHOUT_MAJORITY: Final = frozenset((Phase.STARTING, Phase.AWAITING_MAJORITY))
-_PHASES_EXCEPT_FENCED: Final = frozenset(Phase) - {Phase.FENCED}
-#: The phases that may follow each phase. One step can skip several phases of the diagram.
-_PHASE_TRANSITIONS: Final[Mapping[Phase, frozenset[Phase]]] = {
-    Phase.STARTING: _PHASES_EXCEPT_FENCED,
-    Phase.AWAITING_MAJORITY: _PHASES_EXCEPT_FENCED,
-    Phase.COMPARING_DATA: _PHASES_EXCEPT_FENCED,
-    Phase.YIELDING_TO_REPLICA: _PHASES_EXCEPT_FENCED,
-    Phase.REJOINING: _PHASES_WITHOUT_MAJORITY | {Phase.SERVING},
-    Phase.SERVING: _PHASES_WITHOUT_MAJORITY | {Phase.FENCED},
-    Phase.FENCED: _PHASES_WITHOUT_MAJORITY | {Phase.SERVING},
+_FROM_ANY_PHASE: Final = {
+    PhaseEvent.MINORITY_DETECTED: Phase.AWAITING_MAJORITY,
+    PhaseEvent.NO_SLOT_OWNERS: Phase.STARTING,
+}
+_WITHOUT_MAJORITY: Final = {
+    PhaseEvent.FIRST_REPLIES_PENDING: Phase.STARTING,
+    PhaseEvent.MAJORITY_REACHED: Phase.COMPARING_DATA,
+}
+_DURING_COMPARISON: Final = {
+    PhaseEvent.DATA_REPORTS_PENDING: Phase.COMPARING_DATA,
+    PhaseEvent.NEWER_REPLICA_FOUND: Phase.YIELDING_TO_REPLICA,
+    PhaseEvent.DATA_VERIFIED: Phase.REJOINING,
+}
+#: The events that can occur in each phase, and the phases they lead to. Any other event is a bug.
+PHASE_TRANSITIONS: Final[Mapping[Phase, Mapping[PhaseEvent, Phase]]] = {
+    Phase.STARTING: _FROM_ANY_PHASE | _WITHOUT_MAJORITY,
+    Phase.AWAITING_MAJORITY: _FROM_ANY_PHASE | _WITHOUT_MAJORITY,
+    Phase.COMPARING_DATA: _FROM_ANY_PHASE | _DURING_COMPARISON,
+    Phase.YIELDING_TO_REPLICA: _FROM_ANY_PHASE | _DURING_COMPARISON,
+    Phase.REJOINING: _FROM_ANY_PHASE | {PhaseEvent.REJOIN_WAIT_ENDED: Phase.SERVING},
+    Phase.SERVING: _FROM_ANY_PHASE | {PhaseEvent.ROLE_IN_DOUBT: Phase.FENCED},
+    Phase.FENCED: _FROM_ANY_PHASE | {PhaseEvent.ROLE_SETTLED: Phase.SERVING},
 }
 
 
-def enter_phase(turn: GossipTurn, phase: Phase) -> None:
-    """Change the phase, and apply the consequences."""
-    state, old = turn.state, turn.state.availability.phase
-    if phase is old or not turn.assert_rule(
-        phase in _PHASE_TRANSITIONS[old], "phases follow the diagram"
-    ):
+def report_event(turn: GossipTurn, event: PhaseEvent) -> None:
+    """Enter the phase that follows an event, and apply the consequences."""
+    old = turn.state.availability.phase
+    _transition(turn, event)
+    _apply_phase_change(turn, old)
+
+
+def _transition(turn: GossipTurn, event: PhaseEvent) -> None:
+    """Follow the table. This is the only function that changes the phase."""
+    phase = turn.state.availability.phase
+    if turn.assert_rule(event in PHASE_TRANSITIONS[phase], f"no {event.name} in {phase.name}"):
+        turn.state.availability.phase = PHASE_TRANSITIONS[phase][event]
+
+
+def _apply_phase_change(turn: GossipTurn, old: Phase) -> None:
+    state, phase = turn.state, turn.state.availability.phase
+    if phase is old:
         return
-    state.availability.phase = phase
     if phase is Phase.SERVING:
         if old is Phase.REJOINING and not no_failover_promises.has_majority_of_promises(turn):
             # The voters may have refused their promises because they still have a FAIL flag.
@@ -78,72 +94,81 @@ def enter_phase(turn: GossipTurn, phase: Phase) -> None:
 
 def update_availability(turn: GossipTurn) -> None:
     """Reevaluate the phase and the slot coverage. `fencing` switches between SERVING and FENCED."""
-    state, was_ok = turn.state, turn.state.is_ok
-    phase, reason = _next_phase(turn), _slot_coverage_failure_reason(turn)
+    state, was_ok, old = turn.state, turn.state.is_ok, turn.state.availability.phase
+    _advance_phase(turn)
+    reason = _slot_coverage_failure_reason(turn)
     state.has_slot_coverage = reason is None
-    is_ok = state.has_slot_coverage and phase in (Phase.SERVING, Phase.FENCED)
-    if is_ok != was_ok:
+    if state.is_ok != was_ok:
+        if state.availability.phase in _PHASES_WITHOUT_MAJORITY:
+            reason = UnhealthyReason.MINORITY
         # This comes first, so that any held writes are rejected when they are released.
-        is_minority = phase in _PHASES_WITHOUT_MAJORITY
-        turn.emit(events.HealthChanged(is_ok, UnhealthyReason.MINORITY if is_minority else reason))
-        turn.request_local_action(outputs.ClusterStateChanged(is_ok))
-    enter_phase(turn, phase)
+        turn.emit(events.HealthChanged(state.is_ok, reason))
+        turn.request_local_action(outputs.ClusterStateChanged(state.is_ok))
+    _apply_phase_change(turn, old)
 
 
-def _next_phase(turn: GossipTurn) -> Phase:
+def _advance_phase(turn: GossipTurn) -> None:
+    """Move toward SERVING until a phase has to wait, or fall back if there is no majority."""
     state, availability, now = turn.state, turn.state.availability, turn.now
     if availability.started_at is None:
         availability.started_at = now
         state.promise_request.epoch_before_minority = state.current_epoch
         if state.is_voter(state.myself):
-            availability.awaiting_replies_since = now
-    if availability.phase is Phase.AWAITING_MAJORITY:
+            availability.reply_wait = ReplyWait("startup", now)
+    must_delay_rejoin = availability.last_in_minority_at is not None
+    if availability.phase is Phase.AWAITING_MAJORITY and must_delay_rejoin:
         # Even if the minority has just ended, assume it lasted until now, since this is the first
         # check to see that.
         availability.last_in_minority_at = now
     if not _has_majority(turn):
-        if not state.slot_owners or _is_awaiting_startup_replies(turn):
-            return Phase.STARTING
-        availability.last_in_minority_at = now
-        state.data_wait = None
-        no_failover_promises.on_minority(state)
-        return Phase.AWAITING_MAJORITY
-    if availability.must_compare_data_with_replicas:
-        if (
-            state.myself.is_primary
-            and (phase := succession.data_comparison_phase(turn)) is not None
-        ):
-            return phase
-        availability.must_compare_data_with_replicas = False
-    if availability.serves_clients:
-        return availability.phase
+        _on_missing_majority(turn)
+    elif availability.phase in _PHASES_WITHOUT_MAJORITY:
+        _transition(turn, PhaseEvent.MAJORITY_REACHED)
+    if availability.phase in (Phase.COMPARING_DATA, Phase.YIELDING_TO_REPLICA):
+        _transition(turn, succession.compare_data(turn))
+    if availability.phase is Phase.REJOINING and _try_end_rejoin_wait(turn):
+        _transition(turn, PhaseEvent.REJOIN_WAIT_ENDED)
+
+
+def _on_missing_majority(turn: GossipTurn) -> None:
+    if not turn.state.slot_owners:
+        _transition(turn, PhaseEvent.NO_SLOT_OWNERS)
+    elif _is_awaiting_startup_replies(turn):
+        _transition(turn, PhaseEvent.FIRST_REPLIES_PENDING)
+    else:
+        turn.state.availability.last_in_minority_at = turn.now
+        turn.state.data_wait = None
+        no_failover_promises.on_minority(turn.state)
+        _transition(turn, PhaseEvent.MINORITY_DETECTED)
+
+
+def _try_end_rejoin_wait(turn: GossipTurn) -> bool:
+    """Return whether this node may serve. If only a delay remains, request promises to skip it."""
+    state = turn.state
     if state.unconfirmed_claims:
-        return Phase.REJOINING
-    if now < state.fencing.own_replica_stands_until:
-        return Phase.REJOINING
+        return False
+    if turn.now < state.fencing.own_replica_stands_until:
+        return False
     if state.manual_failover is not None and state.manual_failover.replica_id is not None:
         # The replica may already have won, even if its claim hasn't arrived.
-        return Phase.REJOINING
+        return False
     if _is_in_startup_delay(turn) or is_in_rejoin_delay(turn):
         no_failover_promises.request_promises(turn)
-        if not no_failover_promises.has_majority_of_promises(turn):
-            return Phase.REJOINING
-    return Phase.SERVING
+        return no_failover_promises.has_majority_of_promises(turn)
+    return True
 
 
 def skip_startup_delay(state: ClusterState, now: int) -> None:
     """Skip the startup delay in a new cluster, where no node can have taken our slots."""
-    availability = state.availability
-    availability.started_at = now - STARTUP_WRITABLE_DELAY_MS
-    availability.awaiting_replies_since, availability.must_compare_data_with_replicas = None, False
+    state.availability.started_at = now - STARTUP_WRITABLE_DELAY_MS
+    state.availability.reply_wait = None
+    succession.end_data_comparison(state)
     skip_rejoin_delay(state)
 
 
 def skip_rejoin_delay(state: ClusterState) -> None:
     """Skip the wait after a minority, because there is proof that this node wasn't replaced."""
     state.availability.last_in_minority_at = None
-    if state.availability.phase is Phase.AWAITING_MAJORITY:
-        state.availability.phase = Phase.STARTING
 
 
 def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
@@ -156,7 +181,7 @@ def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
     state = turn.state
     if stall_ms <= turn.config.node_timeout_ms or not state.is_voter(state.myself):
         return
-    state.availability.awaiting_replies_since = turn.now
+    state.availability.reply_wait = ReplyWait("stall", turn.now)
     no_failover_promises.on_minority(state)
     update_availability(turn)
     for voter in list(state.voters.values()):
@@ -180,28 +205,27 @@ def _has_majority(turn: GossipTurn) -> bool:
 
 
 def _is_awaiting_majority_replies(turn: GossipTurn) -> bool:
-    """Return whether this node is still waiting for a majority to reply after a stall."""
+    """Return whether this node still needs replies from a majority after a start or a stall."""
     state, availability = turn.state, turn.state.availability
     if not state.is_voter(state.myself):
-        availability.awaiting_replies_since = None
-    since = availability.awaiting_replies_since
-    if since is None:
+        availability.reply_wait = None
+    if (wait := availability.reply_wait) is None:
         return False
     replied_count = sum(
-        voter is state.myself or (voter.pong_received_at or 0) > since
+        voter is state.myself or (voter.pong_received_at or 0) > wait.since
         for voter in state.voters.values()
     )
     if replied_count >= state.quorum:
-        availability.awaiting_replies_since = None
+        availability.reply_wait = None
     return replied_count < state.quorum
 
 
 def _is_awaiting_startup_replies(turn: GossipTurn) -> bool:
     """Return whether replies are only missing because this node has just started."""
-    since = turn.state.availability.awaiting_replies_since
-    if since is None or since != turn.state.availability.started_at:
+    wait = turn.state.availability.reply_wait
+    if wait is None or wait.cause != "startup":
         return False
-    return turn.state.has_quorum and turn.now - since < STARTUP_WRITABLE_DELAY_MS
+    return turn.state.has_quorum and turn.now - wait.since < STARTUP_WRITABLE_DELAY_MS
 
 
 def _slot_coverage_failure_reason(turn: GossipTurn) -> UnhealthyReason | None:

@@ -3,8 +3,8 @@
 The logic is in `availability`, `no_failover_promises`, `election`, `manual_failover` and `fencing`.
 """
 
-from enum import Enum
-from typing import NamedTuple
+from enum import Enum, auto
+from typing import Literal, NamedTuple
 
 from attrs import Factory, define
 
@@ -13,7 +13,7 @@ from .messages import NodeId
 
 
 class Phase(Enum):
-    """Whether a node may act. See the diagram in `availability`."""
+    """Whether a node may act. See `availability.PHASE_TRANSITIONS`."""
 
     #: The node hasn't heard from a majority since it started, or no node owns any slots.
     STARTING = "starting"
@@ -30,18 +30,59 @@ class Phase(Enum):
     FENCED = "fenced"
 
 
+class PhaseEvent(Enum):
+    """An observation that can change the phase."""
+
+    MAJORITY_REACHED = auto()
+    #: This node is still loading its data, or another node of its shard may have newer data.
+    DATA_REPORTS_PENDING = auto()
+    NEWER_REPLICA_FOUND = auto()
+    DATA_VERIFIED = auto()
+    REJOIN_WAIT_ENDED = auto()
+    #: A replica may have been elected, or may be about to be; see `fencing`.
+    ROLE_IN_DOUBT = auto()
+    #: The primary is back in contact, or has no slots left to protect.
+    ROLE_SETTLED = auto()
+    MINORITY_DETECTED = auto()
+    #: A majority hasn't replied yet, but only because this node has just started.
+    FIRST_REPLIES_PENDING = auto()
+    #: No majority can exist, for example after CLUSTER RESET.
+    NO_SLOT_OWNERS = auto()
+
+
+class DataState(Enum):
+    """Whether a node may rely on its data. This outlasts phases, such as a time in a minority."""
+
+    #: The node has restarted as a primary with slots or migrations, and a replica may be ahead.
+    UNVERIFIED = auto()
+    #: The comparison has ended, or was never needed. This state is final.
+    VERIFIED = auto()
+
+
+class ReplyWait(NamedTuple):
+    """A voter's wait for new replies from a majority, after it has been absent."""
+
+    cause: Literal["startup", "stall"]
+    since: int
+
+
 @define(eq=False)
 class Availability:
-    """A node's phase. The other fields are private to the `availability` module."""
+    """A node's phase, and the state that the next phase depends on."""
 
+    #: Only `availability._transition` changes it.
     phase: Phase = Phase.STARTING
-    #: Whether this node is a restarted primary that hasn't completed COMPARING yet.
-    must_compare_data_with_replicas: bool = False
+    #: Only `succession.end_data_comparison` changes it.
+    data_state: DataState = DataState.VERIFIED
     started_at: int | None = None
-    #: When this node started or its last stall ended. None once a majority has replied since then.
-    awaiting_replies_since: int | None = None
-    #: The last time at which this node was in a minority.
+    reply_wait: ReplyWait | None = None
+    #: The last time at which this node was in a minority, unless it may skip the rejoin delay.
     last_in_minority_at: int | None = None
+
+    @property
+    def has_verified_data(self) -> bool:
+        """False while a restarted primary must neither change its data nor sync a replica."""
+        return self.data_state is DataState.VERIFIED
 
     @property
     def serves_clients(self) -> bool:

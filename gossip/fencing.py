@@ -33,7 +33,7 @@ from typing import Final
 
 from . import availability, former_voters, manual_failover, no_failover_promises, polls
 from .commands import StartPoll
-from .failover_state import Phase
+from .failover_state import Phase, PhaseEvent
 from .failure import FAIL_UNDO_TIME_FACTOR, MAX_VOTERS_TO_NOTIFY
 from .heartbeat import TICK_MS
 from .messages import Header
@@ -295,4 +295,5 @@ def _set_fenced(turn: GossipTurn, *, is_fenced: bool) -> None:
     is_silent = turn.now - fence.last_contact_at >= _READ_SILENCE_LIMIT_MS
     fence.holds_reads = is_fenced and is_silent and _may_be_replaced_early(turn)
     if is_fenced != _is_fenced(turn):
-        availability.enter_phase(turn, Phase.FENCED if is_fenced else Phase.SERVING)
+        event = PhaseEvent.ROLE_IN_DOUBT if is_fenced else PhaseEvent.ROLE_SETTLED
+        availability.report_event(turn, event)

@@ -1,5 +1,6 @@
 """Invariants of a node's state, which must hold regardless of what peers send."""
 
+from .failover_state import Phase
 from .liveness import UNHEALTHY_NODE_FLAGS
 from .messages import NodeFlag, NodeId
 from .state import FAILING_FLAGS, ClusterState, Node, bitmap_to_mask
@@ -15,6 +16,7 @@ def check_all(state: ClusterState) -> None:
     The simulator calls this after every step, so it must be fast.
     """
     check_cheap(state)
+    _check_phase(state)
     seen = 0
     for node_id, node in state.nodes.items():
         rule = _find_node_violation(state, node_id, node)
@@ -25,7 +27,7 @@ def check_all(state: ClusterState) -> None:
             seen |= mask
     _require(seen == state.assigned_slots, "assigned slots differ from owned slots")
     others = len(state.nodes) - 1
-    _require(len(state.gossip_order) == others, "the gossip deck must hold all other nodes")
+    _require(len(state.gossip_order) == others, "the gossip order must hold all other nodes")
     _require(
         max(len(state.unlinked_nodes), len(state.awaiting_pong)) <= others,
         "a removed node is still tracked",
@@ -39,6 +41,19 @@ def check_all(state: ClusterState) -> None:
             raise BrokenInvariant("a link is stored under the wrong ID")
         if link.node is not None and state.nodes.get(link.node.node_id) is not link.node:
             raise BrokenInvariant("a link refers to an unknown node")
+
+
+def _check_phase(state: ClusterState) -> None:
+    myself, phase = state.myself, state.availability.phase
+    if not state.availability.has_verified_data:
+        _require(myself.is_primary, "a replica has unverified data")
+        _require(phase is not Phase.REJOINING, "a primary has skipped the data comparison")
+    if phase is Phase.YIELDING_TO_REPLICA:
+        _require(myself.requests_replacement, "a primary yields without asking to be replaced")
+    if phase is Phase.FENCED:
+        _require(bool(myself.slot_mask or state.importing_from), "a node without slots is fenced")
+    else:
+        _require(not state.fencing.holds_reads, "reads are held outside FENCED")
 
 
 def _find_node_violation(state: ClusterState, node_id: NodeId, node: Node) -> str | None:
@@ -55,7 +70,7 @@ def _find_node_violation(state: ClusterState, node_id: NodeId, node: Node) -> st
     if flags & FAILING_FLAGS == FAILING_FLAGS:
         return "a node is flagged both PFAIL and FAIL"
     if node.is_fast_failure and not flags & FAILING_FLAGS:
-        return "is_early is set without PFAIL or FAIL"
+        return "is_fast_failure is set without PFAIL or FAIL"
     if node.replica_of is not None and not flags & (NodeFlag.REPLICA | NodeFlag.HANDSHAKE):
         return "only replicas may have a primary"
     if node.config_epoch > state.current_epoch:
@@ -90,6 +105,8 @@ def check_cheap(state: ClusterState) -> None:
         raise BrokenInvariant("this node has flagged itself as failing")
     if myself.slot_mask != bitmap_to_mask(myself.slots):
         raise BrokenInvariant("this node's slot mask differs from its slot set")
+    if not state.availability.has_verified_data and state.availability.serves_clients:
+        raise BrokenInvariant("this node serves unverified data")
     if state.migrating_to or state.importing_from:
         _check_open_slots(state)
 

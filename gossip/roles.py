@@ -6,7 +6,7 @@ nodes. A node that becomes a replica has no slots. A primary is a target for rep
 never left in place.
 """
 
-from . import events, open_slots, outputs, reasons
+from . import events, open_slots, outputs, reasons, succession
 from .failover_attempts import end_election, end_manual_failover
 from .messages import NodeFlag, NodeId
 from .state import Node
@@ -32,7 +32,7 @@ def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeRe
     """Make this node a replica, or change its primary."""
     myself = turn.state.myself
     turn.state.fencing.own_replica_stands_until = 0
-    turn.state.availability.must_compare_data_with_replicas = myself.requests_replacement = False
+    succession.end_data_comparison(turn.state)
     set_replica_of(turn, myself, primary.node_id)
     open_slots.stop_migrating(turn, leaves_shard=primary.shard_id != myself.shard_id)
     end_manual_failover(turn, reasons.ManualFailoverEndReason.DONE)

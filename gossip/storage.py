@@ -13,6 +13,7 @@ restarting together with the same stale flag could turn a third node's suspicion
 
 from ..slots.randomness import RandomGenerator
 from .config import Config
+from .failover_state import Availability, DataState
 from .messages import NodeFlag, NodeId
 from .nodes_conf import StoredCluster, StoredNode
 from .state import FAILING_FLAGS, ClusterState, Node, bitmap_to_mask, mask_to_bitmap
@@ -149,7 +150,8 @@ def load_state(
         }
         # The targets may have taken these slots while this node was down.
         state.unadvertised_slots = set(state.migrating_to)
-        state.availability.must_compare_data_with_replicas = state.is_responsible_for_keys(myself)
+        if state.is_responsible_for_keys(myself):
+            state.availability = Availability(data_state=DataState.UNVERIFIED)
     apply_config(state, config)
     return state
 

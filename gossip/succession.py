@@ -26,7 +26,7 @@ from typing import Final
 from ..slots import history
 from . import events, outputs
 from .failover_attempts import election_node_timeout_ms
-from .failover_state import DataWait, Phase, ShardNodeDataReport
+from .failover_state import DataState, DataWait, PhaseEvent, ShardNodeDataReport
 from .messages import Fail, Heartbeat, HistoryTipExtension, MessageFlag, NodeFlag
 from .state import ClusterState, Node
 from .turn import GossipTurn
@@ -233,12 +233,14 @@ def report_members_not_waited_for(turn: GossipTurn) -> None:
 # ---- a restarted primary -------------------------------------------------------------------------
 
 
-def data_comparison_phase(turn: GossipTurn) -> Phase | None:
-    """Return COMPARING or YIELDING while another node may have newer data than this primary."""
+def compare_data(turn: GossipTurn) -> PhaseEvent:
+    """Continue comparing a restarted primary's data with its shard, and return the outcome."""
     state, myself = turn.state, turn.state.myself
+    if state.availability.has_verified_data:
+        return PhaseEvent.DATA_VERIFIED
     if turn.config.compares_data_after_restart and state.is_responsible_for_keys(myself):
         if not turn.local_data.is_loaded():
-            return Phase.COMPARING_DATA
+            return PhaseEvent.DATA_REPORTS_PENDING
         replicas = (
             node for node in _eligible_shard_members(state) if node.replica_of == myself.node_id
         )
@@ -250,15 +252,21 @@ def data_comparison_phase(turn: GossipTurn) -> Phase | None:
             _report_wait(turn, state.data_wait, newer or _awaited_members(turn))
             if newer:
                 _request_own_replacement(turn)
-                return Phase.YIELDING_TO_REPLICA
+                return PhaseEvent.NEWER_REPLICA_FOUND
             if must_wait_for_newer_data(turn):
-                return Phase.COMPARING_DATA
+                return PhaseEvent.DATA_REPORTS_PENDING
         elif newer:
             turn.emit(events.WaitExpired(tuple(node.node_id for node in newer)))
         report_members_not_waited_for(turn)
-    myself.requests_replacement = False
+    end_data_comparison(state)
     turn.request_local_action(outputs.StartHistoryBranch())
-    return None
+    return PhaseEvent.DATA_VERIFIED
+
+
+def end_data_comparison(state: ClusterState) -> None:
+    """Record that this node either continues with its own data, or follows another primary."""
+    state.availability.data_state = DataState.VERIFIED
+    state.myself.requests_replacement = False
 
 
 def _report_wait(turn: GossipTurn, wait: DataWait, awaited: list[Node]) -> None:

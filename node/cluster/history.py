@@ -59,7 +59,7 @@ class ShardHistory:
         if (primary := state.primary_of(state.myself)) is not None:
             return primary.config_epoch, 0
         # Before the comparison, a write such as FLUSHDB doesn't get a term above the replicas'.
-        if state.availability.must_compare_data_with_replicas:
+        if not state.availability.has_verified_data:
             return NO_TERM
         return self._own_term()
 

@@ -68,11 +68,9 @@ class RecordStream:
     @property
     def can_send(self) -> bool:
         """Whether this node may write. A stale primary could otherwise outrank its replica."""
-        return self._state.myself.is_primary and not (
-            self._state.availability.must_compare_data_with_replicas
-            or self._context.clock.is_loading_data
-            or self._replication.is_replica
-        )
+        if self._context.clock.is_loading_data or self._replication.is_replica:
+            return False
+        return self._state.myself.is_primary and self._state.availability.has_verified_data
 
     def send_if_changed(self) -> None:
         """Send the record unless the stream already has this version."""

@@ -192,7 +192,7 @@ class Routing:
 
         Otherwise, its size could make a stale primary outrank a replica with newer keys.
         """
-        if self._core.state.availability.must_compare_data_with_replicas:
+        if not self._core.state.availability.has_verified_data:
             raise _CLUSTERDOWN_ERRORS[DownReason.CLUSTER_DOWN]
 
     def _spans_databases(self, command: Command) -> bool:

@@ -51,8 +51,7 @@ def collect_readiness_state(
         split_cluster_evidence=None if planning is None else planning.split_cluster_evidence(),
         awaits_restore=planning is not None and planning.awaits_restore,
         has_slots=bool(primary.slot_mask),
-        may_be_missing_data=phase is not Phase.SERVING
-        and state.availability.must_compare_data_with_replicas,
+        may_be_missing_data=not state.availability.has_verified_data,
         may_have_been_replaced=phase is not Phase.SERVING,
         durable_not_ready_reason=shard.not_ready_reason(),
     )

@@ -123,9 +123,7 @@ class NodePlannerHost:
         if self._cluster.durable_shard.is_durable_mode_on:
             return self._cluster.durable_shard.not_ready_reason() is None
         if state.myself.is_primary:
-            return not (
-                state.myself.slot_mask and state.availability.must_compare_data_with_replicas
-            )
+            return state.availability.has_verified_data or not state.myself.slot_mask
         # A replica stays in sync if its primary dies, but not if the primary continues without it.
         is_current = (
             self._cluster.core.was_following_primary()

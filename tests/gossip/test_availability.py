@@ -1,13 +1,13 @@
-"""The phases that a node passes through, as in the diagram in `gossip.availability`."""
+"""The phases that a node passes through, according to `availability.PHASE_TRANSITIONS`."""
 
-from itertools import permutations
+from itertools import product
 
 import pytest
 
-from clustrio.gossip import availability
-from clustrio.gossip.commands import Failover
+from clustrio.gossip import availability, invariants
+from clustrio.gossip.commands import Failover, Reset
 from clustrio.gossip.events import AssertionFailed
-from clustrio.gossip.failover_state import Phase
+from clustrio.gossip.failover_state import DataState, Phase, PhaseEvent
 from clustrio.gossip.outputs import PhaseChanged, StartHistoryBranch
 
 from ..support.gossip_world import SimNode, World
@@ -125,18 +125,51 @@ def test_stalled_primary_stops_serving_until_majority_replies() -> None:
     assert sim.myself.is_replica
 
 
-def test_invalid_phase_transition_fails_assertion_and_has_no_effect() -> None:
+def test_reset_node_returns_to_starting() -> None:
+    sim = formed_cluster().sims["A"]
+    sim.run_command_ok(Reset())
+    assert phase_history(sim) == [Phase.STARTING]
+
+
+def test_event_without_table_entry_fails_assertion_and_has_no_effect() -> None:
     world = formed_cluster()
     core = world.sims["A"].core
-    compared, opened = {Phase.REJOINING, Phase.SERVING, Phase.FENCED}, {Phase.SERVING, Phase.FENCED}
-    for old, new in permutations(Phase, 2):
-        is_rejected = (
-            (new is Phase.FENCED and old is not Phase.SERVING)
-            or (new in (Phase.COMPARING_DATA, Phase.YIELDING_TO_REPLICA) and old in compared)
-            or (new is Phase.REJOINING and old in opened)
-        )
+    for old, event in product(Phase, PhaseEvent):
+        row = availability.PHASE_TRANSITIONS[old]
         core.state.availability.phase, turn = old, core._start_turn(world.now)
-        availability.enter_phase(turn, new)
-        assert any(isinstance(event, AssertionFailed) for event in turn.events) == is_rejected
-        assert core.state.availability.phase is (old if is_rejected else new)
-        assert turn.node_state_changes == ([] if is_rejected else [PhaseChanged(new)])
+        availability.report_event(turn, event)
+        new = core.state.availability.phase
+        assert new is row.get(event, old)
+        assert any(isinstance(each, AssertionFailed) for each in turn.events) == (event not in row)
+        assert turn.node_state_changes == ([] if new is old else [PhaseChanged(new)])
+
+
+@pytest.mark.parametrize("start", [Phase.STARTING, Phase.AWAITING_MAJORITY])
+@pytest.mark.parametrize(
+    "required",
+    [PhaseEvent.MAJORITY_REACHED, PhaseEvent.DATA_VERIFIED, PhaseEvent.REJOIN_WAIT_ENDED],
+)
+def test_no_path_to_serving_skips_a_safety_check(start: Phase, required: PhaseEvent) -> None:
+    reached = {start}
+    for _ in Phase:
+        rows = [availability.PHASE_TRANSITIONS[phase] for phase in reached]
+        reached |= {row[event] for row in rows for event in row if event is not required}
+    assert reached.isdisjoint({Phase.SERVING, Phase.FENCED})
+
+
+def test_phase_that_contradicts_other_state_breaks_an_invariant() -> None:
+    world = formed_cluster()
+    for name, phase, data_state, holds_reads, rule in (
+        ("A", Phase.SERVING, DataState.UNVERIFIED, False, "serves unverified data"),
+        ("A", Phase.FENCED, DataState.UNVERIFIED, False, "serves unverified data"),
+        ("A", Phase.REJOINING, DataState.UNVERIFIED, False, "skipped the data comparison"),
+        ("A", Phase.YIELDING_TO_REPLICA, DataState.UNVERIFIED, False, "yields without asking"),
+        ("A", Phase.SERVING, DataState.VERIFIED, True, "reads are held"),
+        ("D", Phase.STARTING, DataState.UNVERIFIED, False, "replica has unverified data"),
+        ("D", Phase.FENCED, DataState.VERIFIED, False, "without slots is fenced"),
+    ):
+        state = world.sims[name].core.state
+        state.availability.phase, state.availability.data_state = phase, data_state
+        state.fencing.holds_reads = holds_reads
+        with pytest.raises(invariants.BrokenInvariant, match=rule):
+            invariants.check_all(state)

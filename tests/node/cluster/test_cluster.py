@@ -159,9 +159,7 @@ def test_asking_before_multi_lasts_until_exec_or_discard() -> None:
     cluster = machine.enable_cluster_mode(
         SilentBus(), evolve(TWO_PRIMARY_CLUSTER, nodes=(own, peer))
     )
-    cluster.core.state.availability.awaiting_replies_since = (
-        None  # as if the other one had answered
-    )
+    cluster.core.state.availability.reply_wait = None  # As if the peer had replied.
     for _ in range(30):
         machine.clock.monotonic_ms += 100
         cluster.tick()

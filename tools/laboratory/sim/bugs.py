@@ -28,6 +28,7 @@ from ....gossip import (
 from ....gossip.command_handlers import run_command
 from ....gossip.commands import CommandResult, Request, SetSlotNode
 from ....gossip.failover_attempts import election_node_timeout_ms, end_election
+from ....gossip.failover_state import PhaseEvent
 from ....gossip.messages import FailoverAuthRequest, Header
 from ....gossip.reasons import ElectionEndReason
 from ....gossip.state import Link, Node
@@ -234,7 +235,12 @@ def trust_old_promises(replace: PatchFunction) -> None:
 
 def serve_after_empty_restart(replace: PatchFunction) -> None:
     """Let a primary serve after restarting empty, which wipes its replicas (as in Redis)."""
-    replace(succession.data_comparison_phase, do_nothing)
+
+    def skip_comparison(turn: GossipTurn) -> PhaseEvent:
+        succession.end_data_comparison(turn.state)
+        return PhaseEvent.DATA_VERIFIED
+
+    replace(succession.compare_data, skip_comparison)
 
 
 def break_promises(replace: PatchFunction) -> None:

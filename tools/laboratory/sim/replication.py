@@ -22,7 +22,7 @@ def maybe_reachable_primary(process: Process, network: Network) -> Process | Non
         return None
     if source.primary_id is not None and not source.is_synced:
         return None
-    if source.core.state.availability.must_compare_data_with_replicas:
+    if not source.core.state.availability.has_verified_data:
         return None
     return source
 
