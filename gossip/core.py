@@ -7,7 +7,7 @@ caller must apply in order (see `outputs`). The cheap invariants are checked aft
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias, cast
+from typing import Final, assert_never
 
 from ..slots.randomness import RandomGenerator
 from . import (
@@ -304,7 +304,7 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
         links.record_activity(turn, sender, link)
         if header is not None:
             record_header_epoch_and_offset(turn, sender, header)
-        _MESSAGE_HANDLERS[type(message)](turn, link, sender, message)
+        _on_member_message(turn, link, sender, message)
         # This comes last, because it needs both the offset and the tip of a paused primary.
         manual_failover.on_replication_progress(turn)
 
@@ -380,52 +380,39 @@ def record_header_epoch_and_offset(turn: GossipTurn, sender: Node, header: messa
     manual_failover.record_paused_offset(turn, sender, header)
 
 
-def _on_ping(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    heartbeat.on_ping(turn, link, sender, cast("messages.Ping | messages.Meet", message))
-
-
-def _on_pong(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    heartbeat.on_pong(turn, link, sender, cast("messages.Pong", message))
-
-
-def _on_fail(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    failure.on_fail(turn, sender, cast("messages.Fail", message))
-
-
-def _on_publish(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    publish = cast("messages.Publish", message)
-    turn.request_local_action(
-        outputs.DeliverPublish(publish.channel, publish.message, publish.sharded)
-    )
-
-
-def _on_failover_auth_request(
+def _on_member_message(
     turn: GossipTurn, link: Link, sender: Node, message: messages.Message
 ) -> None:
-    request = cast("messages.FailoverAuthRequest", message)
-    election.on_rival_candidate(turn, sender, request)
-    voting.on_vote_request(turn, link, sender, request)
-    fencing.on_vote_request(turn, sender, request.header)
-
-
-def _on_failover_auth_ack(
-    turn: GossipTurn, link: Link, sender: Node, message: messages.Message
-) -> None:
-    election.on_vote(turn, sender, cast("messages.FailoverAuthAck", message))
-
-
-def _on_mfstart(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    manual_failover.on_mfstart(turn, sender)
-
-
-def _on_update(turn: GossipTurn, link: Link, sender: Node, message: messages.Message) -> None:
-    claims.on_update_packet(turn, sender, cast("messages.Update", message))
+    match message:
+        case messages.Ping() | messages.Meet():
+            heartbeat.on_ping(turn, link, sender, message)
+        case messages.Pong():
+            heartbeat.on_pong(turn, link, sender, message)
+        case messages.ShardMessage():
+            _on_shard_message(turn, link, sender, message)
+        case messages.Publish(channel=channel, message=payload, sharded=sharded):
+            turn.request_local_action(outputs.DeliverPublish(channel, payload, sharded))
+        case messages.Fail():
+            failure.on_fail(turn, sender, message)
+        case messages.FailoverAuthRequest():
+            election.on_rival_candidate(turn, sender, message)
+            voting.on_vote_request(turn, link, sender, message)
+            fencing.on_vote_request(turn, sender, message.header)
+        case messages.FailoverAuthAck():
+            election.on_vote(turn, sender, message)
+        case messages.MfStart():
+            manual_failover.on_mfstart(turn, sender)
+        case messages.Update():
+            claims.on_update_packet(turn, sender, message)
+        case messages.PlanMessage() | messages.IgnoredMessage():
+            turn.emit(events.MessageDropped(sender.node_id, reasons.DropReason.UNKNOWN_TYPE))
+        case _:
+            assert_never(message)
 
 
 def _on_shard_message(
-    turn: GossipTurn, link: Link, sender: Node, message: messages.Message
+    turn: GossipTurn, link: Link, sender: Node, message: messages.ShardMessage
 ) -> None:
-    message = cast("messages.ShardMessage", message)
     if link is not sender.outbound_link or not message.payload.startswith(polls.MESSAGE_PREFIX):
         durable_shard.on_message(turn, link, sender, message)
         return
@@ -434,30 +421,6 @@ def _on_shard_message(
         polls.on_message(turn, sender, message)
     except ValueError:
         turn.emit(events.MessageDropped(sender.node_id, reasons.DropReason.UNKNOWN_TYPE))
-
-
-def _on_ignored_message(
-    turn: GossipTurn, link: Link, sender: Node, message: messages.Message
-) -> None:
-    turn.emit(events.MessageDropped(sender.node_id, reasons.DropReason.UNKNOWN_TYPE))
-
-
-_MessageHandler: TypeAlias = Callable[[GossipTurn, Link, Node, messages.Message], None]
-
-_MESSAGE_HANDLERS: Final[dict[type, _MessageHandler]] = {
-    messages.Ping: _on_ping,
-    messages.Meet: _on_ping,
-    messages.Pong: _on_pong,
-    messages.Fail: _on_fail,
-    messages.Publish: _on_publish,
-    messages.FailoverAuthRequest: _on_failover_auth_request,
-    messages.FailoverAuthAck: _on_failover_auth_ack,
-    messages.MfStart: _on_mfstart,
-    messages.Update: _on_update,
-    messages.ShardMessage: _on_shard_message,
-    messages.PlanMessage: _on_ignored_message,
-    messages.IgnoredMessage: _on_ignored_message,
-}
 
 
 def _on_config_changed(turn: GossipTurn, event: inputs.ConfigChanged) -> None:

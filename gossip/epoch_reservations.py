@@ -32,8 +32,8 @@ An endorsement doesn't bind the voter, which may vote in any later epoch immedia
 that chooses its epoch before it hears of E + 1 has to retry, so the new current epoch is broadcast,
 and no reservation starts in the first W after a primary with replicas has failed.
 
-Redis, Valkey and older versions of Clustrio never set the flag. They also refuse to vote in an old
-epoch, so the first case holds for them too, but an earlier vote goes unreported.
+Redis and Valkey never set the flag. They also refuse to vote in an old epoch, so the first case
+holds for them too, but an earlier vote goes unreported.
 """
 
 from collections.abc import Callable

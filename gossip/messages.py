@@ -187,7 +187,7 @@ class Header:
     slots: bytes = field(default=NO_SLOTS, repr=slots_repr)
     #: ID of the sender's primary. None for a primary, or a replica that has no primary yet.
     replica_of: NodeId | None = None
-    #: Clustrio only. The number of a promise request (see `granted_promise_id`), or 0.
+    #: Clustrio only. The number of a promise request (see `no_failover_promises`), or 0.
     promise_request_id: int = 0
     #: Clustrio only. The number of the promise request that this message grants, or 0.
     granted_promise_id: int = 0

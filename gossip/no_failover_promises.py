@@ -4,7 +4,7 @@ A primary normally waits for W (`rejoin_delay_ms`) after being in a minority, an
 startup, because another node may have won its slots or be about to. It can skip the wait if a
 majority of the voters, including itself, rules that out. To request this, its pings carry a
 question (`Header.promise_request_id`, a new number after each minority), and a reply on the same
-link can carry a promise (`Header.promise_id_granted_to_us`, the same number). Redis and Valkey
+link can carry a promise (`Header.granted_promise_id`, the same number). Redis and Valkey
 leave both fields at 0, so they never promise and the primary waits as usual.
 
 **The promise.** The voter guarantees that it hasn't voted to give the primary's slots to another
@@ -130,9 +130,7 @@ def has_majority_of_promises(turn: GossipTurn) -> bool:
 
 
 def on_promise_request(turn: GossipTurn, requester: Node, header: Header) -> int:
-    """Return the value of `promise_id_granted_to_us` for the reply to a ping: its question number,
-    or 0.
-    """
+    """Return `granted_promise_id` for the reply to a ping: the number of its request, or 0."""
     if not header.promise_request_id or not _may_promise(turn, requester, header):
         return 0
     if (

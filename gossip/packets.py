@@ -10,7 +10,7 @@
   dominate the CPU time.
 * Extensions are only sent to nodes that have advertised support for them.
 * The PAUSED flag is only sent to the replica that requested the manual failover.
-* Each ping carries this node's pending promise request, if any (see `granted_promise_id`).
+* Each ping carries this node's pending promise request, if any (see `no_failover_promises`).
 """
 
 from itertools import islice

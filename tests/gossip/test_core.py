@@ -5,7 +5,7 @@ from typing import get_args
 import attrs
 import pytest
 
-from clustrio.gossip import core, inputs, messages
+from clustrio.gossip import core, inputs
 from clustrio.gossip.messages import Ping, Pong
 from clustrio.gossip.outputs import CloseLink, Connect, LinkAction, Outputs
 
@@ -24,9 +24,8 @@ def test_gossip_output_fields_are_declared_in_execution_order() -> None:
     ]
 
 
-def test_every_gossip_input_and_message_has_handler() -> None:
+def test_every_gossip_input_has_handler() -> None:
     assert set(core._INPUT_HANDLERS) == set(get_args(inputs.Input))
-    assert set(core._MESSAGE_HANDLERS) == set(get_args(messages.Message))
 
 
 @pytest.mark.parametrize(
