@@ -7,10 +7,9 @@ The format is that of Redis 7.0 to 7.2, with one line per node:
 The last line is `vars currentEpoch N lastVoteEpoch M`.
 
 * Redis 7.0 treats everything after the first comma as the hostname, so it misreads auxiliary
-  fields. Both 7.0 and 7.2 skip unknown variables, however. The default,
-  `AuxFieldStyle.IN_VARS_LINE`, therefore writes `vars shard-id:<node id> <value>` lines, which
-  every version can load. `AuxFieldStyle.REDIS_7_2` writes auxiliary fields as 7.2 does. Both styles
-  can be read.
+  fields. Both 7.0 and 7.2 skip unknown variables, however. This module therefore writes
+  `vars shard-id:<node id> <value>` lines, which every version can load. It also reads auxiliary
+  fields as 7.2 writes them.
 * Redis will load a truncated file, and lose its last vote. This parser is stricter: a file that is
   inconsistent or has no complete last line is rejected as corrupt.
 * Every string is validated before it's written, so that data from another node can't corrupt a
@@ -29,13 +28,6 @@ from . import limits
 from .messages import NO_SLOTS, NodeFlag, NodeId, format_slots, slots_repr
 from .records import record
 from .slot_record import EMPTY_RECORD, SlotRecord, parse_slot_record
-
-
-class AuxFieldStyle(enum.Enum):
-    """How to write auxiliary fields."""
-
-    IN_VARS_LINE = "as variables; 7.0 and 7.2 load it"
-    REDIS_7_2 = "behind the host name, as 7.2 writes them"
 
 
 class CorruptionReason(enum.Enum):
@@ -165,24 +157,18 @@ _PORT_AUX_NAMES: Final = ("tls-port", "tcp-port")
 # ---- writing ------------------------------------------------------------------------------------
 
 
-def encode_nodes_conf(
-    cluster: StoredCluster,
-    style: AuxFieldStyle = AuxFieldStyle.IN_VARS_LINE,
-    *,
-    tls_cluster: bool = False,
-) -> bytes:
+def encode_nodes_conf(cluster: StoredCluster, *, tls_cluster: bool = False) -> bytes:
     """Return the file's contents. Raise ValueError if a string would corrupt its line.
 
     If `tls_cluster` is true, `port` is the TLS port and `pport` is the plain TCP port.
     """
     nodes = [node for node in cluster.nodes if not node.flags & NodeFlag.HANDSHAKE]
-    lines = [_format_node_line(node, cluster, style, tls_cluster=tls_cluster) for node in nodes]
-    if style is AuxFieldStyle.IN_VARS_LINE:
-        lines += [
-            f"vars {name}:{node.node_id} {value}"
-            for node in nodes
-            for name, value in _aux_fields(node, tls_cluster=tls_cluster)
-        ]
+    lines = [_format_node_line(node, cluster) for node in nodes]
+    lines += [
+        f"vars {name}:{node.node_id} {value}"
+        for node in nodes
+        for name, value in _aux_fields(node, tls_cluster=tls_cluster)
+    ]
     if cluster.unclaimed_slots != NO_SLOTS:
         slots = format_slots(cluster.unclaimed_slots).replace(" ", ",")
         lines.append(f"vars {_UNCLAIMED_SLOTS_VAR} {slots}")
@@ -213,16 +199,10 @@ def format_flags(flags: int) -> str:
     return ",".join(token for flag, token in _FLAG_NAMES if flags & flag) or "noflags"
 
 
-def _format_node_line(
-    node: StoredNode, cluster: StoredCluster, style: AuxFieldStyle, *, tls_cluster: bool
-) -> str:
+def _format_node_line(node: StoredNode, cluster: StoredCluster) -> str:
     address = f"{_require_match(_IP_PATTERN, node.ip)}:{node.port}@{node.cport}"
     if node.hostname:
         address += f",{_require_match(_HOSTNAME_PATTERN, node.hostname)}"
-    if style is AuxFieldStyle.REDIS_7_2:
-        address += "" if node.hostname else ","
-        aux_fields = _aux_fields(node, tls_cluster=tls_cluster, with_port=True)
-        address += "".join(f",{name}={value}" for name, value in aux_fields)
     fields = [
         _require_match(_NODE_ID_PATTERN, node.node_id),
         address,
@@ -244,14 +224,9 @@ def _format_node_line(
     return " ".join(fields)
 
 
-def _aux_fields(
-    node: StoredNode, *, tls_cluster: bool, with_port: bool = False
-) -> Iterator[tuple[str, str]]:
-    """Yield the auxiliary fields in the order used by Redis 7.2.
-
-    Redis 7.2 always includes the other port, even if it's 0. Set `with_port` to do the same.
-    """
-    if node.pport or with_port:
+def _aux_fields(node: StoredNode, *, tls_cluster: bool) -> Iterator[tuple[str, str]]:
+    """Yield the auxiliary fields in the order used by Redis 7.2."""
+    if node.pport:
         yield _PORT_AUX_NAMES[tls_cluster], str(node.pport)
     if node.human_nodename:
         yield _NODENAME_AUX, _require_match(_AUX_FIELD_PATTERN, node.human_nodename)

@@ -8,7 +8,6 @@ from attrs import evolve
 
 from clustrio.gossip.messages import NodeFlag, format_slots
 from clustrio.gossip.nodes_conf import (
-    AuxFieldStyle,
     CorruptionReason,
     NodesConfError,
     StoredCluster,
@@ -122,20 +121,19 @@ def test_nodes_conf_in_redis_7_2_format_round_trips() -> None:
     assert (myself.hostname, myself.shard_id, myself.pport) == ("", SHARD, 0)
     assert (replica.hostname, replica.human_nodename) == ("h.example", "left")
     assert (replica.shard_id, replica.pport) == (SHARD, 7012)
-    assert encode_nodes_conf(cluster, AuxFieldStyle.REDIS_7_2) == text
+    assert decode_nodes_conf(encode_nodes_conf(cluster)) == cluster
 
 
 # ---- what we write ------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("style", AuxFieldStyle)
 @pytest.mark.parametrize("tls_cluster", [False, True])
-def test_nodes_conf_round_trips_in_every_style(style: AuxFieldStyle, tls_cluster: bool) -> None:
-    text = encode_nodes_conf(CLUSTER, style, tls_cluster=tls_cluster)
+def test_nodes_conf_round_trips(tls_cluster: bool) -> None:
+    text = encode_nodes_conf(CLUSTER, tls_cluster=tls_cluster)
     assert decode_nodes_conf(text) == CLUSTER
 
 
-def test_default_nodes_conf_style_keeps_redis_7_0_node_lines() -> None:
+def test_nodes_conf_keeps_redis_7_0_node_lines() -> None:
     assert encode_nodes_conf(CLUSTER).decode().splitlines() == [
         f"{B} fe80::1:7002@17002 slave,fail?,nofailover {A} 1700000000123 1700000000456 7"
         " disconnected",
@@ -174,12 +172,9 @@ def test_nodes_conf_omits_nodes_in_handshake() -> None:
         evolve(PRIMARY, unknown_aux_fields=(("zone", "a b"),)),
     ],
 )
-@pytest.mark.parametrize("style", AuxFieldStyle)
-def test_nodes_conf_encoder_rejects_values_that_would_corrupt_line(
-    node: StoredNode, style: AuxFieldStyle
-) -> None:
+def test_nodes_conf_encoder_rejects_values_that_would_corrupt_line(node: StoredNode) -> None:
     with pytest.raises(ValueError, match="cannot be stored in"):
-        encode_nodes_conf(evolve(CLUSTER, nodes=(node,)), style)
+        encode_nodes_conf(evolve(CLUSTER, nodes=(node,)))
 
 
 def test_node_flags_are_formatted_like_redis() -> None:
@@ -369,7 +364,9 @@ def test_nodes_conf_truncated_at_any_offset_is_rejected() -> None:
 
 def test_randomly_mutated_nodes_conf_is_rejected_or_round_trips() -> None:
     rng = random.Random(SEED)
-    text = encode_nodes_conf(CLUSTER, AuxFieldStyle.REDIS_7_2)
+    redis_7_2_line = f"{'e' * 40} ::1:1@2,,tls-port=3,shard-id={SHARD} master - 0 0 0 connected\n"
+    text = redis_7_2_line.encode() + encode_nodes_conf(CLUSTER)
+    decode_nodes_conf(text)
     corrupt_count = 0
     for _ in range(2_000):
         changed = bytearray(text)

@@ -9,12 +9,7 @@ import pytest
 
 from clustrio.gossip.inputs import LinkAccepted, MessageReceived
 from clustrio.gossip.messages import Header, MessageFlag, NodeFlag, Ping
-from clustrio.gossip.nodes_conf import (
-    AuxFieldStyle,
-    StoredCluster,
-    decode_nodes_conf,
-    encode_nodes_conf,
-)
+from clustrio.gossip.nodes_conf import StoredCluster, decode_nodes_conf, encode_nodes_conf
 from clustrio.gossip.outputs import Send
 from clustrio.gossip.wire import decode_untrusted, encode
 from clustrio.node.cluster.options import GOSSIP_DIRECTIVES
@@ -52,8 +47,7 @@ class RoundTripBus(SilentBus):
         self.sent_count = 0
 
     def save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> None:
-        for style in AuxFieldStyle:
-            assert decode_nodes_conf(encode_nodes_conf(stored, style)).myself.ip == stored.myself.ip
+        assert decode_nodes_conf(encode_nodes_conf(stored)).myself.ip == stored.myself.ip
 
     def send(self, order: Send) -> None:
         assert decode_untrusted(encode(order.message)) == order.message
