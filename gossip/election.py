@@ -288,10 +288,8 @@ def _reschedule_by_rank(turn: GossipTurn, election: Election, primary: Node) -> 
         turn.emit(events.ElectionDelayed(added_ms, election.rank, election.failed_primary_rank))
     if turn.now >= election.starts_at or rank or failed_rank:
         return
-    siblings, reports = (
-        eligible_sibling_replicas(turn, primary),
-        turn.state.failure_reports.get(primary, {}),
-    )
+    siblings = eligible_sibling_replicas(turn, primary)
+    reports = turn.state.failure_reports.get(primary, {})
     # A sibling's failure report for our primary arrives in the same packet as its tip.
     if all(s.node_id in reports for s in siblings):
         election.starts_at = turn.now
@@ -438,10 +436,8 @@ def _is_request_outdated(turn: GossipTurn, election: Election) -> bool:
 def _may_be_overtaken_by_sibling(turn: GossipTurn, election: Election) -> bool:
     """Return whether we may have been overtaken by a sibling, whose voters would deny us."""
     primary = turn.state.primary_of(turn.state.myself)
-    siblings, epoch = (
-        [] if primary is None else eligible_sibling_replicas(turn, primary),
-        election.epoch or 0,
-    )
+    siblings = [] if primary is None else eligible_sibling_replicas(turn, primary)
+    epoch = election.epoch or 0
     # A sibling's request precedes its heartbeats in that epoch. Without a request, the epoch was
     # raised by another node, for example by a reservation.
     is_quiet = election.sibling_request_epoch < epoch

@@ -438,14 +438,9 @@ def _process_extensions(
         elif isinstance(extension, messages.ForgottenNode) and not link.is_inbound:
             # Only an outbound link establishes the sender's identity.
             _process_forgotten_node(turn, sender, extension)
-    if (sender.hostname, sender.human_nodename) != (
-        names[messages.Hostname],
-        names[messages.HumanNodename],
-    ):
-        sender.hostname, sender.human_nodename = (
-            names[messages.Hostname],
-            names[messages.HumanNodename],
-        )
+    reported_names = names[messages.Hostname], names[messages.HumanNodename]
+    if (sender.hostname, sender.human_nodename) != reported_names:
+        sender.hostname, sender.human_nodename = reported_names
         turn.schedule_save()
     primary = turn.state.shard_primary(sender)
     if not shard_id and primary is not None:

@@ -160,10 +160,8 @@ def record_vote_to_replace(turn: GossipTurn, primary: Node, claimed: int) -> Non
     """Record a vote for a replica of `primary` that claims these slots."""
     for owner in (primary, *turn.state.slot_owners.values()):
         if owner is primary or owner.slot_mask & claimed:
-            owner.we_voted_to_replace_in_epoch, owner.we_voted_to_replace_at = (
-                turn.state.current_epoch,
-                turn.now,
-            )
+            owner.we_voted_to_replace_in_epoch = turn.state.current_epoch
+            owner.we_voted_to_replace_at = turn.now
 
 
 def is_bound_by_promise(turn: GossipTurn, claimed: int) -> bool:

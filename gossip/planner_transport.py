@@ -40,10 +40,8 @@ def open_probe_link(turn: GossipTurn, request: commands.ProbeAddress) -> command
 def send_plan_message(
     turn: GossipTurn, request: commands.SendPlanMessage
 ) -> commands.CommandResult:
-    full, light = (
-        PlanMessage(turn.build_header(), request.payload),
-        PlanMessage(None, request.payload),
-    )
+    full = PlanMessage(turn.build_header(), request.payload)
+    light = PlanMessage(None, request.payload)
     for link_id in request.link_ids:
         if (link := turn.state.links.get(link_id)) is not None:
             turn.send_on_link(link, light if link.peer_has_planner else full)

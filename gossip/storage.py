@@ -79,10 +79,8 @@ def _to_stored_node(state: ClusterState, node: Node) -> StoredNode:
     epoch = node.config_epoch if primary is None else primary.config_epoch
     slots = node.slots
     is_connected = node is state.myself or node.is_linked
-    has_pending_ping, has_answered = (
-        node.ping_sent_at is not None,
-        node.pong_received_at is not None,
-    )
+    has_pending_ping = node.ping_sent_at is not None
+    has_answered = node.pong_received_at is not None
     if (
         cached is not None
         and (flags, epoch, is_connected) == (cached.flags, cached.config_epoch, cached.is_connected)

@@ -83,10 +83,8 @@ def on_heartbeat(turn: GossipTurn, sender: Node, message: Heartbeat) -> None:
 
 def compare_data_recency(turn: GossipTurn, node: Node) -> int:
     """Return 1 if a node's last report outranks this node, 0 for a tie, and otherwise -1."""
-    theirs, mine = (
-        None if node.data_report is None else node.data_report.history_tip,
-        turn.local_data.history_tip(),
-    )
+    theirs = None if node.data_report is None else node.data_report.history_tip
+    mine = turn.local_data.history_tip()
     if theirs is None or mine is None:
         offset = turn.local_data.replication_offset()
         return (node.replication_offset > offset) - (node.replication_offset < offset)
@@ -100,10 +98,8 @@ def peer_has_newer_data(turn: GossipTurn, node: Node) -> bool:
 
 def was_following_primary(turn: GossipTurn) -> bool:
     """Return whether this replica was following its primary until the primary failed."""
-    primary, silence_ms = (
-        turn.state.primary_of(turn.state.myself),
-        turn.local_data.current_primary_silence_ms(),
-    )
+    primary = turn.state.primary_of(turn.state.myself)
+    silence_ms = turn.local_data.current_primary_silence_ms()
     if primary is None or silence_ms is None or turn.state.replicating_from != primary.node_id:
         return False
     if any(isinstance(change, outputs.BecomeReplica) for change in turn.node_state_changes):

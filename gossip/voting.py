@@ -45,10 +45,8 @@ def on_vote_request(
     primary = state.primary_of(candidate)
     state.last_vote_epoch = state.current_epoch
     if primary is not None:
-        primary.we_voted_for_its_replica_at, primary.replica_id_we_voted_for = (
-            turn.now,
-            candidate.node_id,
-        )
+        primary.we_voted_for_its_replica_at = turn.now
+        primary.replica_id_we_voted_for = candidate.node_id
         no_failover_promises.record_vote_to_replace(
             turn, primary, _contested_slots(state, message.header)
         )

@@ -174,10 +174,8 @@ def parse_hard_state(tokens: Sequence[str]) -> HardState:
 def parse_witness_state(tokens: Sequence[str]) -> WitnessState:
     """Parse a witness's persistent state."""
     values = _NameValuePairs(tokens)
-    since, promised = (
-        ConfigVersion(*values.take("since", parse_number_pair)),
-        values.take("promised", parse_number),
-    )
+    since = ConfigVersion(*values.take("since", parse_number_pair))
+    promised = values.take("promised", parse_number)
     update_number, ahead = values.take("notice", parse_number), values.take("ahead", parse_id)
     values.check_all_consumed()
     return WitnessState(

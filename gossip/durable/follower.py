@@ -112,10 +112,8 @@ def on_attach_reply(turn: MemberTurn, sender: NodeId, message: AttachReply) -> N
         return
     if message.resume_offset < state.log_end:
         turn.truncate_log_at_offset = message.resume_offset
-        state.config_history, state.log_end = (
-            truncate_history(state.config_history, message.resume_offset),
-            message.resume_offset,
-        )
+        state.config_history = truncate_history(state.config_history, message.resume_offset)
+        state.log_end = message.resume_offset
         state.written_offset = min(state.written_offset, message.resume_offset)
         turn.must_save = True
     state.is_attached_to_primary = True

@@ -234,11 +234,9 @@ def on_attach_request(turn: MemberTurn, sender: NodeId, message: AttachRequest) 
     state = turn.state
     if state.role is Role.PRIMARY and message.term == state.term:
         progress = follower_progress(turn, sender)
-        progress.match_offset, progress.awaited_offset, progress.ack_awaited_since = (
-            0,
-            state.log_end,
-            turn.now,
-        )
+        progress.match_offset = 0
+        progress.awaited_offset = state.log_end
+        progress.ack_awaited_since = turn.now
         progress.catch_up_round_ms = FOREVER
         offset = divergence_offset(
             term_end_positions(state.config_history, state.log_end), message.term_ends

@@ -514,10 +514,8 @@ class Planner:
             count = attempts.attempt_count
         if count >= MAX_STEP_ATTEMPTS:
             failed_step = FailedStep(step.kind, host.last_step_failure())
-            self._step_attempts, self._skipped_step = (
-                None,
-                SkippedStep(now + SKIP_FAILED_STEP_MS, failed_step),
-            )
+            self._step_attempts = None
+            self._skipped_step = SkippedStep(now + SKIP_FAILED_STEP_MS, failed_step)
             return False
         if (
             self._consent_round is None

@@ -375,10 +375,8 @@ class Discovery:
 
     def _try_create_cluster(self, addresses: list[Address], now: int) -> Declaration | Plan:
         host, settings = self._host, self.settings
-        half_ms, busy = (
-            settings.consent_timeout_ms // 2,
-            self._addresses_awaiting_reply(addresses, now),
-        )
+        half_ms = settings.consent_timeout_ms // 2
+        busy = self._addresses_awaiting_reply(addresses, now)
         if (
             self._consent_requested_at is None
             or now - self._consent_requested_at > half_ms + self._extra_consent_wait_ms
