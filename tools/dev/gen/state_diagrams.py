@@ -47,7 +47,8 @@ def draw(table: Mapping[_State, Mapping[_Event, _State]]) -> str:
 
 
 def _in_declaration_order(members: Iterable[_State]) -> list[_State]:
-    return sorted(set(members), key=lambda member: list(type(member)).index(member))
+    used = set(members)
+    return [member for enum in {type(each) for each in used} for member in enum if member in used]
 
 
 def _draw_arrow(lanes: str, sources: list[int], target: int) -> str:
