@@ -41,11 +41,11 @@ from .jobs import (
     CANCELLED_MESSAGE,
     DEMOTED_MESSAGE,
     FLUSHED_MESSAGE,
-    JOB_TRANSITIONS,
     SLOTS_NO_LONGER_OWNED_MESSAGE,
     STEP_RETRY_TIMEOUT_MS,
     WRITES_PAUSED_MESSAGE,
     JobEndedError,
+    JobEvent,
     JobLog,
     JobState,
     MigrationDirection,
@@ -205,10 +205,10 @@ class SlotMigrationCoordinator:
         if job.is_handing_over:
             return False
         if job.state is JobState.FAILED:
-            self._set_state(job, JobState.CANCELLED)
+            self._apply_event(job, JobEvent.CANCEL)
             job.error_message = message
         else:
-            self.end_job(job, JobState.CANCELLED, message)
+            self.end_job(job, JobEvent.CANCEL, message)
         return True
 
     # --- cluster events ---------------------------------------------------------------------------
@@ -228,7 +228,7 @@ class SlotMigrationCoordinator:
         """End all active jobs, because this node has become a replica."""
         for job in self.job_log.active_jobs():
             if not (job.state is JobState.GRANTED and self._cluster.is_giving_up_slots):
-                self.end_job(job, JobState.FAILED, DEMOTED_MESSAGE)
+                self.end_job(job, JobEvent.DEMOTED, DEMOTED_MESSAGE)
 
     def on_tick(self) -> None:
         """Fail imports whose source has timed out, or whose keys can't be written to the AOF."""
@@ -255,13 +255,13 @@ class SlotMigrationCoordinator:
     def fail_job(self, job: SlotMigrationJob, message: str) -> None:
         """Mark an active job as failed, unless its handover has started."""
         if not job.is_handing_over:
-            self.end_job(job, JobState.FAILED, message)
+            self.end_job(job, JobEvent.ERROR, message)
 
-    def end_job(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
+    def end_job(self, job: SlotMigrationJob, event: JobEvent, message: str = "") -> None:
         """End a job unless it has ended, and delete the keys of an unfinished import."""
         if job.has_ended:
             return
-        self.set_active_job_state(job, state)
+        self._apply_event(job, event)
         job.error_message = message
         job.unacknowledged_bytes = 0
         if job.direction is MigrationDirection.EXPORT:
@@ -275,24 +275,22 @@ class SlotMigrationCoordinator:
                 staged.close()
                 self._cluster.slot_trimmer.delete_slot_keys(job.slots)
                 self._record_incoming_slots(job, is_incoming=False)
-        text = f"Slot migration {job.name} of {job.ranges_text}: {state.value}. {message}"
-        (self._context.log.notice if state is JobState.SUCCESS else self._context.log.warning)(
-            text.strip()
-        )
+        text = f"Slot migration {job.name} of {job.ranges_text}: {job.state.value}. {message}"
+        log = self._context.log
+        (log.notice if job.state is JobState.SUCCESS else log.warning)(text.strip())
         job.stop_callback()
 
-    def set_active_job_state(self, job: SlotMigrationJob, state: JobState) -> None:
-        """Set the state of a job. Raise JobEndedError if it has already ended."""
+    def advance_job(self, job: SlotMigrationJob, event: JobEvent) -> None:
+        """Report the progress of a job. Raise JobEndedError if it has already ended."""
         if job.has_ended:
             raise JobEndedError
-        self._set_state(job, state)
+        self._apply_event(job, event)
 
-    def _set_state(self, job: SlotMigrationJob, state: JobState) -> None:
-        assert state in JOB_TRANSITIONS[job.direction][job.state], (job.state, state)
-        job.previous_state, job.state = job.state, state
-        job.wait_reason = ""
+    def _apply_event(self, job: SlotMigrationJob, event: JobEvent) -> None:
+        job.apply_event(event, self._cluster.core.state.slot_record)
         job.updated_ms = self._context.clock.unfrozen_now_ms
-        self._context.observers.notify(MigrationStepped(state.value, job.source_id, job.target_id))
+        step = MigrationStepped(job.state.value, job.source_id, job.target_id)
+        self._context.observers.notify(step)
 
     # --- the source side, called by the runtime ---------------------------------------------------
 
@@ -300,7 +298,7 @@ class SlotMigrationCoordinator:
         self, job: SlotMigrationJob, dialect: RdbDialect = RdbDialect.REDIS
     ) -> SlotExport:
         """Start reading the slots, serializing values in the target's `dialect`."""
-        self.set_active_job_state(job, JobState.SNAPSHOTTING)
+        self.advance_job(job, JobEvent.ESTABLISHED)
         self._cluster.slot_trimmer.propagate_pending(job.slots)
         export = SlotExport(
             self._context, job.slots, lambda: self.fail_job(job, FLUSHED_MESSAGE), dialect
@@ -317,14 +315,14 @@ class SlotMigrationCoordinator:
         """Pause all requests for the slots. Return False if MIGRATE currently has keys locked."""
         if self._request_holds.are_keys_locked:
             return False
-        self.set_active_job_state(job, JobState.PAUSED)
+        self.advance_job(job, JobEvent.REQUESTS_HELD)
         self._request_holds.hold_slots(job.slots)
         job.paused_at_ns = self._context.timer_ns()
         return True
 
     def grant_handover(self, job: SlotMigrationJob) -> None:
         """Record that the slots are released, after which the job can only wait for the result."""
-        self.set_active_job_state(job, JobState.GRANTED)
+        self.advance_job(job, JobEvent.SLOTS_RELEASED)
         self._exports[job].close()
 
     def release_export_resources(self, job: SlotMigrationJob) -> None:
@@ -379,7 +377,7 @@ class SlotMigrationCoordinator:
             job.stop_callback()  # Stop resending the request.
         else:
             self.job_log.add(job)
-        self.set_active_job_state(job, JobState.RECEIVING)
+        self.advance_job(job, JobEvent.ESTABLISHED)
         job.last_ack_ms = job.updated_ms
         self._imports[job] = SlotImport(self._context, self._eviction, self._gate, session, slots)
         self._source_sessions[job] = session
@@ -477,7 +475,7 @@ class SlotMigrationCoordinator:
         job = self.import_job_of(session)
         if (reason := self._claim_obstacle()) is not None:
             raise CommandError(f"ERR {reason}".encode())
-        self.finish_import(job, JobState.SUCCESS, "")
+        self.finish_import(job, JobEvent.COMMITTED)
         self._run_cluster_command(commands.ClaimSlots(job.slot_mask))
         state = self._cluster.core.state
         gain = Gain("", job.slot_mask, state.myself.config_epoch - 1)
@@ -506,7 +504,7 @@ class SlotMigrationCoordinator:
         if reason is None:
             del self._preparations[job]
             if job.state is JobState.RECEIVING:
-                self.set_active_job_state(job, JobState.PREPARED)
+                self.advance_job(job, JobEvent.COPY_SETTLED)
         return reason
 
     def _find_obstacle(self, job: SlotMigrationJob) -> str | None:
@@ -552,7 +550,7 @@ class SlotMigrationCoordinator:
         job.key_count = self._imports.pop(job).close()
         job.stop_callback = do_nothing
 
-    def finish_import(self, job: SlotMigrationJob, state: JobState, message: str) -> None:
+    def finish_import(self, job: SlotMigrationJob, event: JobEvent, message: str = "") -> None:
         """End an import and keep its keys."""
         self.keep_imported_keys(job)
-        self.end_job(job, state, message)
+        self.end_job(job, event, message)

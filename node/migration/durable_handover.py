@@ -16,6 +16,7 @@ from .coordinator import SlotMigrationCoordinator
 from .jobs import (
     DEMOTED_MESSAGE,
     TARGET_LOST_DATA_MESSAGE,
+    JobEvent,
     JobState,
     MigrationDirection,
     SlotMigrationJob,
@@ -58,9 +59,9 @@ class DurableHandovers:
             return  # The previous primary started this job.
         if is_accepted:
             self._cluster.give_up_exported_slots(job.slot_mask, job.target_id)
-            self._migration.end_job(job, JobState.SUCCESS, "")
+            self._migration.end_job(job, JobEvent.COMMITTED)
         else:
-            self._migration.end_job(job, JobState.FAILED, TARGET_LOST_DATA_MESSAGE)
+            self._migration.end_job(job, JobEvent.HANDOVER_FAILED, TARGET_LOST_DATA_MESSAGE)
 
     # --- the target ------------------------------------------------------------------------------
 
@@ -73,7 +74,7 @@ class DurableHandovers:
         """Complete the import after this shard has taken ownership of its slots."""
         job = self._migration.job_log.maybe_find(migration_id, MigrationDirection.IMPORT)
         if job is not None:
-            self._migration.finish_import(job, JobState.SUCCESS, "")
+            self._migration.finish_import(job, JobEvent.COMMITTED)
 
     def on_stepped_down(self) -> None:
         """End all jobs without appending to the log."""
@@ -81,5 +82,5 @@ class DurableHandovers:
             if job.state is JobState.RECEIVING:
                 # The keys are in the log, so as a replica this node must keep them until a primary
                 # deletes them.
-                self._migration.finish_import(job, JobState.FAILED, DEMOTED_MESSAGE)
+                self._migration.finish_import(job, JobEvent.DEMOTED, DEMOTED_MESSAGE)
         self._migration.on_demoted()

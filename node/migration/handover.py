@@ -10,14 +10,16 @@
 A target that no longer has the complete copy answers "declined", and the source takes the slots
 back. Each side works only from its slot record, so a successor starts again at the first step, and
 every step can be repeated. The jobs merely report the progress.
+
+Each step returns what it waits for, or an event. The tables in `handover_steps` map that event to
+the next step.
 """
 
 from collections.abc import Callable, Mapping
-from enum import Enum, auto
 from textwrap import shorten
 from typing import Final, NamedTuple
 
-from attrs import define, evolve
+from attrs import evolve
 
 from ...gossip import commands
 from ...gossip.failover_state import Phase
@@ -41,9 +43,18 @@ from ..dispatch.holds import RequestHolds
 from ..protocol_events import HandoverAbandoned
 from ..replication.state import Replication
 from .coordinator import SlotMigrationCoordinator
+from .handover_steps import (
+    Answer,
+    GainProgress,
+    HandoverEvent,
+    ReleaseProgress,
+    SourceStep,
+    TargetStep,
+)
 from .jobs import (
     SLOTS_NO_LONGER_OWNED_MESSAGE,
     TARGET_LOST_DATA_MESSAGE,
+    JobEvent,
     JobState,
     MigrationDirection,
     SlotMigrationJob,
@@ -68,54 +79,10 @@ _GAVE_UP_MESSAGE: Final = (
 )
 
 
-class SourceStep(Enum):
-    """The steps of a release."""
-
-    SETTLING = auto()
-    OFFERING = auto()
-    #: The target has declined or is gone. The voters know whether it has claimed the slots.
-    POLLING = auto()
-    RECLAIMING = auto()
-
-
-class TargetStep(Enum):
-    """The steps of a gain."""
-
-    SETTLING = auto()
-    CLAIMING = auto()
-    CONFIRMING = auto()
-
-
 class _Offer(NamedTuple):
     migration_id: str
     slots: int
     epoch: int
-
-
-class _Answer(NamedTuple):
-    sender: NodeId
-    is_accepted: bool
-
-
-@define(eq=False)
-class _ReleaseProgress:
-    migration_id: str
-    settlement: Settlement
-    step: SourceStep = SourceStep.SETTLING
-    next_offer_ms: int = 0
-    #: When the target's shard was last seen with a primary.
-    target_seen_ms: int = 0
-    answer: _Answer | None = None
-    poll_number: int = 0
-    above_epoch: int = 0
-
-
-@define(eq=False)
-class _GainProgress:
-    gains: tuple[Gain, ...]
-    settlement: Settlement
-    step: TargetStep
-    poll_number: int
 
 
 def _slots_of_own_shard(state: ClusterState) -> int:
@@ -153,36 +120,38 @@ class _Side:
 class HandoverSource(_Side):
     """Offers the released slots until they have an owner again."""
 
-    progress: _ReleaseProgress | None = None
+    progress: ReleaseProgress | None = None
 
     def advance(self) -> str | None:
         """Take all possible steps, and return what the next one waits for."""
         while (release := self._state.slot_record.release) is not None:
             if self.progress is None or self.progress.migration_id != release.migration_id:
                 settlement = self._settler.start(Subject.RECORD)
-                self.progress = _ReleaseProgress(release.migration_id, settlement)
-            if awaited := self._STEPS[self.progress.step](self, release, self.progress):
-                return awaited
+                self.progress = ReleaseProgress(release.migration_id, settlement)
+            result = self._STEPS[self.progress.step](self, release, self.progress)
+            if isinstance(result, str):
+                return result
+            self.progress.apply_event(result, self._state)
         self.progress = None
         # An operator may have overridden the release.
-        self._end_job(JobState.FAILED, SLOTS_NO_LONGER_OWNED_MESSAGE)
+        self._end_job(JobEvent.HANDOVER_FAILED, SLOTS_NO_LONGER_OWNED_MESSAGE)
         return None
 
-    def _settle(self, release: Release, progress: _ReleaseProgress) -> str | None:
+    def _settle(self, release: Release, progress: ReleaseProgress) -> HandoverEvent | str:
         if awaited := self._settler.check(progress.settlement):
             return awaited
-        progress.step, progress.target_seen_ms = SourceStep.OFFERING, self._clock.monotonic_ms
-        return None
+        progress.target_seen_ms = self._clock.monotonic_ms
+        return HandoverEvent.SETTLED
 
-    def _offer(self, release: Release, progress: _ReleaseProgress) -> str | None:
+    def _offer(self, release: Release, progress: ReleaseProgress) -> HandoverEvent | str:
         answer = progress.answer or self._find_valkey_claim(release)
         if answer is not None and answer.is_accepted:
             if self._give_slots(release, answer.sender):
-                return None
+                return HandoverEvent.ACCEPTED
             progress.answer = answer = None
         if answer is not None or self._gives_up(release, progress):
-            progress.step, progress.poll_number = SourceStep.POLLING, self._settler.start_poll()
-            return None
+            progress.poll_number = self._settler.start_poll()
+            return HandoverEvent.GAVE_UP if answer is None else HandoverEvent.DECLINED
         if release.target_shard_id and self._clock.monotonic_ms >= progress.next_offer_ms:
             progress.next_offer_ms = self._clock.monotonic_ms + _OFFER_INTERVAL_MS
             text = (
@@ -197,21 +166,21 @@ class HandoverSource(_Side):
             "all of its nodes with CLUSTER FORGET if they are lost)"
         )
 
-    def _find_valkey_claim(self, release: Release) -> _Answer | None:
+    def _find_valkey_claim(self, release: Release) -> Answer | None:
         target = None if release.target_shard_id else self._state.find_member(release.target_id)
         if target is None or release.slots & ~target.slot_mask:
             return None
-        return _Answer(target.node_id, is_accepted=True)
+        return Answer(target.node_id, is_accepted=True)
 
     def _give_slots(self, release: Release, owner_id: NodeId) -> bool:
         owner = self._state.find_member(owner_id)
         if owner is None or not owner.is_primary:
             return False
         self._cluster.give_up_exported_slots(release.slots, owner_id)
-        self._end_job(JobState.SUCCESS, "")
+        self._end_job(JobEvent.COMMITTED)
         return True
 
-    def _gives_up(self, release: Release, progress: _ReleaseProgress) -> bool:
+    def _gives_up(self, release: Release, progress: ReleaseProgress) -> bool:
         """Return whether to stop waiting for an answer, and report that."""
         state, config, now_ms = self._state, self._context.config, self._clock.monotonic_ms
         nodes = [node for node in state.other_members() if node.shard_id == release.target_shard_id]
@@ -236,14 +205,14 @@ class HandoverSource(_Side):
         self._context.observers.notify(HandoverAbandoned(release.slots))
         return True
 
-    def _poll(self, release: Release, progress: _ReleaseProgress) -> str | None:
+    def _poll(self, release: Release, progress: ReleaseProgress) -> HandoverEvent | str:
         if not self._settler.is_endorsed(progress.poll_number):
             return MAJORITY_WAIT
         # A Valkey target takes the epoch after the greatest that it has seen.
-        progress.step, progress.above_epoch = SourceStep.RECLAIMING, self._state.current_epoch + 1
-        return None
+        progress.above_epoch = self._state.current_epoch + 1
+        return HandoverEvent.ENDORSED
 
-    def _reclaim(self, release: Release, progress: _ReleaseProgress) -> str | None:
+    def _reclaim(self, release: Release, progress: ReleaseProgress) -> HandoverEvent | str:
         state = self._state
         taken = sum(
             node.slot_mask
@@ -252,20 +221,19 @@ class HandoverSource(_Side):
         )
         if not release.slots & ~taken:
             self._write(state.slot_record.without_slots(release.slots))
-            return None
+            return HandoverEvent.OVERTAKEN
         if awaited := self._claim(release.slots & ~taken, progress.above_epoch):
             return awaited
         message = _GAVE_UP_MESSAGE if progress.answer is None else TARGET_LOST_DATA_MESSAGE
-        self._end_job(JobState.FAILED, message)
-        return None
+        self._end_job(JobEvent.HANDOVER_FAILED, message)
+        return HandoverEvent.CLAIMED
 
-    def _end_job(self, state: JobState, message: str) -> None:
+    def _end_job(self, event: JobEvent, message: str = "") -> None:
         for job in self._migration.job_log.active_jobs(MigrationDirection.EXPORT):
             if job.state is JobState.GRANTED:
-                self._migration.end_job(job, state, message)
+                self._migration.end_job(job, event, message)
 
-    #: A step either returns what it waits for, or moves on.
-    _STEPS: Final[Mapping[SourceStep, Callable[..., str | None]]] = {
+    _STEPS: Final[Mapping[SourceStep, Callable[..., HandoverEvent | str]]] = {
         SourceStep.SETTLING: _settle,
         SourceStep.OFFERING: _offer,
         SourceStep.POLLING: _poll,
@@ -288,7 +256,7 @@ class HandoverTarget(_Side):
         #: The last unanswered offer of each node, and the waits of those that will be declined.
         self.offers: dict[NodeId, _Offer] = {}
         self._declines: dict[NodeId, tuple[_Offer, Settlement]] = {}
-        self._progress: _GainProgress | None = None
+        self._progress: GainProgress | None = None
         self._next_confirmation_ms = 0
         #: The first poll for the claims of a predecessor, and when to repeat it.
         self._first_poll_number = self._next_poll_ms = 0
@@ -348,7 +316,7 @@ class HandoverTarget(_Side):
         gain = Gain(job.name, offer.slots, offer.epoch, self._replication.lineage.last_write_offset)
         migration.record_gain(gain)
         migration.keep_imported_keys(job)
-        migration.set_active_job_state(job, JobState.ACCEPTED)
+        migration.advance_job(job, JobEvent.OFFER_ACCEPTED)
 
     def _answer(self, sender: NodeId, offer: _Offer) -> str | None:
         record = self._state.slot_record
@@ -376,43 +344,47 @@ class HandoverTarget(_Side):
                 if is_claimed and self._clock.monotonic_ms < self._next_confirmation_ms:
                     return MAJORITY_WAIT
                 self._next_confirmation_ms = self._clock.monotonic_ms + _CONFIRM_INTERVAL_MS
-                step = TargetStep.CONFIRMING if is_claimed else TargetStep.SETTLING
                 settlement = self._settler.start(Subject.WRITES)
-                self._progress = _GainProgress(gains, settlement, step, self._settler.start_poll())
+                self._progress = GainProgress(gains, settlement, self._settler.start_poll())
+                if is_claimed:
+                    self._progress.apply_event(HandoverEvent.CLAIMED, self._state)
             slots = SlotRecord(gains=self._progress.gains).gained_slots
-            if awaited := self._STEPS[self._progress.step](self, slots, self._progress):
-                return awaited
+            result = self._STEPS[self._progress.step](self, slots, self._progress)
+            if isinstance(result, str):
+                return result
+            self._progress.apply_event(result, self._state)
+            if self._progress.step is TargetStep.DONE:
+                self._progress = None
         self._progress = None
         return None
 
-    def _settle(self, slots: int, progress: _GainProgress) -> str | None:
+    def _settle(self, slots: int, progress: GainProgress) -> HandoverEvent | str:
         # A predecessor that has claimed the slots would serve them until we claim them too.
         is_new = slots & ~_slots_of_own_shard(self._state)
         if is_new and (awaited := self._settler.check(progress.settlement)):
             return awaited
-        progress.step = TargetStep.CLAIMING
-        return None
+        return HandoverEvent.SETTLED
 
-    def _claim_gains(self, slots: int, progress: _GainProgress) -> str | None:
+    def _claim_gains(self, slots: int, progress: GainProgress) -> HandoverEvent | str:
         # The poll reveals whether the source has taken the slots back in the meantime.
         if not self._settler.is_endorsed(progress.poll_number):
             return MAJORITY_WAIT
         if awaited := self._claim(slots, max(gain.epoch for gain in progress.gains)):
             return awaited
         self._update_jobs()
-        progress.step, progress.poll_number = TargetStep.CONFIRMING, self._settler.start_poll()
-        return None
+        progress.poll_number = self._settler.start_poll()
+        return HandoverEvent.CLAIMED
 
-    def _confirm(self, slots: int, progress: _GainProgress) -> str | None:
+    def _confirm(self, slots: int, progress: GainProgress) -> HandoverEvent | str:
         myself, record = self._state.myself, self._state.slot_record
-        if not slots & ~myself.slot_mask:
-            if not self._settler.is_endorsed(progress.poll_number):
-                return MAJORITY_WAIT
-            names = (gain.migration_id for gain in progress.gains if gain.migration_id)
-            receipts = (*record.receipts, *names)[-RECEIPTS_MAX:]
-            self._write(evolve(record.without_gained_slots(slots), receipts=receipts))
-        self._progress = None
-        return None
+        if slots & ~myself.slot_mask:
+            return HandoverEvent.OVERTAKEN
+        if not self._settler.is_endorsed(progress.poll_number):
+            return MAJORITY_WAIT
+        names = (gain.migration_id for gain in progress.gains if gain.migration_id)
+        receipts = (*record.receipts, *names)[-RECEIPTS_MAX:]
+        self._write(evolve(record.without_gained_slots(slots), receipts=receipts))
+        return HandoverEvent.ENDORSED
 
     def _update_jobs(self) -> None:
         migration, record = self._migration, self._state.slot_record
@@ -420,14 +392,13 @@ class HandoverTarget(_Side):
             if not job.is_handing_over:
                 continue
             if job.name in record.receipts:
-                migration.end_job(job, JobState.SUCCESS, "")
+                migration.end_job(job, JobEvent.COMMITTED)
             elif all(gain.migration_id != job.name for gain in record.gains):
-                migration.end_job(job, JobState.FAILED, SLOTS_NO_LONGER_OWNED_MESSAGE)
+                migration.end_job(job, JobEvent.HANDOVER_FAILED, SLOTS_NO_LONGER_OWNED_MESSAGE)
             elif job.state is JobState.ACCEPTED and job.slot_mask & self._state.myself.slot_mask:
-                migration.set_active_job_state(job, JobState.CLAIMED)
+                migration.advance_job(job, JobEvent.SLOTS_CLAIMED)
 
-    #: A step either returns what it waits for, or moves on.
-    _STEPS: Final[Mapping[TargetStep, Callable[..., str | None]]] = {
+    _STEPS: Final[Mapping[TargetStep, Callable[..., HandoverEvent | str]]] = {
         TargetStep.SETTLING: _settle,
         TargetStep.CLAIMING: _claim_gains,
         TargetStep.CONFIRMING: _confirm,
@@ -508,7 +479,7 @@ class Handovers:
                 if release is None or self._state.nodes[sender].shard_id != release.target_shard_id:
                     return
                 if self.is_offering and progress is not None and progress.migration_id == name:
-                    progress.answer = _Answer(sender, answer == "accepted")
+                    progress.answer = Answer(sender, answer == "accepted")
             case _:
                 raise ValueError("not an offer or an answer")
 

@@ -1,11 +1,12 @@
 """The migration state reported to operators. Each node has one job per atomic slot migration."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from enum import Enum
-from typing import Final
+from enum import Enum, auto
+from typing import Final, TypeVar
 
 from attrs import define, field
 
+from ...gossip.slot_record import SlotRecord
 from ...slots.hashing import SLOT_COUNT
 from ..callbacks import do_nothing
 
@@ -20,6 +21,9 @@ TARGET_LOST_DATA_MESSAGE: Final = (
     "The target lost the data it had received, so the slots stay on this node"
 )
 CANCELLED_MESSAGE: Final = "Cancelled by an operator"
+
+State = TypeVar("State", bound=Enum)
+Event = TypeVar("Event", bound=Enum)
 
 
 class JobEndedError(Exception):
@@ -58,30 +62,62 @@ class JobState(Enum):
     CANCELLED = "cancelled"
 
 
+class JobEvent(Enum):
+    """An event that changes the state of a job."""
+
+    STARTED = auto()
+    CONNECTED = auto()
+    #: The target has accepted `SYNCSLOTS ESTABLISH`.
+    ESTABLISHED = auto()
+    SNAPSHOT_SENT = auto()
+    REQUESTS_HELD = auto()
+    SLOTS_RELEASED = auto()
+    COPY_SETTLED = auto()
+    OFFER_ACCEPTED = auto()
+    SLOTS_CLAIMED = auto()
+    COMMITTED = auto()
+    HANDOVER_FAILED = auto()
+    DEMOTED = auto()
+    ERROR = auto()
+    CANCEL = auto()
+
+
 _FINAL_STATES = frozenset({JobState.SUCCESS, JobState.FAILED, JobState.CANCELLED})
-_ABORTED: Final = JobState.FAILED, JobState.CANCELLED
-#: The states that may follow each state of a job, on the source and on the target.
-JOB_TRANSITIONS: Final[Mapping[MigrationDirection, Mapping[JobState, Sequence[JobState]]]] = {
-    MigrationDirection.EXPORT: {
-        JobState.CONNECTING: (JobState.ESTABLISHING, *_ABORTED),
-        JobState.ESTABLISHING: (JobState.SNAPSHOTTING, *_ABORTED),
-        JobState.SNAPSHOTTING: (JobState.STREAMING, *_ABORTED),
-        JobState.STREAMING: (JobState.PAUSED, *_ABORTED),
-        JobState.PAUSED: (JobState.GRANTED, *_ABORTED),
-        JobState.GRANTED: (JobState.SUCCESS, JobState.FAILED),
-        JobState.FAILED: (JobState.CANCELLED,),
-    },
-    MigrationDirection.IMPORT: {
-        JobState.REQUESTED: (JobState.CONNECTING, JobState.RECEIVING, *_ABORTED),
-        JobState.CONNECTING: (JobState.RECEIVING, *_ABORTED),
-        # A durable shard commits the slots in its log, and a Valkey source doesn't offer them.
-        JobState.RECEIVING: (JobState.PREPARED, JobState.SUCCESS, *_ABORTED),
-        JobState.PREPARED: (JobState.ACCEPTED, JobState.SUCCESS, *_ABORTED),
-        JobState.ACCEPTED: (JobState.CLAIMED, JobState.SUCCESS, JobState.FAILED),
-        JobState.CLAIMED: (JobState.SUCCESS, JobState.FAILED),
-        JobState.FAILED: (JobState.CANCELLED,),
-    },
+_DEMOTION: Final = {JobEvent.DEMOTED: JobState.FAILED}
+_COMMIT: Final = {JobEvent.COMMITTED: JobState.SUCCESS}
+#: The ways in which a job can end before the handover, and during the handover.
+_ABORTS: Final = {JobEvent.ERROR: JobState.FAILED, JobEvent.CANCEL: JobState.CANCELLED, **_DEMOTION}
+_OUTCOMES: Final = {**_COMMIT, JobEvent.HANDOVER_FAILED: JobState.FAILED, **_DEMOTION}
+
+EXPORT_TRANSITIONS: Final[Mapping[JobState, Mapping[JobEvent, JobState]]] = {
+    JobState.CONNECTING: {JobEvent.CONNECTED: JobState.ESTABLISHING, **_ABORTS},
+    JobState.ESTABLISHING: {JobEvent.ESTABLISHED: JobState.SNAPSHOTTING, **_ABORTS},
+    JobState.SNAPSHOTTING: {JobEvent.SNAPSHOT_SENT: JobState.STREAMING, **_ABORTS},
+    JobState.STREAMING: {JobEvent.REQUESTS_HELD: JobState.PAUSED, **_ABORTS},
+    JobState.PAUSED: {JobEvent.SLOTS_RELEASED: JobState.GRANTED, **_ABORTS},
+    JobState.GRANTED: _OUTCOMES,
+    JobState.FAILED: {JobEvent.CANCEL: JobState.CANCELLED},
 }
+IMPORT_TRANSITIONS: Final[Mapping[JobState, Mapping[JobEvent, JobState]]] = {
+    JobState.REQUESTED: {
+        JobEvent.STARTED: JobState.CONNECTING,
+        JobEvent.ESTABLISHED: JobState.RECEIVING,
+        **_ABORTS,
+    },
+    JobState.CONNECTING: {JobEvent.ESTABLISHED: JobState.RECEIVING, **_ABORTS},
+    # A durable shard commits the slots in its log, and a Valkey source doesn't offer them.
+    JobState.RECEIVING: {JobEvent.COPY_SETTLED: JobState.PREPARED, **_COMMIT, **_ABORTS},
+    JobState.PREPARED: {JobEvent.OFFER_ACCEPTED: JobState.ACCEPTED, **_COMMIT, **_ABORTS},
+    JobState.ACCEPTED: {JobEvent.SLOTS_CLAIMED: JobState.CLAIMED, **_OUTCOMES},
+    JobState.CLAIMED: _OUTCOMES,
+    JobState.FAILED: {JobEvent.CANCEL: JobState.CANCELLED},
+}
+
+
+def next_state(table: Mapping[State, Mapping[Event, State]], state: State, event: Event) -> State:
+    """Return the state that an event leads to. A missing entry is a bug in the caller."""
+    assert event in table.get(state, {}), f"{event} is not allowed in {state}"
+    return table[state][event]
 
 
 @define(eq=False)
@@ -94,6 +130,7 @@ class SlotMigrationJob:
     source_id: str
     target_id: str
     created_ms: int
+    #: Only `apply_event` changes the state.
     state: JobState
     #: The ID of the target's shard. Empty if the target runs Valkey.
     target_shard_id: str = ""
@@ -118,6 +155,21 @@ class SlotMigrationJob:
 
     def __attrs_post_init__(self) -> None:
         self.updated_ms = self.last_ack_ms = self.created_ms
+
+    def apply_event(self, event: JobEvent, record: SlotRecord) -> None:
+        """Enter the next state, and assert that the shard's slot record allows it."""
+        entries = filter(None, (record.release, *record.gains))
+        is_listed = any(
+            entry.migration_id == self.name and entry.slots & self.slot_mask for entry in entries
+        )
+        if event in (JobEvent.OFFER_ACCEPTED, JobEvent.SLOTS_CLAIMED):
+            assert is_listed, "an accepted job has a gain in the slot record"
+        elif is_listed and not self.has_ended and self.name not in record.receipts:
+            assert event is JobEvent.DEMOTED, "only a demotion ends a job before its handover"
+        is_export = self.direction is MigrationDirection.EXPORT
+        table = EXPORT_TRANSITIONS if is_export else IMPORT_TRANSITIONS
+        self.previous_state, self.state = self.state, next_state(table, self.state, event)
+        self.wait_reason = ""
 
     @property
     def slots(self) -> list[int]:

@@ -13,7 +13,7 @@ from clustrio.node.formats.rdb import RdbDialect
 from clustrio.node.migration.coordinator import SlotMigrationCoordinator
 from clustrio.node.migration.exports import SlotExport
 from clustrio.node.migration.handover import Handovers
-from clustrio.node.migration.jobs import JobState, MigrationDirection, SlotMigrationJob
+from clustrio.node.migration.jobs import JobEvent, JobState, MigrationDirection, SlotMigrationJob
 
 from .clustered_node import SilentBus
 from .memory_node import CommandArg, DecodedReply, MemoryClient, MemoryNode
@@ -150,7 +150,7 @@ class MigrationPair:
         self.start_reading_slots()
 
     def start_reading_slots(self, dialect: RdbDialect = RdbDialect.REDIS) -> None:
-        self.a.migration.set_active_job_state(self.job, JobState.ESTABLISHING)
+        self.a.migration.advance_job(self.job, JobEvent.CONNECTED)
         self.export = self.a.migration.start_reading_slots(self.job, dialect)
 
     def send_chunk(self) -> bool:
@@ -173,7 +173,7 @@ class MigrationPair:
     def pause(self) -> bool:
         """Hold the source's requests for the slots. Return False if it refuses."""
         if self.job.state is JobState.SNAPSHOTTING:
-            self.a.migration.set_active_job_state(self.job, JobState.STREAMING)
+            self.a.migration.advance_job(self.job, JobEvent.SNAPSHOT_SENT)
         return self.a.migration.pause_slot_requests(self.job)
 
     def release(self) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 from ...machine import Machine
 from ...migration.coordinator import SlotMigrationCoordinator
 from ...migration.exports import PAUSED_CHUNK_SIZE_FACTOR, SlotExport
-from ...migration.jobs import JobState, SlotMigrationJob
+from ...migration.jobs import JobEvent, JobState, SlotMigrationJob
 from .slot_link import SYNCSLOTS, SlotLink
 
 #: The copy ends when at most this many keys must be sent again...
@@ -26,7 +26,7 @@ async def copy_keys(
     """Send all keys once, then the changes, until few are left. Call it again to catch up."""
     if job.state is JobState.SNAPSHOTTING:
         await _send_round(job, export, link)
-        machine.parts[SlotMigrationCoordinator].set_active_job_state(job, JobState.STREAMING)
+        machine.parts[SlotMigrationCoordinator].advance_job(job, JobEvent.SNAPSHOT_SENT)
     # There is always one round, because even a single dirty key may be large.
     for _ in range(_CATCH_UP_ROUNDS_MAX):
         limit = export.dirty_count * _DIRTY_KEY_SHRINK_RATIO

@@ -24,7 +24,13 @@ from ...migration.checks import migration_unavailable_reason
 from ...migration.coordinator import SlotMigrationCoordinator
 from ...migration.durable_handover import DURABILITY_MISMATCH_MESSAGE
 from ...migration.exports import SlotExport
-from ...migration.jobs import JobEndedError, JobState, MigrationDirection, SlotMigrationJob
+from ...migration.jobs import (
+    JobEndedError,
+    JobEvent,
+    JobState,
+    MigrationDirection,
+    SlotMigrationJob,
+)
 from ...replication.replica import MYID_UNAVAILABLE_ERRORS
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
@@ -181,7 +187,7 @@ class SlotSender:
 
     async def _run_import_job(self, job: SlotMigrationJob) -> None:
         """Ask the source for an export. The ESTABLISH of that export cancels this task."""
-        self._machine.parts[SlotMigrationCoordinator].set_active_job_state(job, JobState.CONNECTING)
+        self._machine.parts[SlotMigrationCoordinator].advance_job(job, JobEvent.STARTED)
         try:
             link = await self._connect(job)
             try:
@@ -230,7 +236,7 @@ class SlotSender:
             await backoff.wait_before_retry(reason)
         link = await self._connect(job)
         try:
-            migration.set_active_job_state(job, JobState.ESTABLISHING)
+            migration.advance_job(job, JobEvent.CONNECTED)
             job_args = [b"NAME", job.name.encode(), *_slotsrange_args(job)]
             args = [b"ESTABLISH", b"SOURCE", job.source_id.encode(), *job_args]
             if job.task_id:

@@ -10,7 +10,7 @@ from ...data.propagation import encode_command
 from ...migration.coordinator import SlotMigrationCoordinator
 from ...migration.exports import PAUSED_CHUNK_SIZE_FACTOR, SlotExport
 from ...migration.handover import Handovers
-from ...migration.jobs import JobState, SlotMigrationJob
+from ...migration.jobs import JobEvent, SlotMigrationJob
 from ...migration.valkey import (
     ACK_CONTROL_MESSAGE,
     ACK_INTERVAL_MS,
@@ -123,7 +123,7 @@ class ValkeyTransfer:
         await self._write(encode_control_message(SNAPSHOT_END))
         export.force_select_db()
         await self._wait_for_control_message(REQUEST_PAUSE)
-        self._coordinator.set_active_job_state(self._job, JobState.STREAMING)
+        self._coordinator.advance_job(self._job, JobEvent.SNAPSHOT_SENT)
         previous_dirty_count = math.inf
         for _ in range(_CATCH_UP_ROUNDS_MAX):
             if not _DIRTY_KEYS_BEFORE_PAUSE_MAX < export.dirty_count < previous_dirty_count:

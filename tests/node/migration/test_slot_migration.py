@@ -10,7 +10,7 @@ import pytest
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.holds import RequestHolds
 from clustrio.node.migration.exports import CHUNK_BYTES
-from clustrio.node.migration.jobs import JobEndedError, JobState, MigrationDirection
+from clustrio.node.migration.jobs import JobEndedError, JobEvent, JobState, MigrationDirection
 from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES, AofState
 
 from ...support.cycles import collect_young_cycles, collections_disabled
@@ -181,7 +181,7 @@ def test_steps_of_canceled_slot_migration_raise_error() -> None:
     pair.a.call("CLUSTER", "CANCELSLOTMIGRATIONS", "ALL")
     migration = pair.a.migration
     for step in (
-        lambda: migration.set_active_job_state(pair.job, JobState.SNAPSHOTTING),
+        lambda: migration.advance_job(pair.job, JobEvent.ESTABLISHED),
         lambda: migration.start_reading_slots(pair.job),
         lambda: migration.pause_slot_requests(pair.job),
         lambda: migration.grant_handover(pair.job),
