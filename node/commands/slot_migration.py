@@ -72,8 +72,7 @@ def migrate_slots(
     session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     """Starts migrating slots and their keys from this node to other nodes."""
-    migration = slot_migration
-    migration.check_exportable()
+    slot_migration.check_exportable()
     moves: list[tuple[SlotRanges, str]] = []
     seen: set[int] = set()
     index = 2
@@ -81,23 +80,20 @@ def migrate_slots(
         if args[index].upper() != b"SLOTSRANGE":
             raise SYNTAX_ERROR
         ranges, index = _parse_slot_ranges(args, index + 1)
-        _check_slots_migratable(cluster, session, _expand_ranges(ranges), seen, slot_migration)
+        _check_slots_migratable(cluster, _expand_ranges(ranges), seen, slot_migration)
         if index + 1 >= len(args) or args[index].upper() != b"NODE":
             raise SYNTAX_ERROR
         moves.append((ranges, _parse_target_node(cluster, args[index + 1])))
         index += 2
-    migration.start_exports(moves)
+    for ranges, target_id in moves:
+        slot_migration.start_export(ranges, target_id)
     if cluster.planning is not None:
         cluster.planning.on_manual_change(None)
     return OK
 
 
 def _check_slots_migratable(
-    cluster: Cluster,
-    session: Session,
-    slots: list[int],
-    seen: set[int],
-    slot_migration: SlotMigrationCoordinator,
+    cluster: Cluster, slots: list[int], seen: set[int], slot_migration: SlotMigrationCoordinator
 ) -> None:
     """Raise an error if this node can't migrate the slots; otherwise add them to `seen`."""
     table, my_id = cluster.routing_state.table, cluster.routing_state.my_id

@@ -385,14 +385,6 @@ class Database(Store):
             self.saver.on_emptying_slots(slots)
         return super().remove_keys_of_slots(slots)
 
-    def adopt_slot(self, slot: int, other: Store) -> None:
-        """Move a slot's keys here from another database. The slot must be empty here."""
-        if other.saver is not None:
-            other.saver.on_moving_slot(slot, self)
-        super().adopt_slot(slot, other)
-        if isinstance(other, Database) and StaleFields.SIZES in other.stale_fields:
-            self._mark_stale(StaleFields.SIZES)
-
     def swap_keys_with(self, other: Store) -> None:
         """Exchange the keys of two databases."""
         assert isinstance(other, Database)

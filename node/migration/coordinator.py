@@ -116,9 +116,6 @@ class SlotMigrationCoordinator:
         """Attach the runtime."""
         self._transport = transport
 
-    def _run_cluster_command(self, request: commands.Request) -> commands.CommandResult:
-        return self._cluster.run_command(request)
-
     # --- requests from operators ------------------------------------------------------------------
 
     def check_exportable(self) -> None:
@@ -139,17 +136,13 @@ class SlotMigrationCoordinator:
         """Return a random name for a job or a task."""
         return f"{self._context.rng.getrandbits(160):040x}"
 
-    def start_exports(self, moves: Sequence[tuple[Sequence[tuple[int, int]], str]]) -> None:
-        """Start an export for each (ranges, target ID) pair. The caller must validate them."""
-        for ranges, target_id in moves:
-            self.start_export(ranges, target_id, self.new_job_name())
-
     def start_export(
-        self, ranges: Sequence[tuple[int, int]], target_id: str, name: str, task_id: str = ""
+        self, ranges: Sequence[tuple[int, int]], target_id: str, name: str = "", task_id: str = ""
     ) -> SlotMigrationJob:
         """Start sending slots to the target. The caller must validate them."""
         assert self._transport is not None
         my_id, now_ms = self._cluster.routing_state.my_id, self._context.clock.unfrozen_now_ms
+        name = name or self.new_job_name()
         job = SlotMigrationJob(
             name, MigrationDirection.EXPORT, ranges, my_id, target_id, now_ms, JobState.CONNECTING
         )
@@ -269,10 +262,10 @@ class SlotMigrationCoordinator:
         else:
             self._valkey_import_handlers.pop(job, None)
             self._preparations.pop(job, None)
-            staged = self._imports.pop(job, None)
+            slot_import = self._imports.pop(job, None)
             self._source_sessions.pop(job, None)
-            if staged is not None:
-                staged.close()
+            if slot_import is not None:
+                slot_import.close()
                 self._cluster.slot_trimmer.delete_slot_keys(job.slots)
                 self._record_incoming_slots(job, is_incoming=False)
         text = f"Slot migration {job.name} of {job.ranges_text}: {job.state.value}. {message}"
@@ -331,7 +324,6 @@ class SlotMigrationCoordinator:
         if export is None:
             return
         export.close()
-        job.key_count = export.sent_key_count
         if self._request_holds.is_slot_held(job.slots[0]):
             self._request_holds.release_slots(job.slots)
             job.pause_duration_ms = (self._context.timer_ns() - job.paused_at_ns) / 1e6
@@ -394,7 +386,7 @@ class SlotMigrationCoordinator:
         if state.myself.is_primary and not self._cluster.durable_shard.is_durable_mode_on:
             slots = state.slot_record.incoming_slots & ~mask | (mask if is_incoming else 0)
             record = evolve(state.slot_record, incoming_slots=slots)
-            self._run_cluster_command(commands.SetSlotRecord(record))
+            self._cluster.run_command(commands.SetSlotRecord(record))
 
     def retry_after_set_aside(self, session: Session, args: list[bytes]) -> None:
         """Run a source's request again once this node has finished setting keys aside."""
@@ -476,7 +468,7 @@ class SlotMigrationCoordinator:
         if (reason := self._claim_obstacle()) is not None:
             raise CommandError(f"ERR {reason}".encode())
         self.finish_import(job, JobEvent.COMMITTED)
-        self._run_cluster_command(commands.ClaimSlots(job.slot_mask))
+        self._cluster.run_command(commands.ClaimSlots(job.slot_mask))
         state = self._cluster.core.state
         gain = Gain("", job.slot_mask, state.myself.config_epoch - 1)
         self.record_gain(gain)
@@ -534,7 +526,7 @@ class SlotMigrationCoordinator:
     def _claim_obstacle(self) -> str | None:
         if self._request_holds.strictest_pause_mode() is not None:
             return WRITES_PAUSED_MESSAGE
-        answer = self._run_cluster_command(commands.ReserveEpoch())
+        answer = self._cluster.run_command(commands.ReserveEpoch())
         return answer.error_message if isinstance(answer, commands.Refused) else None
 
     def record_gain(self, gain: Gain) -> None:
@@ -542,12 +534,12 @@ class SlotMigrationCoordinator:
         record = self._cluster.core.state.slot_record
         incoming = record.incoming_slots & ~gain.slots
         record = evolve(record, incoming_slots=incoming, gains=(*record.gains, gain))
-        self._run_cluster_command(commands.SetSlotRecord(record))
+        self._cluster.run_command(commands.SetSlotRecord(record))
 
     def keep_imported_keys(self, job: SlotMigrationJob) -> None:
         """Stop receiving keys, and keep them whatever happens to the job."""
         del self._source_sessions[job]
-        job.key_count = self._imports.pop(job).close()
+        self._imports.pop(job).close()
         job.stop_callback = do_nothing
 
     def finish_import(self, job: SlotMigrationJob, event: JobEvent, message: str = "") -> None:

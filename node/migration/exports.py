@@ -12,13 +12,12 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from ...slots.hashing import key_slot
+from ...slots.hashing import SLOT_COUNT, key_slot
 from ..data.database import Database, Value
 from ..data.effects import ConsumerInterest, EffectBatch
 from ..dispatch.context import NodeContext
 from ..formats.rdb import RdbDialect, encode_value
 from ..formats.rdb.lengths import string_encoding_params
-from .jobs import slot_byte_mask
 from .large_values import LargeValueSender, first_key_of, is_large
 
 #: The approximate size of a chunk, including the overhead below.
@@ -91,7 +90,7 @@ class SlotExport:
         self._on_flush = on_flush
         self._slots = slots
         #: One byte per slot: 1 once reading has started.
-        self._started_slots_mask = slot_byte_mask(())
+        self._started_slots_mask = bytearray(SLOT_COUNT)
         #: Keys to resend, in the order of their first change. PERFORMANCE: a regular dict would
         #: have to skip all deleted entries each time to find its first key.
         self._dirty_keys: OrderedDict[tuple[int, bytes], None] = OrderedDict()

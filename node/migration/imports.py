@@ -37,7 +37,6 @@ from .exports import (
     RUN_MARKER,
     SELECT_DB_MARKER,
 )
-from .jobs import slot_byte_mask
 from .large_values import FORWARDED_COMMANDS
 
 _BAD_PAYLOAD = b"ERR The payload of a key is corrupt"
@@ -59,8 +58,7 @@ class SlotImport:
         self._context, self._keyspace = context, context.keyspace
         self._effects = context.keyspace.effects
         self._eviction, self._gate, self._session = eviction, gate, session
-        self._slots = slots
-        self._slot_mask = slot_byte_mask(slots)
+        self._slot_mask = SlotSet.of(slots).flags()
         #: The database that the source has selected.
         self._selected_db = self._keyspace.database(0)
         #: The databases whose flush affects the import; -1 stands for a flush of all of them.
@@ -72,13 +70,12 @@ class SlotImport:
         self._keyspace.slot_deletion_listeners.append(self._on_deleting_slots)
         self._keyspace.hide_slots(self, SlotSet.of(slots).mask)
 
-    def close(self) -> int:
-        """Stop hiding the slots, and return the number of their keys, which are kept."""
+    def close(self) -> None:
+        """Stop hiding the slots. Their keys are kept."""
         if self in self._effects.consumers:
             self._effects.remove_consumer(self)
             self._keyspace.slot_deletion_listeners.remove(self._on_deleting_slots)
             self._keyspace.hide_slots(self, 0)
-        return self._keyspace.count_keys_in_slots(self._slots)
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Detect FLUSHALL and FLUSHDB."""

@@ -7,7 +7,6 @@ from typing import Final, TypeVar
 from attrs import define, field
 
 from ...gossip.slot_record import SlotRecord
-from ...slots.hashing import SLOT_COUNT
 from ..callbacks import do_nothing
 
 #: How long a job retries a step that is refused temporarily. A node that is rejoining the cluster,
@@ -148,7 +147,6 @@ class SlotMigrationJob:
     #: How long requests had to wait during the handover.
     pause_duration_ms: float = 0.0
     paused_at_ns: int = 0
-    key_count: int = 0
     byte_count: int = 0
     #: Stops the task or connection of the job.
     stop_callback: Callable[[], None] = field(default=do_nothing, repr=False)
@@ -242,14 +240,6 @@ class JobLog:
             if job.name == name and job.direction is operation:
                 return job
         return None
-
-
-def slot_byte_mask(slots: Iterable[int]) -> bytearray:
-    """Return an array with one byte per slot, set to 1 for the given slots."""
-    mask = bytearray(SLOT_COUNT)
-    for slot in slots:
-        mask[slot] = 1
-    return mask
 
 
 def slot_ranges_to_bitmask(ranges: Iterable[tuple[int, int]]) -> int:

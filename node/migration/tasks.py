@@ -205,7 +205,7 @@ class MigrationTasks:
             )
         importing = 0
         if other is not None and other.job.direction is MigrationDirection.IMPORT:
-            importing = slot_ranges_to_bitmask(other.job.ranges)
+            importing = other.job.slot_mask
         source_id = ""
         for first, last in ranges:
             if importing & slot_ranges_to_bitmask([(first, last)]):

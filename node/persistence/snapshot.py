@@ -6,7 +6,7 @@
 
 When the snapshot starts, all keys are marked as *unsaved* (`core/store/saving.py`). Each key is
 written once, either by the cursor or just before it is first modified; the order of keys in the
-file doesn't matter. Keys that are flushed or move with their slot stay unsaved, and the cursor
+file doesn't matter. Keys that are flushed, or deleted with their slot, stay unsaved, and the cursor
 follows them.
 
 Values can't be interleaved, so a large value reserves a section of the spool, and other keys queue
@@ -104,6 +104,8 @@ class _DatabaseSaver:
                     slot, database
                 ):
                     holder = self._create_flushed_keys_saver()
+                holder.cursor_by_unsaved_slot[slot] = self.cursor_by_unsaved_slot.pop(slot)
+                self._snapshot.queue_for_rdb_version_scan(holder, [slot])
                 holder.database.adopt_slot(slot, database)
 
     def _create_flushed_keys_saver(self) -> "_DatabaseSaver":
@@ -115,21 +117,6 @@ class _DatabaseSaver:
         )
         holder.is_flushed = True
         return holder
-
-    def on_moving_slot(self, slot: int, target: Database) -> None:
-        if slot not in self.cursor_by_unsaved_slot:
-            return
-        start = self.cursor_by_unsaved_slot.pop(slot)
-        saver = target.saver or _DatabaseSaver(self._snapshot, target, self.database_index)
-        assert isinstance(saver, _DatabaseSaver)
-        if saver.database_index == self.database_index and target.can_adopt_slot(
-            slot, self.database
-        ):
-            saver.cursor_by_unsaved_slot[slot] = start
-            self._snapshot.queue_for_rdb_version_scan(saver, [slot])
-        else:
-            for key in self.database.keys_of_slot(slot):
-                self.database.save_key_before_change(key)
 
     def on_stores_swapped(self, other: Database) -> None:
         self.database = other

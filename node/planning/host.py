@@ -342,7 +342,7 @@ class NodePlannerHost:
         except CommandError as failure:
             self._step_error = failure.text.decode("latin-1").removeprefix("ERR ")
         else:
-            self._migration.start_exports([(step.slots.ranges(), step.target_node_ids[0])])
+            self._migration.start_export(step.slots.ranges(), step.target_node_ids[0])
 
     def last_step_failure(self) -> str:
         failure, jobs = self._step_error, self._migration.job_log.jobs

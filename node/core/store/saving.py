@@ -37,9 +37,6 @@ class Saver(Protocol):
     def on_emptying_slots(self, slots: list[int] | None) -> None:
         """Handle slots (None for all) about to be emptied. This may move them to another store."""
 
-    def on_moving_slot(self, slot: int, target: Any) -> None:
-        """Handle a slot that is about to be adopted by another store."""
-
     def on_stores_swapped(self, other: Any) -> None:
         """Handle an exchange of stores. The keys and this saver now belong to `other`."""
 

@@ -41,16 +41,6 @@ def test_setting_maxmemory_measures_existing_values_in_background(prefix: bytes)
     assert budget.used_bytes == total_bytes
 
 
-def test_slots_adopted_before_they_were_measured_are_measured_afterward(node: MemoryNode) -> None:
-    _fill(node)
-    node.call("CONFIG", "SET", "maxmemory", "1gb")
-    source, target = map(node.machine.keyspace.database, (0, 1))
-    for slot in source.non_empty_slots():
-        target.adopt_slot(slot, source)
-    _finish_refresh(node)
-    assert target.used_bytes > _KEY_COUNT * 2000
-
-
 def test_changing_policy_resets_access_stamps_in_background() -> None:
     node = MemoryNode(maxmemory_policy="allkeys-lfu")
     keys, database = _fill(node), node.machine.keyspace.database(0)

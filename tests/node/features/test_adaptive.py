@@ -76,8 +76,8 @@ def test_adaptive_eviction_miss_ratio_is_near_or_below_lru(name: str) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.slow
-@pytest.mark.parametrize("event", ["restart", "failover", "slot move"])
-def test_adaptive_eviction_matches_lru_after_restart_failover_or_migration(event: str) -> None:
+@pytest.mark.parametrize("event", ["restart", "failover"])
+def test_adaptive_eviction_matches_lru_after_restart_or_failover(event: str) -> None:
     requests = trace_of("zipf").requested_keys
 
     def misses_after(policy: str) -> float:
@@ -88,14 +88,11 @@ def test_adaptive_eviction_matches_lru_after_restart_failover_or_migration(event
             # A replica gets the writes, but not the reads.
             new.send(*(("SET", key, VALUE) for key in keys))
         else:
-            staged = new.machine.keyspace.new_database(0, new.machine.keyspace.effects)
-            target = new.machine.keyspace.database(0) if event == "restart" else staged
+            target = new.machine.keyspace.database(0)
             source = old.machine.keyspace.database(0)
             for key in keys:
                 target.set_without_event(key, VALUE)
                 target.set_access_stats(key, source.idle_s(key), source.frequency(key))
-            for slot in staged.non_empty_slots():
-                new.machine.keyspace.database(0).adopt_slot(slot, staged)
         measure_miss_ratio(new, requests[12_000:15_000])
         assert int(info(new, "stats")["evicted_keys"]) > len(keys)
         return measure_miss_ratio(new, requests[15_000:25_000])
