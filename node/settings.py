@@ -145,7 +145,7 @@ def _validate_cluster_durable(config: Config) -> str | None:
 
 def _apply_user_and_rename_lines(config: Config, gate: Gate, accounts: Accounts) -> None:
     """Apply the `user` and `rename-command` lines of the configuration file, in order."""
-    users = [args for name, args in config.lines_without_handler if name == "user"]
+    users = [args for name, args in config.file_only_lines if name == "user"]
     if config.aclfile and users:
         raise _config_line_error("aclfile", [config.aclfile], _ACL_SOURCES_CONFLICT_MESSAGE)
     if config.aclfile:
@@ -154,7 +154,7 @@ def _apply_user_and_rename_lines(config: Config, gate: Gate, accounts: Accounts)
     reason = accounts.load_user_lines(users)
     if reason is not None:
         raise ConfigFileError(None, "user", reason)
-    for name, args in config.lines_without_handler:
+    for name, args in config.file_only_lines:
         if name == "rename-command":
             reason = gate.rename_command(encode_lossless(args[0]), encode_lossless(args[1]))
             if reason is not None:

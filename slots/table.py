@@ -72,8 +72,3 @@ class SlotTable:
     def is_migrating_or_importing(self, slot: int) -> bool:
         """Return whether the slot is migrating or importing."""
         return slot in self.migrating or slot in self.importing
-
-    def clear_migration_state(self, slot: int) -> None:
-        """Clear a slot's migrating and importing states."""
-        self.migrating.pop(slot, None)
-        self.importing.pop(slot, None)

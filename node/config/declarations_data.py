@@ -35,7 +35,6 @@ _IMMUTABLE: Final = Trait.IMMUTABLE
 _KIB: Final = 1024
 _MIB: Final = 1024**2
 _GIB: Final = 1024**3
-_SHUTDOWN_OPTIONS: Final = ("default", "save", "nosave", "now", "force", "safe", "failover")
 
 
 class MemoryDirectives(DirectiveSection):

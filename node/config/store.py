@@ -52,9 +52,6 @@ _NO_EFFECT_HINTS: Final = {
 
 #: A callback that applies changed values. It returns an error message if it can't.
 ConfigChangeHook = Callable[[], str | None]
-#: A callback that receives the arguments of a line that isn't a regular directive, such as `user`.
-#: It returns an error message or None.
-ConfigLineHandler = Callable[[Sequence[str]], str | None]
 
 
 class ConfigFileSystem(Protocol):
@@ -83,13 +80,12 @@ class Config(AllDirectives):
     def __init__(self, files: ConfigFileSystem | None = None, directory: str = ".") -> None:
         self._file_system = files
         self._change_hooks: dict[str, list[ConfigChangeHook]] = {}
-        self._line_handlers: dict[str, ConfigLineHandler] = {}
         self._directives_seen_in_file: set[str] = set()
         self._warned_directives: set[str] = set()
         #: Messages for the operator. The runtime logs and clears them.
         self.warnings: list[str] = []
-        #: Lines such as `user` and `rename-command` that have no handler, in file order.
-        self.lines_without_handler: list[tuple[str, list[str]]] = []
+        #: Lines such as `user` and `rename-command`, in file order.
+        self.file_only_lines: list[tuple[str, list[str]]] = []
         for directive in AllDirectives.directives():
             self.__dict__[directive.attribute_name] = directive.default
         self.__dict__["dir"] = directory
@@ -306,11 +302,6 @@ class Config(AllDirectives):
 
     # --- files and the command line ---------------------------------------------------------------
 
-    def set_line_handler(self, name: str, handler: ConfigLineHandler) -> None:
-        """Pass `user`, `rename-command` or `loadmodule` lines to `handler`."""
-        assert name in FILE_ONLY_DIRECTIVES, name
-        self._line_handlers[name] = handler
-
     def load(self, text: str) -> None:
         """Apply the contents of a configuration file.
 
@@ -423,15 +414,9 @@ class Config(AllDirectives):
         self._warn_if_unsupported(directive)
 
     def _load_file_only_directive(self, name: str, args: list[str]) -> None:
-        handler = self._line_handlers.get(name)
-        if handler is None:
-            self.lines_without_handler.append((name, args))
-            if name == "loadmodule":
-                self._warn_once(name)
-            return
-        reason = handler(args)
-        if reason is not None:
-            raise InvalidConfigValueError(reason)
+        self.file_only_lines.append((name, args))
+        if name == "loadmodule":
+            self._warn_once(name)
 
     def _include(self, path: str, depth: int) -> None:
         if depth >= INCLUDE_DEPTH_MAX:

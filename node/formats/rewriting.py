@@ -12,14 +12,12 @@ from typing import Any, Final
 from ..core import HashValue, ListValue, SetValue, StreamValue, ZSetValue, next_hash_field_batch
 from ..core.store.saving import LongStringEncoder, SnapshotItem
 from ..data.database import Database
-from ..data.keyspace import Keyspace
 from ..data.module_types import Value
 from ..data.propagation import encode_command
 from ..values.chunks import CHUNK_BYTES, chunks_of
 from ..values.numbers import format_double_17g
 from .aof_checksums import RunningChecksum
 from .rdb import encode_value
-from .rdb.layout import encode_dataset
 from .rdb.payload import encode_payload_chunks
 
 #: The maximum number of elements per command, as in Redis.
@@ -124,13 +122,6 @@ def _encode_with_chunked_arg(
 
 def _encode_arguments(args: Sequence[bytes]) -> bytes:
     return b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in args)
-
-
-def encode_dataset_as_commands(
-    keyspace: Keyspace, functions: Sequence[bytes] = (), *, chunk_bytes: int = 1 << 16
-) -> Iterator[bytes]:
-    """Yield the entire dataset as commands. The data must not change during iteration."""
-    return encode_dataset(keyspace, CommandLayout(functions), None, chunk_bytes)
 
 
 def commands_to_replace_key(

@@ -226,15 +226,3 @@ def write_bytes(path: StrPath, data: bytes, *, append: bool = False, mode: int =
             rest = rest[write(descriptor, rest) :]
     finally:
         close(descriptor)
-
-
-def write_atomically(path: StrPath, data: bytes, *, mode: int = 0o666) -> None:
-    """Replace a file, so that readers see either version in full. The file isn't synced."""
-    temporary = f"{os.fspath(path)}.tmp-{os.getpid()}"
-    try:
-        write_bytes(temporary, data, mode=mode)
-        replace(temporary, path)
-    except OSError:
-        with suppress(OSError):
-            unlink(temporary)
-        raise

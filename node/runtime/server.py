@@ -157,7 +157,7 @@ class Server:
         # A program that embeds this node may have declared sources that aren't in the node's
         # configuration.
         has_sources = DECLARED_SOURCES and any(
-            name == "extension" for name, _ in config.lines_without_handler
+            name == "extension" for name, _ in config.file_only_lines
         )
         self.source_worker_supervisor = (
             SourceWorkerSupervisor(self.plane, log, directory) if has_sources else None

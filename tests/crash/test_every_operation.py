@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
+from clustrio.node.formats.rdb import RdbMetadata
 from clustrio.node.resp.encoder import LARGE_STRING_BYTES
 from clustrio.node.runtime.persistence.snapshots import write_file
 from clustrio.node.runtime.system.disk import Disk
 
 from ..support.faulty_disk import KILL, SHORT_WRITE, FaultyDisk
 from ..support.memory_node import MemoryNode
+from ..support.rdb.datasets import encode_snapshot_chunks
 from .scenario import BROKEN, DONE, Node, child_traceback, run_crash_scenario
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix, pytest.mark.timeout(300)]

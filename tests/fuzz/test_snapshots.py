@@ -22,10 +22,9 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
-    encode_snapshot_chunks,
     encode_value,
 )
-from clustrio.node.formats.rewriting import CommandLayout, encode_dataset_as_commands
+from clustrio.node.formats.rewriting import CommandLayout
 from clustrio.node.migration.imports import SlotImport
 from clustrio.node.modules.time_series.series import Series
 from clustrio.node.persistence.replay import CommandReplayer
@@ -35,6 +34,7 @@ from ..support.engines import REDIS_8_8
 from ..support.generation.extremes import FAMILIES_WITH_TYPES, KEYS, RULES, draw_batches
 from ..support.generation.requests import Command
 from ..support.memory_node import MemoryNode, node_without_effect_recording
+from ..support.rdb.datasets import encode_dataset_as_commands, encode_snapshot_chunks
 from ..support.servers import client_of
 
 pytestmark = pytest.mark.slow

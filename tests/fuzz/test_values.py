@@ -12,19 +12,13 @@ from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.data.module_types import Value
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.formats.aof_reader import AofReader
-from clustrio.node.formats.rdb import (
-    KeyspaceSink,
-    RdbMetadata,
-    ReadOptions,
-    SnapshotReader,
-    encode_snapshot_chunks,
-)
-from clustrio.node.formats.rewriting import encode_dataset_as_commands
+from clustrio.node.formats.rdb import KeyspaceSink, RdbMetadata, ReadOptions, SnapshotReader
 from clustrio.node.persistence.replay import CommandReplayer
 
 from ..support.generation.extremes import FAMILIES_WITH_TYPES, KEYS, RULES, draw_batches, draw_reads
 from ..support.generation.requests import Command
 from ..support.memory_node import START_MS, MemoryNode
+from ..support.rdb.datasets import encode_dataset_as_commands, encode_snapshot_chunks
 
 pytestmark = pytest.mark.slow
 

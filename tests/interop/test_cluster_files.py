@@ -9,9 +9,10 @@ import pytest
 from clustrio.node.client.nodes import parse_nodes
 from clustrio.node.data.clock import Clock
 from clustrio.node.data.keyspace import Keyspace
-from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
+from clustrio.node.formats.rdb import RdbMetadata
 from clustrio.slots.hashing import key_slot
 
+from ..support.rdb.datasets import encode_snapshot_chunks
 from ..support.servers import ServerProcess, client_of, start_clustrio, start_redis
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]

@@ -16,12 +16,12 @@ from clustrio.node.formats.rdb import (
     ReadOptions,
     SnapshotReader,
     decode_value_untrusted,
-    encode_snapshot_chunks,
     encode_value,
 )
 from clustrio.node.values.numbers import format_double_shortest
 
 from ..support.raw import RawClient
+from ..support.rdb.datasets import encode_snapshot_chunks
 from ..support.rdb.encodings import OTHER_VERSION_ENCODINGS
 from ..support.rdb.harness import (
     build_dump_payload,

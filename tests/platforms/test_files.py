@@ -90,7 +90,8 @@ def test_unlink_and_replace_succeed_while_file_is_briefly_open_elsewhere(
     if is_deleted:
         files.unlink(path)
     else:
-        files.write_atomically(path, b"new")
+        files.write_bytes(tmp_path / "new", b"new")
+        files.replace(tmp_path / "new", path)
     scanner.join()
     assert [each.read_bytes() for each in tmp_path.iterdir()] == ([] if is_deleted else [b"new"])
 

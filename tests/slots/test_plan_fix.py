@@ -221,7 +221,8 @@ class _Node:
         table, is_mine = self.table, self.table.owner(SLOT) == self.node_id
         goes_to, comes_from = table.migrating.get(SLOT), table.importing.get(SLOT)
         # A migrating or importing mark that contradicts the slot's owner is stale.
-        table.clear_migration_state(SLOT)
+        table.migrating.pop(SLOT, None)
+        table.importing.pop(SLOT, None)
         match form:
             case "MIGRATING":
                 assert is_mine, f"{self.node_id} is not the owner"
@@ -291,7 +292,8 @@ class _Model:
             case ForceClaimSlot(node_id, _):
                 node = self.nodes[node_id]
                 node.table.assign(SLOT, node_id)
-                node.table.clear_migration_state(SLOT)
+                node.table.migrating.pop(SLOT, None)
+                node.table.importing.pop(SLOT, None)
             case SetSlotOwner(node_id, _, owner_id, drops):
                 if drops:
                     self.nodes[node_id].table.unassign(SLOT)

@@ -39,7 +39,7 @@ def test_migrating_or_importing_slot_is_open_until_closed() -> None:
     table.migrating[0] = "b"
     table.importing[10] = "b"
     assert [slot for slot in range(12) if table.is_migrating_or_importing(slot)] == [0, 10]
-    table.clear_migration_state(0)
+    del table.migrating[0]
     assert not table.is_migrating_or_importing(0)
 
 

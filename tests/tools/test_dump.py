@@ -9,10 +9,11 @@ import pytest
 from clustrio.node.core import ListValue
 from clustrio.node.data.clock import Clock
 from clustrio.node.data.keyspace import Keyspace
-from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
+from clustrio.node.formats.rdb import RdbMetadata
 from clustrio.tools.__main__ import main
 
 from ..support.memory_node import MemoryNode
+from ..support.rdb.datasets import encode_snapshot_chunks
 
 
 @pytest.fixture

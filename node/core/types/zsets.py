@@ -188,12 +188,6 @@ class ZSetValue(dict[bytes, float], ScannableCollection, Packable):
         ]
         return found[::-1] if is_reversed else found
 
-    def pop_rank_range(self, start: int, stop: int) -> list[tuple[bytes, float]]:
-        """Remove a range of ranks, and return the removed (member, score) pairs."""
-        taken = self.pairs(start, stop)
-        self.remove_rank_range(start, stop)
-        return taken
-
     def to_builtins(self) -> dict[bytes, float] | None:
         return dict(self) if self.is_compact else None
 

@@ -18,7 +18,7 @@ from .payload import (
 from .reader import SnapshotReader
 from .sink import KeyspaceSink
 from .values_write import RdbDialect
-from .writer import RdbLayout, RdbMetadata, encode_snapshot_chunks
+from .writer import RdbLayout, RdbMetadata
 
 __all__ = [
     "CorruptDataError",
@@ -34,7 +34,6 @@ __all__ = [
     "SnapshotReader",
     "SnapshotSink",
     "decode_value_untrusted",
-    "encode_snapshot_chunks",
     "encode_value",
     "has_rdb_signature",
     "is_readable_by_redis_7_0",

@@ -6,7 +6,7 @@
 them while clients are modifying the data.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 from ...core.store.saving import LongStringEncoder, SnapshotItem
@@ -52,15 +52,12 @@ class SnapshotLayout(Protocol):
 
 
 def encode_dataset(
-    keyspace: Keyspace,
-    layout: SnapshotLayout,
-    slots: Collection[int] | None = None,
-    chunk_bytes: int = 1 << 16,
+    keyspace: Keyspace, layout: SnapshotLayout, chunk_bytes: int = 1 << 16
 ) -> Iterator[bytes]:
-    """Yield a file in chunks of about `chunk_bytes`. `slots` restricts its keys."""
+    """Yield a file in chunks of about `chunk_bytes`."""
     parts: list[bytes] = []
     size = 0
-    for part in _encode_dataset_chunks(keyspace, layout, slots, chunk_bytes):
+    for part in _encode_dataset_chunks(keyspace, layout, chunk_bytes):
         parts.append(part)
         size += len(part)
         if size >= chunk_bytes:
@@ -73,34 +70,20 @@ def encode_dataset(
 
 
 def _encode_dataset_chunks(
-    keyspace: Keyspace,
-    layout: SnapshotLayout,
-    slots: Collection[int] | None,
-    chunk_bytes: int,
+    keyspace: Keyspace, layout: SnapshotLayout, chunk_bytes: int
 ) -> Iterator[bytes]:
-    chosen = [
-        (database, slot_numbers)
-        for database in keyspace.existing_databases()
-        if (
-            slot_numbers := [
-                slot for slot in database.non_empty_slots() if slots is None or slot in slots
-            ]
-        )
-    ]
-    for database, slot_numbers in chosen:
-        for slot in slot_numbers if layout.version_depends_on_values(database) else ():
+    databases = keyspace.existing_databases()
+    chosen = [(database, slots) for database in databases if (slots := database.non_empty_slots())]
+    for database, slots in chosen:
+        for slot in slots if layout.version_depends_on_values(database) else ():
             for _, value, _ in database.items_of_slot(slot):
                 layout.bump_version_for_value(value)
     yield layout.encode_signature()
-    yield layout.encode_metadata_and_functions(
-        keyspace.existing_databases() if slots is None else ()
-    )
-    for database, slot_numbers in chosen:
+    yield layout.encode_metadata_and_functions(databases)
+    for database, slots in chosen:
         yield layout.encode_select_db(database.index)
-        yield layout.encode_size_hint(
-            sum(map(database.count_keys_in_slot, slot_numbers)), database.volatile_key_count
-        )
-        for slot in slot_numbers:
+        yield layout.encode_size_hint(database.key_count(), database.volatile_key_count)
+        for slot in slots:
             start: int | None = None
             while start != 0:
                 encoded, _, others, start = database.read_snapshot_batch(

@@ -37,12 +37,10 @@ def encode_value(
     return payload + checksum(payload).to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
-def encode_payload_chunks(
-    value: Value, *, compress: bool = True, dialect: RdbDialect = RdbDialect.REDIS
-) -> Iterator[bytes]:
+def encode_payload_chunks(value: Value) -> Iterator[bytes]:
     """Like `encode_value`, but encode lazily. The value must not change during iteration."""
-    type_number, body = encode_body_chunks(value, compress, dialect)
-    version = required_rdb_version(value, dialect).to_bytes(_VERSION_FIELD_SIZE, "little")
+    type_number, body = encode_body_chunks(value, compress=True, dialect=RdbDialect.REDIS)
+    version = required_rdb_version(value, RdbDialect.REDIS).to_bytes(_VERSION_FIELD_SIZE, "little")
     total = 0
     for chunk in chain([bytes((type_number,))], body, [version]):
         total = checksum(chunk, total)

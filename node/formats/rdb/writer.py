@@ -4,7 +4,7 @@ The RDB version is normally 10, which Redis 7.0 can read. If any hash field has 
 requires Redis 7.4 or Valkey 9, depending on the dialect. Arrays require Redis 8.8.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Final
 
@@ -15,12 +15,10 @@ from ...core import TRACK_IDLE_TIME_ONLY
 from ...core import checksum as crc
 from ...core.store.saving import LongStringEncoder, SnapshotItem
 from ...data.database import Database
-from ...data.keyspace import Keyspace
 from ...data.module_types import is_type_defined
 from ...version import REDIS_VERSION
 from . import opcodes
 from .arrays import ARRAY_TYPE_NAME
-from .layout import encode_dataset
 from .lengths import encode_length, encode_string, encode_unix_time_ms, string_encoding_params
 from .metadata import metadata_aux_fields
 from .values_write import RdbDialect, encode_body_chunks, required_rdb_version
@@ -160,24 +158,3 @@ class RdbLayout:
         last = bytes((opcodes.EOF,))
         self.update_checksum(last)
         return last + self._checksum.to_bytes(opcodes.CHECKSUM_BYTES, "little")
-
-
-def encode_snapshot_chunks(
-    keyspace: Keyspace,
-    metadata: RdbMetadata,
-    *,
-    dialect: RdbDialect = RdbDialect.REDIS,
-    compress: bool = True,
-    checksum: bool = True,
-    functions: Sequence[bytes] = (),
-    slots: Collection[int] | None = None,
-    chunk_bytes: int = 1 << 16,
-) -> Iterator[bytes]:
-    """Yield an RDB file with all keys, or the keys in `slots`.
-
-    The data must not change during iteration.
-    """
-    layout = RdbLayout(
-        metadata, dialect=dialect, compress=compress, checksum=checksum, functions=functions
-    )
-    return encode_dataset(keyspace, layout, slots, chunk_bytes)

@@ -16,7 +16,7 @@ def load_extensions(config: Config, directory: str) -> None:
     """Load all extensions relative to the config `directory`. May raise ConfigFileError."""
     running = THREAD_STATE.running_command
     running.watchdog, running.is_run_time_monitored = ExtensionWatchdog(config), False
-    for name, args in config.lines_without_handler:
+    for name, args in config.file_only_lines:
         if name != "extension":
             continue
         # Load the built-in commands first, so that name conflicts are detected.

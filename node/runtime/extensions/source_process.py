@@ -31,7 +31,7 @@ class SourceWorkerSupervisor:
         self._log = log
         machine = plane.machine
         extension_names = [
-            args[0] for name, args in machine.config.lines_without_handler if name == "extension"
+            args[0] for name, args in machine.config.file_only_lines if name == "extension"
         ]
         self._worker_args = [
             directory,

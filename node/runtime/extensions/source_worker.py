@@ -276,7 +276,7 @@ def main(args: Sequence[str]) -> None:
             f"relative paths are resolved from {files.working_directory()}: {failure}", flush=True
         )
     config = Config()
-    config.lines_without_handler += [("extension", [name]) for name in args[1:]]
+    config.file_only_lines += [("extension", [name]) for name in args[1:]]
     load_extensions(config, directory)
     with ExitStack() as stack:
         await_result = make_result_awaiter(stack, DECLARED_SOURCES)

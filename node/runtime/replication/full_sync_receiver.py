@@ -48,7 +48,6 @@ class FullSyncReceiver:
     """Loads one snapshot at a time."""
 
     def __init__(self, plane: DataPlane, persistence: ServerPersistence, log: RedisLog) -> None:
-        self._plane = plane
         self._machine = plane.machine
         self._persistence = persistence
         self._disk = persistence.disk

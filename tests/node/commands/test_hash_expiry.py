@@ -4,15 +4,10 @@ import pytest
 
 from clustrio.node.core import HashValue
 from clustrio.node.dispatch.debug_switches import DebugSwitches
-from clustrio.node.formats.rdb import (
-    KeyspaceSink,
-    RdbMetadata,
-    ReadOptions,
-    SnapshotReader,
-    encode_snapshot_chunks,
-)
+from clustrio.node.formats.rdb import KeyspaceSink, RdbMetadata, ReadOptions, SnapshotReader
 
 from ...support.memory_node import DecodedReply, Failure, MemoryNode
+from ...support.rdb.datasets import encode_snapshot_chunks
 
 MISSING_FIELDS_ERROR = Failure(
     "ERR Mandatory argument FIELDS is missing or not at the right position"

@@ -272,21 +272,9 @@ def test_config_file_tolerates_valkey_module_and_obsolete_directives() -> None:
         load_config("sentinel monitor x")
 
 
-def test_user_and_rename_command_lines_go_to_hook_or_other_lines() -> None:
-    config = Config()
-    users: list[list[str]] = []
-
-    def add_user(args: object) -> str | None:
-        assert isinstance(args, list)
-        users.append(args)
-        return "Error in user declaration 'x'" if "x" in args else None
-
-    config.set_line_handler("user", add_user)
-    config.load("USER a on nopass\nrename-command GET ''\n")
-    assert users == [["a", "on", "nopass"]]
-    assert config.lines_without_handler == [("rename-command", ["GET", ""])]
-    with pytest.raises(ConfigFileError, match="line 1: Error in user declaration 'x'"):
-        config.load("user b x")
+def test_user_and_rename_command_lines_are_kept_in_order() -> None:
+    config = load_config("USER a on\nrename-command GET ''\n")
+    assert config.file_only_lines == [("user", ["a", "on"]), ("rename-command", ["GET", ""])]
 
 
 def test_cluster_mode_forces_databases_to_one() -> None:

@@ -23,12 +23,12 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
-    encode_snapshot_chunks,
     listpack,
 )
 from clustrio.node.formats.rdb.errors import CorruptDataError
 from clustrio.node.values.listpack import build_listpack, elements_as_bytes, encode_element
 
+from ...support.rdb.datasets import encode_snapshot_chunks
 from ...support.rdb.harness import build_snapshot, new_keyspace, random_byte_string
 
 

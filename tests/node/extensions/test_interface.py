@@ -30,12 +30,12 @@ from clustrio.node.dispatch.session import ClientKind, Session
 from clustrio.node.extensions.declaring import ExtensionError
 from clustrio.node.extensions.loading import load_extension_source
 from clustrio.node.extensions.running import THREAD_STATE
-from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.replay import CommandReplayer
 from clustrio.node.runtime.extensions import time_limit
 from clustrio.node.runtime.extensions.time_limit import ExtensionWatchdog
 
 from ...support.memory_node import START_MS, DecodedSet, Failure, MemoryNode
+from ...support.rdb.datasets import encode_dataset_as_commands
 from ...support.waiting import wait_for
 
 

@@ -7,11 +7,11 @@ import pytest
 from clustrio.node.data.digest import data_digest
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.formats.aof_reader import AofReader
-from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.aof_buffer import AofBuffer
 from clustrio.node.persistence.replay import CommandReplayer, ReplayError
 
 from ...support.memory_node import START_MS, Failure, MemoryNode
+from ...support.rdb.datasets import encode_dataset_as_commands
 
 
 def replay_commands(node: MemoryNode, *lines: str) -> CommandReplayer:

@@ -21,7 +21,6 @@ from clustrio.node.formats.rdb import (
     ReadOptions,
     SnapshotReader,
 )
-from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.snapshot import SPOOL_UNREAD_BYTES_MAX, Snapshot
 from clustrio.node.persistence.spool import MEMORY_LIMIT_BYTES, Spool
 from clustrio.slots.hashing import key_slot
@@ -32,6 +31,7 @@ from ...support.memory_node import (
     decode_replies,
     node_without_effect_recording,
 )
+from ...support.rdb.datasets import encode_dataset_as_commands
 
 _ELEMENTS = [b"%0100d" % number for number in range(3000)]
 

@@ -14,7 +14,7 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.node.formats.rdb import RdbMetadata, encode_snapshot_chunks
+from clustrio.node.formats.rdb import RdbMetadata
 from clustrio.node.persistence.loading import LoadingState
 from clustrio.node.replication.primary import ReplicaState
 from clustrio.node.replication.replica import LinkState, ReplicaDataState
@@ -25,6 +25,7 @@ from clustrio.node.runtime.system.disk import Disk
 from ...support.faulty_disk import FaultyDisk
 from ...support.memory_node import MemoryNode
 from ...support.platforms import IS_LINUX
+from ...support.rdb.datasets import encode_snapshot_chunks
 from ...support.trio_server import connect, running_server, send_and_receive
 
 KEY_COUNT = 2_000

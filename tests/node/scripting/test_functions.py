@@ -16,7 +16,6 @@ from clustrio.node.formats.rdb import (
     RdbMetadata,
     ReadOptions,
     SnapshotReader,
-    encode_snapshot_chunks,
 )
 from clustrio.node.formats.rdb.payload import encode_functions
 from clustrio.node.persistence.replay import CommandReplayer
@@ -26,6 +25,7 @@ from clustrio.node.scripting.shebang import split_args
 from ...support.engines import REDIS_8_8
 from ...support.memory_node import DecodedReply, MemoryNode
 from ...support.raw import RawClient
+from ...support.rdb.datasets import encode_snapshot_chunks
 from ...support.servers import ServerProcess, client_of, start_clustrio
 
 _OOM_ERROR: Final = "OOM command not allowed when used memory > 'maxmemory'."

@@ -7,11 +7,11 @@ import pytest
 
 from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.data.metadata import ExtensionMetadata
-from clustrio.node.formats.rdb import KeyspaceSink, RdbMetadata, encode_snapshot_chunks
-from clustrio.node.formats.rewriting import encode_dataset_as_commands
+from clustrio.node.formats.rdb import KeyspaceSink, RdbMetadata
 from clustrio.node.http.metrics import render_metrics
 
 from ....support.memory_node import CommandArg, DecodedReply, Failure, MemoryNode
+from ....support.rdb.datasets import encode_dataset_as_commands, encode_snapshot_chunks
 from ....support.rdb.harness import read_snapshot_in_chunks
 
 

@@ -16,11 +16,11 @@ from clustrio.node.formats.rdb import (
     SnapshotReader,
     SnapshotSink,
     decode_value_untrusted,
-    encode_snapshot_chunks,
     encode_value,
 )
 
 from ....support.memory_node import Failure, MemoryNode
+from ....support.rdb.datasets import encode_snapshot_chunks
 from ....support.rdb.harness import (
     build_snapshot,
     load_snapshot,

@@ -18,11 +18,11 @@ from clustrio.node.formats.rdb import (
     SnapshotReader,
     SnapshotSink,
     decode_value_untrusted,
-    encode_snapshot_chunks,
 )
 from clustrio.node.formats.rdb.lzf import Decompressor, decompress_untrusted
 
 from ....support.memory_node import MemoryNode
+from ....support.rdb.datasets import encode_snapshot_chunks
 from ....support.rdb.harness import build_snapshot, load_snapshot
 from ....support.rdb.samples import NEWER_SERVER_DUMPS, REDIS_7_0_DUMPS, DumpSample
 

@@ -17,11 +17,11 @@ from clustrio.node.formats.rdb import (
     ReadOptions,
     SnapshotReader,
     SnapshotSink,
-    encode_snapshot_chunks,
 )
 from clustrio.node.formats.rdb.lengths import encode_length
 from clustrio.node.formats.rdb.values_read import LoadedValue
 
+from ....support.rdb.datasets import encode_snapshot_chunks
 from ....support.rdb.harness import (
     build_snapshot,
     load_snapshot,
@@ -297,10 +297,6 @@ def test_rdb_version_is_10_unless_hash_field_has_ttl() -> None:
     assert b"".join(encode_snapshot_chunks(keyspace, RdbMetadata())).startswith(b"REDIS0010")
     value.expire_field_at(b"field", 5000)
     assert b"".join(encode_snapshot_chunks(keyspace, RdbMetadata())).startswith(b"REDIS0012")
-    slot = database.slot_of(b"set")
-    assert b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), slots=[slot])).startswith(
-        b"REDIS0010"
-    )
 
 
 def test_valkey_rdb_format_is_written_only_if_hash_field_has_ttl() -> None:
@@ -325,21 +321,6 @@ def test_snapshot_reader_skips_marker_opcodes_of_newer_versions() -> None:
     assert load_snapshot(data + bytes(8)).loaded_count == 1
     protected = b"REDIS0017" + b"\xf1" + _STRING_A + b"\xff"
     assert load_snapshot(protected + bytes(8)).loaded_count == 1
-
-
-def test_write_snapshot_includes_only_requested_slots() -> None:
-    keyspace = new_keyspace()
-    database = keyspace.database(0)
-    for number in range(300):
-        database.set(b"key%d" % number, b"x")
-    database.expire_at(b"key1", 5000)
-    requested_slots = {database.slot_of(b"key1"), database.slot_of(b"key2")}
-    sink = load_snapshot(
-        b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), slots=requested_slots))
-    )
-    assert sink.keyspace.database(0).key_count() == len(requested_slots)
-    assert sink.keyspace.database(0).expiry(b"key1") == 5000
-    assert b"\xfe" not in b"".join(encode_snapshot_chunks(keyspace, RdbMetadata(), slots=[]))[9:-9]
 
 
 def test_disabled_rdb_checksum_is_written_as_zero() -> None:
