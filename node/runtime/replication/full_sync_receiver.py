@@ -91,8 +91,7 @@ class FullSyncReceiver:
             # A member of a durable shard needs its old data for elections until the snapshot is
             # complete.
             keeps_old_data = load_mode == "swapdb" or (
-                machine.replication.durable_hooks is not None
-                and self._has_memory_for_two_datasets()
+                machine.replication.is_durable_member and self._has_memory_for_two_datasets()
             )
             load = self._load_and_swap if keeps_old_data else self._load_in_place
             async with aclosing(source) as parts:
@@ -306,8 +305,8 @@ class FullSyncReceiver:
         """Like `_load_in_place`, but keep the old data until the snapshot is fully loaded."""
         machine = self._machine
         live_keyspace = machine.keyspace
-        member = machine.replication.durable_hooks
-        if resync.replid == machine.replication.ids.replid or member is not None:
+        is_durable = machine.replication.is_durable_member
+        if resync.replid == machine.replication.ids.replid or is_durable:
             machine.loading.begin_async_loading(total_bytes)
         else:
             # The old data has a different replication history, so it must not be served as the
@@ -315,9 +314,7 @@ class FullSyncReceiver:
             machine.loading.begin(total_bytes, "primary")
         if old_mib := live_keyspace.budget.used_bytes >> 20:
             reason = (
-                "repl-diskless-load is swapdb"
-                if member is None
-                else ("this node votes in elections")
+                "this node votes in elections" if is_durable else "repl-diskless-load is swapdb"
             )
             self._log.warning(
                 f"MASTER <-> REPLICA sync: The old data ({old_mib} MB) is kept until the new data "

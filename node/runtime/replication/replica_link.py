@@ -254,7 +254,7 @@ class ReplicaLink:
         cluster = self._machine.cluster
         if (
             cluster is None
-            or self._replication.durable_hooks
+            or self._replication.is_durable_member
             or not cluster.routing_state.primary_id
         ):
             return None
@@ -374,7 +374,7 @@ class ReplicaLink:
         # In a durable shard, the primary verifies its own ID.
         primary_id = (
             None
-            if cluster is None or replication.durable_hooks
+            if cluster is None or replication.is_durable_member
             else cluster.routing_state.primary_id
         )
         if self._primary_id_if_address_taken() is not None:
