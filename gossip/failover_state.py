@@ -196,7 +196,7 @@ class FailureReport:
 
     received_at: int
     #: Whether the reporter's node timeout had yet to elapse; see `fast_failure`.
-    is_early: bool = False
+    is_fast: bool = False
 
 
 @define(eq=False)

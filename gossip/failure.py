@@ -3,11 +3,11 @@
 * PFAIL is this node's local suspicion: a ping has gone unanswered, and no data has arrived, for
   longer than the node timeout. Unsolicited data from a node that considers the cluster down doesn't
   count, because that node may be unable to receive packets.
-* A node whose port refuses connections is suspected *early* (see `fast_failure`). A reply clears an
-  early PFAIL or FAIL. Without a reply within the timeout, it becomes a regular PFAIL.
+* A node whose port refuses connections has a *fast* failure (see `fast_failure`). A reply clears a
+  fast PFAIL or FAIL. Without a reply within the timeout, it becomes a regular PFAIL.
 * FAIL requires either a FAIL message, or PFAIL plus failure reports from a majority of the voters
   (including this node if it's a voter). Reports expire after twice the timeout. A new FAIL is
-  broadcast immediately. Early reports only count toward an early FAIL. Otherwise, one node with a
+  broadcast immediately. Fast reports only count toward a fast FAIL. Otherwise, one node with a
   broken link could lift the restrictions of `fast_failure` for all.
 * A FAIL loaded from nodes.conf isn't treated as evidence. It becomes PFAIL if the node doesn't
   reply in time.
@@ -22,8 +22,8 @@
 State transitions:
 
     ok --timeout, refusal--> PFAIL --majority, or FAIL message--> FAIL
-    ok <--answer------------ PFAIL <--timeout, if early---------- FAIL
-    ok <--answer (owners: after 2T, unless early)---------------- FAIL
+    ok <--answer------------ PFAIL <--timeout, if fast----------- FAIL
+    ok <--answer (owners: after 2T, unless fast)----------------- FAIL
 """
 
 from typing import Final
@@ -72,9 +72,9 @@ def mark_pfail(turn: GossipTurn, suspects: list[Node], *, is_fast_failure: bool)
 
 
 def _set_fast_failure_flag(turn: GossipTurn, node: Node, *, is_fast_failure: bool) -> None:
-    """Set whether a node's failure is early.
+    """Set whether a node's failure is a fast failure.
 
-    When our primary's early failure becomes a regular one, end any early election. If it got too
+    When our primary's fast failure becomes a regular one, end any early election. If it got too
     few votes, it would delay the election that is now due.
     """
     state = turn.state
@@ -154,7 +154,7 @@ def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
 
 
 def on_failure_report(
-    turn: GossipTurn, node: Node, reporter: Node, *, is_failing: bool, is_early: bool = False
+    turn: GossipTurn, node: Node, reporter: Node, *, is_failing: bool, is_fast: bool = False
 ) -> None:
     """Handle a member's report about the health of another member."""
     if node is turn.state.myself or node is reporter:
@@ -164,7 +164,7 @@ def on_failure_report(
         if reporter.node_id not in reports:
             turn.emit(events.NodeReported(node.node_id, reporter.node_id))
             turn.state.liveness.unmark_healthy(node.node_id)
-        reports[reporter.node_id] = FailureReport(turn.now, is_early)
+        reports[reporter.node_id] = FailureReport(turn.now, is_fast)
         mark_failed_if_quorum(turn, node)
         _elect_if_own_primary_failed(turn, node)
     elif turn.state.failure_reports.get(node, {}).pop(reporter.node_id, None) is not None:
@@ -207,7 +207,7 @@ def count_failure_reports(turn: GossipTurn, node: Node) -> int:
         return 0
     reports, voters = turn.state.failure_reports[node], turn.state.voters
     return sum(
-        reporter in voters and not (report.is_early and node.has_timed_out)
+        reporter in voters and not (report.is_fast and node.has_timed_out)
         for reporter, report in reports.items()
     )
 

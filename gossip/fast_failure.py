@@ -6,7 +6,8 @@ that is slow or stopped, which still gets the full node timeout.
 
 Either way, the node is *unreachable* until its next sign of life. A refusal only counts if we have
 no inbound link from the node. Otherwise, the node is alive, and the refusal came from a firewall, a
-proxy or an outdated address. An unreachable node is suspected *early*, provided that:
+proxy or an outdated address. An unreachable node is suspected before the timeout, which is called a
+*fast failure*, provided that:
 
 * It hasn't opted out with `Config.prefers_restart_to_failover`. Members of durable shards opt out
   because they hold their own elections, as do nodes that lose no data in a restart.
@@ -19,7 +20,7 @@ proxy or an outdated address. An unreachable node is suspected *early*, provided
 
 Failure reports, the FAIL quorum, votes and epochs work as they do after a timeout. However, a
 refusal doesn't prove that a node is dead, and a supervisor may restart the process within a second.
-Until the timeout has also elapsed, the only effect of an early PFAIL or FAIL
+Until the timeout has also elapsed, the only effect of a fast PFAIL or FAIL
 (`Node.is_fast_failure`) is therefore to replace a primary:
 
 * It's cleared by the first reply, doesn't stop other shards (`availability`), and isn't persisted

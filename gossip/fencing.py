@@ -157,8 +157,8 @@ def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
     """Return whether a node is our replica and hasn't been declared failed by a majority.
 
     A failure only counts once this primary has been in contact since. While it is cut off, it can
-    reach a quorum with old failure reports about a replica that has recovered and replaced it. An
-    early failure never counts, because the voters clear it as soon as the replica replies to them.
+    reach a quorum with old failure reports about a replica that has recovered and replaced it. A
+    fast failure never counts, because the voters clear it as soon as the replica replies to them.
 
     A node that follows one of our replicas also counts, because that replica has probably been
     elected, even if we regard it as failed.

@@ -378,8 +378,8 @@ def _process_gossip_entry(turn: GossipTurn, sender: Node, entry: messages.Gossip
     if node is state.myself:
         return
     is_failing = bool(entry.flags & (messages.NodeFlag.PFAIL | messages.NodeFlag.FAIL))
-    is_early = sender.supports_data_history and bool(entry.flags & messages.NodeFlag.FAST_FAILURE)
-    failure.on_failure_report(turn, node, sender, is_failing=is_failing, is_early=is_early)
+    is_fast = sender.supports_data_history and bool(entry.flags & messages.NodeFlag.FAST_FAILURE)
+    failure.on_failure_report(turn, node, sender, is_failing=is_failing, is_fast=is_fast)
     if is_failing:
         host_checks.on_failure_report(turn, node)
         if entry.flags & messages.NodeFlag.PFAIL:

@@ -4,7 +4,7 @@ Stored times are Unix milliseconds, and are only refreshed when something else a
 changes. After a restart, the timers of pending pings start from zero, because this node's downtime
 isn't evidence that other nodes have failed.
 
-PFAIL and early FAIL (see `fast_failure`) don't survive a restart. A regular FAIL does, so that this
+PFAIL and fast FAIL (see `fast_failure`) don't survive a restart. A regular FAIL does, so that this
 node doesn't serve too early, but it's treated as stale: it isn't gossiped, it can't start an
 election or justify a vote until it's confirmed, and the first reply clears it. The file may be far
 out of date, because recoveries aren't synced to disk. If a stored FAIL were trusted, two nodes

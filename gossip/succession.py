@@ -161,7 +161,7 @@ def outranks_following_sibling(turn: GossipTurn) -> bool:
 def has_report_wait_expired(turn: GossipTurn, node: Node) -> bool:
     """Return whether a member has been silent for long enough to stop waiting for its report.
 
-    An early FAIL isn't enough, because the member may also be restarting. A primary also requires
+    A fast FAIL isn't enough, because the member may also be restarting. A primary also requires
     that a majority agrees, since it serves without an election.
     """
     if node.is_failed and not node.is_confirmed_failed:

@@ -1,4 +1,4 @@
-"""The parts of `Gate.can_bypass` that look at keys. `core/loop/bypass.pxi` is their twin.
+"""The parts of `Gate.can_skip_gate` that look at keys. `core/loop/bypass.pxi` is their twin.
 
 They only answer whether a check is certain to pass. In case of doubt, the gate runs the check.
 """

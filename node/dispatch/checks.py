@@ -23,7 +23,7 @@ ForwardFunction = Callable[[Session, Command, list[bytes]], bool]
 MonitorCallback = Callable[[Session, list[bytes]], None]
 HotkeysCostCallback = Callable[[Command, list[bytes], int, bytes], None]
 
-#: The checks that a caller of `Gate.can_bypass` may omit. `core/loop/bypass.pxi` has the same
+#: The checks that a caller of `Gate.can_skip_gate` may omit. `core/loop/bypass.pxi` has the same
 #: ones.
 CLIENT_CHECK, ACL_CHECK, ARITY_CHECK = 1, 2, 4
 SLOT_CHECK, SNAPSHOT_CHECK, MEMORY_CHECK = 8, 16, 32

@@ -1,6 +1,6 @@
 """The gate, which checks requests between parsing and execution.
 
-The request loop runs most requests itself, as long as `Gate.can_bypass` allows it. It passes the
+The request loop runs most requests itself, as long as `Gate.can_skip_gate` allows it. It passes the
 remaining requests to `Gate.check_and_run`, which performs all checks. `update_needs_gate`
 determines which clients must always go through the gate.
 
@@ -137,12 +137,12 @@ class Gate(GateHooks):
         session.is_gated_only_by_multi = session.multi_queue is not None and not is_special
         session.must_use_gate = session.multi_queue is not None or is_special
 
-    def can_bypass(
+    def can_skip_gate(
         self, session: Session, command: Command, args: list[bytes], omitted_checks: int = 0
     ) -> bool:
         """Return whether a request may run without the gate, ignoring the `omitted_checks` checks.
 
-        Every shortcut must use this rule or its compiled twin, `can_skip_gate`.
+        Every shortcut must use this rule or its compiled twin of the same name.
         """
         allowed_commands, slots = session.always_allowed_commands, self.slot_permissions
         if session.must_use_gate and not omitted_checks & CLIENT_CHECK:
@@ -208,7 +208,7 @@ class Gate(GateHooks):
     ) -> None:
         """Set a check, or remove it with None.
 
-        Only pass `gates_all_clients=False` if `can_bypass` detects every request that could fail.
+        Only pass `gates_all_clients=False` if `can_skip_gate` detects every request that can fail.
         """
         self.require_gate_for_all_clients(step, gates_all_clients and check is not None)
         if check == self.checks[step]:

@@ -188,7 +188,7 @@ class RequestRunner:
         gate times potentially slow commands individually.
         """
         timer = self._timer
-        spellings, can_skip_gate = self._gate.commands_by_either_case, self._gate.can_bypass
+        spellings, can_skip_gate = self._gate.commands_by_either_case, self._gate.can_skip_gate
         is_measured = self._gate.slot_stats is not None
         previous: Command | None = None
         batch_count = calls_until_clock_read = 0
@@ -325,7 +325,7 @@ class RequestRunner:
         if command.is_write:
             self._compression.compress_if_over_limit()
         if (
-            self._gate.can_bypass(session, command, args, _CHECKS_SKIPPED_DURING_EXEC)
+            self._gate.can_skip_gate(session, command, args, _CHECKS_SKIPPED_DURING_EXEC)
             and self._gate.slot_stats is None
             and len(args) <= command.untimed_max_args
         ):

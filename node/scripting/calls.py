@@ -142,7 +142,7 @@ class ScriptCommandRunner:
                 running.allows_any_slot
                 and not session.db.effects.has_consumers
                 # A running script can't wait for a snapshot.
-                and self._gate.can_bypass(session, command, args, SNAPSHOT_CHECK)
+                and self._gate.can_skip_gate(session, command, args, SNAPSHOT_CHECK)
             ):
                 if may_write and running.command_rules.read_only:
                     raise _READ_ONLY_SCRIPT_ERROR

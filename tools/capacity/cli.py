@@ -193,7 +193,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def measured_costs() -> Costs:
-    """Return the costs most recently recorded by `measured.py`."""
+    """Return the costs most recently recorded by `tools/dev/capacity_costs.py`."""
     path = resources.files(__package__).joinpath("measured.toml")
     return Costs(**tomllib.loads(path.read_text(encoding="utf-8")))
 

@@ -27,7 +27,7 @@ cdef enum Route:
 
 cdef inline bint can_skip_gate(
         Loop loop, SessionBase client, CommandBase command, int count, int omitted) except -1:
-    """Return whether `loop.args` may run without the gate. The twin of `Gate.can_bypass`."""
+    """Return whether `loop.args` may run without the gate. The twin of `Gate.can_skip_gate`."""
     return (
         (omitted & CLIENT_CHECK or not client.must_use_gate)
         and (omitted & ARITY_CHECK or command.min_args <= count <= command.max_args)

@@ -27,7 +27,7 @@ cdef enum:
     REPLY_BATCH_MAX = 1024
     # The maximum number of sockets to serve in one pass.
     EVENTS_MAX = 1024
-    # The event that `SystemPoller` reports for a socket with input.
+    # The event that `SocketPoller` reports for a socket with input.
     READABLE = 1
     # Waits up to this long use busy polling, because the poller's resolution is a millisecond.
     BUSY_POLL_MAX_NS = 150000

@@ -20,7 +20,7 @@ cdef enum:
     WASTED_MAX_BYTES = 262144
     RETRY_ODDS = 16
     CODERS_MAX = 256
-    # The headers of a frame and its block, as `expand_block` writes them.
+    # The headers of a frame and its block, as `DictionaryUsage.expand` writes them.
     FRAME_HEADERS = 12
     LAST_COMPRESSED_BLOCK = 5
     # Enough for the frame of any inline value, even if it doesn't shrink.

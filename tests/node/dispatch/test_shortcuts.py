@@ -236,12 +236,12 @@ def test_removing_check_from_fast_path_condition_is_detected(
     if IS_COMPILED and name == "ARITY_CHECK":
         pytest.skip("a compiled command would read past the end of its arguments")
 
-    def can_skip(*args: object, rule: Callable[..., bool] = Gate.can_bypass) -> bool:
+    def can_skip(*args: object, rule: Callable[..., bool] = Gate.can_skip_gate) -> bool:
         return rule(*args[:4], getattr(checks, name))
 
     monkeypatch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
     assert _are_reads_tracked()
-    monkeypatch.setattr(Gate, "can_bypass", can_skip)
+    monkeypatch.setattr(Gate, "can_skip_gate", can_skip)
     # Without the arity check, the command fails with an exception, which `MemoryNode` reports.
     with pytest.raises(AssertionError, match=r"ignored|A command of client"):
         _assert_pipeline_is_checked()

@@ -1,8 +1,21 @@
 """Basic failover scenarios, which also show that the simulated operating system works."""
 
+import re
+from pathlib import Path
+from typing import Any
+
+from clustrio.tools.laboratory.sim import nodes
 from clustrio.tools.laboratory.sim.nodes.history import Workload
 
 from .conftest import SimulatedClusterFactory
+
+
+def test_example_scenario_in_readme_passes(simulate: SimulatedClusterFactory) -> None:
+    readme = Path(nodes.__file__).with_name("README.md").read_text(encoding="utf-8")
+    ((source, name),) = re.findall(r"^(def (test_\w+).*?)^```", readme, re.MULTILINE | re.DOTALL)
+    namespace: dict[str, Any] = {"SimulatedClusterFactory": SimulatedClusterFactory}
+    exec(source, namespace)
+    namespace[name](simulate)
 
 
 def test_cluster_survives_power_failure_and_lost_disk(simulate: SimulatedClusterFactory) -> None:

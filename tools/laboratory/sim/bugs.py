@@ -284,9 +284,9 @@ def keep_fail_flag_after_restart(replace: PatchFunction) -> None:
     may_recover = failure.can_clear_fail
 
     def recover(turn: GossipTurn, node: Node) -> bool:
-        is_early, node.is_fast_failure = node.is_fast_failure, False
+        is_fast, node.is_fast_failure = node.is_fast_failure, False
         answer = may_recover(turn, node)
-        node.is_fast_failure = is_early
+        node.is_fast_failure = is_fast
         return answer
 
     replace(may_recover, recover)
