@@ -186,17 +186,9 @@ class MemberTurn:
             tuple(self._messages_to_send),
             self.record_to_append,
         )
-        (
-            self.must_save,
-            self.truncate_log_at_offset,
-            self.record_to_append,
-            self._events,
-            self._messages_to_send,
-        ) = (
-            False,
-            None,
-            None,
-            [],
-            [],
-        )
+        self.must_save = False
+        self.truncate_log_at_offset = None
+        self.record_to_append = None
+        self._events = []
+        self._messages_to_send = []
         return outputs

@@ -91,11 +91,9 @@ class Topology:
         rows = list(parse_cluster_slots(reply, host))
         if rows:
             self._slot_ranges = rows
-            self._owners, self._moved_slot_owners, self._deprioritized_nodes = (
-                [None] * SLOT_COUNT,
-                {},
-                set(),
-            )
+            self._owners = [None] * SLOT_COUNT
+            self._moved_slot_owners = {}
+            self._deprioritized_nodes = set()
             for slots, nodes in rows:
                 self._owners[slots.start : slots.stop] = [nodes[0]] * len(slots)
             # Keep the seeds, which may come back after all other nodes are gone. Replicas come

@@ -684,10 +684,8 @@ class Cluster:
 
     def update_health(self) -> None:
         """Recompute whether this node serves requests."""
-        self.may_serve, self._holds_requests = (
-            self._shard_allows_serving(),
-            self.durable_shard.is_awaiting_successor,
-        )
+        self.may_serve = self._shard_allows_serving()
+        self._holds_requests = self.durable_shard.is_awaiting_successor
         self._hold_requests_if_needed()
         self.routing_state.is_cluster_state_ok = self._is_ok and self.may_serve
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))

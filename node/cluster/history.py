@@ -78,10 +78,8 @@ class ShardHistory:
     def restore(self) -> None:
         """Restore the history, replication ID and offset of the data loaded at startup."""
         replication, lineage = self._replication, self._replication.lineage
-        loaded, position = (
-            self._persistence.loaded_history_reader,
-            self._persistence.loaded_stream_position,
-        )
+        loaded = self._persistence.loaded_history_reader
+        position = self._persistence.loaded_stream_position
         lineage.replace_history(loaded.record)
         # If Redis has continued this primary's AOF, it has also given the shard a new ID.
         is_continued = loaded.command_bytes_after_record and self._has_keys_in(

@@ -107,10 +107,8 @@ def format_client_info(session: Session) -> bytes:
     now_ms = session.context.clock.unfrozen_now_ms
     pending = session.request_stream.pending_bytes
     last = session.last_command
-    subscriptions, watch = (
-        session.feature_state(Subscriptions),
-        session.feature_state(ClientWatchState),
-    )
+    subscriptions = session.feature_state(Subscriptions)
+    watch = session.feature_state(ClientWatchState)
     tracker = session.feature_state(TrackingState)
     fields = {
         "id": session.id,

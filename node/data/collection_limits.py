@@ -20,10 +20,8 @@ class CollectionLimits(EncodingLimits):
         super().__init__()
         #: The idempotent producer state of each of the node's streams.
         self.stream_producers: WeakSet[IdempotentProducers] = WeakSet()
-        self.stream_idmp_duration, self.stream_idmp_maxsize = (
-            IDMP_DEFAULT_DURATION_S,
-            IDMP_DEFAULT_MAXSIZE,
-        )
+        self.stream_idmp_duration = IDMP_DEFAULT_DURATION_S
+        self.stream_idmp_maxsize = IDMP_DEFAULT_MAXSIZE
         for name, value in limits.items():
             setattr(self, name, value)
 

@@ -183,10 +183,8 @@ class Compression:
         self._keyspace = keyspace or self._own_keyspace
         if keyspace is None:
             # The keys have moved to other databases, so a round has to start over.
-            self._round_generator, self._has_new_dictionary = (
-                None,
-                self._dictionary_content is not None,
-            )
+            self._round_generator = None
+            self._has_new_dictionary = self._dictionary_content is not None
             return
         if self._own_keyspace.codec is not None:
             keyspace.use_codec(self.codec)
@@ -506,10 +504,8 @@ class Compression:
         return is_due or self._round_generator is not None
 
     def _run_round(self) -> Iterator[None]:
-        self.codec.uncompressed_written_bytes, self._settled_input_bytes = (
-            0,
-            self.codec.candidate_input_bytes,
-        )
+        self.codec.uncompressed_written_bytes = 0
+        self._settled_input_bytes = self.codec.candidate_input_bytes
         self.round_count += 1
         freed_bytes, useful_bytes = 0, self._maxmemory_if_enabled // _ROUND_SAVINGS_MIN_DIVISOR
         for database in self._databases():
@@ -646,11 +642,9 @@ class Compression:
             _RETRAIN_MAXMEMORY_MULTIPLE_MAX,
         )
         self._input_bytes_at_last_training = self.codec.candidate_input_bytes
-        self._lowest_data_bytes, self._best_ratio, self._has_ratio_worsened = (
-            self._data_bytes,
-            1.0,
-            False,
-        )
+        self._lowest_data_bytes = self._data_bytes
+        self._best_ratio = 1.0
+        self._has_ratio_worsened = False
 
     def _adopt_dictionary(self, content: bytes | None) -> bool:
         if not self.codec.set_dictionary(content):

@@ -261,11 +261,9 @@ class Database(Store):
             garbage.free_later(replaced)
         if operation != "copy":
             self.save_key_before_change(old)  # The value may be modified under its new name.
-        value, expiry, is_copy = (
-            self.get_even_if_expired(old),
-            self.expiry(old),
-            operation == "copy",
-        )
+        value = self.get_even_if_expired(old)
+        expiry = self.expiry(old)
+        is_copy = operation == "copy"
         must_stay_compressed = self._must_stay_compressed(old)
         if is_copy:
             value = copy_value(value)

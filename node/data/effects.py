@@ -224,11 +224,9 @@ class Effects(EffectsBase):
                 stream_consumers += (interest.on_encoded_commands,)
         self.wants_all_expirations, self.wants_all_evictions = "x" in removals, "e" in removals
         self.has_consumers = bool(self.consumers)
-        self.wants_events, self.wants_miss_and_new_events, self.wants_hash_fields = (
-            events,
-            misses,
-            fields,
-        )
+        self.wants_events = events
+        self.wants_miss_and_new_events = misses
+        self.wants_hash_fields = fields
         self.wants_full_effects, self._encoded_command_callbacks = wants_all, stream_consumers
         self.has_propagation_consumers = wants_all or bool(stream_consumers)
 

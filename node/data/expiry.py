@@ -55,10 +55,8 @@ class _ExpiryCursor:
         self.keys_left_in_sample -= checked
         self.batches_left_in_sample -= 1
         decay = 1 - batch / _SAMPLE_SIZE
-        self.decayed_checked_count, self.decayed_expired_count = (
-            self.decayed_checked_count * decay + checked,
-            self.decayed_expired_count * decay + expired,
-        )
+        self.decayed_checked_count = self.decayed_checked_count * decay + checked
+        self.decayed_expired_count = self.decayed_expired_count * decay + expired
 
 
 class ExpiryCycle:
@@ -86,10 +84,8 @@ class ExpiryCycle:
             count = count if database.is_replica else database.visible_key_count(True)
             if count:
                 cursor = self._cursors.setdefault(database, _ExpiryCursor())
-                cursor.keys_left_in_sample, cursor.batches_left_in_sample = (
-                    min(count, _SAMPLE_SIZE),
-                    _SAMPLE_BATCHES_MAX,
-                )
+                cursor.keys_left_in_sample = min(count, _SAMPLE_SIZE)
+                cursor.batches_left_in_sample = _SAMPLE_BATCHES_MAX
                 self._pending_databases[database] = cursor
                 self._chore.wake()
                 volatile_count += count

@@ -118,15 +118,11 @@ class Keyspace:
     def new_database(self, index: int, effects: Effects) -> Database:
         """Create a database with the shared settings, without making it visible."""
         database = Database(index, self.clock, effects, self.budget, self._seed)
-        database.collection_packer, database.encoding_limits = (
-            self.collection_packer,
-            self.encoding_limits,
-        )
+        database.collection_packer = self.collection_packer
+        database.encoding_limits = self.encoding_limits
         database.on_keys_expired, database.lazy_free = self._count_expired, self.lazy_free
-        database.on_field_ttl_index_growth, database.codec = (
-            self._count_field_index_growth,
-            self.codec,
-        )
+        database.on_field_ttl_index_growth = self._count_field_index_growth
+        database.codec = self.codec
         database.database_hash_salt = index * 0x9E3779B97F4A7C15 % (1 << 44)
         database.set_collection_accounting(self._tracks_collection_sizes)
         self._configure_access_tracking(database)
@@ -230,10 +226,8 @@ class Keyspace:
 
     def copy_access_metric_from(self, other: "Keyspace") -> None:
         """Copy the access metric of `other`, so that loaded keys keep their LRU or LFU data."""
-        self._access_metric, self.adaptive_policy = (
-            other._access_metric,
-            other.adaptive_policy and AdaptivePolicy(),
-        )
+        self._access_metric = other._access_metric
+        self.adaptive_policy = other.adaptive_policy and AdaptivePolicy()
 
     def set_reuse_sample(self, reuse: ReuseSample | None) -> None:
         """Report key accesses to `reuse`, or stop reporting them if it's None."""

@@ -118,10 +118,8 @@ class RequestRunner:
             and session.connection_state < DRAINING
         ):
             if session.request_backlog or stream.has_unparsed_input:
-                requests, session.request_backlog = (
-                    session.request_backlog or stream.parse_requests(b""),
-                    [],
-                )
+                requests = session.request_backlog or stream.parse_requests(b"")
+                session.request_backlog = []
                 free_bytes = self._run_requests_until_blocked(
                     session, requests, replies, free_bytes
                 )

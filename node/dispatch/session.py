@@ -247,12 +247,10 @@ class Session(SessionBase):
         #: Whether the client has any subscriptions, and the subscriptions of all clients.
         self.is_subscribed, self.all_subscriptions = False, context.subscriptions
         self.current_wait: Wait | None = None
-        (
-            self.reply_depends_on_pass,
-            self.last_held_reply_awaited_pass,
-            self.held_reply_bytes,
-            self.on_durable_ack,
-        ) = 0, 0, 0, None
+        self.reply_depends_on_pass = 0
+        self.last_held_reply_awaited_pass = 0
+        self.held_reply_bytes = 0
+        self.on_durable_ack = None
         #: The replication offset after the last write of this client.
         self.last_write_offset = 0
         #: The features that the client is using. Access them via `feature_state`, `start_feature`

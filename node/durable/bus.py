@@ -147,10 +147,8 @@ class ShardBus:
         self, sender: NodeId, shard_id: str, message: VoteRequest | WitnessUpdate
     ) -> None:
         """Answer as the witness of another shard."""
-        witness_state, witness_states = (
-            self._storage.witness_state(shard_id),
-            self._storage.witness_states,
-        )
+        witness_state = self._storage.witness_state(shard_id)
+        witness_states = self._storage.witness_states
         if shard_id not in witness_states and len(witness_states) >= _WITNESSED_SHARDS_MAX:
             return
         new, reply = handle_as_witness(witness_state, sender, message)

@@ -118,10 +118,8 @@ class MemberDriver:
             config_entries = tuple(
                 entry for entry in self._records_not_passed_to_member if entry.end_offset <= offset
             )
-            history, self.unwritten_full_sync_records = (
-                (*self.unwritten_full_sync_records, *config_entries),
-                None,
-            )
+            history = *self.unwritten_full_sync_records, *config_entries
+            self.unwritten_full_sync_records = None
             del self._records_not_passed_to_member[: len(config_entries)]
             self._save_position_and_run_outputs(
                 member.on_log_replaced(offset, history, self._now_ms())
@@ -214,10 +212,8 @@ class MemberDriver:
 
     def save_hard_state(self, hard_state: HardState) -> None:
         """Write the hard state to nodes.conf."""
-        is_new, self._persistence.must_fsync_always = (
-            not self._persistence.must_fsync_always,
-            hard_state.requires_fsync,
-        )
+        is_new = not self._persistence.must_fsync_always
+        self._persistence.must_fsync_always = hard_state.requires_fsync
         if hard_state.requires_fsync and is_new:
             self._persistence.files.flush_aof()
         is_synced = hard_state.requires_fsync or self._context.config.appendfsync == "always"

@@ -206,12 +206,10 @@ class ShardLinks:
         shard, member = self._shard, self._shard.member
         if member is None:
             return []
-        state, primary_state, config, now = (
-            member.state,
-            member.state.primary_state,
-            shard.latest_shard_record,
-            shard.read_monotonic_ms(),
-        )
+        state = member.state
+        primary_state = member.state.primary_state
+        config = shard.latest_shard_record
+        now = shard.read_monotonic_ms()
         fields: list[tuple[str, int | str]] = [
             ("durable", 1),
             ("durable_term", state.term),

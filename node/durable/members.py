@@ -240,10 +240,8 @@ class ShardMembers:
         to respond.
         """
         state, witness = self._cluster.core.state, config.witness
-        offers, requested = (
-            self._shard.bus.nodes_offering_to_witness,
-            self._planner_witness_requests,
-        )
+        offers = self._shard.bus.nodes_offering_to_witness
+        requested = self._planner_witness_requests
         if witness is not None:
             node = state.nodes.get(witness.node_id)
             if node is None or node.is_failed or (is_urgent and node.inbound_link is None):
@@ -287,18 +285,14 @@ class ShardMembers:
 
     def release_member(self, node_id: NodeId) -> None:
         """Remove a member and temporarily avoid adding it back, so that it can leave the shard."""
-        self._planner_removal_requests[node_id], self.last_planner_rejection_reason = (
-            self._shard.read_monotonic_ms(),
-            "",
-        )
+        self._planner_removal_requests[node_id] = self._shard.read_monotonic_ms()
+        self.last_planner_rejection_reason = ""
         self._shard.request_tick()
 
     def request_witness(self, node_id: NodeId) -> None:
         """Make a node the witness as soon as it accepts."""
-        self._planner_witness_requests, self.last_planner_rejection_reason = (
-            {node_id: self._shard.read_monotonic_ms()},
-            "",
-        )
+        self._planner_witness_requests = {node_id: self._shard.read_monotonic_ms()}
+        self.last_planner_rejection_reason = ""
         self._shard.bus.nodes_offering_to_witness.clear()
         self._shard.bus.send(node_id, WitnessWanted())
 
@@ -398,11 +392,9 @@ class ShardMembers:
 
     def _maybe_handle_slot_request(self, slots: int, *, is_added: bool) -> CommandResult | None:
         """Handle CLUSTER ADDSLOTS and DELSLOTS."""
-        shard, config, state = (
-            self._shard,
-            self._shard.latest_shard_record,
-            self._cluster.core.state,
-        )
+        shard = self._shard
+        config = self._shard.latest_shard_record
+        state = self._cluster.core.state
         if not is_added and config is not None and slots & config.owned_and_handover_slots:
             if not shard.is_primary or slots & ~(config.slots & ~shard.served_slots):
                 return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)

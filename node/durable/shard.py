@@ -166,11 +166,9 @@ class Shard:
 
     def may_continue_startup(self, *, is_loaded: bool) -> bool:
         """Return whether startup may continue after the attempt to load data. If not, log why."""
-        storage, positions, log = (
-            self._storage,
-            self._persistence.aof_position_reader,
-            self._context.log,
-        )
+        storage = self._storage
+        positions = self._persistence.aof_position_reader
+        log = self._context.log
         directory = self._context.config.appenddirname
         if not is_loaded and storage.hard_state is not None:
             if not self.runtime.position_store.read()[1]:
@@ -270,10 +268,8 @@ class Shard:
 
     def _loaded_log_end_and_records(self) -> tuple[int, ConfigHistory]:
         """Return the end offset of the log loaded from the AOF, and its shard records."""
-        positions, self._persistence.aof_position_reader = (
-            self._persistence.aof_position_reader,
-            None,
-        )
+        positions = self._persistence.aof_position_reader
+        self._persistence.aof_position_reader = None
         if positions is None or positions.last_stream_position is None:
             return 0, ()
         end = positions.last_stream_position.offset

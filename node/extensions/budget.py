@@ -106,10 +106,8 @@ class Budget:
         """Apply the client's output limit. Use this once all further memory is for the reply."""
         limit_bytes = self.used_bytes + max(self._reply_limit_bytes, _MIN_MEMORY_LIMIT_BYTES)
         if self._reply_limit_bytes and self._is_limited and limit_bytes < self._memory_limit_bytes:
-            self._memory_limit_bytes, self._memory_limit_directive = (
-                limit_bytes,
-                b"client-output-buffer-limit",
-            )
+            self._memory_limit_bytes = limit_bytes
+            self._memory_limit_directive = b"client-output-buffer-limit"
 
     def renew(self, held_bytes: int = 0) -> None:
         """Reset the step allowance after other clients have been served. Internal to this package.

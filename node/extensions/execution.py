@@ -256,12 +256,10 @@ class SingleValueCommand(SingleValueCommandBase):
         may_be_missing: bool,
         ignores_other_types: bool,
     ) -> None:
-        self.thread_local, self.function, self.value_type, self.keyspace_event = (
-            THREAD_STATE,
-            function,
-            kind,
-            event,
-        )
+        self.thread_local = THREAD_STATE
+        self.function = function
+        self.value_type = kind
+        self.keyspace_event = event
         self.arg_reader, self.is_write = reader, is_write
         self._may_be_missing, self._ignores_other_types = may_be_missing, ignores_other_types
 
@@ -304,11 +302,9 @@ def wrap_key_function(
     def write_command(session: Session, args: list[bytes]) -> bytes:
         keys: list[Key[Any]] = []
         running = THREAD_STATE.running_command
-        running.session, running.has_declared_no_change, running.writable_keys = (
-            session,
-            False,
-            keys,
-        )
+        running.session = session
+        running.has_declared_no_change = False
+        running.writable_keys = keys
         arguments = reader.read(args)
         started_ns = running.begin(session, function)
         try:
@@ -346,11 +342,9 @@ class Call(ScriptLikeCommand):
         *,
         is_write: bool,
     ) -> None:
-        self.thread_local, self.loop, self.script_state = (
-            THREAD_STATE,
-            lua_states.request_loop,
-            lua_states.running_script,
-        )
+        self.thread_local = THREAD_STATE
+        self.loop = lua_states.request_loop
+        self.script_state = lua_states.running_script
         self.function, self.arg_reader, self.first_key = function, reader, first_key
         self.command_rules = (
             _READ_WRITE_CALL_PERMISSIONS if is_write else _READ_ONLY_CALL_PERMISSIONS
@@ -398,12 +392,10 @@ class _KeyAccessSection:
     def __init__(
         self, function: Callable[..., Any], session: Session, keys: Sequence[Key[Any]], event: bytes
     ) -> None:
-        self._function, self._session, self._keys, self._keyspace_event = (
-            function,
-            session,
-            keys,
-            event,
-        )
+        self._function = function
+        self._session = session
+        self._keys = keys
+        self._keyspace_event = event
         self._started_ns = 0
 
     def __enter__(self) -> None:

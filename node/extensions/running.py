@@ -64,10 +64,8 @@ class RunningCommand(ExtensionFrame):
         if self._budget_command_number != self.command_serial:
             context = self.session.context
             # A replica must apply its primary's writes regardless of its own limits.
-            is_limited, reply_limit_bytes = (
-                not context.clock.is_replaying,
-                self.session.reply_limit_bytes,
-            )
+            is_limited = not context.clock.is_replaying
+            reply_limit_bytes = self.session.reply_limit_bytes
             self.set_budget(
                 Budget(
                     context.config,

@@ -151,10 +151,8 @@ class Eviction:
         budget.eviction_order = (
             NO_EVICTION if policy is EvictionPolicy.NOEVICTION else policy.eviction_order
         )
-        budget.only_volatile, budget.eviction_samples = (
-            policy.only_volatile,
-            config.maxmemory_samples,
-        )
+        budget.only_volatile = policy.only_volatile
+        budget.eviction_samples = config.maxmemory_samples
         if policy.is_adaptive:
             budget.eviction_samples = max(budget.eviction_samples, _ADAPTIVE_POLICY_MIN_SAMPLES)
         self._context.keyspace.set_access_tracking(
@@ -263,10 +261,8 @@ class Eviction:
         if not can_free:
             self._memory_limit.end_overdraft()
             # The evictions may have shrunk the tracking table since it was last measured.
-            overhead, tracking_bytes = (
-                self._memory_limit.overhead,
-                self._clients.tracking_table_bytes,
-            )
+            overhead = self._memory_limit.overhead
+            tracking_bytes = self._clients.tracking_table_bytes
             if tracking_bytes < overhead.client_tracking_bytes:
                 self._set_overhead(evolve(overhead, client_tracking_bytes=tracking_bytes))
             return not (self._memory_limit.is_exceeded or self._is_process_out_of_memory())

@@ -57,10 +57,8 @@ class MissRatioEstimator:
         """Reset the counters, but keep the recency order of the sampled keys."""
         self._reads = self._misses = 0.0
         self._lru_misses = [0.0] * len(MEMORY_SIZE_MULTIPLES)
-        self._last_hits_and_misses, self._last_counted_ms = (
-            self._hits_and_misses(),
-            self._context.clock.monotonic_ms,
-        )
+        self._last_hits_and_misses = self._hits_and_misses()
+        self._last_counted_ms = self._context.clock.monotonic_ms
         if self._reuse_sample is not None:
             self._reuse_sample.take_misses()
             self._reuse_sample.reads = 0

@@ -136,15 +136,11 @@ class PubSub:
         self.subscriber_tables: Final = (self.channels, self.patterns, self.shard_channels)
         self._matchers: dict[bytes, Callable[[bytes], bool]] = {}
         shared = self._core_subscriptions = context.subscriptions
-        shared.by_channel, shared.by_pattern = (
-            self.channels.subscribers_by_name,
-            self.patterns.subscribers_by_name,
-        )
+        shared.by_channel = self.channels.subscribers_by_name
+        shared.by_pattern = self.patterns.subscribers_by_name
         shared.by_shard_channel = self.shard_channels.subscribers_by_name
-        shared.deliver_to_pattern_subscribers, shared.forward_to_cluster = (
-            self._deliver_to_pattern_subscribers,
-            None,
-        )
+        shared.deliver_to_pattern_subscribers = self._deliver_to_pattern_subscribers
+        shared.forward_to_cluster = None
         shared.clients_with_output, shared.resp2_encoder = clients.sessions_to_process, RESP2
 
     def set_cluster_publisher(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:

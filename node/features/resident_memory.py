@@ -134,10 +134,8 @@ class ResidentMemory:
 
     def should_trim_heap(self, resident_bytes: int, now_ms: int) -> bool:
         """Return whether to release free memory now. `resident_bytes` excludes the empty node."""
-        is_freeing, limit_bytes = (
-            self._context.lazy_free.has_pending_objects,
-            self._limit.maxmemory_bytes,
-        )
+        is_freeing = self._context.lazy_free.has_pending_objects
+        limit_bytes = self._limit.maxmemory_bytes
         slack_bytes = _tolerated_excess_bytes(limit_bytes)
         is_above = (
             self._limit.applies_to_resident_memory and resident_bytes > limit_bytes + slack_bytes
@@ -146,10 +144,8 @@ class ResidentMemory:
         if (self._was_freeing_at_last_trim and not is_freeing) or (
             is_above and now_ms >= self._next_trim_retry_ms
         ):
-            self._min_unaccounted_bytes, self._was_freeing_at_last_trim = (
-                min(0, self._min_unaccounted_bytes),
-                False,
-            )
+            self._min_unaccounted_bytes = min(0, self._min_unaccounted_bytes)
+            self._was_freeing_at_last_trim = False
         uncounted_bytes = self._unaccounted_bytes(resident_bytes, self._pending_logins.used_bytes)
         self._min_unaccounted_bytes = min(self._min_unaccounted_bytes, uncounted_bytes)
         grown_bytes = uncounted_bytes - self._min_unaccounted_bytes
@@ -160,10 +156,8 @@ class ResidentMemory:
         )
         if not (grown_bytes > slack_bytes // 2 if is_above else has_grown_much and not is_freeing):
             return False
-        self._was_freeing_at_last_trim, self._next_trim_retry_ms = (
-            is_freeing,
-            now_ms + _HEAP_TRIM_RETRY_MS,
-        )
+        self._was_freeing_at_last_trim = is_freeing
+        self._next_trim_retry_ms = now_ms + _HEAP_TRIM_RETRY_MS
         self._login_bytes_at_last_trim = self._pending_logins.used_bytes
         return True
 
@@ -180,11 +174,9 @@ class ResidentMemory:
 
     def adjust_data_limit(self, resident_bytes: int, now_ms: int) -> None:
         """Lower the limit for data by the memory that has stayed unaccounted for a while."""
-        keyspace, limit, recent = (
-            self._context.keyspace,
-            self._limit,
-            self._recent_unaccounted_samples,
-        )
+        keyspace = self._context.keyspace
+        limit = self._limit
+        recent = self._recent_unaccounted_samples
         limit_bytes = limit.maxmemory_bytes
         slack_bytes = _tolerated_excess_bytes(limit_bytes)
         # During mass eviction after lowering the limit, freed memory hasn't been released yet.

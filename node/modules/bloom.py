@@ -105,18 +105,14 @@ class BloomLayer:
         elif len(field) * 8 != bits:
             raise ValueError("a layer with the wrong length")
         self = cls.__new__(cls)
-        self.capacity, self.error_rate, self.hash_count, self.bits_per_item = (
-            capacity,
-            error_rate,
-            hashes,
-            bits_per_item,
-        )
-        self.allocated_bit_count, self.bit_count_log2, self.bit_array, self.count = (
-            bits,
-            exponent,
-            field,
-            count,
-        )
+        self.capacity = capacity
+        self.error_rate = error_rate
+        self.hash_count = hashes
+        self.bits_per_item = bits_per_item
+        self.allocated_bit_count = bits
+        self.bit_count_log2 = exponent
+        self.bit_array = field
+        self.count = count
         self.usable_bit_count = 1 << exponent if exponent else bits
         return self
 
@@ -218,12 +214,10 @@ class Bloom(Value, name="MBbloom--", version=4):
         if count != sum(each.count for each in layers) or expansion > _EXPANSION_MAX:
             raise ValueError("a filter with inconsistent parameters")
         self = cls.__new__(cls)
-        self.count, self.option_flags, self.expansion, self.layers = (
-            count,
-            options,
-            expansion,
-            layers,
-        )
+        self.count = count
+        self.option_flags = options
+        self.expansion = expansion
+        self.layers = layers
         return self
 
     def estimate_bytes(self, samples: int) -> int:

@@ -69,12 +69,10 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "CountMinSketch":
-        width, depth, total, counters = (
-            parts.integer(1),
-            parts.integer(1),
-            parts.uint64(),
-            array("I"),
-        )
+        width = parts.integer(1)
+        depth = parts.integer(1)
+        total = parts.uint64()
+        counters = array("I")
         for chunk in parts.chunks():
             counters.frombytes(chunk)
         if version or len(counters) != width * depth:

@@ -75,11 +75,9 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         max_iterations: int = 20,
         expansion: int = 1,
     ) -> None:
-        self.bucket_size, self.max_iterations, self.expansion = (
-            bucket_size,
-            max_iterations,
-            _round_up_to_power_of_two(expansion),
-        )
+        self.bucket_size = bucket_size
+        self.max_iterations = max_iterations
+        self.expansion = _round_up_to_power_of_two(expansion)
         self.bucket_count = _round_up_to_power_of_two(capacity // bucket_size) or 1
         self.count = self.deleted_count = 0
         self.layers: list[bytearray] = []
@@ -242,12 +240,10 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
             raise ValueError("a filter with inconsistent parameters")
         self = cls.__new__(cls)
         self.bucket_count, self.count, self.deleted_count = buckets, count, deleted
-        self.bucket_size, self.max_iterations, self.expansion, self.layers = (
-            bucket_size,
-            max_iterations,
-            expansion,
-            [],
-        )
+        self.bucket_size = bucket_size
+        self.max_iterations = max_iterations
+        self.expansion = expansion
+        self.layers = []
         return self
 
     def estimate_bytes(self, samples: int) -> int:
@@ -294,11 +290,9 @@ def reserve(key: Key[Cuckoo], capacity: bytes, *options: bytes) -> Status:
         raise Error(text, code="Capacity")
     if key.value is not None:
         raise Error("item exists")
-    bucket_size, max_iterations, expansion = (
-        values[b"BUCKETSIZE"],
-        values[b"MAXITERATIONS"],
-        values[b"EXPANSION"],
-    )
+    bucket_size = values[b"BUCKETSIZE"]
+    max_iterations = values[b"MAXITERATIONS"]
+    expansion = values[b"EXPANSION"]
     key.value = Cuckoo(size, bucket_size, max_iterations, expansion)
     return OK
 

@@ -92,10 +92,8 @@ class _DatabaseSaver:
         if slots is None and self.cursor_by_unsaved_slot:
             holder = self._create_flushed_keys_saver()
             Store.swap_keys_with(holder.database, database)
-            holder.cursor_by_unsaved_slot, self.cursor_by_unsaved_slot = (
-                self.cursor_by_unsaved_slot,
-                {},
-            )
+            holder.cursor_by_unsaved_slot = self.cursor_by_unsaved_slot
+            self.cursor_by_unsaved_slot = {}
             self._snapshot.queue_for_rdb_version_scan(holder, holder.cursor_by_unsaved_slot)
         for slot in slots or ():
             if slot in self.cursor_by_unsaved_slot:

@@ -65,10 +65,8 @@ class SnapshotScheduler:
         )
         self._on_step, self._gate.snapshot_postpone_check = on_step, self._block_until_value_saved
         # Like a Redis child process, ignore later changes to the setting.
-        self._started_ns, self._key_save_delay_ns = (
-            context.timer_ns(),
-            context.config.rdb_key_save_delay * 1000,
-        )
+        self._started_ns = context.timer_ns()
+        self._key_save_delay_ns = context.config.rdb_key_save_delay * 1000
         if self._key_save_delay_ns > 0:
             snapshot.chunk_bytes = 1
         self.wake()

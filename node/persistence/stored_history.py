@@ -158,19 +158,15 @@ class HistoryReader:
             record = parse_history_record(line.removeprefix(_HISTORY_LINE_PREFIX))
             self._has_standalone_position, self._tail_start = False, b""
             # After a corrupt line, the writes that follow can't be attributed to any branch.
-            self.record, self.has_stored_history, self.command_bytes_after_record = (
-                record or HistoryRecord(),
-                True,
-                0,
-            )
+            self.record = record or HistoryRecord()
+            self.has_stored_history = True
+            self.command_bytes_after_record = 0
         elif line == _OWN_BATCH_MARK:
             self._tail_start = self._tail_start or line
         elif (found := _WRITTEN_OFFSET_PATTERN.match(line)) is not None:
             self._tail_start = b""
-            self.record, self.command_bytes_after_record = (
-                self.record._replace(last_write_offset=int(found[1])),
-                0,
-            )
+            self.record = self.record._replace(last_write_offset=int(found[1]))
+            self.command_bytes_after_record = 0
         elif (self.command_bytes_after_record or not self.has_stored_history) and (
             position := parse_position_line(line)
         ):

@@ -135,10 +135,8 @@ class NodePlanning:
             log_message = log.warning if plan.state is PlanState.BLOCKED else log.notice
             log_message(f"Plan ({plan.state.value}): {plan.reason}.")
         if plan.state in (PlanState.DONE, PlanState.OFF):
-            previous_warnings, self._logged_warnings = (
-                self._logged_warnings,
-                self._planner.warnings(),
-            )
+            previous_warnings = self._logged_warnings
+            self._logged_warnings = self._planner.warnings()
             for text in [each for each in self._logged_warnings if each not in previous_warnings]:
                 log.warning(f"Plan: {text}.")
 

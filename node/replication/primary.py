@@ -241,10 +241,8 @@ class ConnectedReplica(ClientFeature):
         self.state = ReplicaState.ONLINE
         self.stream_start_offset = self._snapshot_offset
         self.last_ack_ms = now_ms
-        self.session.spooled_replication_bytes, self.session.held_replication_bytes = (
-            self.session.held_replication_bytes or 0,
-            None,
-        )
+        self.session.spooled_replication_bytes = self.session.held_replication_bytes or 0
+        self.session.held_replication_bytes = None
         # A spool this small has never spilled to disk, so it can be sent right away.
         if (
             self._stream_spool is not None

@@ -239,10 +239,8 @@ class Replication:
             or context.clock.is_loading_data
         ):
             return
-        growth, self._dirty_at_last_offset_update = (
-            self._effects.dirty - self._dirty_at_last_offset_update,
-            self._effects.dirty,
-        )
+        growth = self._effects.dirty - self._dirty_at_last_offset_update
+        self._dirty_at_last_offset_update = self._effects.dirty
         if growth > 0 and not context.keyspace.is_replica:
             self._advance_offset_without_stream(growth)
 
@@ -680,10 +678,8 @@ class Replication:
             written_offset = min(
                 lineage.last_write_offset, result.primary_history.last_write_offset
             )
-            lineage.branch_tips, lineage.last_write_offset = (
-                result.primary_history.lineage,
-                written_offset,
-            )
+            lineage.branch_tips = result.primary_history.lineage
+            lineage.last_write_offset = written_offset
         elif self.shard_and_term_provider is not None:
             lineage.continue_on_branch(
                 self.shard_and_term_provider.term(), branch_id_of(self.ids.replid)
@@ -759,11 +755,9 @@ class Replication:
             return
         replid, offset, database = position
         if self._context.keyspace.is_replica or self._context.config.replicaof is not None:
-            self.ids, self.offset, self.stream_selected_db = (
-                ReplicationIds(replid),
-                offset,
-                database,
-            )
+            self.ids = ReplicationIds(replid)
+            self.offset = offset
+            self.stream_selected_db = database
             self._sync_state = ReplicaDataState.RESUMABLE
         elif not self.offset:
             self.ids, self.offset = ReplicationIds(self.ids.replid, replid, offset + 1), offset

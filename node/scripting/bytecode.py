@@ -32,15 +32,13 @@ _REGISTERS_MAX: Final = 250
 #: The stack always has room for this many copied parameters.
 _STACK_SAFE_PARAMETERS_MAX: Final = 3
 _OP_MOVE, _OP_LOAD_CONSTANT, _OP_GET_UPVALUE, _OP_GET_GLOBAL, _OP_GET_TABLE = 0, 1, 4, 5, 6
-_OP_SELF, _OP_CALL, _OP_TAIL_CALL, _OP_RETURN, _OP_SET_LIST, _OP_CLOSURE, _OP_VARARG = (
-    11,
-    28,
-    29,
-    30,
-    34,
-    36,
-    37,
-)
+_OP_SELF = 11
+_OP_CALL = 28
+_OP_TAIL_CALL = 29
+_OP_RETURN = 30
+_OP_SET_LIST = 34
+_OP_CLOSURE = 36
+_OP_VARARG = 37
 #: Instructions that can load a callable value into a register.
 _CALLEE_LOADING_OPCODES: Final = frozenset(
     {

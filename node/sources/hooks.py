@@ -58,10 +58,8 @@ class SourceHooks:
         function, unsaved = command.function, self._write_behind_queue
         needs_value = Trait.LOADS_MISSING_FROM_SOURCE in command.traits
         changes_string = Trait.WRITES_TO_SOURCE in command.traits
-        is_deleting, runs_commands = (
-            Trait.ALWAYS_DELETES_SOURCE_ROW in command.traits,
-            _may_run_other_commands(command),
-        )
+        is_deleting = Trait.ALWAYS_DELETES_SOURCE_ROW in command.traits
+        runs_commands = _may_run_other_commands(command)
         # Skip read-only keys. If COPY wrote back its source, it could overwrite a newer row.
         keys_of = compile_key_finder(
             [each for each in command.spec.key_specs if "RO" not in each.flags]

@@ -148,11 +148,9 @@ class MemorySample:
 
     def restart(self) -> None:
         with self._lock:
-            self._node_samples, self._target_key_count, self._started_s = (
-                {},
-                KEYS_EXAMINED_PER_REQUEST,
-                time.monotonic(),
-            )
+            self._node_samples = {}
+            self._target_key_count = KEYS_EXAMINED_PER_REQUEST
+            self._started_s = time.monotonic()
 
     def increase_target_key_count(self) -> None:
         """Raise the target sample size by KEYS_EXAMINED_PER_REQUEST, up to the maximum."""

@@ -160,11 +160,9 @@ class Node(Connection):
             (reply,) = self.call_pipeline([("INFO", "stats")])
             total = parse_info_fields(as_text(reply)).get("total_commands_processed", "")
             count = int(total) - self.sent_command_counts.total() if total.isdecimal() else None
-        before, self._other_clients_command_count, self._idle_checked_at_s = (
-            self._other_clients_command_count,
-            count,
-            now_s,
-        )
+        before = self._other_clients_command_count
+        self._other_clients_command_count = count
+        self._idle_checked_at_s = now_s
         # The count decreases if the node rejects some of our commands. It is meaningless in that
         # case, so don't assume that the node is idle.
         most = _IDLE_NODE_COMMANDS_MAX * max(1, elapsed_s)

@@ -139,10 +139,8 @@ class DataView:
                 )
                 return self._read_only_state_json()
             case "database", {"number": int(number)} if number >= 0:
-                old, new = (
-                    self.nodes,
-                    NodePool(self.nodes.seeds, self.nodes.connection_options, int(number)),
-                )
+                old = self.nodes
+                new = NodePool(self.nodes.seeds, self.nodes.connection_options, int(number))
                 new.refresh()
                 self._use_node_pool(new)
                 old.close()

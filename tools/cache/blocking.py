@@ -284,10 +284,8 @@ class BlockingCached(Generic[P, R]):
         bound: BlockingCached[..., R] = self
         if (method := cached.__get__(instance, owner)) is not cached:
             bound = shallow_copy(self)
-            bound._async_cached_function, bound.__wrapped__ = (
-                method,
-                MethodType(self.__wrapped__, instance),
-            )
+            bound._async_cached_function = method
+            bound.__wrapped__ = MethodType(self.__wrapped__, instance)
         return bound
 
     def __reduce__(self) -> str | tuple[object, ...]:

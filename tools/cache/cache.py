@@ -262,10 +262,8 @@ class Cache:
             )
         inner = function if inspect.ismethod(function) else inspect.unwrap(function)
         if key is None and (inspect.ismethod(inner) or getattr(inner, "__closure__", None)):
-            before, code = (
-                self._closures_by_default_key.get(name, inner),
-                getattr(inner, "__code__", None),
-            )
+            before = self._closures_by_default_key.get(name, inner)
+            code = getattr(inner, "__code__", None)
             # A notebook cell that runs again compiles new code, whereas a factory reuses it.
             if before != inner and getattr(before, "__code__", None) is code:
                 raise ValueError(

@@ -218,10 +218,8 @@ class Cached(Generic[P, R]):
         This scans the keys on the servers. To invalidate groups of values often, use `tags`.
         """
         prefix = self._cache_state.options.prefix
-        pattern, colons = (
-            self._key_template.glob_pattern,
-            prefix.count(":") + self._key_template.colon_count,
-        )
+        pattern = self._key_template.glob_pattern
+        colons = prefix.count(":") + self._key_template.colon_count
         start = escape_glob(prefix)
         if self._write_behind is not None:
             start, colons = start + "{*}:", colons + self._write_behind.name.count(":") + 1
@@ -253,10 +251,8 @@ class Cached(Generic[P, R]):
         self._require_single_parameter("valid_ids")
 
         def decorate(load: Callable[[], Awaitable[Iterable[object]]]) -> IdFilter:
-            name, every_ms = (
-                f"ids of {self._key_template.text_without_braces}",
-                duration_to_ms(every),
-            )
+            name = f"ids of {self._key_template.text_without_braces}"
+            every_ms = duration_to_ms(every)
             policy = evolve(
                 self._policy,
                 ttl_ms_for_value=make_ttl_ms_getter(every),

@@ -103,10 +103,8 @@ def format_key_explanation(found: Mapping[str, Json]) -> str:
 
 def explain_search(client: ClusterConnection, args: Sequence[bytes]) -> dict[str, Json]:
     """Return the execution plan of FT.SEARCH with these arguments, without running it."""
-    nodes, plan = (
-        client.call_on_own_behalf("CLUSTER", "NODES"),
-        client.call_on_own_behalf("FT.EXPLAIN", *args),
-    )
+    nodes = client.call_on_own_behalf("CLUSTER", "NODES")
+    plan = client.call_on_own_behalf("FT.EXPLAIN", *args)
     shards: list[Json] = [
         {"primary": primary, "slots": len(slots)}
         for primary, slots, _ in sorted(

@@ -14,10 +14,8 @@ def add_elements(call: Call, text: Slice) -> int:
 
     Return the number of changes. If the value is corrupt, leave it unchanged and return -1.
     """
-    old, limit = (
-        None if call.is_key_missing else bytes(text),
-        call._store.encoding_limits.hll_sparse_max_bytes,
-    )
+    old = None if call.is_key_missing else bytes(text)
+    limit = call._store.encoding_limits.hll_sparse_max_bytes
     try:
         new, changes = hyperloglog_format.add_elements(old, call.args[2:], limit) or (b"", 0)
     except hyperloglog_format.CorruptedHyperLogLogError:

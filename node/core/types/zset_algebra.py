@@ -31,11 +31,9 @@ class ZSetOperation:
     def __init__(self, values: list[ZSetValue | SetValue], limits: EncodingLimits) -> None:
         self.input_count = len(values)
         self.aggregate = AGGREGATE_SUM
-        self._input_sets, self._weights, self._encoding_limits = (
-            values,
-            [1.0] * self.input_count,
-            limits,
-        )
+        self._input_sets = values
+        self._weights = [1.0] * self.input_count
+        self._encoding_limits = limits
 
     def set_weight(self, index: int, weight: float) -> None:
         """Set the weight of an input. Weights and `aggregate` must be set before the operation."""

@@ -120,10 +120,8 @@ class Cursor:
     def stop_recording(self) -> Iterator[bytes]:
         """Return the input that was read since `start_recording`, in chunks."""
         assert self._recording_start_index is not None
-        earlier, latest = (
-            self._recorded_chunks,
-            chunks_of(self.data, self._recording_start_index, self.buffer_index),
-        )
+        earlier = self._recorded_chunks
+        latest = chunks_of(self.data, self._recording_start_index, self.buffer_index)
         self._recorded_chunks = self._recording_start_index = None
         return latest if earlier is None else chain(earlier.drain(), latest)
 

@@ -197,10 +197,8 @@ class SnapshotReader:
         elif code == opcodes.FUNCTION:
             sink.on_function(cursor.read_string())
         elif code == opcodes.MODULE_AUX:
-            self._current_key_type_and_offset, self._value_reader = (
-                (None, code, cursor.position),
-                skip_module(cursor),
-            )
+            self._current_key_type_and_offset = None, code, cursor.position
+            self._value_reader = skip_module(cursor)
         else:
             assert code == opcodes.FUNCTION_PRE_GA
             raise CorruptDataError(

@@ -72,10 +72,8 @@ def _read_stream_ids_and_counts(stream: StreamValue, type_number: int, cursor: C
     if type_number != STREAM:
         # Skip the first entry's ID, which can be derived from the nodes.
         _read_id(cursor)
-        stream.max_deleted_id, stream.entries_added = (
-            _read_id(cursor),
-            _read_counter_or_unknown(cursor),
-        )
+        stream.max_deleted_id = _read_id(cursor)
+        stream.entries_added = _read_counter_or_unknown(cursor)
     stream.last_id = last_id
 
 
@@ -189,11 +187,9 @@ class _PendingEntriesReader:
         self.placeholder_consumer = Consumer(b"", 0)
 
     def read_group_pending_entry(self, cursor: Cursor) -> None:
-        entry_id, at_ms, count = (
-            cursor.read_stream_id(),
-            cursor.read_unix_time_ms(),
-            _read_counter_or_unknown(cursor),
-        )
+        entry_id = cursor.read_stream_id()
+        at_ms = cursor.read_unix_time_ms()
+        count = _read_counter_or_unknown(cursor)
         if self._group.select_pending(entry_id):
             raise CorruptDataError("stream group has a duplicate pending entry")
         self._stream.assign_pending(self._group, entry_id, self.placeholder_consumer, at_ms, count)

@@ -294,11 +294,9 @@ def _read_valkey_hash_with_ttls(
     value = HashValue(limits)
 
     def read_field(cursor: Cursor) -> None:
-        field, text, expire_at_ms = (
-            cursor.read_string(),
-            cursor.read_string(),
-            cursor.read_unix_time_ms(),
-        )
+        field = cursor.read_string()
+        text = cursor.read_string()
+        expire_at_ms = cursor.read_unix_time_ms()
         _add_field(
             value, field, text, None if expire_at_ms == opcodes.VALKEY_NO_TTL else expire_at_ms
         )

@@ -76,10 +76,8 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
             return self._parsed_value
         value = parse(self.text, DOCUMENT_DEPTH_MAX)
         if self._estimated_length >= PARSE_CACHE_MIN_DOCUMENT_BYTES:
-            self._parsed_size_ratio, limit_bytes = (
-                _estimate_parsed_size_ratio(self.text),
-                scratch_limit_bytes(),
-            )
+            self._parsed_size_ratio = _estimate_parsed_size_ratio(self.text)
+            limit_bytes = scratch_limit_bytes()
             if self._parsed_size_ratio * self._estimated_length <= limit_bytes:
                 self._parsed_value = value
                 scratch().setdefault(_ParsedDocumentCache, _ParsedDocumentCache()).add(

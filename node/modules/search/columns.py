@@ -363,10 +363,8 @@ class SortedNumbers:
         """
         start_of = bisect_right if is_low_exclusive else bisect_left
         end_of = bisect_left if is_high_exclusive else bisect_right
-        first, last = (
-            start_of(self._bucket_last_values, low),
-            end_of(self._bucket_last_values, high),
-        )
+        first = start_of(self._bucket_last_values, low)
+        last = end_of(self._bucket_last_values, high)
         found: set[int] = set()
         for values, doc_ids in self._buckets[first : last + 1]:
             found.update(doc_ids[start_of(values, low) : end_of(values, high)])

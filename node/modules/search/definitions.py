@@ -110,10 +110,8 @@ def _create_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
     schema = parse_schema([*reader.take_remaining()])
     if any(field.vector_parameters for field in schema.fields):
         yield run_in_thread(load_vector_backend)
-    definition, old = (
-        (b"_FT.CHANGE", b"CREATE", *args),
-        metadata().get(INDEX_METADATA_PREFIX + name),
-    )
+    definition = b"_FT.CHANGE", b"CREATE", *args
+    old = metadata().get(INDEX_METADATA_PREFIX + name)
     if identity in local_tombstones() or not (
         old is None
         # This node missed an FT.ALTER.

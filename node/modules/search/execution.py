@@ -95,10 +95,8 @@ class QueryExecution:
         """Return the relevance scores of these documents."""
         scores = dict.fromkeys(doc_ids, 0.0)
         scores.update(self.root_node.score_documents(self.search_context, {*doc_ids}))
-        finish, factor = (
-            self.search_context.scorer.transform_total_score,
-            self.index.schema.default_score,
-        )
+        finish = self.search_context.scorer.transform_total_score
+        factor = self.index.schema.default_score
         if finish is None and factor == 1:
             return scores
         return {doc_id: factor * (finish or float)(score) for doc_id, score in scores.items()}

@@ -213,10 +213,8 @@ class Index:
         self.last_error, self.last_error_key = reason.encode(errors="replace"), key
         if isinstance(failure, OverBudgetError):
             self._over_budget_keys[key] = None
-            (steps, size), (old_steps, old_size) = (
-                self._budget.allowance,
-                self._smallest_exceeded_budget,
-            )
+            (steps, size) = self._budget.allowance
+            (old_steps, old_size) = self._smallest_exceeded_budget
             self._smallest_exceeded_budget = min(steps, old_steps), min(size, old_size)
         now_ns = self._budget.timer()
         if now_ns >= self._next_warning_ns:
@@ -347,10 +345,8 @@ class Index:
         path = name if field is None else field.path
         if self.schema.document_type != b"JSON":
             return lambda value: value.get(path) if is_hash(value) else None
-        parsed, read = (
-            parse_path_argument(path),
-            _all_matches_as_json if returns_all_matches else _first_match_as_text,
-        )
+        parsed = parse_path_argument(path)
+        read = _all_matches_as_json if returns_all_matches else _first_match_as_text
         return lambda value: read(value, parsed) if type(value) is Document else None
 
     def text_field_strings(self, name: bytes, value: Any) -> list[bytes]:

@@ -262,10 +262,8 @@ class GeoRadius(CandidateCheckingNode):
         )
 
     def explain(self, search: SearchContext) -> list[str]:
-        (longitude, latitude), radius_text = (
-            self.center,
-            f"{self.radius:f} {decode_for_display(self.unit)}",
-        )
+        (longitude, latitude) = self.center
+        radius_text = f"{self.radius:f} {decode_for_display(self.unit)}"
         return [
             "GEO "
             f"{decode_for_display(self.field_name)}:{{{longitude:f},{latitude:f} "

@@ -51,10 +51,8 @@ def _inverse_document_frequency(index: Index, doc_frequency: int) -> int:
 
 
 def _legacy_bm25(index: Index, doc_frequency: int) -> ScoreFormula:
-    idf, length = (
-        _inverse_document_frequency(index, doc_frequency),
-        _BM25_K1 * (1 + index.average_doc_length) / 2,
-    )
+    idf = _inverse_document_frequency(index, doc_frequency)
+    length = _BM25_K1 * (1 + index.average_doc_length) / 2
     return lambda doc_id, frequency: idf * frequency / (frequency + length)
 
 

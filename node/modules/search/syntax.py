@@ -285,10 +285,8 @@ class QueryParser:
             return parse_geo_radius(name, [*map(self._resolve_literal_or_parameter, tokens)])
         if not 1 <= len(tokens) <= 2:
             self._fail()
-        (low, is_low_exclusive), (high, is_high_exclusive) = (
-            self._parse_bound(tokens[0]),
-            self._parse_bound(tokens[-1]),
-        )
+        (low, is_low_exclusive) = self._parse_bound(tokens[0])
+        (high, is_high_exclusive) = self._parse_bound(tokens[-1])
         return NumericRange(
             name, low, high, is_low_exclusive=is_low_exclusive, is_high_exclusive=is_high_exclusive
         )

@@ -80,11 +80,9 @@ class VectorQuery(QueryNode):
         return self._cached_prefilter_matches[0]
 
     def match(self, search: SearchContext) -> Set[int]:
-        allowed, distances, count = (
-            self._match_prefilter(search),
-            self._nearest_distance_by_doc,
-            self.knn_k,
-        )
+        allowed = self._match_prefilter(search)
+        distances = self._nearest_distance_by_doc
+        count = self.knn_k
         live_ids = (
             distances.keys() & allowed
             if count is None

@@ -141,11 +141,9 @@ class TDigest(Value, name="TDIS-TYPE"):
         while len(means) >= self.capacity - 1:  # Only with a tiny compression and huge weights.
             scale /= 2
             means, weights = _merge_centroids(values, total, scale)
-        self.means, self.weights, self.merged_centroid_count = (
-            array("d", means),
-            array("q", weights),
-            len(means),
-        )
+        self.means = array("d", means)
+        self.weights = array("q", weights)
+        self.merged_centroid_count = len(means)
         self.merged_weight, self.unmerged_weight = total, 0
         self.compress_count = min(self.compress_count + 1, _COMPRESS_COUNT_MAX)
 

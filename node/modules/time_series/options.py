@@ -86,10 +86,8 @@ def _parse_duplicate_policy(args: ArgReader) -> bytes:
 
 def _parse_ignore_option(args: ArgReader) -> tuple[int, float]:
     error_message = "Couldn't parse IGNORE"
-    time, difference = (
-        parse_integer(args.take(error_message)),
-        parse_float(args.take(error_message)),
-    )
+    time = parse_integer(args.take(error_message))
+    difference = parse_float(args.take(error_message))
     if time is None or difference is None:
         raise Error(f"TSDB: {error_message}")
     if time < 0 or difference < 0:
@@ -274,10 +272,8 @@ class _RangeOptionParser:
                 query.allowed_timestamps = frozenset(map(int, given))
             case b"FILTER_BY_VALUE":
                 error_message = "FILTER_BY_VALUE one or more arguments are missing"
-                low, high = (
-                    parse_float(args.take(error_message)),
-                    parse_float(args.take(error_message)),
-                )
+                low = parse_float(args.take(error_message))
+                high = parse_float(args.take(error_message))
                 if low is None or high is None:
                     raise Error(f"TSDB: Couldn't parse {'MIN' if low is None else 'MAX'}")
                 query.value_bounds = low, high

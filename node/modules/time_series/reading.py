@@ -139,10 +139,8 @@ def encode_samples(
 
     There may be many samples, so they are encoded directly in one pass.
     """
-    (times, values), width = (
-        samples.limit(count, is_reversed=is_reversed),
-        samples.values_per_timestamp,
-    )
+    (times, values) = samples.limit(count, is_reversed=is_reversed)
+    width = samples.values_per_timestamp
     field = b",%b\r\n" if resp_version() == 3 else b"+%b\r\n"
     template = b"*%d\r\n:%%d\r\n" % (1 + width) + field * width
     columns = [map(_format_sample_value, values[index::width]) for index in range(width)]

@@ -127,10 +127,8 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
     settings.duplicate_policy = DUPLICATE_POLICIES[parts.integer()]
     series.compaction_source_key = parts.string() if parts.uint64() else None
     if version >= _IGNORE_OPTION_SINCE_VERSION:
-        settings.ignore_max_time_diff_ms, settings.ignore_max_value_diff = (
-            parts.integer(),
-            parts.double(),
-        )
+        settings.ignore_max_time_diff_ms = parts.integer()
+        settings.ignore_max_value_diff = parts.double()
     for _ in range(parts.integer()):
         name = parts.string()
         settings.labels[name] = parts.string()

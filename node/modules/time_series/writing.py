@@ -107,10 +107,8 @@ def _add_and_compact(
     if not series.add_sample(time, value, policy):
         return False
     for rule in series.compaction_rules:
-        bucket_start, last_bucket_start = (
-            rule.bucket_grid.bucket_start(time),
-            rule.bucket_grid.bucket_start(before),
-        )
+        bucket_start = rule.bucket_grid.bucket_start(time)
+        last_bucket_start = rule.bucket_grid.bucket_start(before)
         if before >= 0 and bucket_start != last_bucket_start:
             # Either the previous bucket is now complete, or an older one has changed.
             _write_compacted_bucket(key, series, rule, min(bucket_start, last_bucket_start))

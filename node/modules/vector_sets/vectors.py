@@ -156,10 +156,8 @@ class VectorSet(Value, name="vectorset", version=1000):
             self._name_and_attribute_bytes += len(name)
             self._sorted_names = None
         self._preserve_for_snapshots(index)
-        self._encoded_vectors[index], self._norms_and_max_components[index] = (
-            row,
-            (norm, max_component),
-        )
+        self._encoded_vectors[index] = row
+        self._norms_and_max_components[index] = norm, max_component
         self.add_or_update_count = min(self.add_or_update_count + 1, _ADD_OR_UPDATE_COUNT_MAX)
         return is_new
 
@@ -185,10 +183,8 @@ class VectorSet(Value, name="vectorset", version=1000):
         return True
 
     def _resize(self, count: int) -> None:
-        old, filled = (
-            (self._encoded_vectors, self._norms_and_max_components),
-            min(count, len(self._encoded_vectors)),
-        )
+        old = self._encoded_vectors, self._norms_and_max_components
+        filled = min(count, len(self._encoded_vectors))
         self._encoded_vectors, self._norms_and_max_components = (
             np.zeros((count, each.shape[1]), each.dtype) for each in old
         )
@@ -288,10 +284,8 @@ class VectorSet(Value, name="vectorset", version=1000):
             rows += row
             sizes += _UINT64_STRUCT.pack(parts.uint64())
         self = cls(dimensions, encoding, hnsw_m, projection)
-        self.element_names, self.row_index_by_name = (
-            names,
-            {name: index for index, name in enumerate(names)},
-        )
+        self.element_names = names
+        self.row_index_by_name = {name: index for index, name in enumerate(names)}
         if len(self.row_index_by_name) != count:
             raise ValueError("a duplicate element")
         self._encoded_vectors = np.frombuffer(rows, encoding.dtype).reshape(count, -1)
@@ -333,10 +327,8 @@ class VectorSetSnapshot:
 
     def __init__(self, vector_set: VectorSet, rows: Any, sizes: Any) -> None:
         self._vector_set, self._count = vector_set, len(vector_set.element_names)
-        self._encoded_vectors, self._largest_component_by_row = (
-            rows[: self._count],
-            sizes[: self._count, 1],
-        )
+        self._encoded_vectors = rows[: self._count]
+        self._largest_component_by_row = sizes[: self._count, 1]
         #: Saved rows by index: the name and attributes, the row, and its largest component.
         self._preserved_rows: dict[int, tuple[tuple[bytes, bytes | None], Any, float]] = {}
 

@@ -118,10 +118,8 @@ class Connection:
             return
         # After a partial write, the core clears `core_may_use_socket` itself until the rest is in
         # `unsent_chunks`.
-        self.watched_event_mask, session.core_may_use_socket = (
-            events,
-            self._allows_direct_io and events == READABLE,
-        )
+        self.watched_event_mask = events
+        session.core_may_use_socket = self._allows_direct_io and events == READABLE
         if events is None:
             self._poller.forget(self.descriptor)
             return

@@ -340,10 +340,8 @@ class DataPlane(DataPlaneBase):
         wants_gap = bool(scheduler.waiting_chores)
         if wants_gap:
             # Return as soon as the clients pause or a chore is due.
-            deadline_ns, wait_s = (
-                min(deadline_ns, scheduler.chore_due_ns()),
-                scheduler.min_traffic_gap_s(),
-            )
+            deadline_ns = min(deadline_ns, scheduler.chore_due_ns())
+            wait_s = scheduler.min_traffic_gap_s()
         self._is_pass_running, self.must_return_to_scheduler = True, False
         try:
             pending_work = self._request_loop.serve_until_python_needed(
@@ -578,11 +576,9 @@ class DataPlane(DataPlaneBase):
 
     def _send_replies(self) -> None:
         """Call `before_sending_replies`, then send the replies of this pass."""
-        loop, held, replies = (
-            self._request_loop,
-            self._request_loop.held_replies,
-            self._buffered_replies,
-        )
+        loop = self._request_loop
+        held = self._request_loop.held_replies
+        replies = self._buffered_replies
         if not (
             replies or loop.has_unsent_replies or (held is not None and held.has_released_replies)
         ):

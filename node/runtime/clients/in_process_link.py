@@ -30,10 +30,8 @@ class _InMemorySocket(sockets.PlaceholderSocket):
         """Return pending request data, or raise BlockingIOError if there is none."""
         if not self.pending_request_data:
             raise BlockingIOError
-        data, self.pending_request_data = (
-            self.pending_request_data[:size],
-            self.pending_request_data[size:],
-        )
+        data = self.pending_request_data[:size]
+        self.pending_request_data = self.pending_request_data[size:]
         return data
 
     def send(self, data: "bytes | memoryview", flags: int = 0) -> int:  # type: ignore[override]

@@ -57,12 +57,10 @@ class Acceptor:
     ) -> None:
         """`capacity` returns how many connections to accept now. The others stay in the backlog."""
         self._get_accept_capacity = capacity
-        self._listener, self._get_rejection_message, self._add_client, self._pause_listener = (
-            listener,
-            admit,
-            add,
-            pause,
-        )
+        self._listener = listener
+        self._get_rejection_message = admit
+        self._add_client = add
+        self._pause_listener = pause
         self._stats, self._config = stats, config
         self._family = int(listener.family)
         #: The `tcp-keepalive` that all waiting connections have inherited from the listener.

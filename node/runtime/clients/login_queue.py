@@ -140,10 +140,8 @@ class _LoginThrottle:
     def __init__(self, queue: LoginQueue, connection: Connection) -> None:
         self._queue = queue
         self._connection = connection
-        self._original_handler, self._original_receive = (
-            connection.protocol_handler,
-            connection.receive,
-        )
+        self._original_handler = connection.protocol_handler
+        self._original_receive = connection.receive
         #: Input that has been read, but not passed to the service yet.
         self._pending_input = bytearray()
         self._received_bytes = 0
@@ -243,7 +241,5 @@ class _LoginThrottle:
 
     def _detach_from_connection(self) -> None:
         """Restore the connection. This also breaks the reference cycle with it."""
-        self._connection.protocol_handler, self._connection.receive = (
-            self._original_handler,
-            self._original_receive,
-        )
+        self._connection.protocol_handler = self._original_handler
+        self._connection.receive = self._original_receive

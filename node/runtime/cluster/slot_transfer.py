@@ -228,10 +228,8 @@ class SlotSender:
     # --- one job ---------------------------------------------------------------------------------
 
     async def _run_export_job(self, job: SlotMigrationJob) -> None:
-        migration, backoff = (
-            self._machine.parts[SlotMigrationCoordinator],
-            RetryBackoff(self._machine, job),
-        )
+        migration = self._machine.parts[SlotMigrationCoordinator]
+        backoff = RetryBackoff(self._machine, job)
         while (reason := migration_unavailable_reason(self._machine.parts[Cluster])) is not None:
             await backoff.wait_before_retry(reason)
         link = await self._connect(job)

@@ -442,10 +442,8 @@ class HttpConnection:
     ) -> Generator[None, bytes, None]:
         """Change the user of the session; raises HttpError."""
         self._node_links.close()
-        self._node_links, self._credentials = (
-            HttpNodeLinks(self._machine.parts, self._get_tls_contexts),
-            None,
-        )
+        self._node_links = HttpNodeLinks(self._machine.parts, self._get_tls_contexts)
+        self._credentials = None
         for command in [("RESET",), *([("AUTH", *credentials)] if credentials else ())]:
             replies = self._run_local_commands(session, [command])
             while not replies:

@@ -161,10 +161,8 @@ class AofSyncer:
             return
         files.is_fsync_requested, files.is_syncing = False, True
         self._persistence_state.pending_fsyncs += 1
-        self._offsets_at_fsync_start, self._stream_position_at_fsync_start = (
-            files.written_aof_and_repl_offsets,
-            files.written_stream_position,
-        )
+        self._offsets_at_fsync_start = files.written_aof_and_repl_offsets
+        self._stream_position_at_fsync_start = files.written_stream_position
         self._file_generation_at_fsync_start = files.buffer.started_file_count
         descriptors, files.old_descriptors_to_sync = files.old_descriptors_to_sync, []
         error = None
@@ -197,10 +195,8 @@ class AofSyncer:
             error is None
             and self._file_generation_at_fsync_start == files.buffer.started_file_count
         ):
-            files.synced_stream_position, files.unsynced_directory = (
-                self._stream_position_at_fsync_start,
-                None,
-            )
+            files.synced_stream_position = self._stream_position_at_fsync_start
+            files.unsynced_directory = None
         if files.holds_replies_until_fsync:
             latency = self._machine.parts[RequestStats].latency
             latency.record_duration("aof-fsync-always", elapsed_ns // 1_000_000)

@@ -189,11 +189,9 @@ class StreamApplier:
         )
 
     def _apply_chunks(self, *, may_wait: bool) -> bool:
-        data, replay, replication = (
-            b"".join(self._unparsed_chunks),
-            self._replayer,
-            self._machine.replication,
-        )
+        data = b"".join(self._unparsed_chunks)
+        replay = self._replayer
+        replication = self._machine.replication
         # In a durable shard, the primary's writes wait for this node, so it must catch up as fast
         # as possible, even if that blocks its own clients.
         may_wait &= (

@@ -262,10 +262,8 @@ class ReplicaLink:
         return primary_id if cluster.replication_address_of(primary_id) is None else None
 
     async def _connect_and_replicate(self, primary: PrimaryAddress) -> None:
-        reported_id, self._address_taken_logged_for_id = (
-            self._address_taken_logged_for_id,
-            self._primary_id_if_address_taken(),
-        )
+        reported_id = self._address_taken_logged_for_id
+        self._address_taken_logged_for_id = self._primary_id_if_address_taken()
         if self._address_taken_logged_for_id is not None:
             if self._address_taken_logged_for_id != reported_id:
                 self._log.warning(

@@ -113,10 +113,8 @@ def _value_digests(
     found: dict[bytes, int | None] = dict.fromkeys(readers)
     commands: dict[bytes, Command] = {key: next(reader) for key, reader in readers.items()}
     while commands:
-        replies, commands = (
-            side.run_per_key(database, commands, (*KEY_CHANGED_ERRORS, _NO_FIELD_TTLS_ERROR)),
-            {},
-        )
+        replies = side.run_per_key(database, commands, (*KEY_CHANGED_ERRORS, _NO_FIELD_TTLS_ERROR))
+        commands = {}
         for key, reply in replies.items():
             if reply is None or (
                 isinstance(reply, hiredis.ReplyError) and str(reply).startswith(KEY_CHANGED_ERRORS)

@@ -127,10 +127,8 @@ class Copier:
         """Give every primary of the target the function libraries of the source."""
         expected = self._source.all_function_libraries()
         for address in self._target.primaries:
-            link, found = (
-                self._target.get_or_open_link(address),
-                self._target.function_libraries_of(address),
-            )
+            link = self._target.get_or_open_link(address)
+            found = self._target.function_libraries_of(address)
             # Delete changed libraries too, because a function may have moved to another library.
             for name, _ in found.items() - expected.items():
                 link.call("FUNCTION", "DELETE", name)

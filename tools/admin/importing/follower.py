@@ -223,10 +223,8 @@ class Follower:
         self._backlog = Backlog(progress.synced_up_to_time, has_tracking=self._enable_tracking())
         self._copier.read_target_size_limits(self._backlog.stream_checksums)
         self._full_copy_generator, self._is_verifying = iter(()), False
-        progress.state, progress.change_detection_mode = (
-            "copying",
-            "tracking" if self._tracking_links else "scan",
-        )
+        progress.state = "copying"
+        progress.change_detection_mode = "tracking" if self._tracking_links else "scan"
 
     def _enable_tracking(self) -> bool:
         """Enable client tracking on every primary, and return whether that is permitted."""

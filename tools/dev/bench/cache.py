@@ -86,10 +86,8 @@ def measure_loader_crash_recovery(library: Library, timeout_s: float) -> Mapping
     """
     with ServerProcess(library.server_command) as server:
         url = f"redis://127.0.0.1:{server.port}"
-        loader, others = (
-            ClientProcess(library, url, "k", 1, hangs=True),
-            ClientProcess(library, url, "k", 10),
-        )
+        loader = ClientProcess(library, url, "k", 1, hangs=True)
+        others = ClientProcess(library, url, "k", 10)
         with running_client_processes(loader, others):
             loader.start_requests()
             loader.read_output_line()

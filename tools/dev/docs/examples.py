@@ -125,10 +125,8 @@ def record_transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str
 
         client("1").flush_keys_and_functions()
         for step in map(_parse_step, steps):
-            name, command = (
-                step["client"] or "1",
-                _substitute_variables(step["command"], reply, variables),
-            )
+            name = step["client"] or "1"
+            command = _substitute_variables(step["command"], reply, variables)
             prompt = {"1": "", "other": "another client"}.get(name, f"node {name}")
             lines.append(f"{prompt}> {command}")
             client(name).send(command)

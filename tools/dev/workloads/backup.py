@@ -54,10 +54,8 @@ def backup_and_restore(
 
     If `migration_method` is empty, no slots move.
     """
-    first, second = (
-        cluster.primary_of(FIRST_SHARD_COUNTER_KEY),
-        cluster.primary_of(LAST_SHARD_COUNTER_KEY),
-    )
+    first = cluster.primary_of(FIRST_SHARD_COUNTER_KEY)
+    second = cluster.primary_of(LAST_SHARD_COUNTER_KEY)
     assert first is not second
     should_stop, has_started = threading.Event(), threading.Event()
 

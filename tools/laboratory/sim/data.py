@@ -69,10 +69,8 @@ class Dataset:
             self.append(entry)
         if self.history_id != primary.history_id and self.offset >= primary.previous_history_end:
             self.history_id = primary.history_id
-            self.previous_history_id, self.previous_history_end = (
-                primary.previous_history_id,
-                primary.previous_history_end,
-            )
+            self.previous_history_id = primary.previous_history_id
+            self.previous_history_end = primary.previous_history_end
 
     def copy_for_full_sync(self) -> "Dataset":
         """Return a copy of the dataset, as for a full sync."""

@@ -69,10 +69,8 @@ class SimulationOutcome:
             yield
         except RunError as failure:
             self.verdict = failure.verdict
-            self.failed_checker, self.failure_message = (
-                failure.checker_name,
-                failure.failure_message,
-            )
+            self.failed_checker = failure.checker_name
+            self.failure_message = failure.failure_message
         except Exception as failure:  # any exception from the core counts as a failure
             self.verdict = Verdict.UNSAFE
             self.failed_checker, self.failure_message = "crash", repr(failure)

@@ -148,10 +148,8 @@ class FaultRunner:
     ) -> bool | None:
         run = self._reported_run = self._run = Run()
         if self._replay:
-            run.fault_id, run.time_limit_s = (
-                self._replay[1].upper(),
-                int(self._replay[2] or 0) or None,
-            )
+            run.fault_id = self._replay[1].upper()
+            run.time_limit_s = int(self._replay[2] or 0) or None
         if self._replay or not isinstance(item, pytest.Function):
             return None
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)

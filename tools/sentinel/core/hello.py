@@ -32,10 +32,8 @@ def on_hello(turn: SentinelTurn, event: HelloReceived) -> None:
         return
     host, port_text, run_id, epoch_text, name, primary_host, primary_port, config_text = fields
     primary = state.primaries.get(name)
-    address, primary_address = (
-        _parse_address(host, port_text),
-        _parse_address(primary_host, primary_port),
-    )
+    address = _parse_address(host, port_text)
+    primary_address = _parse_address(primary_host, primary_port)
     epoch, config_epoch = parse_number(epoch_text, EPOCH_MAX), parse_number(config_text, EPOCH_MAX)
     if (
         primary is None

@@ -46,11 +46,9 @@ def _copy_replica_state(old: Replica, new: Replica) -> None:
     """Carry a replica's link and INFO data over to its entry under the new primary."""
     new.link, new.run_id = old.link, old.run_id
     new.sdown_since, new.sdown_changed_at = old.sdown_since, old.sdown_changed_at
-    new.info_text, new.info_received_at, new.replication_offset = (
-        old.info_text,
-        old.info_received_at,
-        old.replication_offset,
-    )
+    new.info_text = old.info_text
+    new.info_received_at = old.info_received_at
+    new.replication_offset = old.replication_offset
     new.priority, new.is_announced = old.priority, old.is_announced
     new.primary_host, new.primary_port = old.primary_host, old.primary_port
     new.reported_role, new.was_primary = old.reported_role, old.was_primary

@@ -55,22 +55,18 @@ class SentinelTurn:
         """Return the collected outputs, and reset them for the next step."""
         must_save, is_crash = self.must_save_config, self.must_crash
         self.must_save_config, self.must_crash, self.next_tick_at = False, False, None
-        sends, events, connects, closed = (
-            self._commands_to_send,
-            self._events,
-            self._connections_to_open,
-            self._connections_to_close,
-        )
+        sends = self._commands_to_send
+        events = self._events
+        connects = self._connections_to_open
+        closed = self._connections_to_close
         scripts, killed, names = self._scripts_to_run, self._scripts_to_kill, self._hosts_to_resolve
         has_common_outputs = sends or events or connects or closed or must_save or is_crash
         if not (has_common_outputs or scripts or killed or names):
             return EMPTY_OUTPUTS
-        (
-            self._commands_to_send,
-            self._events,
-            self._connections_to_open,
-            self._connections_to_close,
-        ) = [], [], [], []
+        self._commands_to_send = []
+        self._events = []
+        self._connections_to_open = []
+        self._connections_to_close = []
         self._scripts_to_run, self._scripts_to_kill, self._hosts_to_resolve = [], [], []
         save = config_lines(self.state) if must_save else None
         if is_crash:

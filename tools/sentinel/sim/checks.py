@@ -56,10 +56,8 @@ class InvariantChecker:
         failover = sentinel.core.state.primaries[PRIMARY_NAME].failover
         if failover is None or output.args != ("SLAVEOF", "NO", "ONE"):
             return
-        epoch_leaders, promoted = (
-            self.leaders_by_epoch[failover.epoch],
-            self.promoted_ports_by_epoch[failover.epoch],
-        )
+        epoch_leaders = self.leaders_by_epoch[failover.epoch]
+        promoted = self.promoted_ports_by_epoch[failover.epoch]
         epoch_leaders.add(sentinel.port)
         promoted.add(output.instance.address.port)
         self._check_invariant(len(epoch_leaders) == 1, f"epoch {failover.epoch} has two leaders")

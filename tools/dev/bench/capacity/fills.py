@@ -57,10 +57,8 @@ class KeySeries:
             self._batches.append((len(parts) - 1, parts))
 
     def _build_write_request(self, position: int) -> Sequence[Argument]:
-        key, value = (
-            b"%s%s%05x" % (self._prefix, _REPEAT_NUMBER_PLACEHOLDER, position),
-            self._values[position],
-        )
+        key = b"%s%s%05x" % (self._prefix, _REPEAT_NUMBER_PLACEHOLDER, position)
+        value = self._values[position]
         if self._value_kind == "hash":
             return "HSET", key, *(each for pair in json.loads(value).items() for each in pair)
         if self._value_kind == "document":

@@ -70,10 +70,8 @@ class MinorityPrimaryChecker(Checker):
 
     def check_early_rejoin(self, process: "Process") -> None:
         """Check that a node that skipped the rejoin delay hasn't been replaced."""
-        until, myself = (
-            self.rejoin_delay_ends_at.get((process.index, process.boot_count), 0),
-            process.myself,
-        )
+        until = self.rejoin_delay_ends_at.get((process.index, process.boot_count), 0)
+        myself = process.myself
         if self.now >= until or not process.core.state.is_ok:
             return
         for epoch, mask in self.won_automatic_elections:

@@ -23,10 +23,8 @@ class _SlotMigration:
         assert source.consensus_member is not None
         self.world, self.source, self.target = world, source, target
         self.slot_mask = sum(1 << key for key in keys)
-        self.source_boot_count, self.primary_state = (
-            source.boot_count,
-            source.consensus_member.state.primary_state,
-        )
+        self.source_boot_count = source.boot_count
+        self.primary_state = source.consensus_member.state.primary_state
         self.deadline = world.queue.now + MIGRATION_TIMEOUT_MS
         world.last_appended_number += 1
         self.import_id = f"copy-{world.last_appended_number}"

@@ -213,10 +213,8 @@ class Node(Peer):
         if self.consensus_member is None or self.is_paused:
             return
         if now % FSYNC_INTERVAL_MS < TICK_MS:
-            self.synced_offset, self.pending_fsync_offset = (
-                max(self.synced_offset, self.pending_fsync_offset),
-                self.written_offset,
-            )
+            self.synced_offset = max(self.synced_offset, self.pending_fsync_offset)
+            self.pending_fsync_offset = self.written_offset
         if (
             self.primary_link_id in self.queued_while_connecting
             and now - self.connect_started_at > PRIMARY_CONNECT_TIMEOUT_MS
@@ -305,10 +303,8 @@ class Node(Peer):
 
     def _truncate_log(self, offset: int) -> None:
         del self.log[offset:]
-        self.written_offset, self.synced_offset = (
-            min(self.written_offset, offset),
-            min(self.synced_offset, offset),
-        )
+        self.written_offset = min(self.written_offset, offset)
+        self.synced_offset = min(self.synced_offset, offset)
         self.pending_fsync_offset = min(self.pending_fsync_offset, offset)
         self._rebuild_data()
 

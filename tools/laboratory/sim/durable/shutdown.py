@@ -13,11 +13,9 @@ _SHUTDOWN_TIMEOUT_MS: Final = 1_000
 
 def stop_gracefully(world: World, node: Node, on_stopped: Callable[[], None]) -> None:
     """Hand over, notify the primary, and stop the process, unless it crashes first."""
-    member, boot, ends_at = (
-        node.consensus_member,
-        node.boot_count,
-        world.queue.now + _SHUTDOWN_TIMEOUT_MS,
-    )
+    member = node.consensus_member
+    boot = node.boot_count
+    ends_at = world.queue.now + _SHUTDOWN_TIMEOUT_MS
 
     def check(_unused: None, _unused2: None) -> None:
         if not node.is_up or node.boot_count != boot:

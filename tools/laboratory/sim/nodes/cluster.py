@@ -192,11 +192,9 @@ class Node(Host):
     @contextmanager
     def in_process_context(self) -> Iterator[Machine]:
         """Allow calls into the server that read a clock."""
-        time, running, CurrentProcess.process = (
-            self.process.local_time_s,
-            CurrentProcess.process,
-            self.process,
-        )
+        time = self.process.local_time_s
+        running = CurrentProcess.process
+        CurrentProcess.process = self.process
         try:
             yield self.server_state_machine
         finally:

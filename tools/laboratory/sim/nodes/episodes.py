@@ -53,12 +53,10 @@ class FaultEpisodeRunner:
     def __init__(
         self, cluster: Cluster, settings: Settings, checks: InvariantChecks, load: ClientLoad
     ) -> None:
-        self._cluster, self._settings, self._checks, self._client_load = (
-            cluster,
-            settings,
-            checks,
-            load,
-        )
+        self._cluster = cluster
+        self._settings = settings
+        self._checks = checks
+        self._client_load = load
         self._node_timeout_s = settings.node_timeout_s
         self._rng = Random(f"episodes {cluster.seed}")
         self.faults = FaultInjector(cluster, settings, checks)
@@ -94,11 +92,9 @@ class FaultEpisodeRunner:
         )
         is_hurried = self._settings.is_dense and not prefers_healthy_start
         if needs_healthy_cluster and not self._wait_for_recovery(_DENSE_RUN_TIMEOUT_S * is_hurried):
-            method, name, needs_healthy_cluster = (
-                FaultEpisodeRunner._inject_random_faults,
-                "",
-                False,
-            )
+            method = FaultEpisodeRunner._inject_random_faults
+            name = ""
+            needs_healthy_cluster = False
         if not needs_healthy_cluster:
             self.migration_operator.is_paused = False
             self.triggers.arm(rng.choice([0, 1, 2]))
@@ -220,21 +216,17 @@ class FaultEpisodeRunner:
         if primary is None or not primary.has_opened_ports:
             return False
         with replica.in_process_context() as machine:
-            silence_ms, offset = (
-                replica.cluster_part.current_primary_silence_ms(),
-                machine.replication.offset,
-            )
+            silence_ms = replica.cluster_part.current_primary_silence_ms()
+            offset = machine.replication.offset
         is_behind = offset < primary.server_state_machine.replication.lineage.last_write_offset
         return is_behind and (silence_ms or 0) > 1000 * (self._node_timeout_s + 1)
 
     # --- aimed episodes ---------------------------------------------------------------------------
 
     def _inject_random_faults(self, tag: str, primary: Node) -> None:
-        rng, cluster, kinds = (
-            self._rng,
-            self._cluster,
-            self.faults.filter_enabled_faults(FAULT_DESCRIPTIONS),
-        )
+        rng = self._rng
+        cluster = self._cluster
+        kinds = self.faults.filter_enabled_faults(FAULT_DESCRIPTIONS)
         started_s = cluster.now
         self._make_replicas_lag(tag, primary, self._node_timeout_s * rng.uniform(0.1, 2))
         for node in (primary, rng.choice(cluster.nodes))[: rng.choice([1, 1, 2]) if kinds else 0]:

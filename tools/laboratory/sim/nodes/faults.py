@@ -282,11 +282,9 @@ class FaultInjector:
 
     def _break_disk(self, node: Node, description: str) -> Disk:
         """Return the disk, which is repaired later."""
-        seconds, disk, delay_s = (
-            self.random_duration_s() + self.random_duration_s(),
-            node.disk,
-            node.thread_delay_s,
-        )
+        seconds = self.random_duration_s() + self.random_duration_s()
+        disk = node.disk
+        delay_s = node.thread_delay_s
 
         def repair() -> None:
             node.log_action("its disk works again")

@@ -200,10 +200,8 @@ class ClientLoad:
     def _prepare_two_appends(
         self, tag: str
     ) -> tuple[dict[str, bytes], Callable[[Node, Any], None]]:
-        tokens, sent_s = (
-            {tag + name: self._new_token() for name in APPEND_KEY_SUFFIXES},
-            self._cluster.now,
-        )
+        tokens = {tag + name: self._new_token() for name in APPEND_KEY_SUFFIXES}
+        sent_s = self._cluster.now
 
         def check(node: Node, lengths: Any) -> None:
             for (key, token), length in zip(tokens.items(), lengths, strict=True):
@@ -350,10 +348,8 @@ class ClientLoad:
             ):
                 return
             if isinstance(reply, int):
-                claimed, found = (
-                    reply,
-                    sum(token in stored_writes.tokens_in_memory(each, tag) for each in others),
-                )
+                claimed = reply
+                found = sum(token in stored_writes.tokens_in_memory(each, tag) for each in others)
             else:
                 claimed = sum(reply)
                 disks = (each.disk for each in cluster.nodes)

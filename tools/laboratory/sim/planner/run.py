@@ -405,10 +405,8 @@ class Run:
             source.run_step_commands(
                 Step(StepKind.MOVE_SLOTS, source.node_id, (target.node_id,), slots)
             )
-            world.checks.manual_move_at, world.checks.may_have_forgotten_manual_move = (
-                world.now,
-                False,
-            )
+            world.checks.manual_move_at = world.now
+            world.checks.may_have_forgotten_manual_move = False
             world.checks.may_move_slots = world.checks.is_full_sync_allowed = True
 
     def _inject_mixed_versions(self) -> None:

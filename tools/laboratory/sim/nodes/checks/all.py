@@ -145,10 +145,8 @@ class InvariantChecks:
 
     def writes_request_must_see(self, key: str, sent_s: float) -> set[bytes]:
         """Return the writes to a key that a request sent at some time must see."""
-        writes, required = (
-            self.ledger.writes,
-            self.ledger.required_writes_by_hash_tag[stored_writes.tag_of(key)],
-        )
+        writes = self.ledger.writes
+        required = self.ledger.required_writes_by_hash_tag[stored_writes.tag_of(key)]
         return {
             each
             for each in required

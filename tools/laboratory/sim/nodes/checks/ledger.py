@@ -323,10 +323,8 @@ class WriteLedger:
         self, node: Node, tag: str, required: set[bytes], owned_since: float
     ) -> None:
         """Record which writes the owner of a slot, which has just exited, must load again."""
-        stored, cause = (
-            required & stored_writes.tokens_in_memory(node, tag),
-            self.loss_cause_on_exit(node),
-        )
+        stored = required & stored_writes.tokens_in_memory(node, tag)
+        cause = self.loss_cause_on_exit(node)
         if cause is not None:
             synced_s = self._cluster.now - _UNSYNCED_WINDOW_S
             is_partly_synced = cause is LossCause.UNSYNCED and not self.has_disk_fault(node)

@@ -85,10 +85,8 @@ class PromotionChecks:
             case events.ManualFailoverStarted(node.node_id):
                 self._manual_failover_started_at[node] = now
                 # A primary that shuts down also uses FORCE, but only once the replica is in sync.
-                manual, forced_at = (
-                    node.gossip_state.manual_failover,
-                    self.forced_failover_at.get(node, -inf),
-                )
+                manual = node.gossip_state.manual_failover
+                forced_at = self.forced_failover_at.get(node, -inf)
                 may_be_forced = (
                     now < forced_at + _HANDOVER_TIMEOUT_S + 4 * self._settings.node_timeout_s
                 )
@@ -163,10 +161,8 @@ class PromotionChecks:
 
     def classify_promotion(self, node: Node, event: events.BecamePrimary) -> Promotion:
         """Classify a promotion."""
-        is_takeover, started_s = (
-            event.reason is RoleChangeReason.TAKEOVER,
-            self._manual_failover_started_at.get(node, -inf),
-        )
+        is_takeover = event.reason is RoleChangeReason.TAKEOVER
+        started_s = self._manual_failover_started_at.get(node, -inf)
         is_manual = self._is_election_manual_by_node.pop(node, False) and not is_takeover
         is_forced = is_manual and self._is_failover_forced_by_node[node]
         former = self._cluster.node_with_id(event.former)

@@ -30,10 +30,8 @@ class ReplicationChecks:
 
     def on_step(self, node: Node) -> None:
         """Record a primary's data, or check a replica's, if its offset has changed."""
-        replication, mask = (
-            node.server_state_machine.replication,
-            node.gossip_state.myself.slot_mask,
-        )
+        replication = node.server_state_machine.replication
+        mask = node.gossip_state.myself.slot_mask
         position = replication.ids.replid, replication.offset
         state = position, mask, replication.link_state
         if state == self._last_checked_states.get(node) or replication.is_data_ahead_of_offset:

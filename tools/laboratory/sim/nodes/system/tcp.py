@@ -274,10 +274,8 @@ class Socket(Pollable):
                 peer._fail(errno.ECONNRESET)
             if not return_rule:
                 self._acknowledged_at = world.now
-                self._backoff_s, self._is_transmit_scheduled = (
-                    _DATA_BACKOFF_RANGE_S[0],
-                    bool(self._outbox),
-                )
+                self._backoff_s = _DATA_BACKOFF_RANGE_S[0]
+                self._is_transmit_scheduled = bool(self._outbox)
                 if self._outbox:
                     world.call_at(self._outbox[0][0], self._transmit)
                 return
