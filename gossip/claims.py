@@ -35,10 +35,6 @@ from .state import Link, Node, bitmap_to_mask, mask_to_bitmap, slots_in
 from .storage import new_node_id
 from .turn import GossipTurn
 
-#: Maximum number of UPDATE packets sent in response to one stale heartbeat. The rest are sent after
-#: the next heartbeat.
-MAX_UPDATE_PACKETS_PER_HEARTBEAT = 16
-
 
 def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -> None:
     """Handle a slot claim, received either directly from the claimer or via an UPDATE."""
@@ -245,39 +241,3 @@ def on_update_packet(turn: GossipTurn, sender: Node, message: Update) -> None:
     raise_current_epoch(turn, message.config_epoch)
     turn.schedule_save(sync=True)
     on_claim(turn, node, message.config_epoch, message.slots)
-
-
-def send_updates(
-    turn: GossipTurn, node: Node, config_epoch: int, slots: bytes, link: Link | None = None
-) -> bool:
-    """Send UPDATEs for claimed slots that have newer owners. Return whether any were sent.
-
-    A replica is also told about the slots of its primary. If it had missed the first ones, it would
-    claim none, and never replace that primary.
-    """
-    state, primary = turn.state, turn.state.primary_of(node)
-    claimed = (
-        bitmap_to_mask(slots) | (0 if primary is None else primary.slot_mask)
-    ) & ~state.unclaimed_slots
-    count = 0
-    for owner in list(state.slot_owners.values()):
-        if owner is node or owner.config_epoch <= config_epoch or not owner.slot_mask & claimed:
-            continue
-        if count >= MAX_UPDATE_PACKETS_PER_HEARTBEAT:
-            break
-        count += 1
-        turn.emit(events.ClaimOutdated(node.node_id, owner.node_id))
-        send_update(turn, node, owner, link)
-    return count > 0
-
-
-def send_update(turn: GossipTurn, node: Node, owner: Node, link: Link | None) -> None:
-    """Send `node` an UPDATE with the slots of `owner`, omitting unclaimed or withheld slots."""
-    mask = owner.slot_mask & ~turn.state.unclaimed_slots
-    if owner is turn.state.myself:
-        mask &= ~turn.state.unadvertised_slot_mask
-    update = Update(turn.build_header(), owner.config_epoch, owner.node_id, mask_to_bitmap(mask))
-    if link is not None:
-        turn.send_on_link(link, update)
-    else:
-        turn.send_to(node, update)

@@ -7,13 +7,9 @@ error messages match Redis.
 from collections.abc import Callable
 from typing import Final
 
-from attrs import evolve
-
-from ..slots.slotset import SlotSet
 from . import (
     commands,
     durable_shard,
-    epoch_reservations,
     epochs,
     manual_failover,
     open_slots,
@@ -21,27 +17,20 @@ from . import (
     planner_transport,
     polls,
     reasons,
+    setslot,
     slot_ownership,
 )
+from .commands import OK, unknown_node_error
 from .failover_attempts import end_election, end_manual_failover
 from .failure import count_failure_reports
 from .handshake import try_start_handshake
 from .members import forget_node, is_banned, remove_node
-from .messages import NodeId, Publish
-from .packets import broadcast_pong
+from .messages import Publish
+from .packets import send_shard_message
 from .roles import become_primary, become_replica
-from .slot_record import Gain
 from .state import Node, slots_in
 from .storage import new_node_id
 from .turn import GossipTurn
-
-OK: Final = commands.Done()
-NOT_A_PRIMARY_ERROR: Final = commands.Refused("Target node is not a master")
-#: Redis accepts a successor's claim immediately, and then rejects SETSLOT as a replica. Finishing
-#: an import would take a new epoch, with which this node would win back its successor's slots.
-_MAYBE_REPLACED_ERROR: Final = commands.Refused(
-    "This primary may have been replaced. Try again after the node timeout"
-)
 
 
 def run_command(turn: GossipTurn, request: commands.Request) -> commands.CommandResult:
@@ -67,7 +56,7 @@ def _forget(turn: GossipTurn, request: commands.ForgetNode) -> commands.CommandR
     if node is None:
         # We may have already removed the node because another member forgot it. That counts as
         # success.
-        return OK if is_banned(turn, request.node_id) else _unknown_node_error(request.node_id)
+        return OK if is_banned(turn, request.node_id) else unknown_node_error(request.node_id)
     if node is state.myself:
         return commands.Refused("I tried hard but I can't forget myself...")
     if state.myself.replica_of == node.node_id:
@@ -82,7 +71,7 @@ def _replicate(turn: GossipTurn, request: commands.Replicate) -> commands.Comman
     state, myself = turn.state, turn.state.myself
     node = state.find_member(request.node_id)
     if node is None:
-        return _unknown_node_error(request.node_id)
+        return unknown_node_error(request.node_id)
     if node is myself:
         return commands.Refused("Can't replicate myself")
     if node.is_replica:
@@ -138,186 +127,7 @@ def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
     return OK
 
 
-def _unknown_node_error(node_id: NodeId) -> commands.Refused:
-    return commands.Refused(f"Unknown node {node_id}")
-
-
-# ---- slots ---------------------------------------------------------------------------------------
-
-
-def _add_slots(turn: GossipTurn, request: commands.AddSlots) -> commands.CommandResult:
-    return _set_slots_owner(turn, request.slots, turn.state.myself)
-
-
-def _del_slots(turn: GossipTurn, request: commands.DelSlots) -> commands.CommandResult:
-    return _set_slots_owner(turn, request.slots, None)
-
-
-def _set_slots_owner(
-    turn: GossipTurn, slots: tuple[int, ...], owner: Node | None
-) -> commands.CommandResult:
-    state = turn.state
-    assigned = SlotSet(state.assigned_slots).flags()
-    seen = bytearray(len(assigned))
-    for slot in slots:
-        is_assigned = assigned[slot]
-        if owner is None and not is_assigned:
-            return commands.Refused(f"Slot {slot} is already unassigned")
-        if owner is not None and is_assigned:
-            return commands.Refused(f"Slot {slot} is already busy")
-        if seen[slot]:
-            return commands.Refused(f"Slot {slot} specified multiple times")
-        seen[slot] = 1
-    if owner is not None and not owner.is_primary:
-        # Redis assigns the slots even to a replica, but no other node would accept that.
-        return commands.Refused("Please use ADDSLOTS only with masters.")
-    had_imports = bool(state.importing_from)
-    for slot in set(slots) & state.importing_from.keys():
-        del state.importing_from[slot]
-    _override_owner(turn, SlotSet.of_flags(bytes(seen)).mask, owner)
-    if had_imports:
-        turn.report_open_slots()
-    return OK
-
-
-def _override_owner(turn: GossipTurn, mask: int, owner: Node | None) -> None:
-    """Assign slots for an operator, whose decision replaces that of any handover."""
-    if turn.state.myself.is_primary:
-        turn.set_slot_record(turn.state.slot_record.without_slots(mask))
-    turn.assign_slots(mask, owner)
-
-
-def _flush_slots(turn: GossipTurn, request: commands.FlushSlots) -> commands.CommandResult:
-    if turn.local_data.total_key_count():
-        return commands.Refused("DB must be empty to perform CLUSTER FLUSHSLOTS.")
-    if turn.state.myself.slot_mask:
-        _override_owner(turn, turn.state.myself.slot_mask, None)
-    turn.schedule_save_and_health_check()
-    return OK
-
-
-def _setslot_migrating(
-    turn: GossipTurn, request: commands.SetSlotMigrating
-) -> commands.CommandResult:
-    state, slot = turn.state, request.slot
-    is_owner = state.owner_of(slot) is state.myself
-    ownership_error = None if is_owner else f"I'm not the owner of hash slot {slot}"
-    refusal = _check_can_migrate_or_import(turn, request.node_id, ownership_error)
-    if refusal is not None:
-        return refusal
-    if slot not in state.migrating_to:
-        state.unadvertised_slots.discard(slot)
-    state.migrating_to[slot] = request.node_id
-    # A successor has to inherit the slot, or it would drop this mark.
-    turn.set_slot_record(state.slot_record.without_gained_slots(1 << slot))
-    return _finish_setslot(turn)
-
-
-def _setslot_importing(
-    turn: GossipTurn, request: commands.SetSlotImporting
-) -> commands.CommandResult:
-    state, slot = turn.state, request.slot
-    is_owner = state.owner_of(slot) is state.myself
-    ownership_error = f"I'm already the owner of hash slot {slot}" if is_owner else None
-    refusal = _check_can_migrate_or_import(turn, request.node_id, ownership_error)
-    if refusal is not None:
-        return refusal
-    if state.unconfirmed_claims:
-        return _MAYBE_REPLACED_ERROR
-    state.importing_from[slot] = request.node_id
-    return _finish_setslot(turn)
-
-
-def _check_can_migrate_or_import(
-    turn: GossipTurn, node_id: NodeId, ownership_error: str | None
-) -> commands.Refused | None:
-    """Return why a slot can't be marked as migrating or importing, or None if it can.
-
-    The checks run in the same order as in Redis.
-    """
-    refusal = _check_setslot_allowed(turn)
-    if refusal is not None:
-        return refusal
-    if ownership_error is not None:
-        return commands.Refused(ownership_error)
-    node = turn.state.find_member(node_id)
-    if node is None:
-        return commands.Refused(f"I don't know about node {node_id}")
-    return NOT_A_PRIMARY_ERROR if node.is_replica else None
-
-
-def _setslot_stable(turn: GossipTurn, request: commands.SetSlotStable) -> commands.CommandResult:
-    refusal = _check_setslot_allowed(turn)
-    if refusal is not None:
-        return refusal
-    turn.state.migrating_to.pop(request.slot, None)
-    turn.state.importing_from.pop(request.slot, None)
-    return _finish_setslot(turn)
-
-
-def _setslot_node(turn: GossipTurn, request: commands.SetSlotNode) -> commands.CommandResult:
-    state, myself, slot = turn.state, turn.state.myself, request.slot
-    refusal = _check_setslot_allowed(turn)
-    if refusal is not None:
-        return refusal
-    node = state.find_member(request.node_id)
-    if node is None:
-        return _unknown_node_error(request.node_id)
-    if node.is_replica:
-        return NOT_A_PRIMARY_ERROR
-    was_mine = state.owner_of(slot) is myself
-    if was_mine and node is not myself and turn.local_data.count_keys_in_slot(slot):
-        return commands.Refused(
-            f"Can't assign hashslot {slot} to a different node "
-            "while I still hold keys for this hash slot."
-        )
-    if not turn.local_data.count_keys_in_slot(slot):
-        state.migrating_to.pop(slot, None)
-    if node is myself and slot in state.importing_from:
-        return _finish_import(turn, request)
-    if not (was_mine and node is myself and state.slot_record.gained_slots >> slot & 1):
-        _override_owner(turn, 1 << slot, node)
-    if was_mine and node.config_epoch <= myself.config_epoch:
-        # The new owner's epoch isn't known to be greater than ours. Sync, so that we don't claim
-        # the slot again after a crash.
-        turn.schedule_save(sync=True)
-    is_emptied = was_mine and not state.is_responsible_for_keys(myself)
-    if is_emptied and turn.config.allow_replica_migration:
-        become_replica(turn, node, reasons.RoleChangeReason.LOST_LAST_SLOT)
-    return _finish_setslot(turn)
-
-
-def _finish_import(turn: GossipTurn, request: commands.SetSlotNode) -> commands.CommandResult:
-    """Take an importing slot. The other nodes only accept that from a greater config epoch."""
-    state, myself, mask = turn.state, turn.state.myself, 1 << request.slot
-    if state.unconfirmed_claims:
-        return _MAYBE_REPLACED_ERROR
-    if request.is_override:
-        epochs.bump_config_epoch(turn)
-    elif not epoch_reservations.has_greatest_config_epoch(state):
-        grant = epoch_reservations.try_reserve_greatest_epoch(turn)
-        if isinstance(grant, commands.Refused):
-            return grant
-        epochs.take_config_epoch(turn, grant)
-    del state.importing_from[request.slot]
-    record = state.slot_record.without_slots(mask)
-    gain = Gain("", mask, max(0, myself.config_epoch - 1))
-    turn.set_slot_record(evolve(record, gains=(*record.gains, gain)))
-    turn.assign_slots(mask, myself)
-    broadcast_pong(turn)
-    return _finish_setslot(turn)
-
-
-def _check_setslot_allowed(turn: GossipTurn) -> commands.Refused | None:
-    if turn.state.myself.is_replica:
-        return commands.Refused("Please use SETSLOT only with masters.")
-    return None
-
-
-def _finish_setslot(turn: GossipTurn) -> commands.CommandResult:
-    turn.report_open_slots()
-    turn.schedule_save_and_health_check()
-    return OK
+# ---- epochs and failovers ------------------------------------------------------------------------
 
 
 def _bump_epoch(turn: GossipTurn, request: commands.BumpEpoch) -> commands.CommandResult:
@@ -382,7 +192,7 @@ def _count_failure_reports(
 ) -> commands.CommandResult:
     node = turn.state.nodes.get(request.node_id)
     return (
-        _unknown_node_error(request.node_id)
+        unknown_node_error(request.node_id)
         if node is None
         else commands.Done(count_failure_reports(turn, node))
     )
@@ -424,7 +234,7 @@ def _set_close_link_on_drop(
 def _kill_links(turn: GossipTurn, request: commands.KillLinks) -> commands.CommandResult:
     node = turn.state.nodes.get(request.node_id)
     if node is None:
-        return _unknown_node_error(request.node_id)
+        return unknown_node_error(request.node_id)
     if request.kills_outbound:
         turn.close_link(node.outbound_link, reasons.LinkCloseReason.KILLED)
     if request.kills_inbound:
@@ -436,20 +246,20 @@ _COMMAND_HANDLERS: Final[dict[type, Callable[..., commands.CommandResult]]] = {
     commands.MeetNode: _meet,
     commands.ForgetNode: _forget,
     commands.Replicate: _replicate,
-    commands.AddSlots: _add_slots,
-    commands.DelSlots: _del_slots,
-    commands.FlushSlots: _flush_slots,
-    commands.SetSlotMigrating: _setslot_migrating,
-    commands.SetSlotImporting: _setslot_importing,
-    commands.SetSlotStable: _setslot_stable,
-    commands.SetSlotNode: _setslot_node,
+    commands.AddSlots: setslot.add_slots,
+    commands.DelSlots: setslot.del_slots,
+    commands.FlushSlots: setslot.flush_slots,
+    commands.SetSlotMigrating: setslot.mark_migrating,
+    commands.SetSlotImporting: setslot.mark_importing,
+    commands.SetSlotStable: setslot.mark_stable,
+    commands.SetSlotNode: setslot.assign_owner,
     commands.BumpEpoch: _bump_epoch,
     commands.SetConfigEpoch: _set_config_epoch,
     commands.Failover: _failover,
     commands.Reset: _reset,
     commands.CountFailureReports: _count_failure_reports,
     commands.PublishToNodes: _publish,
-    commands.SendShardMessage: durable_shard.send_message,
+    commands.SendShardMessage: send_shard_message,
     commands.ProbeAddress: planner_transport.open_probe_link,
     commands.SendPlanMessage: planner_transport.send_plan_message,
     commands.RecordUnresponsiveNode: planner_transport.record_unresponsive_node,

@@ -4,7 +4,7 @@ Arguments have already been parsed, and slot numbers are in range. The text of a
 the client with an `-ERR ` prefix. See `command_handlers` for the implementations.
 """
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from attrs import frozen
 
@@ -308,3 +308,9 @@ class Refused:
 
 
 CommandResult: TypeAlias = Done | Refused
+
+OK: Final = Done()
+
+
+def unknown_node_error(node_id: NodeId) -> Refused:
+    return Refused(f"Unknown node {node_id}")

@@ -8,6 +8,10 @@ from typing import Final
 
 from attrs import frozen
 
+#: The interval at which `GossipCore.tick` should be called.
+TICK_MS: Final = 100
+
+
 MIN_HANDSHAKE_TIMEOUT_MS: Final = 1_000
 
 

@@ -43,8 +43,7 @@ from . import (
     voting,
 )
 from .command_handlers import run_command
-from .config import Config
-from .heartbeat import TICK_MS
+from .config import TICK_MS, Config
 from .liveness import NodeBitIndex
 from .messages import message_type
 from .nodes_conf import StoredCluster

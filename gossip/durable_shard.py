@@ -63,15 +63,6 @@ def follow_shard_primary(
     return commands.Done()
 
 
-def send_message(turn: GossipTurn, request: commands.SendShardMessage) -> commands.CommandResult:
-    """Send a message to a node over the inbound link from that node."""
-    node = turn.state.find_member(request.node_id)
-    if node is None or node.inbound_link is None:
-        return commands.Refused(f"No link from node {request.node_id}")
-    turn.send_on_link(node.inbound_link, ShardMessage(turn.build_header(), request.payload))
-    return commands.Done()
-
-
 def on_message(turn: GossipTurn, link: Link, sender: Node, message: ShardMessage) -> None:
     """Deliver a message for a durable shard.
 

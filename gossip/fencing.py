@@ -33,9 +33,9 @@ from typing import Final
 
 from . import availability, former_voters, manual_failover, no_failover_promises, polls
 from .commands import StartPoll
+from .config import TICK_MS
 from .failover_state import Phase, PhaseEvent
 from .failure import FAIL_UNDO_TIME_FACTOR, MAX_VOTERS_TO_NOTIFY
-from .heartbeat import TICK_MS
 from .messages import Header
 from .packets import send_ping
 from .state import ClusterState, Node

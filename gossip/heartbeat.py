@@ -34,12 +34,19 @@ from . import (
     reasons,
     succession,
 )
-from .claims import must_confirm_claim, on_claim, send_updates
+from .claims import must_confirm_claim, on_claim
+from .config import TICK_MS
 from .handshake import discover_own_address, end_handshake_if_expired, update_address
 from .links import backed_off_timeout_ms, connect_if_due
 from .liveness import UNHEALTHY_NODE_FLAGS, parse_gossip_section
 from .members import BAN_DURATION_MS, add_node_from_gossip, forget_node, is_banned
-from .packets import GOSSIP_SECTION_REUSE_TICKS, broadcast_pong, reply_to_ping, send_ping
+from .packets import (
+    GOSSIP_SECTION_REUSE_TICKS,
+    broadcast_pong,
+    reply_to_ping,
+    send_ping,
+    send_updates,
+)
 from .roles import record_role, resolve_chained_replication, set_shard_id
 from .state import ClusterState, Link, Node
 from .turn import GossipTurn
@@ -56,8 +63,6 @@ INTRODUCTION_TICKS: Final = 5
 INTRODUCED_MEMBERS_MAX: Final = 100
 #: How often a large cluster checks each member per ping interval.
 MEMBER_CHECKS_PER_PING_INTERVAL: Final = 5
-#: The interval at which `GossipCore.tick` should be called.
-TICK_MS: Final = 100
 SMALL_CLUSTER_PING_INTERVAL_MS: Final = 1_000
 CLOCK_TOLERANCE_MS: Final = 500
 

@@ -1,4 +1,4 @@
-"""Build outgoing heartbeats.
+"""Build and send heartbeats, UPDATEs and shard messages.
 
 * The gossip section describes max(3, N/10) members in rotation, plus all suspected members, so that
   failure reports spread quickly. Failures that were only loaded from nodes.conf are omitted.
@@ -16,13 +16,28 @@
 from itertools import islice
 from typing import Final
 
+from . import commands, events
 from .failover_state import ManualFailover
 from .liveness import GossipSection, ParsedGossipSection, build_gossip_section
-from .messages import Extension, GossipEntry, Header, Meet, MessageFlag, NodeFlag, Ping, Pong
-from .state import ClusterState, Link, Node
+from .messages import (
+    Extension,
+    GossipEntry,
+    Header,
+    Meet,
+    MessageFlag,
+    NodeFlag,
+    Ping,
+    Pong,
+    ShardMessage,
+    Update,
+)
+from .state import ClusterState, Link, Node, bitmap_to_mask, mask_to_bitmap
 from .succession import history_tip_extension, is_in_own_shard
 from .turn import GossipTurn
 
+#: Maximum number of UPDATE packets sent in response to one stale heartbeat. The rest are sent after
+#: the next heartbeat.
+MAX_UPDATE_PACKETS_PER_HEARTBEAT: Final = 16
 MIN_GOSSIP_ENTRIES: Final = 3
 #: A gossip section describes one in this many members.
 MEMBERS_PER_GOSSIP_ENTRY: Final = 10
@@ -237,3 +252,50 @@ def _build_heartbeat(
         gossip_section(turn, *first_nodes),
         _extensions_for(turn, node) if extended else (),
     )
+
+
+def send_updates(
+    turn: GossipTurn, node: Node, config_epoch: int, slots: bytes, link: Link | None = None
+) -> bool:
+    """Send UPDATEs for claimed slots that have newer owners. Return whether any were sent.
+
+    A replica is also told about the slots of its primary. If it had missed the first ones, it would
+    claim none, and never replace that primary.
+    """
+    state, primary = turn.state, turn.state.primary_of(node)
+    claimed = (
+        bitmap_to_mask(slots) | (0 if primary is None else primary.slot_mask)
+    ) & ~state.unclaimed_slots
+    count = 0
+    for owner in list(state.slot_owners.values()):
+        if owner is node or owner.config_epoch <= config_epoch or not owner.slot_mask & claimed:
+            continue
+        if count >= MAX_UPDATE_PACKETS_PER_HEARTBEAT:
+            break
+        count += 1
+        turn.emit(events.ClaimOutdated(node.node_id, owner.node_id))
+        send_update(turn, node, owner, link)
+    return count > 0
+
+
+def send_update(turn: GossipTurn, node: Node, owner: Node, link: Link | None) -> None:
+    """Send `node` an UPDATE with the slots of `owner`, omitting unclaimed or withheld slots."""
+    mask = owner.slot_mask & ~turn.state.unclaimed_slots
+    if owner is turn.state.myself:
+        mask &= ~turn.state.unadvertised_slot_mask
+    update = Update(turn.build_header(), owner.config_epoch, owner.node_id, mask_to_bitmap(mask))
+    if link is not None:
+        turn.send_on_link(link, update)
+    else:
+        turn.send_to(node, update)
+
+
+def send_shard_message(
+    turn: GossipTurn, request: commands.SendShardMessage
+) -> commands.CommandResult:
+    """Send a message to a node over the inbound link from that node."""
+    node = turn.state.find_member(request.node_id)
+    if node is None or node.inbound_link is None:
+        return commands.Refused(f"No link from node {request.node_id}")
+    turn.send_on_link(node.inbound_link, ShardMessage(turn.build_header(), request.payload))
+    return commands.Done()

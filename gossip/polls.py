@@ -14,9 +14,8 @@ Redis and Valkey don't support polls. They are pinged instead, and any reply cou
 from typing import Final
 
 from . import commands, epoch_reservations, no_failover_promises, open_slots
-from .durable_shard import send_message
 from .messages import Header, ShardMessage
-from .packets import send_ping
+from .packets import send_ping, send_shard_message
 from .slot_ownership import record_reported_claim
 from .slot_record import encode_slots, parse_number, parse_slots
 from .state import ClusterState, Node, bitmap_to_mask
@@ -64,7 +63,9 @@ def _ask(turn: GossipTurn, voters: list[Node]) -> None:
 
 
 def _send(turn: GossipTurn, node: Node, text: str) -> None:
-    send_message(turn, commands.SendShardMessage(node.node_id, MESSAGE_PREFIX + text.encode()))
+    send_shard_message(
+        turn, commands.SendShardMessage(node.node_id, MESSAGE_PREFIX + text.encode())
+    )
 
 
 def try_ask_target_for_epoch(turn: GossipTurn, node: Node) -> bool:

@@ -19,9 +19,9 @@ minority doesn't vote.
 """
 
 from . import events, no_failover_promises, reasons, replica_lag
-from .claims import send_updates
 from .failover_attempts import election_node_timeout_ms
 from .messages import FailoverAuthAck, FailoverAuthRequest, Header, MessageFlag
+from .packets import send_updates
 from .state import ClusterState, Link, Node, bitmap_to_mask
 from .turn import GossipTurn
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
-from ...gossip.heartbeat import TICK_MS
+from ...gossip.config import TICK_MS
 from ...slots.randomness import RandomGenerator
 from ..client.topology import Topology
 from ..cluster.cluster import Cluster

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from clustrio.gossip import claims, commands, events, failure, messages
+from clustrio.gossip import commands, events, failure, messages, packets
 from clustrio.gossip.inputs import MessageReceived
 from clustrio.gossip.state import bitmap_to_mask, mask_to_bitmap
 from clustrio.tools.laboratory.sim.bug_injection import disable_core_assertions, inject_bugs
@@ -35,7 +35,7 @@ def update_with_unclaimed_slots() -> bool:
     sim = world.sims["C"]
     sim.core.state.unclaimed_slots |= 1
     turn = sim.core._start_turn(world.now)
-    claims.send_update(turn, sim.view_of("B"), sim.view_of("A"), None)
+    packets.send_update(turn, sim.view_of("B"), sim.view_of("A"), None)
     (send,) = turn.packets_to_send
     assert isinstance(send.message, messages.Update)
     return bool(bitmap_to_mask(send.message.slots) & 1)

@@ -5,8 +5,8 @@ from attrs import evolve
 
 from clustrio.gossip import epochs, limits
 from clustrio.gossip.commands import BumpEpoch, MeetNode, SetConfigEpoch
+from clustrio.gossip.config import TICK_MS
 from clustrio.gossip.events import EpochLeap
-from clustrio.gossip.heartbeat import TICK_MS
 from clustrio.gossip.inputs import LinkAccepted, MessageReceived
 from clustrio.gossip.messages import Ping
 from clustrio.gossip.nodes_conf import decode_nodes_conf, encode_nodes_conf

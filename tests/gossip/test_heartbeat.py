@@ -6,13 +6,9 @@ from itertools import pairwise
 import pytest
 
 from clustrio.gossip.commands import AddSlots, MeetNode, Replicate
+from clustrio.gossip.config import TICK_MS
 from clustrio.gossip.failure import on_pong
-from clustrio.gossip.heartbeat import (
-    MEMBER_CHECKS_PER_PING_INTERVAL,
-    TICK_MS,
-    on_tick,
-    ping_interval_ms,
-)
+from clustrio.gossip.heartbeat import MEMBER_CHECKS_PER_PING_INTERVAL, on_tick, ping_interval_ms
 from clustrio.gossip.liveness import parse_gossip_section
 from clustrio.gossip.messages import GossipEntry, Heartbeat, Meet, NodeFlag, Ping
 from clustrio.gossip.packets import gossip_section

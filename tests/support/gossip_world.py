@@ -13,9 +13,8 @@ import attrs
 from attrs import define, field
 
 from clustrio.gossip.commands import AddSlots, Done, MeetNode, Replicate, Request, SetConfigEpoch
-from clustrio.gossip.config import Config
+from clustrio.gossip.config import TICK_MS, Config
 from clustrio.gossip.events import Event
-from clustrio.gossip.heartbeat import TICK_MS
 from clustrio.gossip.inputs import ConfigChanged, MessageReceived
 from clustrio.gossip.messages import NO_SLOTS, Header, Message, NodeFlag
 from clustrio.gossip.nodes_conf import StoredCluster, StoredNode

@@ -14,10 +14,13 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from types import ModuleType
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from ....gossip.durable.turn import MemberTurn
 from ....gossip.turn import GossipTurn
+
+#: The subpackages of `gossip` call each other, so they count as one package.
+_GOSSIP_PREFIX: Final = "clustrio.gossip."
 
 
 class PatchFunction(Protocol):
@@ -67,6 +70,8 @@ def disable_core_assertions(replace: PatchFunction) -> None:
 def _modules_in_same_package(function: Callable[..., Any]) -> list[ModuleType]:
     """Return the modules in a function's package, any of which may have imported it by name."""
     package = function.__module__.rpartition(".")[0] + "."
+    if package.startswith(_GOSSIP_PREFIX):
+        package = _GOSSIP_PREFIX
     return [module for name, module in sys.modules.items() if name.startswith(package)]
 
 

@@ -8,7 +8,6 @@ from typing import Final
 
 from ....gossip import (
     availability,
-    claims,
     collisions,
     core,
     election,
@@ -49,7 +48,7 @@ def raise_epoch_without_slots(replace: PatchFunction) -> None:
 
 def update_with_unclaimed_slots(replace: PatchFunction) -> None:
     """Include slots that the owner no longer claims in an UPDATE."""
-    send_update = claims.send_update
+    send_update = packets.send_update
 
     def send(turn: GossipTurn, node: Node, owner: Node, link: Link | None) -> None:
         marks, turn.state.unclaimed_slots = turn.state.unclaimed_slots, 0
@@ -129,7 +128,7 @@ def keep_retry_timer(replace: PatchFunction) -> None:
 
 def no_update_on_refusal(replace: PatchFunction) -> None:
     """Reject a candidate that has a stale view without sending it an UPDATE."""
-    replace(claims.send_updates, do_nothing, only_in=voting)
+    replace(packets.send_updates, do_nothing, only_in=voting)
 
 
 def keep_sub_replicas(replace: PatchFunction) -> None:

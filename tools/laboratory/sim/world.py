@@ -10,9 +10,8 @@ from typing import Final
 
 from attrs import evolve
 
-from ....gossip.config import Config
+from ....gossip.config import TICK_MS, Config
 from ....gossip.events import AssertionFailed, ElectionWon, Event
-from ....gossip.heartbeat import TICK_MS
 from ....gossip.inputs import Input, MessageReceived
 from ....gossip.invariants import BrokenInvariant
 from ....gossip.liveness import NodeBitIndex

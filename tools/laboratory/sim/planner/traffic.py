@@ -11,7 +11,8 @@ from typing import Final
 from attrs import define
 
 from .....gossip import limits, packets
-from .....gossip.heartbeat import RANDOM_PING_TICKS, TICK_MS
+from .....gossip.config import TICK_MS
+from .....gossip.heartbeat import RANDOM_PING_TICKS
 from .....gossip.planner.messages import Identity, Message, Probe
 from .....gossip.planner.wire import encode
 from .....gossip.signing import INITIAL_PROOF_BYTES
