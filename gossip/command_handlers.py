@@ -7,30 +7,23 @@ error messages match Redis.
 from collections.abc import Callable
 from typing import Final
 
-from . import (
-    commands,
-    durable_shard,
-    epochs,
-    manual_failover,
-    open_slots,
-    outputs,
-    planner_transport,
-    polls,
-    reasons,
-    setslot,
-    slot_ownership,
-)
-from .commands import OK, unknown_node_error
-from .failover_attempts import end_election, end_manual_failover
-from .failure import count_failure_reports
-from .handshake import try_start_handshake
-from .members import forget_node, is_banned, remove_node
-from .messages import Publish
-from .packets import send_shard_message
-from .roles import become_primary, become_replica
-from .state import Node, slots_in
-from .storage import new_node_id
-from .turn import GossipTurn
+from .actions import epochs, open_slots
+from .actions.failover_attempts import end_election, end_manual_failover
+from .actions.packets import send_shard_message
+from .actions.roles import become_primary, become_replica
+from .durable import durable_shard
+from .elections import manual_failover
+from .failure_detection.failure import count_failure_reports
+from .membership.handshake import try_start_handshake
+from .membership.members import forget_node, is_banned, remove_node
+from .model import commands, outputs, reasons
+from .model.commands import OK, unknown_node_error
+from .model.state import Node, slots_in
+from .model.storage import new_node_id
+from .model.turn import GossipTurn
+from .ownership import polls, setslot, slot_ownership
+from .planner import planner_transport
+from .protocol.messages import Publish
 
 
 def run_command(turn: GossipTurn, request: commands.Request) -> commands.CommandResult:

@@ -10,47 +10,33 @@ from collections.abc import Callable
 from typing import Final, assert_never
 
 from ..slots.randomness import RandomGenerator
-from . import (
-    availability,
-    claims,
-    collisions,
-    commands,
-    durable_shard,
+from . import heartbeat
+from .actions import epochs, open_slots, roles, succession
+from .actions.packets import broadcast_pong, reply_to_ping
+from .command_handlers import run_command
+from .durable import durable_shard
+from .elections import (
     election,
-    epochs,
-    events,
-    failure,
-    fast_failure,
-    fencing,
     former_voters,
-    handshake,
-    heartbeat,
-    host_checks,
-    inputs,
-    invariants,
-    links,
     manual_failover,
-    messages,
-    open_slots,
-    outputs,
-    planner_transport,
-    polls,
-    reasons,
     replica_lag,
     replica_migration,
-    roles,
-    succession,
     voting,
 )
-from .command_handlers import run_command
-from .config import TICK_MS, Config
-from .liveness import NodeBitIndex
-from .messages import message_type
-from .nodes_conf import StoredCluster
-from .packets import broadcast_pong, reply_to_ping
-from .state import Link, Node
-from .storage import apply_config, load_state, new_state, to_stored_cluster
-from .turn import GossipTurn
+from .failure_detection import failure, fast_failure, host_checks
+from .membership import handshake, links
+from .model import commands, events, inputs, invariants, outputs, reasons
+from .model.config import TICK_MS, Config
+from .model.liveness import NodeBitIndex
+from .model.nodes_conf import StoredCluster
+from .model.state import Link, Node
+from .model.storage import apply_config, load_state, new_state, to_stored_cluster
+from .model.turn import GossipTurn
+from .ownership import claims, collisions, polls
+from .planner import planner_transport
+from .protocol import messages
+from .protocol.messages import message_type
+from .serving import availability, fencing
 
 #: This node is considered to have stalled if the gap between two steps exceeds both this value and
 #: half the node timeout.

@@ -19,37 +19,28 @@
 
 from typing import Final
 
-from . import (
-    collisions,
-    epoch_reservations,
-    epochs,
-    events,
-    failure,
-    fast_failure,
-    host_checks,
-    messages,
-    no_failover_promises,
-    open_slots,
-    polls,
-    reasons,
-    succession,
-)
-from .claims import must_confirm_claim, on_claim
-from .config import TICK_MS
-from .handshake import discover_own_address, end_handshake_if_expired, update_address
-from .links import backed_off_timeout_ms, connect_if_due
-from .liveness import UNHEALTHY_NODE_FLAGS, parse_gossip_section
-from .members import BAN_DURATION_MS, add_node_from_gossip, forget_node, is_banned
-from .packets import (
+from .actions import epochs, open_slots, succession
+from .actions.packets import (
     GOSSIP_SECTION_REUSE_TICKS,
     broadcast_pong,
     reply_to_ping,
     send_ping,
     send_updates,
 )
-from .roles import record_role, resolve_chained_replication, set_shard_id
-from .state import ClusterState, Link, Node
-from .turn import GossipTurn
+from .actions.roles import record_role, resolve_chained_replication, set_shard_id
+from .elections import no_failover_promises
+from .failure_detection import failure, fast_failure, host_checks
+from .membership.handshake import discover_own_address, end_handshake_if_expired, update_address
+from .membership.links import backed_off_timeout_ms, connect_if_due
+from .membership.members import BAN_DURATION_MS, add_node_from_gossip, forget_node, is_banned
+from .model import events, reasons
+from .model.config import TICK_MS
+from .model.liveness import UNHEALTHY_NODE_FLAGS, parse_gossip_section
+from .model.state import ClusterState, Link, Node
+from .model.turn import GossipTurn
+from .ownership import collisions, epoch_reservations, polls
+from .ownership.claims import must_confirm_claim, on_claim
+from .protocol import messages
 
 RANDOM_PING_TICKS: Final = 10
 RANDOM_PING_SAMPLE_SIZE: Final = 5

@@ -10,11 +10,11 @@ from typing import Final, TypeAlias
 
 from attrs import frozen
 
-from . import outputs
 from .core import GossipCore
-from .messages import NodeId, format_slots, slot_ranges
-from .nodes_conf import format_flags
-from .state import FAILING_FLAGS, Link, Node, mask_to_bitmap
+from .model import outputs
+from .model.nodes_conf import format_flags
+from .model.state import FAILING_FLAGS, Link, Node, mask_to_bitmap
+from .protocol.messages import NodeId, format_slots, slot_ranges
 
 ReplyValue: TypeAlias = "int | str | list[ReplyValue] | dict[str, ReplyValue] | None"
 

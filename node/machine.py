@@ -13,7 +13,7 @@ exist. The few calls from a lower to a higher layer are connected here as well.
 
 from collections.abc import Callable
 
-from ..gossip.nodes_conf import StoredCluster
+from ..gossip.model.nodes_conf import StoredCluster
 from ..slots.randomness import RandomGenerator
 from .cluster.authentication import NodeAuthentication
 from .cluster.clients import ClusterClients
@@ -59,12 +59,12 @@ from .features.pubsub import PubSub
 from .features.resident_memory import AutoMaxmemory, ResidentMemory
 from .features.tracking import ClientTracking
 from .features.watching import WatchedKeys
-from .migration.coordinator import SlotMigrationCoordinator
-from .migration.durable_handover import DurableHandovers
-from .migration.handover import Handovers
-from .migration.open_slots import OpenSlotWaits
-from .migration.tasks import MigrationTasks
-from .migration.transfers import KeyTransfers
+from .migration.atomic.coordinator import SlotMigrationCoordinator
+from .migration.atomic.durable_handover import DurableHandovers
+from .migration.atomic.handover import Handovers
+from .migration.atomic.tasks import MigrationTasks
+from .migration.key_by_key.open_slots import OpenSlotWaits
+from .migration.key_by_key.transfers import KeyTransfers
 from .observe.data_size import measure_memory_usage
 from .observe.standard_sections import create_info_registry
 from .observe.traffic import TrafficStats

@@ -15,8 +15,8 @@ from attrs import frozen
 from ..gossip.durable.records import ConfigEntry
 from ..gossip.durable.turn import Event as MemberEvent
 from ..gossip.durable.wire import BusMessage
-from ..gossip.events import Event as GossipEvent
-from ..gossip.messages import NodeId
+from ..gossip.model.events import Event as GossipEvent
+from ..gossip.protocol.messages import NodeId
 
 
 @frozen

@@ -19,7 +19,7 @@ request, which can only commit if no other node has been elected. Servers implem
 """
 
 from ...slots.randomness import RandomGenerator
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from . import (
     follower,
     graceful_shutdown,

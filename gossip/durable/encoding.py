@@ -9,9 +9,9 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
-from ..limits import MAX_REPLICATION_OFFSET, SLOT_COUNT
-from ..messages import format_slots
-from ..state import mask_to_bitmap
+from ..model.state import mask_to_bitmap
+from ..protocol.limits import MAX_REPLICATION_OFFSET, SLOT_COUNT
+from ..protocol.messages import format_slots
 from .records import (
     ConfigEntry,
     ConfigVersion,

@@ -13,7 +13,7 @@ has already reconnected. A member therefore replaces a link that has stalled for
 are still arriving.
 """
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .leader import step_down
 from .messages import (
     Ack,

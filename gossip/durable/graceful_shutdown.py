@@ -11,7 +11,7 @@ messages are reordered.
 Safety doesn't depend on any of this: a member may stop at any time, as it would in a crash.
 """
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .leader import follower_progress, is_stopping, may_commit_alone
 from .messages import MayStop, Stopping
 from .state import FOREVER, Role

@@ -14,7 +14,7 @@ If the target has lost its copy, for example because of FLUSHALL, it declines th
 also committed as a record, and only then may the source serve the slots again.
 """
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .leader import is_config_committed
 from .messages import HandoverOffer, HandoverReply
 from .records import ConfigVersion, Handover, HandoverReceipt

@@ -6,7 +6,7 @@ outputs, so nothing is acknowledged. The next tick fails too, which stops the se
 
 from attrs import define
 
-from ..invariants import BrokenInvariant
+from ..model.invariants import BrokenInvariant
 from .state import MemberState, Role
 
 

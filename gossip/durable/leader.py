@@ -14,7 +14,7 @@ from collections.abc import Callable
 from operator import attrgetter
 from typing import Final
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .messages import Ack, AttachReply, AttachRequest, Heartbeat, HeartbeatReply, TimeoutNow
 from .records import ShardConfig, divergence_offset, term_end_positions, truncate_history
 from .state import FOREVER, NEVER, FollowerProgress, MemberState, Role

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 from attrs import frozen
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .leader import (
     follower_progress,
     is_config_committed,

@@ -6,8 +6,8 @@ cluster bus.
 
 from typing import TypeAlias
 
-from ..messages import NodeId
-from ..records import record
+from ..protocol.messages import NodeId
+from ..protocol.records import record
 from .records import ConfigVersion, Handover, LogPosition
 
 # ---- elections -----------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from attrs import frozen
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 
 
 class ConfigVersion(NamedTuple):
@@ -64,7 +64,7 @@ class ShardConfig:
 
     version: ConfigVersion
     members: tuple[NodeId, ...]
-    #: A set of slots, as in `gossip.state`.
+    #: A set of slots, as in `gossip.model.state`.
     slots: int
     witness: Witness | None = None
     handover: Handover | None = None

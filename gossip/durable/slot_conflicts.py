@@ -9,7 +9,7 @@ Both primaries repeat their claims, and a conflict expires after the timeout T w
 delayed claim that was sent before a handover therefore only pauses the slots temporarily.
 """
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .leader import has_lease, is_config_committed
 from .messages import SlotClaim
 from .turn import Disputed, MemberTurn

@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import Factory, define, frozen
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .records import ConfigHistory, ConfigVersion, LogPosition, ShardConfig
 
 #: A timestamp earlier than any clock reading.

@@ -9,9 +9,9 @@ from typing import Any, Final, Protocol
 from attrs import define, evolve, field, frozen
 
 from ...slots.randomness import RandomGenerator
-from ..events import AssertionFailed
-from ..messages import NodeId
-from ..records import record
+from ..model.events import AssertionFailed
+from ..protocol.messages import NodeId
+from ..protocol.records import record
 from .invariants import Invariants
 from .messages import Message
 from .records import ConfigVersion, ShardConfig

@@ -14,7 +14,7 @@ stands as soon as its promise ends if the primary is unreachable, and otherwise 
 
 from typing import Final
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .leader import has_lease, step_down
 from .messages import HigherTerm, TimeoutNow, Vote, VoteRequest
 from .records import ConfigVersion, LogPosition, ShardConfig

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from attrs import frozen
 
-from ..records import record
+from ..protocol.records import record
 from . import messages
 from .encoding import (
     NONE_PLACEHOLDER,

@@ -26,7 +26,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 from .leader import (
     UNRESPONSIVE_TIMEOUT_FRACTION,
     is_catching_up,

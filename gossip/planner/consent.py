@@ -10,7 +10,7 @@ Data safety never depends on this. It only avoids wasted work and steps that und
 from attrs import Factory, define
 
 from ...slots.planner.shape import NodeReport, Plan, Step, StepKind
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 
 
 @define

@@ -22,9 +22,9 @@ from ...slots.planner.shape import (
     PlanState,
     Shape,
 )
-from ..epochs import MAX_EPOCH_INCREASE
-from ..inputs import LinkId
-from ..messages import NodeId
+from ..actions.epochs import MAX_EPOCH_INCREASE
+from ..model.inputs import LinkId
+from ..protocol.messages import NodeId
 from .consent import ConsentPromise, ConsentRound, has_consent, may_proceed_without_consent
 from .discovery import FAST_PROBE_INTERVAL_MS, IDLE_PROBE_INTERVAL_MS, Discovery
 from .host import LocalStatus, Peer, PlannerHost, Settings

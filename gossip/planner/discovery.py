@@ -24,8 +24,8 @@ from typing import Final, NamedTuple
 
 from ...slots.address import Address
 from ...slots.planner.shape import Plan, PlanState, natural_sort_key
-from ..epochs import MAX_EPOCH_INCREASE
-from ..messages import NodeId
+from ..actions.epochs import MAX_EPOCH_INCREASE
+from ..protocol.messages import NodeId
 from .consent import ConsentPromise, is_promised_to_other_actor
 from .host import Peer, PlannerHost, Settings
 from .messages import Declaration, Identity, Probe

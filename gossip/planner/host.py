@@ -9,8 +9,8 @@ from ...slots.address import Address
 from ...slots.planner.rules import SLOTS_PER_STEP
 from ...slots.planner.shape import NodeReport, Shape, Step
 from ...slots.slotset import SlotSet
-from ..inputs import LinkId
-from ..messages import NodeId
+from ..model.inputs import LinkId
+from ..protocol.messages import NodeId
 from .messages import Declaration, Message, Probe, SilentNode
 
 #: A round of consent takes a few ticks, even with a very short node timeout.

@@ -5,7 +5,7 @@ from typing import NamedTuple, TypeAlias
 
 from ...slots.planner.shape import NodeReport, Shape, Step
 from ...slots.slotset import SlotSet
-from ..messages import NodeId
+from ..protocol.messages import NodeId
 
 
 class Declaration(NamedTuple):

@@ -1,7 +1,7 @@
 """Authenticate the links that nodes open to each other's client port, with `cluster-secret`.
 
-This is the handshake of the bus (`gossip/signing.py`), carried by a form of AUTH that is a syntax
-error on a node without a secret:
+This is the handshake of the bus (`gossip/protocol/signing.py`), carried by a form of AUTH that is a
+syntax error on a node without a secret:
 
     the node that connects                       the node that accepts
     AUTH CLUSTER-NODE GREETING greeting ------->
@@ -29,8 +29,14 @@ from typing import Final, NamedTuple
 
 from attrs import frozen
 
-from ...gossip.messages import NodeId
-from ...gossip.signing import NONCE_BYTES, SignatureError, Signer, accepts_link, should_sign_links
+from ...gossip.protocol.messages import NodeId
+from ...gossip.protocol.signing import (
+    NONCE_BYTES,
+    SignatureError,
+    Signer,
+    accepts_link,
+    should_sign_links,
+)
 from ...slots.address import Address
 from ..config import Config
 from ..data.propagation import encode_command

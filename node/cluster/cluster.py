@@ -2,7 +2,8 @@
 
 The core (`gossip.core`) makes all decisions. This module applies the local ones (roles, slots,
 pauses), routes requests, and delegates the rest to the `ClusterRuntime`, in the order required by
-`gossip.outputs`. It does no I/O; the machine's owner calls `tick()` and `process_bus_input()`.
+`gossip.model.outputs`. It does no I/O; the machine's owner calls `tick()` and
+`process_bus_input()`.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -11,7 +12,8 @@ from typing import Final
 from attrs import evolve
 
 from ...gossip import views
-from ...gossip.commands import (
+from ...gossip.core import GossipCore
+from ...gossip.model.commands import (
     AddSlots,
     CommandResult,
     GiveSlots,
@@ -20,14 +22,11 @@ from ...gossip.commands import (
     Request,
     SetSlotImporting,
 )
-from ...gossip.core import GossipCore
-from ...gossip.events import AssertionFailed, WaitExpired
-from ...gossip.failover_state import Phase
-from ...gossip.fencing import STALL_LIMIT_MS
-from ...gossip.inputs import ConfigChanged, Input, MessageReceived, WallClockChanged
-from ...gossip.messages import NodeId
-from ...gossip.nodes_conf import StoredCluster
-from ...gossip.outputs import (
+from ...gossip.model.events import AssertionFailed, WaitExpired
+from ...gossip.model.failover_state import Phase
+from ...gossip.model.inputs import ConfigChanged, Input, MessageReceived, WallClockChanged
+from ...gossip.model.nodes_conf import StoredCluster
+from ...gossip.model.outputs import (
     BecomePrimary,
     BecomeReplica,
     ClusterStateChanged,
@@ -46,8 +45,10 @@ from ...gossip.outputs import (
     StartHistoryBranch,
     UnpauseWrites,
 )
-from ...gossip.slot_record import EMPTY_RECORD, SlotRecord
-from ...gossip.state import ALL_SLOTS, bitmap_to_mask, slots_in
+from ...gossip.model.slot_record import EMPTY_RECORD, SlotRecord
+from ...gossip.model.state import ALL_SLOTS, bitmap_to_mask, slots_in
+from ...gossip.protocol.messages import NodeId
+from ...gossip.serving.fencing import STALL_LIMIT_MS
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip

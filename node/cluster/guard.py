@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from attrs import Factory, define
 
-from ...gossip.state import ClusterState, Link
+from ...gossip.model.state import ClusterState, Link
 from ...slots.hashing import key_slot
 from ...slots.history import History, common_prefix_offset, includes_all_writes
 from ..dispatch.context import NodeContext

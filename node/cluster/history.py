@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from ...gossip.messages import NodeId
-from ...gossip.state import ALL_SLOTS, ClusterState
+from ...gossip.model.state import ALL_SLOTS, ClusterState
+from ...gossip.protocol.messages import NodeId
 from ...slots.history import (
     NO_TERM,
     PRIMARY_START_COUNT_MAX,

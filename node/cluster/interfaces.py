@@ -3,10 +3,10 @@
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from ...gossip.commands import Request
-from ...gossip.messages import NodeId
-from ...gossip.nodes_conf import StoredCluster
-from ...gossip.outputs import DeliverPlanMessage, LinkAction, Send
+from ...gossip.model.commands import Request
+from ...gossip.model.nodes_conf import StoredCluster
+from ...gossip.model.outputs import DeliverPlanMessage, LinkAction, Send
+from ...gossip.protocol.messages import NodeId
 from ...slots.history import History
 from ..dispatch.session import Session
 

@@ -11,17 +11,17 @@ from typing import Final
 
 from attrs import fields
 
-from ...gossip import events
 from ...gossip.core import GossipCore
-from ...gossip.events import Event
-from ...gossip.messages import NodeId, format_slots
-from ...gossip.reasons import (
+from ...gossip.model import events
+from ...gossip.model.events import Event
+from ...gossip.model.reasons import (
     ElectionEndReason,
     FailureSource,
     HandshakeEndReason,
     ManualFailoverEndReason,
     NoElectionReason,
 )
+from ...gossip.protocol.messages import NodeId, format_slots
 from ..dispatch.context import Log
 from ..persistence.stored_history import KEEP_LOADED_DATA_HINT
 

@@ -3,8 +3,8 @@
 import re
 from typing import Final
 
-from ...gossip.config import Config as GossipConfig
-from ...gossip.signing import accepts_link
+from ...gossip.model.config import Config as GossipConfig
+from ...gossip.protocol.signing import accepts_link
 from ..config import Config
 
 #: The directives that the gossip core uses.

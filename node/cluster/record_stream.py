@@ -1,4 +1,4 @@
-"""Keeps the slot record (see `gossip.slot_record`) the same on all members of a shard.
+"""Keeps the slot record (see `gossip.model.slot_record`) the same on all members of a shard.
 
 A primary sends each version as `CLUSTER SYNCSLOTS RECORD`, which counts as a write in the data
 history, so a member that is missing it ranks behind the others. A full sync carries the record in
@@ -14,9 +14,9 @@ from typing import Final
 
 from attrs import evolve
 
-from ...gossip.commands import Request, SetSlotRecord
-from ...gossip.slot_record import EMPTY_RECORD, parse_slot_record
-from ...gossip.state import ClusterState
+from ...gossip.model.commands import Request, SetSlotRecord
+from ...gossip.model.slot_record import EMPTY_RECORD, parse_slot_record
+from ...gossip.model.state import ClusterState
 from ...slots.slotset import SlotSet
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext

@@ -1,6 +1,6 @@
 """Matches replication links and addresses with the members of a cluster."""
 
-from ...gossip.state import ClusterState, Node
+from ...gossip.model.state import ClusterState, Node
 from ..replication.primary import ConnectedReplica
 
 

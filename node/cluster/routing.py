@@ -7,9 +7,9 @@ from typing import Final
 
 from ...gossip import views
 from ...gossip.core import GossipCore
-from ...gossip.messages import NodeId
-from ...gossip.outputs import EndpointType
-from ...gossip.state import slots_in
+from ...gossip.model.outputs import EndpointType
+from ...gossip.model.state import slots_in
+from ...gossip.protocol.messages import NodeId
 from ...slots import router
 from ...slots.address import Address
 from ...slots.hashing import SLOT_COUNT, key_slot, slots_of

@@ -8,8 +8,8 @@ of member may be skipped:
 | Marked FAIL              | Skipped, unless `cluster-give-up` is `never`   | Skipped              |
 | Running, but out of sync | The wait fails                                 | After `repl-timeout` |
 
-To skip a member, a majority must endorse this primary (see `gossip.polls`). Otherwise, a replaced
-primary could skip its own successor.
+To skip a member, a majority must endorse this primary (see `gossip.ownership.polls`). Otherwise, a
+replaced primary could skip its own successor.
 """
 
 from collections.abc import Callable
@@ -18,11 +18,11 @@ from typing import Final
 
 from attrs import define
 
-from ...gossip import polls
-from ...gossip.commands import CommandResult, Done, Request, StartPoll
-from ...gossip.messages import NodeId
-from ...gossip.state import ClusterState, Node
-from ...gossip.succession import is_in_own_shard
+from ...gossip.actions.succession import is_in_own_shard
+from ...gossip.model.commands import CommandResult, Done, Request, StartPoll
+from ...gossip.model.state import ClusterState, Node
+from ...gossip.ownership import polls
+from ...gossip.protocol.messages import NodeId
 from ..config import Config
 from ..dispatch.context import NodeContext
 from ..persistence.status import Persistence

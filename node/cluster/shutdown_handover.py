@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from ...gossip.messages import NodeId
+from ...gossip.protocol.messages import NodeId
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext
 from ..replication.primary import ConnectedReplica

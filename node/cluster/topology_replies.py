@@ -9,7 +9,7 @@ from typing import Final
 
 from ...gossip import views
 from ...gossip.core import GossipCore
-from ...gossip.messages import NodeId
+from ...gossip.protocol.messages import NodeId
 from ..resp.encoder import Resp2, array, array_header, integer
 
 #: The fields of a node that the replies depend on, apart from its replication offset.

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from ...gossip import commands as ask
+from ...gossip.model import commands as ask
 from ..callbacks import do_nothing
 from ..cluster.cluster import Cluster
 from ..config.syntax import decode_lossless

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ...gossip.commands import Done, Refused, Request
+from ...gossip.model.commands import Done, Refused, Request
 from ..cluster.cluster import Cluster
 from ..dispatch.session import ClientKind, Session
 from ..errors import CommandError

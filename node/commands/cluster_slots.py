@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from ...gossip import commands as ask
+from ...gossip.model import commands as ask
 from ...slots.hashing import SLOT_COUNT, key_slot
 from ..cluster.cluster import Cluster
 from ..config.syntax import decode_lossless
@@ -25,10 +25,10 @@ from ..errors import (
     wrong_arity,
 )
 from ..features.blocking import parse_milliseconds_timeout
-from ..migration.checks import check_can_open_slot
-from ..migration.coordinator import SlotMigrationCoordinator
-from ..migration.jobs import STEP_RETRY_TIMEOUT_MS
-from ..migration.open_slots import OpenSlotWaits
+from ..migration.atomic.checks import check_can_open_slot
+from ..migration.atomic.coordinator import SlotMigrationCoordinator
+from ..migration.atomic.jobs import STEP_RETRY_TIMEOUT_MS
+from ..migration.key_by_key.open_slots import OpenSlotWaits
 from ..replication.state import Replication
 from ..resp.encoder import OK, bulk, bulk_array, integer
 from ..values.numbers import parse_integer

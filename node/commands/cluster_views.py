@@ -1,12 +1,12 @@
 """CLUSTER subcommands that report this node's view of the cluster."""
 
-from ...gossip import commands as ask
 from ...gossip import views
+from ...gossip.model import commands as ask
 from ..cluster.cluster import Cluster
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import CommandError
-from ..migration.tasks import MigrationTasks
+from ..migration.atomic.tasks import MigrationTasks
 from ..resp.encoder import bulk, bulk_array
 from .cluster_requests import CLUSTER_TOPOLOGY_FLAGS, decode_node_id, execute_cluster_request
 

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from ...gossip.commands import CloseLinkOnPacketDrop, DropPacketTypes, KillLinks
-from ...gossip.messages import MessageType
+from ...gossip.model.commands import CloseLinkOnPacketDrop, DropPacketTypes, KillLinks
+from ...gossip.protocol.messages import MessageType
 from ..cluster.cluster import Cluster
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.parts import NodeParts

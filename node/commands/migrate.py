@@ -7,7 +7,7 @@ from ...slots.keyspec import FindRange, keyword_key_spec, single_key_spec, with_
 from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import Session
 from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
-from ..migration.transfers import KeyTransfer, KeyTransfers
+from ..migration.key_by_key.transfers import KeyTransfer, KeyTransfers
 from ..resp.encoder import simple_string
 from ..values.numbers import parse_integer
 

@@ -7,7 +7,7 @@ both are propagated to replicas like writes.
 
 from collections.abc import Sized
 
-from ...gossip.commands import PublishToNodes
+from ...gossip.model.commands import PublishToNodes
 from ...slots.keyspec import key_range_spec, single_key_spec
 from ..cluster.cluster import Cluster
 from ..core import Subscriptions, in_core, publish_message

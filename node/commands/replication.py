@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ...gossip.nodes_conf import is_node_id
+from ...gossip.model.nodes_conf import is_node_id
 from ..cluster.authentication import NodeAuthentication
 from ..cluster.cluster import Cluster
 from ..core.call.call import parse_int_or_raise

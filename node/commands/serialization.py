@@ -25,8 +25,8 @@ from ..formats.rdb import (
     is_readable_by_redis_7_0,
 )
 from ..formats.rewriting import commands_to_replace_key
-from ..migration.open_slots import OpenSlotWaits
-from ..migration.transfers import DISCARD_OPTION, SETTLE_OPTION
+from ..migration.key_by_key.open_slots import OpenSlotWaits
+from ..migration.key_by_key.transfers import DISCARD_OPTION, SETTLE_OPTION
 from ..resp.encoder import OK, bulk
 from ..values.numbers import INTEGER_MAXIMUM
 from .arguments import parse_options

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ...gossip.commands import RecordOwnerFromPrimary
 from ...gossip.durable.encoding import parse_id
+from ...gossip.model.commands import RecordOwnerFromPrimary
 from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
 from ..cluster.cluster import Cluster
@@ -12,10 +12,10 @@ from ..dispatch.parts import NodeParts
 from ..dispatch.registry import Command, Flag, command, since
 from ..dispatch.session import ClientKind, Session
 from ..errors import SYNTAX_ERROR, CommandError, wrong_arity
-from ..migration.checks import try_again_error
-from ..migration.coordinator import SlotMigrationCoordinator
-from ..migration.durable_handover import DURABILITY_MISMATCH_MESSAGE
-from ..migration.tasks import MigrationTasks
+from ..migration.atomic.checks import try_again_error
+from ..migration.atomic.coordinator import SlotMigrationCoordinator
+from ..migration.atomic.durable_handover import DURABILITY_MISMATCH_MESSAGE
+from ..migration.atomic.tasks import MigrationTasks
 from ..replication.state import Replication
 from ..replication.waiting import HEALTHY_REPLICA_IDLE_MAX_MS
 from ..resp.encoder import OK, bulk, integer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ...gossip import limits
+from ...gossip.protocol import limits
 from ...slots.hashing import REPLICAS_MAX, SHARDS_MAX
 from .directive import Directive, DirectiveSection, Trait
 from .kinds import (

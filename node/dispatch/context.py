@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from ...gossip.events import AssertionFailed
+from ...gossip.model.events import AssertionFailed
 from ...slots.hashing import SLOT_COUNT
 from ...slots.randomness import RandomGenerator
 from ..config import Config

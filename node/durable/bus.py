@@ -6,7 +6,7 @@ other shards, voting in their elections without storing their data.
 
 from typing import Final, Protocol
 
-from ...gossip.commands import SendShardMessage
+from ...gossip.actions.epochs import MAX_EPOCH_INCREASE
 from ...gossip.durable.encoding import parse_id
 from ...gossip.durable.messages import (
     Ack,
@@ -27,8 +27,8 @@ from ...gossip.durable.wire import (
     parse_message,
 )
 from ...gossip.durable.witness import handle_as_witness
-from ...gossip.epochs import MAX_EPOCH_INCREASE
-from ...gossip.messages import NodeId
+from ...gossip.model.commands import SendShardMessage
+from ...gossip.protocol.messages import NodeId
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext
 from ..protocol_events import ShardMessageSent

@@ -7,7 +7,6 @@ the node leaves its shard.
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from ...gossip.commands import BecomeShardPrimary
 from ...gossip.durable import messages
 from ...gossip.durable.core import Member
 from ...gossip.durable.encoding import encode_shard_config, encode_slot_ranges
@@ -27,9 +26,10 @@ from ...gossip.durable.turn import (
     Unfit,
     VotedFor,
 )
-from ...gossip.events import AssertionFailed
-from ...gossip.messages import NodeId
-from ...gossip.storage import new_node_id
+from ...gossip.model.commands import BecomeShardPrimary
+from ...gossip.model.events import AssertionFailed
+from ...gossip.model.storage import new_node_id
+from ...gossip.protocol.messages import NodeId
 from ..core.loop.held_replies import DurabilityGuard
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext

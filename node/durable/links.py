@@ -20,7 +20,7 @@ from ...gossip.durable.messages import Ack, AttachReply, AttachRequest
 from ...gossip.durable.records import term_end_positions
 from ...gossip.durable.state import MemberState
 from ...gossip.durable.wire import BusMessage, encode_message, parse_message
-from ...gossip.messages import NodeId
+from ...gossip.protocol.messages import NodeId
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..formats.rdb.writer import SHARD_RECORDS_AUX_FIELD

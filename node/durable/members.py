@@ -7,7 +7,20 @@ planner, never for being down.
 
 from typing import Final
 
-from ...gossip.commands import (
+from ...gossip.durable.membership_changes import (
+    DISMISS_WITNESS_FIRST_ERROR,
+    MEMBER_STILL_REACHABLE_ERROR,
+    AddMember,
+    AddShardSlots,
+    ReleaseDisputedSlots,
+    RemoveMember,
+    SetWitness,
+    ShardChange,
+)
+from ...gossip.durable.records import ShardConfig
+from ...gossip.durable.state import MemberState
+from ...gossip.durable.wire import WitnessWanted
+from ...gossip.model.commands import (
     AddSlots,
     BecomeShardPrimary,
     CommandResult,
@@ -25,21 +38,8 @@ from ...gossip.commands import (
     SetSlotMigrating,
     SetSlotNode,
 )
-from ...gossip.durable.membership_changes import (
-    DISMISS_WITNESS_FIRST_ERROR,
-    MEMBER_STILL_REACHABLE_ERROR,
-    AddMember,
-    AddShardSlots,
-    ReleaseDisputedSlots,
-    RemoveMember,
-    SetWitness,
-    ShardChange,
-)
-from ...gossip.durable.records import ShardConfig
-from ...gossip.durable.state import MemberState
-from ...gossip.durable.wire import WitnessWanted
-from ...gossip.messages import NodeFlag, NodeId
-from ...gossip.state import Node, slots_in
+from ...gossip.model.state import Node, slots_in
+from ...gossip.protocol.messages import NodeFlag, NodeId
 from ...slots.planner.shape import DurableMembership, Location, placement_penalty
 from ..dispatch.context import NodeContext
 from ..persistence.status import AofState, Persistence

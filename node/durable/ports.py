@@ -5,10 +5,10 @@ from typing import Final, Protocol
 
 from attrs import frozen
 
-from ...gossip.commands import CommandResult, Request
 from ...gossip.core import GossipCore
 from ...gossip.durable.records import LogPosition
-from ...gossip.messages import NodeId
+from ...gossip.model.commands import CommandResult, Request
+from ...gossip.protocol.messages import NodeId
 from ..callbacks import do_nothing
 from ..core.loop.held_replies import DurabilityGuard
 from ..persistence.aof_positions import DurableShardLog

@@ -21,7 +21,7 @@ from ...gossip.durable.handover import served_slots
 from ...gossip.durable.records import ConfigEntry, ConfigHistory, ShardConfig, truncate_history
 from ...gossip.durable.state import NEVER, HardState, Role
 from ...gossip.durable.turn import Outputs
-from ...gossip.messages import NodeId
+from ...gossip.protocol.messages import NodeId
 from ..callbacks import do_nothing
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
 from ...gossip.durable.records import ShardConfig
-from ...gossip.state import slots_in
+from ...gossip.model.state import slots_in
 from ..data.keyspace import Keyspace
 
 

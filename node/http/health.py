@@ -1,6 +1,6 @@
 """Health checks: whether a node can serve requests (`/health`) and is in sync (`/ready`)."""
 
-from ...gossip.failover_state import Phase
+from ...gossip.model.failover_state import Phase
 from ..cluster.cluster import Cluster
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence

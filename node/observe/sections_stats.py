@@ -12,7 +12,7 @@ from ..features.client_eviction import ClientEviction
 from ..features.miss_ratio import MEMORY_SIZE_MULTIPLES, MissRatioEstimator
 from ..features.pubsub import PubSub
 from ..features.tracking import ClientTracking
-from ..migration.transfers import KeyTransfers
+from ..migration.key_by_key.transfers import KeyTransfers
 from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..scripting.scripts import ScriptCache

@@ -3,11 +3,11 @@
 from collections.abc import Callable, Collection, Container, Sequence
 from typing import Final, TypeAlias
 
-from ...gossip import commands
+from ...gossip.model import commands
+from ...gossip.model.state import ALL_SLOTS, Node
 from ...gossip.planner.host import LocalStatus, Peer
 from ...gossip.planner.messages import Declaration, Message, Probe, SilentNode
 from ...gossip.planner.wire import MAX_STRING_CHARS, encode, from_json, to_json
-from ...gossip.state import ALL_SLOTS, Node
 from ...slots.address import Address
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import History
@@ -17,7 +17,7 @@ from ..cluster.cluster import Cluster
 from ..cluster.options import bus_port
 from ..dispatch.context import NodeContext
 from ..errors import CommandError
-from ..migration.coordinator import SlotMigrationCoordinator
+from ..migration.atomic.coordinator import SlotMigrationCoordinator
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
 from ..protocol_events import PlanStepStarted

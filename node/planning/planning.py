@@ -3,8 +3,8 @@
 from typing import Final
 from zlib import crc32
 
-from ...gossip import commands
-from ...gossip.outputs import DeliverPlanMessage
+from ...gossip.model import commands
+from ...gossip.model.outputs import DeliverPlanMessage
 from ...gossip.planner.core import Planner
 from ...gossip.planner.host import Settings
 from ...gossip.planner.messages import Identity, Probe, Undecided

@@ -11,7 +11,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import Command, Flag
 from ..dispatch.session import ClientFeature, ClientKind, Session
 from ..errors import CommandError
-from ..migration.import_sessions import ImportSessionFeature
+from ..migration.atomic.import_sessions import ImportSessionFeature
 
 _AWAITING_RESTORE_ERROR: Final = CommandError(
     b"LOADING The cluster is waiting for 'clustrio cluster restore'"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
-from ...gossip.config import TICK_MS
+from ...gossip.model.config import TICK_MS
 from ...slots.randomness import RandomGenerator
 from ..client.topology import Topology
 from ..cluster.cluster import Cluster
@@ -39,8 +39,6 @@ from .clients.listeners import (
 from .clients.login_queue import drop_stalled_login
 from .clients.tls_listener import TlsServer
 from .cluster.bus import Bus
-from .cluster.key_transfer import KeySender
-from .cluster.slot_transfer import SlotSender
 from .extensions.files import load_extensions
 from .extensions.imports import import_with_heartbeats
 from .extensions.source_process import SourceWorkerSupervisor
@@ -52,6 +50,8 @@ from .live_settings import (
     max_unidentified_bus_links,
     reserved_descriptors,
 )
+from .migration.key_transfer import KeySender
+from .migration.slot_transfer import SlotSender
 from .persistence.persistence import ServerPersistence
 from .persistence.snapshots import temporary_snapshot_path
 from .replication.full_sync_sender import FullSyncSender

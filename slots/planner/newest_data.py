@@ -1,6 +1,7 @@
 """The planner's rules for choosing among the copies of a shard that isn't durable.
 
-They match the rules that the nodes apply in elections and after restarts (`gossip.succession`).
+They match the rules that the nodes apply in elections and after restarts
+(`gossip.actions.succession`).
 """
 
 from collections.abc import Iterable

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from attrs import evolve
 
-from clustrio.gossip.nodes_conf import decode_nodes_conf, encode_nodes_conf
+from clustrio.gossip.model.nodes_conf import decode_nodes_conf, encode_nodes_conf
 from clustrio.node.durable.storage import ShardStorage
 from clustrio.tools.admin.dashboard import Dashboard
 from clustrio.tools.admin.durable import DurableShard, ObservedNode, durable_shards

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.gossip.messages import MessageType
+from clustrio.gossip.protocol.messages import MessageType
 
 from ..support.admin_commands import assert_keys_intact, new_cluster, run_admin, write_keys
 from ..support.waiting import wait_for

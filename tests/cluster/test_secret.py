@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from clustrio.gossip.signing import INITIAL_PROOF_BYTES, MAGIC, NONCE_BYTES, SignatureError
+from clustrio.gossip.protocol.signing import INITIAL_PROOF_BYTES, MAGIC, NONCE_BYTES, SignatureError
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigFileError
 from clustrio.node.runtime.cluster.bus_secret import BusAuthenticator

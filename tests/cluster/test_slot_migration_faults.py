@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from clustrio.gossip.messages import MessageType
+from clustrio.gossip.protocol.messages import MessageType
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node

@@ -15,10 +15,10 @@ from typing import Final
 
 import pytest
 
-from clustrio.gossip import limits, messages
-from clustrio.gossip.epochs import MAX_EPOCH_INCREASE
-from clustrio.gossip.state import mask_to_bitmap
-from clustrio.gossip.wire import encode
+from clustrio.gossip.actions.epochs import MAX_EPOCH_INCREASE
+from clustrio.gossip.model.state import mask_to_bitmap
+from clustrio.gossip.protocol import limits, messages
+from clustrio.gossip.protocol.wire import encode
 from clustrio.node.platforms.children import resident_bytes
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node

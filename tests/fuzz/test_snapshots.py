@@ -25,7 +25,7 @@ from clustrio.node.formats.rdb import (
     encode_value,
 )
 from clustrio.node.formats.rewriting import CommandLayout
-from clustrio.node.migration.imports import SlotImport
+from clustrio.node.migration.atomic.imports import SlotImport
 from clustrio.node.modules.time_series.series import Series
 from clustrio.node.persistence.replay import CommandReplayer
 from clustrio.slots.hashing import key_slot

@@ -3,9 +3,9 @@
 import random
 from typing import Final, TypeVar
 
-from clustrio.gossip import limits, messages
-from clustrio.gossip.inputs import LinkAccepted, MessageReceived
-from clustrio.gossip.wire import decode_untrusted, encode
+from clustrio.gossip.model.inputs import LinkAccepted, MessageReceived
+from clustrio.gossip.protocol import limits, messages
+from clustrio.gossip.protocol.wire import decode_untrusted, encode
 from clustrio.slots.history import NO_TIP, PRIMARY_START_COUNT_MAX, BranchTip
 
 from ..support.gossip_world import SimNode, World, id_of

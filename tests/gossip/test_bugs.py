@@ -4,9 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
-from clustrio.gossip import commands, events, failure, messages, packets
-from clustrio.gossip.inputs import MessageReceived
-from clustrio.gossip.state import bitmap_to_mask, mask_to_bitmap
+from clustrio.gossip.actions import packets
+from clustrio.gossip.failure_detection import failure
+from clustrio.gossip.model import commands, events
+from clustrio.gossip.model.inputs import MessageReceived
+from clustrio.gossip.model.state import bitmap_to_mask, mask_to_bitmap
+from clustrio.gossip.protocol import messages
 from clustrio.tools.laboratory.sim.bug_injection import disable_core_assertions, inject_bugs
 from clustrio.tools.laboratory.sim.bugs import BUGS
 

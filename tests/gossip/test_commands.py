@@ -3,11 +3,12 @@
 import pytest
 from attrs import evolve
 
-from clustrio.gossip import command_handlers, commands
-from clustrio.gossip.inputs import LinkAccepted
-from clustrio.gossip.messages import Message, MessageType, Pong, Publish
-from clustrio.gossip.outputs import DeliverPublish, FlushData, OpenSlotsChanged
-from clustrio.gossip.wire import decode_untrusted, encode
+from clustrio.gossip import command_handlers
+from clustrio.gossip.model import commands
+from clustrio.gossip.model.inputs import LinkAccepted
+from clustrio.gossip.model.outputs import DeliverPublish, FlushData, OpenSlotsChanged
+from clustrio.gossip.protocol.messages import Message, MessageType, Pong, Publish
+from clustrio.gossip.protocol.wire import decode_untrusted, encode
 
 from ..support.gossip_world import World, id_of
 

@@ -5,9 +5,10 @@ from typing import get_args
 import attrs
 import pytest
 
-from clustrio.gossip import core, inputs
-from clustrio.gossip.messages import Ping, Pong
-from clustrio.gossip.outputs import CloseLink, Connect, LinkAction, Outputs
+from clustrio.gossip import core
+from clustrio.gossip.model import inputs
+from clustrio.gossip.model.outputs import CloseLink, Connect, LinkAction, Outputs
+from clustrio.gossip.protocol.messages import Ping, Pong
 
 from ..support.gossip_world import World, header, id_of
 

@@ -3,13 +3,14 @@
 import pytest
 from attrs import evolve
 
-from clustrio.gossip import epochs, limits
-from clustrio.gossip.commands import BumpEpoch, MeetNode, SetConfigEpoch
-from clustrio.gossip.config import TICK_MS
-from clustrio.gossip.events import EpochLeap
-from clustrio.gossip.inputs import LinkAccepted, MessageReceived
-from clustrio.gossip.messages import Ping
-from clustrio.gossip.nodes_conf import decode_nodes_conf, encode_nodes_conf
+from clustrio.gossip.actions import epochs
+from clustrio.gossip.model.commands import BumpEpoch, MeetNode, SetConfigEpoch
+from clustrio.gossip.model.config import TICK_MS
+from clustrio.gossip.model.events import EpochLeap
+from clustrio.gossip.model.inputs import LinkAccepted, MessageReceived
+from clustrio.gossip.model.nodes_conf import decode_nodes_conf, encode_nodes_conf
+from clustrio.gossip.protocol import limits
+from clustrio.gossip.protocol.messages import Ping
 
 from ..support.gossip_world import SimNode, World, header
 from .forger import PacketForger

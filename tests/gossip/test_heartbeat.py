@@ -5,15 +5,15 @@ from itertools import pairwise
 
 import pytest
 
-from clustrio.gossip.commands import AddSlots, MeetNode, Replicate
-from clustrio.gossip.config import TICK_MS
-from clustrio.gossip.failure import on_pong
+from clustrio.gossip.actions.packets import gossip_section
+from clustrio.gossip.failure_detection.failure import on_pong
 from clustrio.gossip.heartbeat import MEMBER_CHECKS_PER_PING_INTERVAL, on_tick, ping_interval_ms
-from clustrio.gossip.liveness import parse_gossip_section
-from clustrio.gossip.messages import GossipEntry, Heartbeat, Meet, NodeFlag, Ping
-from clustrio.gossip.packets import gossip_section
-from clustrio.gossip.state import ClusterState, Link, Node
-from clustrio.gossip.turn import GossipTurn
+from clustrio.gossip.model.commands import AddSlots, MeetNode, Replicate
+from clustrio.gossip.model.config import TICK_MS
+from clustrio.gossip.model.liveness import parse_gossip_section
+from clustrio.gossip.model.state import ClusterState, Link, Node
+from clustrio.gossip.model.turn import GossipTurn
+from clustrio.gossip.protocol.messages import GossipEntry, Heartbeat, Meet, NodeFlag, Ping
 
 from ..support.gossip_world import World, id_of
 

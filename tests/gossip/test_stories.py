@@ -9,7 +9,7 @@ from typing import get_args
 import attrs
 import pytest
 
-from clustrio.gossip import events, reasons
+from clustrio.gossip.model import events, reasons
 
 from ..support.gossip_stories import STORY_DIRECTORY, is_rewriting, run_story_file
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from clustrio.gossip import views
-from clustrio.gossip.outputs import EndpointType
+from clustrio.gossip.model.outputs import EndpointType
 
 from ..support.gossip_world import World, id_of
 

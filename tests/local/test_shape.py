@@ -2,8 +2,8 @@
 
 import pytest
 
-from clustrio.gossip.messages import NodeFlag
-from clustrio.gossip.nodes_conf import decode_nodes_conf
+from clustrio.gossip.model.nodes_conf import decode_nodes_conf
+from clustrio.gossip.protocol.messages import NodeFlag
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.shape import check_shape, initial_nodes_conf, node_directives, slot_ranges
 

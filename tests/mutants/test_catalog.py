@@ -27,7 +27,10 @@ def test_every_planted_bug_applies_to_current_code() -> None:
 
 def test_planted_bug_whose_target_text_is_missing_is_reported_as_stale() -> None:
     bug = PlantedBug(
-        "example", "elections", "", (TextReplacement("gossip/voting.py", "no such text", ""),)
+        "example",
+        "elections",
+        "",
+        (TextReplacement("gossip/elections/voting.py", "no such text", ""),),
     )
     with pytest.raises(StaleBugError, match=r"Update it in tests/mutants/bugs/elections\.toml"):
         bug.mutated_files(ROOT)

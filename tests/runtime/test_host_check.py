@@ -7,7 +7,7 @@ from contextlib import ExitStack, asynccontextmanager, closing, suppress
 import pytest
 import trio
 
-from clustrio.gossip.outputs import CheckHost
+from clustrio.gossip.model.outputs import CheckHost
 from clustrio.node.platforms import USES_LINUX_FEATURES, sockets
 from clustrio.node.runtime.cluster.bus import BusLink
 from clustrio.node.runtime.cluster.host_check import is_host_silent

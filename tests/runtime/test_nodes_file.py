@@ -10,9 +10,9 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from clustrio.gossip.config import Config
-from clustrio.gossip.nodes_conf import StoredCluster
-from clustrio.gossip.storage import new_state, to_stored_cluster
+from clustrio.gossip.model.config import Config
+from clustrio.gossip.model.nodes_conf import StoredCluster
+from clustrio.gossip.model.storage import new_state, to_stored_cluster
 from clustrio.node.runtime.system.nodes_file import NodesFile, NodesFileError
 
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from clustrio.gossip.events import (
+from clustrio.gossip.model.events import (
     ElectionEnded,
     ElectionScheduled,
     ElectionWon,
@@ -24,18 +24,18 @@ from clustrio.gossip.events import (
     VoteRefused,
     VotesAsked,
 )
-from clustrio.gossip.failover_state import Election, ManualFailover, Phase
-from clustrio.gossip.messages import FailoverAuthAck, Header, Ping, Update
-from clustrio.gossip.outputs import Connect, Outputs, Send
-from clustrio.gossip.reasons import (
+from clustrio.gossip.model.failover_state import Election, ManualFailover, Phase
+from clustrio.gossip.model.outputs import Connect, Outputs, Send
+from clustrio.gossip.model.reasons import (
     ElectionEndReason,
     FailureSource,
     ManualFailoverEndReason,
     NoElectionReason,
     VoteRefusal,
 )
-from clustrio.gossip.state import Link, mask_to_bitmap
-from clustrio.gossip.turn import GossipTurn
+from clustrio.gossip.model.state import Link, mask_to_bitmap
+from clustrio.gossip.model.turn import GossipTurn
+from clustrio.gossip.protocol.messages import FailoverAuthAck, Header, Ping, Update
 from clustrio.tools.laboratory.sim.checkers import all_checkers
 from clustrio.tools.laboratory.sim.process import Process
 from clustrio.tools.laboratory.sim.swarm import options_from_seed

@@ -2,8 +2,8 @@
 
 import pytest
 
-from clustrio.gossip.events import NodeFailed
-from clustrio.gossip.invariants import check_all
+from clustrio.gossip.model.events import NodeFailed
+from clustrio.gossip.model.invariants import check_all
 from clustrio.tools.laboratory.sim.crashes import crash_options
 from clustrio.tools.laboratory.sim.large_clusters import large_cluster_options
 from clustrio.tools.laboratory.sim.run import Run

@@ -8,8 +8,8 @@ from typing import Any
 
 from attrs import evolve
 
-from clustrio.gossip import limits, messages
-from clustrio.gossip.wire import BadPacketReason, encode
+from clustrio.gossip.protocol import limits, messages
+from clustrio.gossip.protocol.wire import BadPacketReason, encode
 from clustrio.slots.history import BranchTip
 
 DATA = Path(__file__).parent.parent / "data" / "wire"

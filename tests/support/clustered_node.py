@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Iterable
 
-from clustrio.gossip.nodes_conf import StoredCluster
-from clustrio.gossip.outputs import LinkAction, Send
+from clustrio.gossip.model.nodes_conf import StoredCluster
+from clustrio.gossip.model.outputs import LinkAction, Send
 
 from .memory_node import MemoryNode
 

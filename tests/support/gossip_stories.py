@@ -25,12 +25,13 @@ from pathlib import Path
 
 import attrs
 
-from clustrio.gossip import commands, messages
-from clustrio.gossip.events import Event
-from clustrio.gossip.inputs import LinkAccepted, MessageReceived
-from clustrio.gossip.messages import MessageFlag, NodeFlag, format_slots
-from clustrio.gossip.nodes_conf import format_flags
-from clustrio.gossip.state import mask_to_bitmap
+from clustrio.gossip.model import commands
+from clustrio.gossip.model.events import Event
+from clustrio.gossip.model.inputs import LinkAccepted, MessageReceived
+from clustrio.gossip.model.nodes_conf import format_flags
+from clustrio.gossip.model.state import mask_to_bitmap
+from clustrio.gossip.protocol import messages
+from clustrio.gossip.protocol.messages import MessageFlag, NodeFlag, format_slots
 
 from .gossip_world import SimNode, World, header, id_of
 

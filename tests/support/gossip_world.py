@@ -12,14 +12,21 @@ from typing import Any, Final
 import attrs
 from attrs import define, field
 
-from clustrio.gossip.commands import AddSlots, Done, MeetNode, Replicate, Request, SetConfigEpoch
-from clustrio.gossip.config import TICK_MS, Config
-from clustrio.gossip.events import Event
-from clustrio.gossip.inputs import ConfigChanged, MessageReceived
-from clustrio.gossip.messages import NO_SLOTS, Header, Message, NodeFlag
-from clustrio.gossip.nodes_conf import StoredCluster, StoredNode
-from clustrio.gossip.outputs import NodeStateChange
-from clustrio.gossip.state import Node
+from clustrio.gossip.model.commands import (
+    AddSlots,
+    Done,
+    MeetNode,
+    Replicate,
+    Request,
+    SetConfigEpoch,
+)
+from clustrio.gossip.model.config import TICK_MS, Config
+from clustrio.gossip.model.events import Event
+from clustrio.gossip.model.inputs import ConfigChanged, MessageReceived
+from clustrio.gossip.model.nodes_conf import StoredCluster, StoredNode
+from clustrio.gossip.model.outputs import NodeStateChange
+from clustrio.gossip.model.state import Node
+from clustrio.gossip.protocol.messages import NO_SLOTS, Header, Message, NodeFlag
 from clustrio.tools.laboratory.sim.clock import Clocks
 from clustrio.tools.laboratory.sim.data import DataChange, Dataset
 from clustrio.tools.laboratory.sim.disk import FakeDisk

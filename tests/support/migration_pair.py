@@ -2,18 +2,23 @@
 
 from typing import Final
 
-from clustrio.gossip import commands as ask
-from clustrio.gossip.availability import skip_startup_delay
-from clustrio.gossip.inputs import ConfigChanged, MessageReceived
-from clustrio.gossip.limits import MAX_EPOCH
-from clustrio.gossip.messages import NodeFlag
-from clustrio.gossip.outputs import Send
-from clustrio.gossip.state import Link, Node
+from clustrio.gossip.model import commands as ask
+from clustrio.gossip.model.inputs import ConfigChanged, MessageReceived
+from clustrio.gossip.model.outputs import Send
+from clustrio.gossip.model.state import Link, Node
+from clustrio.gossip.protocol.limits import MAX_EPOCH
+from clustrio.gossip.protocol.messages import NodeFlag
+from clustrio.gossip.serving.availability import skip_startup_delay
 from clustrio.node.formats.rdb import RdbDialect
-from clustrio.node.migration.coordinator import SlotMigrationCoordinator
-from clustrio.node.migration.exports import SlotExport
-from clustrio.node.migration.handover import Handovers
-from clustrio.node.migration.jobs import JobEvent, JobState, MigrationDirection, SlotMigrationJob
+from clustrio.node.migration.atomic.coordinator import SlotMigrationCoordinator
+from clustrio.node.migration.atomic.exports import SlotExport
+from clustrio.node.migration.atomic.handover import Handovers
+from clustrio.node.migration.atomic.jobs import (
+    JobEvent,
+    JobState,
+    MigrationDirection,
+    SlotMigrationJob,
+)
 
 from .clustered_node import SilentBus
 from .memory_node import CommandArg, DecodedReply, MemoryClient, MemoryNode

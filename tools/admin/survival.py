@@ -83,7 +83,9 @@ class Layout:
 
     @property
     def voters(self) -> list[PlacedNode]:
-        """The nodes that vote in the elections of non-durable shards; see `gossip.electorate`."""
+        """The nodes that vote in the elections of non-durable shards; see
+        `gossip.model.electorate`.
+        """
         owners = [shard[0] for shard in self.shards]
         if len(owners) >= MIN_VOTERS or not any(node.lets_replicas_vote for node in self.nodes):
             return owners

@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from ...gossip.availability import skip_startup_delay
+from ...gossip.serving.availability import skip_startup_delay
 from ...node.config import Config
 from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag

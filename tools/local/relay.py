@@ -25,7 +25,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from ...gossip.signing import INITIAL_PROOF_BYTES, MAGIC, NONCE_BYTES
+from ...gossip.protocol.signing import INITIAL_PROOF_BYTES, MAGIC, NONCE_BYTES
 from ...node.platforms.clocks import monotonic
 from .background_gc import collecting_in_background
 from .errors import LocalServerError

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import asdict, evolve, frozen
 
-from ...gossip.nodes_conf import NodesConfError, decode_nodes_conf
+from ...gossip.model.nodes_conf import NodesConfError, decode_nodes_conf
 from ...node.platforms import files
 from .directories import node_directories
 from .errors import LocalServerError

@@ -13,8 +13,8 @@ from typing import Final
 
 from attrs import frozen
 
-from ...gossip.messages import NodeFlag
-from ...gossip.nodes_conf import StoredCluster, StoredNode, encode_nodes_conf
+from ...gossip.model.nodes_conf import StoredCluster, StoredNode, encode_nodes_conf
+from ...gossip.protocol.messages import NodeFlag
 from .directories import LOG_FILE
 from .errors import LocalServerError
 from .ports import HOST as HOST

@@ -17,9 +17,9 @@ from typing import Final
 
 from attrs import fields, frozen
 
-from ...gossip import events
-from ...gossip.events import Event
-from ...gossip.messages import format_slots
+from ...gossip.model import events
+from ...gossip.model.events import Event
+from ...gossip.protocol.messages import format_slots
 from ...node.platforms import clocks
 from ...node.protocol_events import PlanStepStarted, ProtocolEvent
 

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from ....gossip.events import AssertionFailed
+from ....gossip.model.events import AssertionFailed
 from ...dispatch.context import Log
 from ...dispatch.session import Session
 from ...protocol_events import Observers, ProtocolEvent

@@ -13,14 +13,20 @@ from typing import Final
 
 import trio
 
-from ....gossip import inputs
-from ....gossip.frame import NEED_DATA, FrameLimits, FrameReader
-from ....gossip.limits import MODULE_PREFIX_BYTES
-from ....gossip.messages import BadPacket, IgnoredMessage, Message, MessageType, Publish
-from ....gossip.nodes_conf import StoredCluster
-from ....gossip.outputs import CheckHost, Connect, LinkAction, Send
-from ....gossip.signing import MAGIC, SignatureError, Signer, accepts_link, should_sign_links
-from ....gossip.wire import decode_untrusted, encode
+from ....gossip.model import inputs
+from ....gossip.model.nodes_conf import StoredCluster
+from ....gossip.model.outputs import CheckHost, Connect, LinkAction, Send
+from ....gossip.protocol.frame import NEED_DATA, FrameLimits, FrameReader
+from ....gossip.protocol.limits import MODULE_PREFIX_BYTES
+from ....gossip.protocol.messages import BadPacket, IgnoredMessage, Message, MessageType, Publish
+from ....gossip.protocol.signing import (
+    MAGIC,
+    SignatureError,
+    Signer,
+    accepts_link,
+    should_sign_links,
+)
+from ....gossip.protocol.wire import decode_untrusted, encode
 from ...cluster.cluster import Cluster
 from ...features.pending_logins import TLS_HANDSHAKE_BYTES, PendingLogins
 from ...machine import Machine

@@ -1,4 +1,4 @@
-"""The bus handshake for `cluster-secret`. See `gossip/signing.py` for the protocol.
+"""The bus handshake for `cluster-secret`. See `gossip/protocol/signing.py` for the protocol.
 
 Until a peer has proved that it has the secret, at most 40 bytes are read from it. It only receives
 a nonce and, if this node opened the connection, this node's proof.
@@ -9,8 +9,8 @@ from typing import Final
 
 import trio
 
-from ....gossip import limits
-from ....gossip.signing import (
+from ....gossip.protocol import limits
+from ....gossip.protocol.signing import (
     INITIAL_PROOF_BYTES,
     MAGIC,
     NONCE_BYTES,

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 import trio
 
-from ....gossip.outputs import CheckHost
+from ....gossip.model.outputs import CheckHost
 from ...platforms import sockets
 
 #: A check counts attempts instead of time, so that a stall of this process can't blame the peer.

@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from ....gossip.messages import NodeFlag
+from ....gossip.protocol.messages import NodeFlag
 from ...cluster.cluster import Cluster
 from ...dispatch.context import NodeContext
 from ...formats.manifest import Manifest, ManifestError

@@ -9,7 +9,7 @@ from typing import IO, Final
 
 from attrs import evolve
 
-from ....gossip.slot_record import EMPTY_RECORD
+from ....gossip.model.slot_record import EMPTY_RECORD
 from ...durable.links import ShardLinks
 from ...formats.rdb import RdbDialect, RdbLayout, RdbMetadata
 from ...formats.rdb.layout import SnapshotLayout, encode_dataset

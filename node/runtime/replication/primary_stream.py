@@ -22,7 +22,7 @@ from typing import Final
 
 import trio
 
-from ....gossip.fencing import REPLICA_ACK_INTERVAL_MS
+from ....gossip.serving.fencing import REPLICA_ACK_INTERVAL_MS
 from ...cluster.record_stream import RECORD_COMMAND
 from ...data.load_compression import StreamThrottle
 from ...dispatch.session import ClientKind, Session

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NoReturn
 
-from ....gossip.nodes_conf import (
+from ....gossip.model.nodes_conf import (
     NodesConfError,
     StoredCluster,
     decode_nodes_conf,

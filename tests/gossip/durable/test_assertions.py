@@ -10,7 +10,7 @@ from clustrio.gossip.durable.messages import Ack, HandoverOffer, Vote, VoteReque
 from clustrio.gossip.durable.records import ConfigEntry, LogPosition
 from clustrio.gossip.durable.state import HardState, PrimaryState, Role
 from clustrio.gossip.durable.turn import Outputs, SteppedDown
-from clustrio.gossip.events import AssertionFailed
+from clustrio.gossip.model.events import AssertionFailed
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.durable.bugs import BUGS
 

@@ -7,7 +7,7 @@ import pytest
 from clustrio.gossip.durable.core import Member
 from clustrio.gossip.durable.messages import Ack
 from clustrio.gossip.durable.state import HardState, PrimaryState, Role
-from clustrio.gossip.invariants import BrokenInvariant
+from clustrio.gossip.model.invariants import BrokenInvariant
 
 from .test_core import make_member
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from clustrio.gossip.signing import Signer
+from clustrio.gossip.protocol.signing import Signer
 from clustrio.node.cluster.authentication import (
     LOGIN_AS_NEW_CLIENT,
     LOGIN_AS_NODE,

@@ -8,13 +8,13 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from clustrio.gossip.commands import PublishToNodes, Request
-from clustrio.gossip.inputs import Input, LinkAccepted, LinkEstablished, MessageReceived
-from clustrio.gossip.messages import NodeFlag, Ping
-from clustrio.gossip.nodes_conf import StoredCluster, StoredNode
-from clustrio.gossip.outputs import Send
-from clustrio.gossip.state import mask_to_bitmap
-from clustrio.gossip.turn import GossipTurn
+from clustrio.gossip.model.commands import PublishToNodes, Request
+from clustrio.gossip.model.inputs import Input, LinkAccepted, LinkEstablished, MessageReceived
+from clustrio.gossip.model.nodes_conf import StoredCluster, StoredNode
+from clustrio.gossip.model.outputs import Send
+from clustrio.gossip.model.state import mask_to_bitmap
+from clustrio.gossip.model.turn import GossipTurn
+from clustrio.gossip.protocol.messages import NodeFlag, Ping
 from clustrio.node.features.notifications import KeyspaceNotifications
 from clustrio.slots.hashing import key_slot
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.node.migration.jobs import JobState, MigrationDirection
+from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection
 
 from ...support.memory_node import DecodedReply, Failure, MemoryClient, MemoryNode
 from ...support.migration_pair import MigrationPair, add_migrating_keys, migrating_key, stored_items

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from clustrio.gossip.extensions import encode_extension
-from clustrio.gossip.failover_state import Phase
-from clustrio.gossip.messages import HistoryTipExtension, NodeFlag
-from clustrio.gossip.nodes_conf import StoredCluster, StoredNode
-from clustrio.gossip.state import ALL_SLOTS, mask_to_bitmap
+from clustrio.gossip.model.failover_state import Phase
+from clustrio.gossip.model.nodes_conf import StoredCluster, StoredNode
+from clustrio.gossip.model.state import ALL_SLOTS, mask_to_bitmap
+from clustrio.gossip.protocol.extensions import encode_extension
+from clustrio.gossip.protocol.messages import HistoryTipExtension, NodeFlag
 from clustrio.node.cluster.cluster import Cluster
 from clustrio.node.persistence.stored_history import HistoryRecord, parse_history_record
 from clustrio.node.replication.lineage import PrimaryHistoryReply, parse_primary_history_reply

@@ -6,10 +6,15 @@ from collections.abc import Callable
 
 import pytest
 
-from clustrio.gossip import events
-from clustrio.gossip.events import Event
-from clustrio.gossip.messages import NodeId
-from clustrio.gossip.reasons import ElectionEndReason, FailureSource, RoleChangeReason, VoteRefusal
+from clustrio.gossip.model import events
+from clustrio.gossip.model.events import Event
+from clustrio.gossip.model.reasons import (
+    ElectionEndReason,
+    FailureSource,
+    RoleChangeReason,
+    VoteRefusal,
+)
+from clustrio.gossip.protocol.messages import NodeId
 from clustrio.node.cluster import log as cluster_log
 
 from ...support.clustered_node import node_serving_slots

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.gossip.slot_record import SlotRecord, parse_slot_record
+from clustrio.gossip.model.slot_record import SlotRecord, parse_slot_record
 from clustrio.node.cluster.cluster import Cluster
 from clustrio.node.cluster.record_stream import RECORD_COMMAND
 from clustrio.node.dispatch.session import ClientKind

@@ -18,8 +18,8 @@ from clustrio.gossip.durable.records import (
 )
 from clustrio.gossip.durable.state import HardState
 from clustrio.gossip.durable.wire import BusMessage, WitnessOffered, encode_message
-from clustrio.gossip.messages import NodeFlag
-from clustrio.gossip.state import Link, Node
+from clustrio.gossip.model.state import Link, Node
+from clustrio.gossip.protocol.messages import NodeFlag
 from clustrio.node.persistence.aof_positions import PositionReader
 from clustrio.slots.planner.shape import DurableMembership
 

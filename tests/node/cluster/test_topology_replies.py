@@ -4,10 +4,11 @@ from itertools import product
 
 import pytest
 
-from clustrio.gossip import commands, views
+from clustrio.gossip import views
 from clustrio.gossip.core import GossipCore
-from clustrio.gossip.messages import NodeFlag
-from clustrio.gossip.outputs import EndpointType
+from clustrio.gossip.model import commands
+from clustrio.gossip.model.outputs import EndpointType
+from clustrio.gossip.protocol.messages import NodeFlag
 from clustrio.node.cluster.topology_replies import TopologyReplies
 from clustrio.node.resp.encoder import RESP2, RESP3
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from clustrio.gossip import commands as ask
+from clustrio.gossip.model import commands as ask
 
 from ...support.clustered_node import node_serving_slots
 from ...support.memory_node import Failure, MemoryClient, MemoryNode

@@ -7,11 +7,11 @@ from typing import Final
 
 import pytest
 
-from clustrio.gossip.inputs import LinkAccepted, MessageReceived
-from clustrio.gossip.messages import Header, MessageFlag, NodeFlag, Ping
-from clustrio.gossip.nodes_conf import StoredCluster, decode_nodes_conf, encode_nodes_conf
-from clustrio.gossip.outputs import Send
-from clustrio.gossip.wire import decode_untrusted, encode
+from clustrio.gossip.model.inputs import LinkAccepted, MessageReceived
+from clustrio.gossip.model.nodes_conf import StoredCluster, decode_nodes_conf, encode_nodes_conf
+from clustrio.gossip.model.outputs import Send
+from clustrio.gossip.protocol.messages import Header, MessageFlag, NodeFlag, Ping
+from clustrio.gossip.protocol.wire import decode_untrusted, encode
 from clustrio.node.cluster.options import GOSSIP_DIRECTIVES
 
 from ...support.clustered_node import SilentBus

@@ -2,7 +2,7 @@
 atomic.
 """
 
-from clustrio.gossip import commands as ask
+from clustrio.gossip.model import commands as ask
 from clustrio.node.features.maintenance import MaintenanceNotifier, format_slots
 
 from ...support.memory_node import Failure, MemoryClient, MemoryNode

@@ -4,7 +4,7 @@ slots.
 
 import pytest
 
-from clustrio.gossip.nodes_conf import decode_nodes_conf
+from clustrio.gossip.model.nodes_conf import decode_nodes_conf
 from clustrio.node.cluster.cluster import Cluster
 from clustrio.slots.hashing import key_slot
 

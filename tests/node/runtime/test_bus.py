@@ -8,7 +8,7 @@ from pathlib import Path
 import trio
 from trio.testing import MockClock
 
-from clustrio.gossip.nodes_conf import decode_nodes_conf
+from clustrio.gossip.model.nodes_conf import decode_nodes_conf
 from clustrio.node.platforms import sockets
 from clustrio.node.runtime.cluster.bus import Bus, BusLink
 from clustrio.node.runtime.system.log import RedisLog

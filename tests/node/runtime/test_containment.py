@@ -13,15 +13,15 @@ import trio
 
 from clustrio.node.client.topology import Topology
 from clustrio.node.config import Config
-from clustrio.node.migration.transfers import KeyTransfers
+from clustrio.node.migration.key_by_key.transfers import KeyTransfers
 from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.clients.tls_handshakes import TlsHandshakeQueue
-from clustrio.node.runtime.cluster.key_transfer import KeySender
 from clustrio.node.runtime.extensions.work import ExtensionJobRunner
 from clustrio.node.runtime.forwarding import forwarding
 from clustrio.node.runtime.forwarding.relaying import Relay
 from clustrio.node.runtime.http.connection import HttpConnection
+from clustrio.node.runtime.migration.key_transfer import KeySender
 from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.admin.connection import ConnectionOptions

@@ -8,7 +8,7 @@ from time import monotonic, sleep
 
 import pytest
 
-from clustrio.gossip.limits import BUS_PORT_OFFSET
+from clustrio.gossip.protocol.limits import BUS_PORT_OFFSET
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ...support.platforms import IS_LINUX, limit_open_descriptors

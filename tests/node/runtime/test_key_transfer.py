@@ -6,7 +6,7 @@ from typing import Any
 import trio
 import trio.testing
 
-from clustrio.node.runtime.cluster.key_transfer import KeySender, _Connection
+from clustrio.node.runtime.migration.key_transfer import KeySender, _Connection
 from clustrio.slots.address import Address
 
 from ...support.memory_node import MemoryNode

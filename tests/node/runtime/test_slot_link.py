@@ -10,11 +10,11 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.node.migration.jobs import JobState, MigrationDirection, SlotMigrationJob
+from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection, SlotMigrationJob
 from clustrio.node.platforms import sockets
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.cluster import slot_link
-from clustrio.node.runtime.cluster.slot_link import LinkLostError, SlotLink, SlotLinkError
+from clustrio.node.runtime.migration import slot_link
+from clustrio.node.runtime.migration.slot_link import LinkLostError, SlotLink, SlotLinkError
 
 from ...support.memory_node import MemoryNode
 from ...support.platforms import is_readable

@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.cluster.slot_link import REPLY_TIMEOUT_S, LinkLostError, SlotLink
+from clustrio.node.runtime.migration.slot_link import REPLY_TIMEOUT_S, LinkLostError, SlotLink
 from clustrio.tools.common.wire import RespConnection
 
 from ...support.data_plane import SocketPairClient

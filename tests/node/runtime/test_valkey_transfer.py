@@ -11,12 +11,16 @@ import trio.testing
 
 from clustrio.node.callbacks import do_nothing
 from clustrio.node.formats.rdb import RdbDialect
-from clustrio.node.migration import valkey
-from clustrio.node.migration.jobs import JobState
+from clustrio.node.migration.atomic import valkey
+from clustrio.node.migration.atomic.jobs import JobState
 from clustrio.node.platforms import clocks
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.cluster.slot_link import CONNECTION_LOST_MESSAGE, LinkLostError, SlotLink
-from clustrio.node.runtime.cluster.valkey_transfer import ValkeyTransfer
+from clustrio.node.runtime.migration.slot_link import (
+    CONNECTION_LOST_MESSAGE,
+    LinkLostError,
+    SlotLink,
+)
+from clustrio.node.runtime.migration.valkey_transfer import ValkeyTransfer
 
 from ...support.migration_pair import MigrationPair, add_migrating_keys, migrating_key
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from clustrio.gossip.members import forget_node
+from clustrio.gossip.membership.members import forget_node
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.nodes.cli import BUGS
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.gossip import events
+from clustrio.gossip.model import events
 from clustrio.node.protocol_events import ProtocolEvent
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 

@@ -49,7 +49,7 @@ def test_emptied_durable_shard_can_fail_over_and_import_slots_again(
 def test_durable_slot_migration_loses_nothing_when_either_primary_dies(
     simulate: SimulatedClusterFactory, victim: str
 ) -> None:
-    """`tests/node/migration/test_durable_handover.py` covers each moment of the handover."""
+    """`tests/node/migration/atomic/test_durable_handover.py` covers each moment of the handover."""
     cluster = durable(simulate, 2, 2)
     traffic, lost = Traffic(cluster), cluster.owner_of_key(victim)
     source, target = cluster.owner_of_key(FIRST_SHARD_KEY), cluster.owner_of_key(SECOND_SHARD_KEY)

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from clustrio.node.migration.coordinator import SlotMigrationCoordinator
-from clustrio.node.migration.jobs import JobState, SlotMigrationJob
+from clustrio.node.migration.atomic.coordinator import SlotMigrationCoordinator
+from clustrio.node.migration.atomic.jobs import JobState, SlotMigrationJob
 from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node

@@ -4,8 +4,8 @@ primary.
 
 import pytest
 
-from clustrio.gossip.failover_state import Phase
-from clustrio.gossip.replica_lag import ANNOUNCE_INTERVAL_MS
+from clustrio.gossip.elections.replica_lag import ANNOUNCE_INTERVAL_MS
+from clustrio.gossip.model.failover_state import Phase
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster
 from clustrio.tools.laboratory.sim.nodes.history import Workload
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.gossip.state import slots_in
+from clustrio.gossip.model.state import slots_in
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.gossip.slot_record import SlotRecord
+from clustrio.gossip.model.slot_record import SlotRecord
 from clustrio.node.errors import CommandError
 from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent, SyncStep
 from clustrio.tools.laboratory.sim.nodes.clients import PORT
@@ -294,7 +294,9 @@ def test_source_explains_how_to_recover_after_losing_the_target_of_all_slots(
     source, target = shards.source, shards.target
     request = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 8191, "NODE", target.node_id
     # The target's claim arrives, but its answers don't.
-    monkeypatch.setattr("clustrio.node.migration.handover.HandoverTarget._send", lambda *_: None)
+    monkeypatch.setattr(
+        "clustrio.node.migration.atomic.handover.HandoverTarget._send", lambda *_: None
+    )
     assert source.call(*request) == b"OK"
     shards.wait(lambda: not source.gossip_state.myself.slot_mask)
     target.kill()

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from clustrio.node.migration.coordinator import SlotMigrationCoordinator
-from clustrio.node.migration.jobs import MigrationDirection, SlotMigrationJob
+from clustrio.node.migration.atomic.coordinator import SlotMigrationCoordinator
+from clustrio.node.migration.atomic.jobs import MigrationDirection, SlotMigrationJob
 from clustrio.tools.laboratory.sim.nodes.cluster import Node
 from clustrio.tools.laboratory.sim.nodes.history import Workload
 

@@ -16,7 +16,7 @@ from .state import Copy, Write, Writes
 
 
 class Rules:
-    """The rules of `gossip.succession`, `Replication` and `NodeDataGuard`."""
+    """The rules of `gossip.actions.succession`, `Replication` and `NodeDataGuard`."""
 
     def may_stop_waiting(self, give_up: str) -> bool:
         """Return whether the wait for a silent member is bounded, and so may end at any time."""

@@ -12,9 +12,9 @@ from typing import Final
 
 import trio
 
-from ....gossip.availability import skip_startup_delay
-from ....gossip.inputs import ConfigChanged
-from ....gossip.nodes_conf import decode_nodes_conf
+from ....gossip.model.inputs import ConfigChanged
+from ....gossip.model.nodes_conf import decode_nodes_conf
+from ....gossip.serving.availability import skip_startup_delay
 from ....node.config import Config
 from ....node.replication.replica import FullResync, LinkState
 from ....node.runtime.cluster.bus import Bus

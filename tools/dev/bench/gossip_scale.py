@@ -10,8 +10,8 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from typing import Final
 
-from ....gossip.messages import Message
-from ....gossip.wire import encode
+from ....gossip.protocol.messages import Message
+from ....gossip.protocol.wire import encode
 from ...laboratory.sim.checkers.convergence import (
     ClusterUpChecker,
     SlotOwnerChecker,

@@ -7,7 +7,7 @@ from typing import Any, Final, get_args
 
 import attrs
 
-from ....gossip import limits, signing
+from ....gossip.protocol import limits, signing
 from ....node.commands import load_families
 from ....node.config.declarations import AllDirectives
 from ....node.dispatch.registry import declared_commands

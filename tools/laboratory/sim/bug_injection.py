@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any, Final, Protocol, TypeAlias
 
 from ....gossip.durable.turn import MemberTurn
-from ....gossip.turn import GossipTurn
+from ....gossip.model.turn import GossipTurn
 
 #: The subpackages of `gossip` call each other, so they count as one package.
 _GOSSIP_PREFIX: Final = "clustrio.gossip."

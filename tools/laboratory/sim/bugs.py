@@ -6,32 +6,27 @@
 from collections.abc import Mapping
 from typing import Final
 
-from ....gossip import (
-    availability,
-    collisions,
-    core,
+from ....gossip import core, heartbeat
+from ....gossip.actions import epochs, packets, roles, succession
+from ....gossip.actions.failover_attempts import election_node_timeout_ms, end_election
+from ....gossip.command_handlers import run_command
+from ....gossip.elections import (
     election,
-    epochs,
-    failure,
-    fast_failure,
-    heartbeat,
-    links,
     manual_failover,
     no_failover_promises,
-    packets,
     replica_lag,
-    roles,
-    succession,
     voting,
 )
-from ....gossip.command_handlers import run_command
-from ....gossip.commands import CommandResult, Request, SetSlotNode
-from ....gossip.failover_attempts import election_node_timeout_ms, end_election
-from ....gossip.failover_state import PhaseEvent
-from ....gossip.messages import FailoverAuthRequest, Header
-from ....gossip.reasons import ElectionEndReason
-from ....gossip.state import Link, Node
-from ....gossip.turn import GossipTurn
+from ....gossip.failure_detection import failure, fast_failure
+from ....gossip.membership import links
+from ....gossip.model.commands import CommandResult, Request, SetSlotNode
+from ....gossip.model.failover_state import PhaseEvent
+from ....gossip.model.reasons import ElectionEndReason
+from ....gossip.model.state import Link, Node
+from ....gossip.model.turn import GossipTurn
+from ....gossip.ownership import collisions
+from ....gossip.protocol.messages import FailoverAuthRequest, Header
+from ....gossip.serving import availability
 from .bug_injection import Bug, PatchFunction, always_false, always_true, do_nothing
 
 
@@ -259,7 +254,9 @@ def suspect_despite_link(replace: PatchFunction) -> None:
 
 
 def suspect_early_in_mixed_cluster(replace: PatchFunction) -> None:
-    """Use early suspicion (see `gossip.fast_failure`) even if some members don't support it."""
+    """Use early suspicion (see `gossip.failure_detection.fast_failure`) even if some members don't
+    support it.
+    """
     replace(fast_failure.is_fast_failure_enabled_everywhere, always_true)
 
 

@@ -6,10 +6,10 @@ nodes open 2.5 million connections, each of which starts with a ping and a pong.
 
 from attrs import evolve
 
-from ....gossip.availability import skip_startup_delay
-from ....gossip.messages import NodeFlag
-from ....gossip.no_failover_promises import MAX_REJOIN_DELAY_MS
-from ....gossip.state import Link, Node
+from ....gossip.elections.no_failover_promises import MAX_REJOIN_DELAY_MS
+from ....gossip.model.state import Link, Node
+from ....gossip.protocol.messages import NodeFlag
+from ....gossip.serving.availability import skip_startup_delay
 from .clock import WALL_CLOCK_START_MS
 from .network import Pipe
 from .process import Process

@@ -7,7 +7,7 @@ durable version or a later one, never a mixture.
 
 from attrs import Factory, define
 
-from ....gossip.nodes_conf import StoredCluster
+from ....gossip.model.nodes_conf import StoredCluster
 from ....slots.randomness import RandomGenerator
 
 

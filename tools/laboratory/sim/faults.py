@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import define
 
-from ....gossip.inputs import WallClockChanged
+from ....gossip.model.inputs import WallClockChanged
 from .data import Dataset
 from .operators import Operators
 from .process import Process

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from attrs import Factory, define, field
 
-from ....gossip import inputs
-from ....gossip.outputs import CheckHost
+from ....gossip.model import inputs
+from ....gossip.model.outputs import CheckHost
 from .queue import EventQueue
 
 RETRANSMIT_DELAY_MS: Final = 200

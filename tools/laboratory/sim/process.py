@@ -9,14 +9,13 @@ from typing import Protocol
 
 from attrs import define
 
-from ....gossip.commands import CommandResult, Request
-from ....gossip.config import Config
 from ....gossip.core import GossipCore
-from ....gossip.failover_state import Phase
-from ....gossip.inputs import Input
-from ....gossip.liveness import NodeBitIndex
-from ....gossip.messages import NodeId, slot_ranges
-from ....gossip.outputs import (
+from ....gossip.model.commands import CommandResult, Request
+from ....gossip.model.config import Config
+from ....gossip.model.failover_state import Phase
+from ....gossip.model.inputs import Input
+from ....gossip.model.liveness import NodeBitIndex
+from ....gossip.model.outputs import (
     BecomePrimary,
     BecomeReplica,
     CheckHost,
@@ -29,7 +28,8 @@ from ....gossip.outputs import (
     PhaseChanged,
     UnpauseWrites,
 )
-from ....gossip.state import Node
+from ....gossip.model.state import Node
+from ....gossip.protocol.messages import NodeId, slot_ranges
 from ....slots.history import NO_TIP, BranchTip
 from .clock import Clocks
 from .data import DataChange, Dataset

@@ -40,7 +40,7 @@ FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "new-bus-port": "a node comes back with a different bus port",
     "shutdown": "all nodes are stopped one by one, and started again",
 }
-#: The faults that exercise `gossip/fast_failure.py`.
+#: The faults that exercise `gossip/failure_detection/fast_failure.py`.
 CONNECTION_REFUSAL_FAULTS: Final = ("reject", "restart", "proxy", "new-bus-port", "shutdown")
 
 #: Elections use a timeout of at least one second, regardless of the node timeout.

@@ -8,7 +8,7 @@ from typing import Final
 
 from attrs import Factory, define
 
-from ....gossip import events
+from ....gossip.model import events
 from ..timeline.canvas import Bar, Canvas, node_css_class
 from ..timeline.faults import Fault, draw_faults
 from ..timeline.nodes import LEGEND, STATE_STYLES

@@ -2,10 +2,10 @@
 
 from typing import ClassVar
 
-from ....gossip.events import Event
-from ....gossip.inputs import LinkId
-from ....gossip.messages import Message
-from ....gossip.outputs import Outputs
+from ....gossip.model.events import Event
+from ....gossip.model.inputs import LinkId
+from ....gossip.model.outputs import Outputs
+from ....gossip.protocol.messages import Message
 from .process import Process
 from .writes import AcknowledgedWrite
 

@@ -10,16 +10,16 @@ from typing import Final
 
 from attrs import evolve
 
-from ....gossip.config import TICK_MS, Config
-from ....gossip.events import AssertionFailed, ElectionWon, Event
-from ....gossip.inputs import Input, MessageReceived
-from ....gossip.invariants import BrokenInvariant
-from ....gossip.liveness import NodeBitIndex
-from ....gossip.messages import Message, NodeFlag, NodeId
-from ....gossip.nodes_conf import StoredCluster, StoredNode
-from ....gossip.outputs import Outputs
-from ....gossip.state import mask_to_bitmap
-from ....gossip.wire import decode_untrusted, encode
+from ....gossip.model.config import TICK_MS, Config
+from ....gossip.model.events import AssertionFailed, ElectionWon, Event
+from ....gossip.model.inputs import Input, MessageReceived
+from ....gossip.model.invariants import BrokenInvariant
+from ....gossip.model.liveness import NodeBitIndex
+from ....gossip.model.nodes_conf import StoredCluster, StoredNode
+from ....gossip.model.outputs import Outputs
+from ....gossip.model.state import mask_to_bitmap
+from ....gossip.protocol.messages import Message, NodeFlag, NodeId
+from ....gossip.protocol.wire import decode_untrusted, encode
 from .clock import Clocks
 from .data import Dataset
 from .disk import FakeDisk

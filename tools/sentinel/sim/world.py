@@ -7,8 +7,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final, cast
 
-from ....gossip import inputs
-from ....gossip.inputs import LinkId
+from ....gossip.model import inputs
+from ....gossip.model.inputs import LinkId
 from ....slots.address import Address
 from ...laboratory.sim.network import Network, Peer
 from ...laboratory.sim.queue import EventQueue

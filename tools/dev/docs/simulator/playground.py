@@ -10,8 +10,8 @@ from typing import Final
 
 from attrs import evolve
 
-from .....gossip import commands
-from .....gossip.outputs import Outputs
+from .....gossip.model import commands
+from .....gossip.model.outputs import Outputs
 from .....slots.hashing import SLOT_COUNT
 from .....slots.slotset import SlotSet
 from ....laboratory.sim.process import Process

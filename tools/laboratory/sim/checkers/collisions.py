@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import EpochCollision, Event
-from .....gossip.outputs import Outputs
+from .....gossip.model.events import EpochCollision, Event
+from .....gossip.model.outputs import Outputs
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.messages import FailoverAuthAck
-from .....gossip.outputs import Outputs
-from .....gossip.state import bitmap_to_mask
+from .....gossip.model.outputs import Outputs
+from .....gossip.model.state import bitmap_to_mask
+from .....gossip.protocol.messages import FailoverAuthAck
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,10 +2,16 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import Event, HealthChanged, NodeSuspected, NodeUnreachable, VotesAsked
-from .....gossip.messages import NodeId
-from .....gossip.outputs import Outputs
-from .....gossip.reasons import UnhealthyReason
+from .....gossip.model.events import (
+    Event,
+    HealthChanged,
+    NodeSuspected,
+    NodeUnreachable,
+    VotesAsked,
+)
+from .....gossip.model.outputs import Outputs
+from .....gossip.model.reasons import UnhealthyReason
+from .....gossip.protocol.messages import NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import (
+from .....gossip.model.events import (
     ElectionEnded,
     ElectionScheduled,
     ElectionWon,
@@ -10,10 +10,10 @@ from .....gossip.events import (
     FailoverNotStarted,
     VotesAsked,
 )
-from .....gossip.messages import NodeFlag
-from .....gossip.outputs import Outputs
-from .....gossip.reasons import ElectionEndReason, NoElectionReason
-from .....gossip.state import Node
+from .....gossip.model.outputs import Outputs
+from .....gossip.model.reasons import ElectionEndReason, NoElectionReason
+from .....gossip.model.state import Node
+from .....gossip.protocol.messages import NodeFlag
 from .base import Checker
 
 if TYPE_CHECKING:

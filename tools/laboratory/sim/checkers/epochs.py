@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.inputs import LinkId
-from .....gossip.messages import Message
-from .....gossip.outputs import Outputs
+from .....gossip.model.inputs import LinkId
+from .....gossip.model.outputs import Outputs
+from .....gossip.protocol.messages import Message
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import Event, NodeFailed, NodeRecovered, NodeSuspected
-from .....gossip.messages import NodeId
-from .....gossip.outputs import Outputs
-from .....gossip.reasons import FailureSource
+from .....gossip.model.events import Event, NodeFailed, NodeRecovered, NodeSuspected
+from .....gossip.model.outputs import Outputs
+from .....gossip.model.reasons import FailureSource
+from .....gossip.protocol.messages import NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.inputs import LinkId
-from .....gossip.messages import Heartbeat, Message, NodeId
+from .....gossip.model.inputs import LinkId
+from .....gossip.protocol.messages import Heartbeat, Message, NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -11,16 +11,16 @@ A normal manual failover loses no writes.
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import (
+from .....gossip.model.events import (
     BecamePrimary,
     ConfigEpochTaken,
     Event,
     ManualFailoverEnded,
     OffsetReached,
 )
-from .....gossip.messages import NodeId
-from .....gossip.outputs import Outputs
-from .....gossip.reasons import RoleChangeReason
+from .....gossip.model.outputs import Outputs
+from .....gossip.model.reasons import RoleChangeReason
+from .....gossip.protocol.messages import NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import Event, ManualFailoverEnded, ManualFailoverStarted
-from .....gossip.messages import MessageFlag, NodeId
-from .....gossip.outputs import Outputs
+from .....gossip.model.events import Event, ManualFailoverEnded, ManualFailoverStarted
+from .....gossip.model.outputs import Outputs
+from .....gossip.protocol.messages import MessageFlag, NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

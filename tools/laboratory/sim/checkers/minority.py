@@ -5,9 +5,9 @@ It may resume early only if no other node is elected in its place, now or during
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import ElectionWon, Event, HealthChanged, VotesAsked
-from .....gossip.messages import NodeId
-from .....gossip.outputs import Outputs
+from .....gossip.model.events import ElectionWon, Event, HealthChanged, VotesAsked
+from .....gossip.model.outputs import Outputs
+from .....gossip.protocol.messages import NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.inputs import LinkId
-from .....gossip.messages import Message, NodeId
-from .....gossip.outputs import Connect, Outputs
+from .....gossip.model.inputs import LinkId
+from .....gossip.model.outputs import Connect, Outputs
+from .....gossip.protocol.messages import Message, NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import Event, VoteRefused
-from .....gossip.messages import Update
-from .....gossip.outputs import Outputs
-from .....gossip.reasons import VoteRefusal
+from .....gossip.model.events import Event, VoteRefused
+from .....gossip.model.outputs import Outputs
+from .....gossip.model.reasons import VoteRefusal
+from .....gossip.protocol.messages import Update
 from .base import Checker
 
 if TYPE_CHECKING:

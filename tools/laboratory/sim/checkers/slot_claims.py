@@ -7,10 +7,10 @@ its UPDATE messages would spread the error. Views may be stale, but never false.
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.inputs import LinkId
-from .....gossip.messages import Message, NodeId, Update
-from .....gossip.outputs import Outputs
-from .....gossip.state import Node, bitmap_to_mask, slots_in
+from .....gossip.model.inputs import LinkId
+from .....gossip.model.outputs import Outputs
+from .....gossip.model.state import Node, bitmap_to_mask, slots_in
+from .....gossip.protocol.messages import Message, NodeId, Update
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from .....gossip.events import ElectionWon, Event
-from .....gossip.messages import NodeId
-from .....gossip.outputs import Outputs
+from .....gossip.model.events import ElectionWon, Event
+from .....gossip.model.outputs import Outputs
+from .....gossip.protocol.messages import NodeId
 from .base import Checker
 
 if TYPE_CHECKING:

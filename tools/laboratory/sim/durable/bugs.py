@@ -20,7 +20,7 @@ from .....gossip.durable.messages import HeartbeatReply, VoteRequest
 from .....gossip.durable.records import LogPosition, ShardConfig
 from .....gossip.durable.state import FollowerProgress, MemberState, Role
 from .....gossip.durable.turn import MemberTurn
-from .....gossip.messages import NodeId
+from .....gossip.protocol.messages import NodeId
 from ..bug_injection import Bug, PatchFunction, always_false, always_true, do_nothing, inject_bugs
 from . import node, replies
 

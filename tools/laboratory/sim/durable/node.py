@@ -10,7 +10,6 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from attrs import frozen
 
-from .....gossip import inputs
 from .....gossip.durable import messages
 from .....gossip.durable.core import Member
 from .....gossip.durable.encoding import (
@@ -22,7 +21,8 @@ from .....gossip.durable.encoding import (
 from .....gossip.durable.state import HardState, Role
 from .....gossip.durable.turn import Event, Outputs, SteppedDown
 from .....gossip.durable.witness import WitnessState, handle_as_witness
-from .....gossip.inputs import LinkId
+from .....gossip.model import inputs
+from .....gossip.model.inputs import LinkId
 from ..clock import Clocks
 from ..network import Network, Peer
 from ..queue import EventQueue

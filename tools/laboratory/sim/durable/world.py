@@ -4,13 +4,13 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from .....gossip import inputs
 from .....gossip.durable.encoding import encode_hard_state
 from .....gossip.durable.records import ConfigVersion, ShardConfig, Witness
 from .....gossip.durable.state import HardState
 from .....gossip.durable.turn import BecamePrimary, Event
-from .....gossip.events import AssertionFailed
-from .....gossip.invariants import BrokenInvariant
+from .....gossip.model import inputs
+from .....gossip.model.events import AssertionFailed
+from .....gossip.model.invariants import BrokenInvariant
 from ..clock import Clocks
 from ..network import Network
 from ..queue import EventQueue

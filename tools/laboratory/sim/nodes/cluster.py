@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from .....gossip.state import ClusterState
+from .....gossip.model.state import ClusterState
 from .....node.cluster.cluster import Cluster as ClusterPart
 from .....node.config import Config
 from .....node.data.digest import data_digest

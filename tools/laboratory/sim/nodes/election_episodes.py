@@ -7,8 +7,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from .....gossip import events
 from .....gossip.durable.messages import VoteRequest
+from .....gossip.model import events
 from .....node.protocol_events import ProtocolEvent, ShardMessageSent
 from ..verdict import NotConverged, Violation
 from .cluster import Cluster, Node

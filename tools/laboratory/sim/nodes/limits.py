@@ -7,13 +7,13 @@ The changes last until the process exits, so only use this inside
 from random import Random
 from typing import Any, Final
 
-from .....gossip.members import forget_node
+from .....gossip.membership.members import forget_node
 from .....node.cluster import trimming
 from .....node.core import Codec
 from .....node.core.store.dictionaries import train
 from .....node.data.keyspace import Keyspace
-from .....node.migration import exports, large_values
-from .....node.runtime.cluster import slot_copy
+from .....node.migration.atomic import exports, large_values
+from .....node.runtime.migration import slot_copy
 from .....node.runtime.replication import primary_stream
 from .checks.stored_writes import token_for_write
 from .clients import SimCoroutine

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from attrs import frozen
 
-from .....gossip.members import BAN_DURATION_MS
+from .....gossip.membership.members import BAN_DURATION_MS
 from .configuration import CLASSIC_CLUSTER_DIRECTIVES
 
 Shape = tuple[int, int]

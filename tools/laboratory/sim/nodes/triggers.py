@@ -6,9 +6,9 @@ from enum import Enum
 from random import Random
 from typing import Final
 
-from .....gossip import events
 from .....gossip.durable import messages
 from .....gossip.durable import turn as member_events
+from .....gossip.model import events
 from .....node import protocol_events
 from .....node.protocol_events import (
     KeysMigrated,

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from .....gossip.members import BAN_DURATION_MS
+from .....gossip.membership.members import BAN_DURATION_MS
 from .....gossip.planner.core import Planner
 from .....gossip.planner.host import LocalStatus, Settings
 from .....gossip.planner.messages import Consent, Declaration, Message, Probe, Proposal

@@ -8,7 +8,7 @@ from typing import Final
 
 from attrs import Factory, define
 
-from .....gossip.members import BAN_DURATION_MS
+from .....gossip.membership.members import BAN_DURATION_MS
 from .....gossip.planner.discovery import IDLE_PROBE_INTERVAL_MS
 from .....slots.planner.shape import PlanState, Step, StepKind
 from .....slots.slotset import SlotSet

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
-from .....gossip.config import TICK_MS
+from .....gossip.model.config import TICK_MS
 from .....slots.planner.shape import Shape
 
 FAULT_DESCRIPTIONS: Final = {

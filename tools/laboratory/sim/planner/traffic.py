@@ -10,12 +10,13 @@ from typing import Final
 
 from attrs import define
 
-from .....gossip import limits, packets
-from .....gossip.config import TICK_MS
+from .....gossip.actions import packets
 from .....gossip.heartbeat import RANDOM_PING_TICKS
+from .....gossip.model.config import TICK_MS
 from .....gossip.planner.messages import Identity, Message, Probe
 from .....gossip.planner.wire import encode
-from .....gossip.signing import INITIAL_PROOF_BYTES
+from .....gossip.protocol import limits
+from .....gossip.protocol.signing import INITIAL_PROOF_BYTES
 
 PING_INTERVAL_MS: Final = RANDOM_PING_TICKS * TICK_MS
 

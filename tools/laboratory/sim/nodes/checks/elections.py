@@ -2,10 +2,10 @@
 
 from math import inf
 
-from ......gossip import events
-from ......gossip.failover_state import Phase
-from ......gossip.manual_failover import TIMEOUT_MS
-from ......gossip.no_failover_promises import MIN_REJOIN_DELAY_MS
+from ......gossip.elections.manual_failover import TIMEOUT_MS
+from ......gossip.elections.no_failover_promises import MIN_REJOIN_DELAY_MS
+from ......gossip.model import events
+from ......gossip.model.failover_state import Phase
 from ......node.protocol_events import PersistenceStep, ProtocolEvent
 from ..cluster import Node
 from ..system.world import Process

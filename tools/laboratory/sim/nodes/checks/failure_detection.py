@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ......gossip import events
+from ......gossip.model import events
 from ......node.protocol_events import PlanStepStarted, ProtocolEvent
 from ..cluster import Cluster, Node
 from ..swarm import Settings

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from ......gossip.failover_state import Phase
+from ......gossip.model.failover_state import Phase
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process

@@ -10,7 +10,7 @@ from math import inf
 
 from attrs import Factory, define
 
-from ......gossip import events
+from ......gossip.model import events
 from ......node.protocol_events import (
     HandoverAbandoned,
     MigrationStepped,

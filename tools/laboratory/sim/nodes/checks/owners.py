@@ -14,9 +14,9 @@ from typing import Final
 
 from attrs import Factory, define, evolve
 
-from ......gossip import events
-from ......gossip.failover_state import Phase
-from ......gossip.reasons import RoleChangeReason
+from ......gossip.model import events
+from ......gossip.model.failover_state import Phase
+from ......gossip.model.reasons import RoleChangeReason
 from ......node.protocol_events import KeysMigrated, ProtocolEvent
 from ......slots.history import includes_all_writes
 from ..cluster import Cluster, Node

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
-from ......gossip import events
-from ......gossip.reasons import RoleChangeReason
+from ......gossip.model import events
+from ......gossip.model.reasons import RoleChangeReason
 from ......node.protocol_events import ProtocolEvent, SyncStep
 from ......slots.history import NO_TIP, is_ahead
 from ..cluster import Cluster, Node

@@ -1,0 +1,101 @@
+"""Decide when to check a silent node's machine, and what the result means.
+
+Silence alone may only mean that a process is busy, but its kernel still answers. A machine that
+answers nothing at all is *unreachable*, just like a port that refuses connections, and
+`fast_failure` takes it from there.
+
+1. A primary and its replicas exchange messages every 300 ms (see `replica_lag`, and the heartbeats
+   of a durable shard). After 500 ms of silence, each checks the other's machine, for 600 ms.
+2. The result only counts if a third node has replied in the meantime. An outage of the whole
+   network therefore leaves no suspicions behind.
+3. A replica broadcasts its suspicion, and each voter then runs a check of its own.
+
+So no replica is elected until 1.1 s after its primary's last message. `fencing` relies on that.
+"""
+
+import heapq
+from typing import Final
+
+from ..actions.packets import send_ping
+from ..membership import links
+from ..model import inputs, outputs, reasons
+from ..model.state import Node
+from ..model.turn import GossipTurn
+from . import fast_failure
+
+SILENCE_BEFORE_CHECK_MS: Final = 500
+#: Slightly longer than a check, so that checks of one node don't overlap.
+_CHECK_INTERVAL_MS: Final = 650
+#: A voter stops checking a node once the last failure report is this old.
+_REPORT_AGE_MAX_MS: Final = 3000
+_THIRD_NODE_COUNT: Final = 3
+
+
+def on_tick(turn: GossipTurn) -> None:
+    """Check the silent nodes of this shard, and those that other nodes have reported."""
+    state, myself = turn.state, turn.state.myself
+    if not turn.config.allows_fast_failover:
+        return
+    if myself.is_replica:
+        primary = state.primary_of(myself)
+        watched = (
+            [primary] if primary and (primary.slot_mask or state.slot_record.importing_from) else []
+        )
+    elif turn.config.is_durable:
+        watched = list(filter(None, map(state.find_member, state.shard_member_ids)))
+    else:
+        late = (node for node in state.awaiting_pong if node.ping_sent_at != turn.now)
+        watched = [node for node in late if node.replica_of == myself.node_id]
+    for node in watched:
+        # The members of a durable shard use the result for their own elections.
+        if turn.config.is_durable or not node.prefers_restart_to_failover:
+            _check_if_silent(turn, node)
+    for node, reports in state.failure_reports.items():
+        if any(turn.now - each.received_at < _REPORT_AGE_MAX_MS for each in reports.values()):
+            on_failure_report(turn, node)
+
+
+def on_failure_report(turn: GossipTurn, node: Node) -> None:
+    """On a voter, verify another node's suspicion."""
+    if not node.prefers_restart_to_failover and turn.state.is_voter(turn.state.myself):
+        _check_if_silent(turn, node)
+
+
+def _check_if_silent(turn: GossipTurn, node: Node) -> None:
+    now, heard_at = turn.now, node.data_received_at
+    if (
+        heard_at is None
+        or now - heard_at < SILENCE_BEFORE_CHECK_MS
+        or now < node.next_host_check_at
+    ):
+        return
+    if node.is_unreachable or node.has_timed_out or not node.has_address:
+        return
+    node.next_host_check_at = now + _CHECK_INTERVAL_MS
+    if not fast_failure.is_fast_failure_enabled_everywhere(turn):
+        return
+    turn.link_actions.append(outputs.CheckHost(node.node_id, node.ip, node.cport, now))
+    idle = (
+        each
+        for each in turn.state.other_members()
+        if each is not node and each.is_linked and each.ping_sent_at is None
+    )
+    for third in heapq.nlargest(_THIRD_NODE_COUNT, idle, key=lambda n: n.data_received_at or 0):
+        send_ping(turn, third)
+
+
+def on_host_checked(turn: GossipTurn, event: inputs.HostChecked) -> None:
+    """Treat a silent machine like one that has reset our links and refuses new ones."""
+    state, node = turn.state, turn.state.find_member(event.node_id)
+    if node is None or not event.is_silent or (node.ip, node.cport) != (event.ip, event.cport):
+        return
+    heard = [n for n in state.other_members() if (n.data_received_at or 0) >= event.started_at]
+    if node in heard or not heard:
+        return
+    turn.close_link(node.inbound_link, reasons.LinkCloseReason.SILENT)
+    turn.close_link(node.outbound_link, reasons.LinkCloseReason.SILENT)
+    links.start_failure_timer(turn, node)
+    node.is_unreachable = True
+    fast_failure.suspect_if_unreachable(turn, node)
+    if node.is_suspected and node.node_id == state.myself.replica_of:
+        turn.must_broadcast_pong = True

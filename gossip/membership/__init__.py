@@ -1,0 +1,1 @@
+"""Which nodes belong to the cluster, and the links to them."""

@@ -1,0 +1,1 @@
+"""A node's cluster state, its form on disk, and the inputs and outputs of one step."""

@@ -1,0 +1,228 @@
+"""State for this node's availability, election, manual failover and write fencing.
+
+The logic is in `availability`, `no_failover_promises`, `election`, `manual_failover` and `fencing`.
+"""
+
+from enum import Enum, auto
+from typing import Literal, NamedTuple
+
+from attrs import Factory, define
+
+from ...slots.history import BranchTip
+from ..protocol.messages import NodeId
+
+
+class Phase(Enum):
+    """Whether a node may act. See `availability.PHASE_TRANSITIONS`."""
+
+    #: The node hasn't heard from a majority since it started, or no node owns any slots.
+    STARTING = "starting"
+    #: The node is in a minority, or has been stalled.
+    AWAITING_MAJORITY = "awaiting a majority"
+    #: A restarted primary is loading its data, or finding out whether a replica has newer data.
+    COMPARING_DATA = "comparing data"
+    #: A restarted primary has asked a replica with newer data to replace it.
+    YIELDING_TO_REPLICA = "yielding to a replica"
+    #: A primary is waiting to find out whether it has been replaced.
+    REJOINING = "rejoining"
+    SERVING = "serving"
+    #: A primary holds back writes, and later reads, because it may be about to be replaced.
+    FENCED = "fenced"
+
+
+class PhaseEvent(Enum):
+    """An observation that can change the phase."""
+
+    MAJORITY_REACHED = auto()
+    #: This node is still loading its data, or another node of its shard may have newer data.
+    DATA_REPORTS_PENDING = auto()
+    NEWER_REPLICA_FOUND = auto()
+    DATA_VERIFIED = auto()
+    REJOIN_WAIT_ENDED = auto()
+    #: A replica may have been elected, or may be about to be; see `fencing`.
+    ROLE_IN_DOUBT = auto()
+    #: The primary is back in contact, or has no slots left to protect.
+    ROLE_SETTLED = auto()
+    MINORITY_DETECTED = auto()
+    #: A majority hasn't replied yet, but only because this node has just started.
+    FIRST_REPLIES_PENDING = auto()
+    #: No majority can exist, for example after CLUSTER RESET.
+    NO_SLOT_OWNERS = auto()
+
+
+class DataState(Enum):
+    """Whether a node may rely on its data. This outlasts phases, such as a time in a minority."""
+
+    #: The node has restarted as a primary with slots or migrations, and a replica may be ahead.
+    UNVERIFIED = auto()
+    #: The comparison has ended, or was never needed. This state is final.
+    VERIFIED = auto()
+
+
+class ReplyWait(NamedTuple):
+    """A voter's wait for new replies from a majority, after it has been absent."""
+
+    cause: Literal["startup", "stall"]
+    since: int
+
+
+@define(eq=False)
+class Availability:
+    """A node's phase, and the state that the next phase depends on."""
+
+    #: Only `availability._transition` changes it.
+    phase: Phase = Phase.STARTING
+    #: Only `succession.end_data_comparison` changes it.
+    data_state: DataState = DataState.VERIFIED
+    started_at: int | None = None
+    reply_wait: ReplyWait | None = None
+    #: The last time at which this node was in a minority, unless it may skip the rejoin delay.
+    last_in_minority_at: int | None = None
+
+    @property
+    def has_verified_data(self) -> bool:
+        """False while a restarted primary must neither change its data nor sync a replica."""
+        return self.data_state is DataState.VERIFIED
+
+    @property
+    def serves_clients(self) -> bool:
+        """Whether the node answers clients, at least their reads."""
+        return self.phase is Phase.SERVING or self.phase is Phase.FENCED
+
+
+@define(eq=False)
+class DataWait:
+    """A restarted primary's wait for a node that may have newer data; see `succession`."""
+
+    started_at: int
+    #: The nodes that the last `AwaitingData` event named.
+    reported_ids: tuple[NodeId, ...] = ()
+
+
+class ShardNodeDataReport(NamedTuple):
+    """What a node of this shard has reported about its data; see `succession`."""
+
+    #: None if the node doesn't support data histories.
+    history_tip: BranchTip | None
+    #: Whether it was following its primary until the primary failed.
+    was_following_primary: bool
+    received_at: int
+    #: False once the node has restarted, until it has loaded its data.
+    is_current: bool = True
+
+
+@define(eq=False)
+class PromiseRequest:
+    """A primary's request that the voters promise not to replace it; see `no_failover_promises`."""
+
+    #: The number of the pending request, or 0 if there is none.
+    pending_id: int = 0
+    last_id: int = 0
+    requested_at: int = 0
+    #: The current epoch when this node entered a minority. None once it's serving again.
+    epoch_before_minority: int | None = None
+
+
+@define(eq=False)
+class EpochReservation:
+    """The greatest epoch that this node has asked the voters to reserve; see
+    `epoch_reservations`.
+    """
+
+    epoch: int = 0
+    requested_at: int = 0
+
+
+@define(eq=False)
+class Poll:
+    """This node's latest poll; see `polls`."""
+
+    #: Both numbers are 0 until the first poll.
+    first_number: int = 0
+    number: int = 0
+    started_at: int = 0
+    sent_at: int = 0
+
+
+@define(eq=False)
+class Collision:
+    """A primary that has this node's config epoch, and the epoch that this node wants instead."""
+
+    peer_id: NodeId
+    wanted_epoch: int
+
+
+@define(eq=False)
+class Election:
+    """This node's candidacy."""
+
+    starts_at: int
+    rank: int
+    failed_primary_rank: int
+    is_manual: bool
+    #: The epoch of the election, or None until this node has requested votes.
+    epoch: int | None = None
+    votes_requested_at: int = 0
+    #: The replication offset in the vote request.
+    requested_at_offset: int = 0
+    #: The mask of the primary's slots at that time.
+    requested_slots: int = 0
+    votes: set[NodeId] = Factory(set)
+    #: The quorum at the time of the vote request. It doesn't shrink if voters disappear.
+    quorum: int = 0
+    has_rival: bool = False
+    #: Whether a candidate from another shard, but no sibling, has requested votes in a later epoch.
+    is_overtaken_by_other_shard: bool = False
+    #: The latest epoch in which a sibling has requested votes.
+    sibling_request_epoch: int = 0
+    early_retries: int = 0
+
+
+@define(eq=False)
+class ManualFailover:
+    """The state of a manual failover, on either the replica or the paused primary."""
+
+    ends_at: int
+    #: On the primary, the replica that requested the failover. None on the replica.
+    replica_id: NodeId | None = None
+    #: On the replica, the offset at which the primary paused.
+    primary_offset: int | None = None
+    can_start_election: bool = False
+
+
+@define
+class FailureReport:
+    """A member's latest report that another member is failing."""
+
+    received_at: int
+    #: Whether the reporter's node timeout had yet to elapse; see `fast_failure`.
+    is_fast: bool = False
+
+
+@define(eq=False)
+class FencingState:
+    """A primary's record of its contact with the nodes that could replace it."""
+
+    #: When its replicas, or enough voters, last replied on the bus.
+    last_contact_at: int = 0
+    #: When it started waiting for proof that it hasn't been replaced by an early election.
+    role_unconfirmed_since: int | None = None
+    #: The replication offset and the current epoch at the last check.
+    last_checked_offset: int = 0
+    last_checked_epoch: int = 0
+    #: When the epoch last increased while writes were held. For a while afterward, only replies
+    #: from replicas count as contact.
+    election_seen_at: int | None = None
+    #: Until when a replica may win the election that it has started.
+    own_replica_stands_until: int = 0
+    #: Whether a successor may already be serving, so that reads have to wait as well.
+    holds_reads: bool = False
+
+
+@define(eq=False)
+class OffsetAnnouncements:
+    """The replication offsets that a primary has last sent; see `replica_lag`."""
+
+    next_check_at: int = 0
+    offset_sent_to_voters: int = 0
+    sent_to_voters_at: int = 0

@@ -1,0 +1,562 @@
+"""A node's view of its cluster: nodes, slots, epochs and links. This is data only.
+
+* Times (`*_at`) are monotonic milliseconds. None means "never" or "not currently".
+* A set of slots, or *mask*, is an `int` in which bit `s` represents slot `s`. On the wire, it's the
+  same number as 2048 little-endian bytes. That form is stored too, because every packet contains
+  it.
+* Slot ownership only changes in `assign_slots`, so a slot can't have two owners.
+* `replica_of` is an ID rather than a `Node`, because the primary may not be known yet.
+* In a large cluster, ticks don't scan all nodes. Nodes without a link and nodes with a pending ping
+  are tracked separately, in `unlinked_nodes` and `awaiting_pong`. To keep those up to date, always
+  use `add_node` and `remove_node` for nodes, and `mark_outbound_link_up` and `detach_link` for
+  links.
+"""
+
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Final
+
+from attrs import Factory, define, field
+
+from ...slots.randomness import RandomGenerator
+from ...slots.slotset import SlotSet
+from ..protocol.limits import SLOT_COUNT, SLOTS_BITMAP_BYTES
+from ..protocol.messages import (
+    NO_SLOTS,
+    FailoverAuthRequest,
+    GossipEntry,
+    NodeFlag,
+    NodeId,
+    format_slots,
+)
+from .commands import ProbeAddress
+from .electorate import select_voters
+from .failover_state import (
+    Availability,
+    Collision,
+    DataWait,
+    Election,
+    EpochReservation,
+    FailureReport,
+    FencingState,
+    ManualFailover,
+    OffsetAnnouncements,
+    Poll,
+    PromiseRequest,
+    ShardNodeDataReport,
+)
+from .inputs import LinkId
+from .liveness import LARGE_CLUSTER_THRESHOLD, Liveness
+from .nodes_conf import StoredNode
+from .reasons import NoElectionReason
+from .slot_record import EMPTY_RECORD, SlotRecord
+
+ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
+FAILING_FLAGS: Final = NodeFlag.PFAIL | NodeFlag.FAIL
+_FULL_SCAN_SLOTS_MIN: Final = 64
+#: Cache size for bitmap conversions. The same bitmaps arrive with every packet.
+_BITMAP_CACHE_SIZE: Final = 1_024
+
+
+@lru_cache(_BITMAP_CACHE_SIZE)
+def bitmap_to_mask(slots: bytes) -> int:
+    """Convert a wire bitmap to a slot mask."""
+    return int.from_bytes(slots, "little")
+
+
+@lru_cache(_BITMAP_CACHE_SIZE)
+def mask_to_bitmap(mask: int) -> bytes:
+    """Convert a slot mask to a wire bitmap."""
+    return mask.to_bytes(SLOTS_BITMAP_BYTES, "little")
+
+
+def _drop_outdated_bitmaps(node_count: int) -> None:
+    """Clear the caches of bitmaps if they hold far more than a cluster of this size needs.
+
+    The caches are sized for the largest clusters. Each slot that moves creates new bitmaps, so
+    resharding would fill them with over 10 MB that is never used again.
+    """
+    for function in (bitmap_to_mask, mask_to_bitmap, format_slots):
+        if function.cache_info().currsize > 64 + 4 * node_count:
+            function.cache_clear()
+
+
+def slots_in(mask: int) -> Iterator[int]:
+    """Iterate over the slots in a mask in ascending order."""
+    # Every operation on a 2 kB integer touches all its bytes, so one scan is faster for many slots.
+    return iter(SlotSet(mask)) if mask.bit_count() > _FULL_SCAN_SLOTS_MIN else _set_bits(mask)
+
+
+def _set_bits(mask: int) -> Iterator[int]:
+    while mask:
+        lowest = mask & -mask
+        yield lowest.bit_length() - 1
+        mask ^= lowest
+
+
+@define(eq=False)
+class Link:
+    """One TCP connection on the bus."""
+
+    link_id: LinkId
+    created_at: int
+    is_inbound: bool
+    peer_ip: str = ""
+    local_ip: str = ""
+    #: False while an outbound link is still connecting.
+    is_up: bool = False
+    #: When data last arrived.
+    data_received_at: int | None = None
+    #: The peer. None on an inbound link until the peer is identified as a member.
+    node: "Node | None" = None
+    meet_sent_at: int | None = None  # When this node last sent a MEET.
+    unanswered_ping_count: int = 0
+    #: How many of those pings predate this node's last stall. Their replies may be just as old.
+    stale_ping_count: int = 0
+    #: The probe request, if this is a probe link; see `planner_transport`.
+    probe_request: ProbeAddress | None = None
+    peer_has_planner: bool = False  # Whether the last heartbeat on this link had HAS_PLANNER.
+    peer_accepts_light_publish: bool = False  # See `Header.accepts_light_publish`.
+
+
+@define(eq=False)
+class NodeHeartbeatFields:
+    """The node fields that are needed for heartbeats.
+
+    They're in a separate class for memory locality, since Python stores the fields of a base class
+    together. In a large cluster, each heartbeat touches hundreds of nodes, and most of the time is
+    spent on memory access.
+    """
+
+    node_id: NodeId
+    flags: int
+    created_at: int
+    ip: str = ""
+    port: int = 0
+    pport: int = 0
+    cport: int = 0
+    slot_mask: int = field(default=0, repr=False)
+    #: When we started waiting for a reply; see `ClusterState.start_awaiting_pong`.
+    ping_sent_at: int | None = None
+    #: When the node last replied to us or, in a small cluster, to any node that gossiped about it.
+    pong_received_at: int | None = None
+    #: The outbound link, which is used for pings.
+    outbound_link: Link | None = None
+
+
+@define(eq=False)
+class Node(NodeHeartbeatFields):
+    """A member of the cluster, or a node in handshake, as this node sees it."""
+
+    hostname: str = ""
+    human_nodename: str = ""
+    shard_id: NodeId = ""
+    unknown_aux_fields: tuple[tuple[str, str], ...] = ()
+    config_epoch: int = 0
+    #: The greatest current epoch in the node's own packets. A packet with a smaller one is out of
+    #: order.
+    highest_reported_current_epoch: int = 0
+    replica_of: NodeId | None = None
+    slots: bytes = field(default=NO_SLOTS, repr=False)
+    data_received_at: int | None = None
+    #: When the node last replied to us directly on the outbound link, or 0 if it never has.
+    replied_to_us_at: int = 0
+    #: Whether the node reports the cluster state as ok.
+    reports_cluster_ok: bool = True
+    #: When the node was flagged FAIL. None if the flag was only loaded from nodes.conf (see
+    #: `storage`).
+    failed_at: int | None = None
+    #: Whether the PFAIL or FAIL came before the node timeout; see `fast_failure`.
+    is_fast_failure: bool = False
+    #: Whether its port has refused a connection, or its machine hasn't answered a host check.
+    is_unreachable: bool = False
+    next_host_check_at: int = 0
+    #: The values of these two settings in the node's last heartbeat.
+    allows_fast_failover: bool = False
+    prefers_restart_to_failover: bool = False
+    replication_offset: int = 0
+    #: On a primary, the offset that a replica needs for a fast failover; see `replica_lag`.
+    announced_offset: int = 0
+    #: What a node of our shard last reported about its data, in its current role.
+    data_report: ShardNodeDataReport | None = None
+    supports_data_history: bool = False
+    #: Whether the node restarted with less data than a replica and has asked to be replaced.
+    requests_replacement: bool = False
+    #: When we last voted for one of the node's replicas.
+    we_voted_for_its_replica_at: int | None = None
+    replica_id_we_voted_for: NodeId | None = None
+    #: The last epoch in which we may have voted for a new owner of the node's slots.
+    we_voted_to_replace_in_epoch: int = 0
+    we_voted_to_replace_at: int | None = None  # When we last may have done so.
+    #: The node's current epoch when it last endorsed us; see `epoch_reservations`.
+    endorsed_us_in_epoch: int = 0
+    #: The number of our last poll that the node has endorsed; see `polls`.
+    endorsed_poll: int = 0
+    #: When a third node last reported a claim of this node; see `slot_ownership`.
+    claim_reported_at: int | None = None
+    #: When we last promised not to vote for a new owner of the node's slots.
+    we_promised_no_failover_at: int | None = None
+    #: The number of our last question that the node answered with a promise.
+    promise_id_granted_to_us: int = 0
+    orphaned_at: int | None = None
+    inbound_link: Link | None = None
+    #: When to reconnect after a failed attempt.
+    reconnect_at: int | None = None
+    connect_failures: int = 0
+    #: The number of consecutive links that were too slow; see `links.backed_off_timeout_ms`.
+    consecutive_slow_links: int = 0
+    #: The node's most recent nodes.conf record; see `storage`.
+    cached_stored_node: StoredNode | None = field(default=None, repr=False)
+    #: If the node initiated the handshake, its ID. A different node may reply at the same address.
+    expected_id: NodeId | None = None
+
+    @property
+    def is_primary(self) -> bool:
+        """Whether the node is a primary. A node in handshake is neither primary nor replica."""
+        return self.flags & NodeFlag.PRIMARY != 0
+
+    @property
+    def is_replica(self) -> bool:
+        return self.flags & NodeFlag.REPLICA != 0
+
+    @property
+    def is_failed(self) -> bool:
+        """Whether a majority considers the node failed (FAIL)."""
+        return self.flags & NodeFlag.FAIL != 0
+
+    @property
+    def is_confirmed_failed(self) -> bool:
+        """Whether the node is flagged FAIL, excluding a flag only loaded from nodes.conf."""
+        return self.is_failed and self.failed_at is not None
+
+    @property
+    def must_be_replaced(self) -> bool:
+        """Whether one of the node's replicas should be elected in its place."""
+        return self.is_confirmed_failed or self.requests_replacement
+
+    @property
+    def is_suspected(self) -> bool:
+        """Whether we suspect that the node has failed (PFAIL)."""
+        return self.flags & NodeFlag.PFAIL != 0
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the node is flagged PFAIL or FAIL."""
+        return self.flags & FAILING_FLAGS != 0
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether the node is flagged PFAIL or FAIL, excluding early suspicion."""
+        return self.is_failing and not self.is_fast_failure
+
+    @property
+    def in_handshake(self) -> bool:
+        """Whether the node is in handshake, and so has a temporary ID."""
+        return self.flags & NodeFlag.HANDSHAKE != 0
+
+    @property
+    def has_address(self) -> bool:
+        """Whether the node's address is known."""
+        return not self.flags & NodeFlag.NOADDR and self.ip != "" and self.cport > 0
+
+    @property
+    def is_linked(self) -> bool:
+        """Whether the outbound link is up."""
+        return self.outbound_link is not None and self.outbound_link.is_up
+
+
+@define(eq=False)
+class ClusterState:
+    """A node's complete view of its cluster."""
+
+    myself: Node
+    #: Unix milliseconds minus monotonic milliseconds.
+    wall_offset_ms: int = 0
+    nodes: dict[NodeId, Node] = Factory(dict)
+    #: The other nodes in random order. Gossip sections rotate through this list.
+    gossip_order: list[Node] = Factory(list)
+    gossip_cursor: int = 0
+    #: The nodes without an outbound link, and those in handshake.
+    unlinked_nodes: dict[Node, None] = Factory(dict)
+    #: The nodes with a pending ping.
+    awaiting_pong: dict[Node, None] = Factory(dict)
+    #: For each reported node, each reporter's latest failure report.
+    failure_reports: dict[Node, dict[NodeId, FailureReport]] = Factory(dict)
+    #: In a large cluster, the number of nodes checked for overdue pings so far in this round.
+    ping_check_cursor: int = 0
+    #: The nodes that own slots; all of them are primaries.
+    slot_owners: dict[NodeId, Node] = Factory(dict)
+    replicas_vote: bool = False
+    #: The voters at the last tick, and whether they included nodes without slots.
+    voters_at_last_tick: tuple[tuple[NodeId, ...], bool] = ((), False)
+    #: Former voter sets that still count, and when they were replaced; see `former_voters`.
+    former_voters: dict[tuple[NodeId, ...], int] = Factory(dict)
+    #: Identifies a `cluster-join` cluster, and is 0 otherwise. See
+    #: `handshake.is_from_other_cluster`.
+    cluster_id_hash: int = 0
+    assigned_slots: int = field(default=0, repr=False)
+    #: Slots whose owner has stopped claiming them, and that no other node has claimed yet.
+    unclaimed_slots: int = field(default=0, repr=False)
+    current_epoch: int = 0
+    #: Messages cannot raise the current epoch beyond this; see `epochs.clamp_epochs`.
+    epoch_limit: int = 0
+    epoch_limit_renewed_at: int = 0
+    last_vote_epoch: int = 0
+    #: Only `GossipTurn.set_slot_record` changes it.
+    slot_record: SlotRecord = EMPTY_RECORD
+    #: The open slots of a primary. A replica only has its primary's, in the slot record.
+    migrating_to: dict[int, NodeId] = Factory(dict)
+    importing_from: dict[int, NodeId] = Factory(dict)
+    #: Slots that this node owns, but does not claim at the moment; see `open_slots`.
+    unadvertised_slots: set[int] = Factory(set)
+    #: The nodes that are said to have won our slots, and when we first asked each to confirm that.
+    #: See `claims.must_confirm_claim`.
+    unconfirmed_claims: dict[NodeId, int] = Factory(dict)
+    #: Persistent key-value state for durable shards and the planner.
+    extra_vars: dict[str, str] = Factory(dict)
+    #: The members of this node's durable shard. They aren't removed when another node forgets them.
+    shard_member_ids: tuple[NodeId, ...] = ()
+    #: The nodes that have forgotten this one, and the time until which each of them ignores it.
+    bans_against_myself: dict[NodeId, int] = Factory(dict)
+    banned_until: dict[NodeId, int] = Factory(dict)
+    links: dict[LinkId, Link] = Factory(dict)
+    next_link_id: LinkId = 1
+    availability: Availability = Factory(Availability)
+    #: False while `cluster-require-full-coverage` stops the cluster.
+    has_slot_coverage: bool = False
+    own_replacement_requested_at: int = 0
+    promise_request: PromiseRequest = Factory(PromiseRequest)
+    epoch_reservation: EpochReservation = Factory(EpochReservation)
+    poll: Poll = Factory(Poll)
+    epoch_collision: Collision | None = None
+    #: When this node became a voter, as observed on a tick.
+    voter_since: int | None = None
+    #: Vote requests that were denied only because of a promise, with their arrival times; see
+    #: `voting`.
+    deferred_vote_requests: dict[NodeId, tuple[int, FailoverAuthRequest]] = Factory(dict)
+    #: The primary in the most recent `BecomeReplica` output.
+    replicating_from: NodeId | None = None
+    election: Election | None = None
+    #: The earliest time for the next automatic election after a failed one.
+    election_retry_at: int | None = None
+    manual_failover: ManualFailover | None = None
+    fencing: FencingState = Factory(FencingState)
+    offset_announcements: OffsetAnnouncements = Factory(OffsetAnnouncements)
+    data_wait: DataWait | None = None
+    #: The last reported reason for not starting a failover, so that it is not repeated.
+    no_election_reason: NoElectionReason | None = None
+    ticks: int = 0
+    #: Whether a handshake has added a member that the other members may not have discovered.
+    has_members_to_introduce: bool = False
+    #: Whether a change has to be saved at the next tick.
+    save_is_due: bool = False
+    #: Whether that change must be synced to disk before the next packet is sent.
+    fsync_is_due: bool = False
+    #: In a large cluster, when each node last replied to some node.
+    liveness: Liveness = Factory(Liveness)
+    #: Nodes that replied recently and that we haven't gossiped about yet.
+    recently_replied: dict[Node, None] = Factory(dict)
+    #: The cached gossip section for our heartbeats.
+    cached_gossip_section: tuple[GossipEntry, ...] | None = None
+    #: False if all primaries had replicas, and no node has changed since.
+    may_have_orphaned_primaries: bool = True
+    dropped_packet_types: frozenset[int] = frozenset()
+    #: Whether dropping a message in `dropped_packet_types` also closes its link.
+    closes_link_on_packet_drop: bool = False
+    sent_message_counts: dict[int, int] = Factory(dict)
+    received_message_counts: dict[int, int] = Factory(dict)
+
+    def __attrs_post_init__(self) -> None:
+        self.nodes[self.myself.node_id] = self.myself
+
+    @property
+    def is_ok(self) -> bool:
+        """Whether this node answers clients (`cluster_state` in CLUSTER INFO)."""
+        return self.has_slot_coverage and self.availability.serves_clients
+
+    # ---- nodes ----
+
+    @property
+    def is_large_cluster(self) -> bool:
+        """Whether the cluster is large enough to rely on gossip."""
+        return len(self.gossip_order) > LARGE_CLUSTER_THRESHOLD
+
+    def other_nodes(self) -> Iterator[Node]:
+        """Iterate over all other nodes, including those in handshake."""
+        return (node for node in self.nodes.values() if node is not self.myself)
+
+    def other_members(self) -> Iterator[Node]:
+        """Iterate over all other nodes, excluding those in handshake."""
+        return (node for node in self.other_nodes() if not node.in_handshake)
+
+    def find_member(self, node_id: NodeId) -> Node | None:
+        """Return the member with this ID, or None."""
+        node = self.nodes.get(node_id)
+        return None if node is None or node.in_handshake else node
+
+    def primary_of(self, node: Node) -> Node | None:
+        """Return a replica's primary, or None if it isn't known."""
+        return None if node.replica_of is None else self.nodes.get(node.replica_of)
+
+    def shard_primary(self, node: Node) -> Node | None:
+        """Return the node itself if it's a primary, and otherwise its primary."""
+        return node if node.is_primary else self.primary_of(node)
+
+    def replicas_of(self, primary: Node) -> list[Node]:
+        """Return a primary's replicas, sorted by ID. This may include `myself`."""
+        found = [node for node in self.nodes.values() if node.replica_of == primary.node_id]
+        return sorted(found, key=lambda node: node.node_id)
+
+    def add_node(self, node: Node, rng: RandomGenerator) -> None:
+        """Add a node."""
+        self.nodes[node.node_id] = node
+        self.gossip_order.insert(rng.randrange(len(self.gossip_order) + 1), node)
+        self.unlinked_nodes[node] = None
+        if node.ping_sent_at is not None:
+            self.awaiting_pong[node] = None
+
+    def change_node_id(self, node: Node, node_id: NodeId) -> None:
+        """Change a node's ID, for example at the end of its handshake."""
+        del self.nodes[node.node_id]
+        node.node_id = node_id
+        self.nodes[node_id] = node
+
+    def remove_node(self, node: Node) -> None:
+        """Remove a node. Its links must already be closed."""
+        del self.nodes[node.node_id]
+        self.gossip_order.remove(node)
+        self.unlinked_nodes.pop(node, None)
+        self.awaiting_pong.pop(node, None)
+        self.failure_reports.pop(node, None)
+        self.recently_replied.pop(node, None)
+        self.liveness.unmark_healthy(node.node_id)
+        self.cached_gossip_section = None
+
+    def start_awaiting_pong(self, node: Node, now: int) -> None:
+        """Start waiting for a node's reply, unless we're already waiting."""
+        if node.ping_sent_at is None:
+            node.ping_sent_at = now
+            self.awaiting_pong[node] = None
+
+    def record_pong(self, node: Node, now: int) -> None:
+        """Record a node's reply and stop waiting for it."""
+        node.pong_received_at, link = now, node.outbound_link
+        if link is not None and link.unanswered_ping_count:
+            link.unanswered_ping_count -= 1
+        if link is not None and link.stale_ping_count:
+            link.stale_ping_count -= 1
+        else:
+            node.replied_to_us_at = now
+        node.ping_sent_at = None
+        self.awaiting_pong.pop(node, None)
+
+    def set_unhealthy_flag(self, node: Node, flag: int, *, instead_of: int = NodeFlag.NONE) -> None:
+        """Flag a node as failing or without an address."""
+        node.flags = node.flags & ~instead_of | flag
+        self.liveness.unmark_healthy(node.node_id)
+
+    # ---- links ----
+
+    def mark_outbound_link_up(self, link: Link) -> None:
+        """Record that an outbound link is up."""
+        node = link.node
+        if node is not None and not node.in_handshake:
+            self.unlinked_nodes.pop(node, None)
+
+    def detach_link(self, link: Link) -> None:
+        """Dissociate a link from its node."""
+        node, link.node = link.node, None
+        if node is not None and node.outbound_link is link:
+            node.outbound_link = None
+            self.unlinked_nodes[node] = None
+        if node is not None and node.inbound_link is link:
+            node.inbound_link = None
+
+    # ---- slots ----
+
+    def owner_of(self, slot: int) -> Node | None:
+        """Return the owner of a slot, or None if it's unassigned."""
+        bit = 1 << slot
+        return next((node for node in self.slot_owners.values() if node.slot_mask & bit), None)
+
+    @property
+    def unadvertised_slot_mask(self) -> int:
+        """The slots that this node doesn't claim, as it might win them back from their target."""
+        release = self.slot_record.release
+        mask = sum(1 << slot for slot in self.unadvertised_slots & self.migrating_to.keys())
+        if release is not None and self.myself.config_epoch > release.epoch:
+            mask |= release.slots
+        return mask
+
+    def is_responsible_for_keys(self, primary: Node) -> bool:
+        """Return whether the primary of this node's shard owns slots, or is migrating any."""
+        return bool(primary.slot_mask) or self.slot_record.is_unfinished
+
+    def assign_slots(self, mask: int, owner: Node | None) -> dict[NodeId, int]:
+        """Assign slots to `owner`, or unassign them. Return the mask each former owner lost."""
+        lost: dict[NodeId, int] = {}
+        # Skip the scan if none of the slots is assigned, since it's slow in a large cluster.
+        for node in list(self.slot_owners.values()) if self.assigned_slots & mask else ():
+            taken = node.slot_mask & mask
+            if taken and node is not owner:
+                lost[node.node_id] = taken
+                self._set_slot_mask(node, node.slot_mask & ~taken)
+        if owner is None:
+            self.assigned_slots &= ~mask
+        else:
+            self.assigned_slots |= mask
+            self._set_slot_mask(owner, owner.slot_mask | mask if owner.slot_mask else mask)
+        self.unclaimed_slots &= ~mask
+        if owner is not self.myself:
+            for slot in [slot for slot in self.migrating_to if mask >> slot & 1]:
+                del self.migrating_to[slot]
+        return lost
+
+    def _set_slot_mask(self, node: Node, mask: int) -> None:
+        # Replicas usually join last, so start the search there.
+        others = reversed(self.nodes.values())
+        if mask and not node.slot_mask and any(other.replica_of for other in others):
+            # If the cluster has any replicas, a primary becomes a migration target with its first
+            # slot.
+            node.flags |= NodeFlag.MIGRATE_TO
+        if node.slot_mask:
+            _drop_outdated_bitmaps(len(self.nodes))
+        node.slot_mask = mask
+        node.slots = mask_to_bitmap(mask)
+        if mask:
+            self.slot_owners[node.node_id] = node
+        else:
+            self.slot_owners.pop(node.node_id, None)
+
+    # ---- votes ----
+
+    @property
+    def voters(self) -> dict[NodeId, Node]:
+        """The nodes that may vote; see `electorate`."""
+        return (
+            select_voters(self.slot_owners, self.nodes) if self.replicas_vote else self.slot_owners
+        )
+
+    def is_voter(self, node: Node) -> bool:
+        """Return whether a node may vote."""
+        return node.node_id in self.voters
+
+    @property
+    def quorum(self) -> int:
+        """The number of votes needed for a majority. Failed voters are included in the total."""
+        return len(self.voters) // 2 + 1
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether this node reaches a quorum of the voters."""
+        return sum(not node.is_failing for node in self.voters.values()) >= self.quorum
+
+    # ---- time ----
+
+    def to_unix_ms(self, at: int | None) -> int:
+        """Convert a monotonic time to Unix milliseconds, or None to 0."""
+        return 0 if at is None else max(0, at + self.wall_offset_ms)
+
+    def count_message(self, counts: dict[int, int], message_type: int) -> None:
+        """Count a message for CLUSTER INFO."""
+        counts[message_type] = counts.get(message_type, 0) + 1

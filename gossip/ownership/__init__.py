@@ -1,0 +1,1 @@
+"""When a slot changes its owner, and how conflicting claims are resolved."""

@@ -1,0 +1,244 @@
+"""Resolve slot ownership when a node claims slots.
+
+1. If a slot is unassigned, or its owner has stopped claiming it, the first claimer gets it.
+2. Otherwise, the greater config epoch wins. A losing claimer is sent an UPDATE about the owner, so
+   that all nodes converge on the same slot table.
+3. An importing mark remains until an operator removes it, even if the slot changes owners. If the
+   source fails over, the mark is updated to refer to its successor. A slot that is being handed
+   over goes to its target even if the epochs are equal.
+4. An owner that stops claiming a slot remains its owner, but the slot is omitted from UPDATEs.
+5. A primary that loses its last slot becomes a replica of the new owner, as do its replicas,
+   unless its slot record has unfinished work. A primary that loses only some of its slots deletes
+   any remaining keys in them.
+6. A replaced primary that keeps slots, because its successor didn't know about them, takes a new
+   shard ID. Otherwise, copies of different slots would be compared as versions of the same data.
+7. A successor doesn't claim the slots in the slot record at first, or slots that its primary gave
+   up. If only those remain, the whole shard follows it, and no node deletes any keys.
+
+For example, suppose A, B and C are primaries, and A1 is a replica of A. While A is partitioned, A1
+is elected with config epoch 4 and claims A's slots. When A returns, it still claims them with
+epoch 1, so B replies with an UPDATE stating that A1 owns them with epoch 4. A now has no slots, and
+becomes a replica of A1.
+
+A claim's epoch and slots come from the same packet, and are accepted or rejected together.
+"""
+
+from ...slots.slotset import SlotSet
+from ..actions import open_slots, succession
+from ..actions.epochs import raise_current_epoch
+from ..actions.packets import send_ping
+from ..actions.roles import become_replica, record_role, resolve_chained_replication, set_shard_id
+from ..elections.manual_failover import PRIMARY_EXTRA_PAUSE_MS
+from ..model import events, outputs, reasons
+from ..model.slot_record import EMPTY_RECORD
+from ..model.state import Link, Node, bitmap_to_mask, mask_to_bitmap, slots_in
+from ..model.storage import new_node_id
+from ..model.turn import GossipTurn
+from ..protocol.messages import Update
+
+
+def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -> None:
+    """Handle a slot claim, received either directly from the claimer or via an UPDATE."""
+    state, myself = turn.state, turn.state.myself
+    claimed = bitmap_to_mask(slots)
+    state.unclaimed_slots &= ~(claimed & claimer.slot_mask)
+    state.unclaimed_slots |= claimer.slot_mask & ~claimed
+    our_primary = state.shard_primary(myself)
+    taken = _slots_won_by_claim(turn, claimer, config_epoch, claimed)
+    taken_from_our_primary = 0 if our_primary is None else taken & our_primary.slot_mask
+    taken_from_me = taken & myself.slot_mask
+    # The keys of released slots are only deleted when their handover ends.
+    dirty = _slots_with_keys(turn, taken_from_me & ~state.slot_record.released_slots)
+    if taken:
+        for former_id in turn.assign_slots(taken, claimer):
+            former = state.nodes[former_id]
+            if not former.slot_mask and former.shard_id == claimer.shard_id:
+                open_slots.retarget_migrations_to_successor(turn, former, claimer)
+        # If a crash loses this change, a claimer with a greater epoch simply wins again. Any other
+        # claimer wouldn't, so sync in that case.
+        turn.schedule_save(sync=taken_from_me != 0 and config_epoch <= myself.config_epoch)
+        turn.emit(events.SlotsTaken(claimer.node_id, mask_to_bitmap(taken), config_epoch))
+        # Our own election may have been waiting for the claimer's election to finish.
+        turn.must_check_election = turn.must_check_election or state.election is not None
+    # If replica migration is disabled, only follow a node that claims exactly the slots it just
+    # took from us.
+    may_follow = turn.config.allow_replica_migration or taken_from_our_primary == claimed
+    is_successor = claimer.shard_id == myself.shard_id
+    may_follow &= not (state.slot_record.arriving_slots or state.slot_record.release)
+    may_follow = is_successor or (may_follow and turn.config.may_auto_change_shard)
+    if (
+        our_primary is not None
+        and taken_from_our_primary
+        and not our_primary.slot_mask
+        and may_follow
+    ):
+        reason = reasons.RoleChangeReason.LOST_LAST_SLOT
+        if our_primary is not myself:
+            reason = reasons.RoleChangeReason.PRIMARY_LOST_LAST_SLOT
+        become_replica(turn, claimer, reason)
+        return
+    if taken_from_our_primary and is_successor and _has_only_moving_slots(turn):
+        _follow_successor(turn, claimer)
+        return
+    is_split = taken_from_me and myself.slot_mask and is_successor
+    if is_split and turn.config.may_auto_change_shard:
+        set_shard_id(turn, myself, new_node_id(turn.rng))
+        # The successor answers the offers to the old shard.
+        turn.set_slot_record(state.slot_record.without_gained_slots(~myself.slot_mask))
+        turn.schedule_save(sync=True)
+        turn.must_broadcast_pong = True
+    resolve_chained_replication(turn)
+    if dirty and myself.is_primary:
+        turn.request_local_action(outputs.DeleteKeysInSlots(mask_to_bitmap(dirty)))
+
+
+def _has_only_moving_slots(turn: GossipTurn) -> bool:
+    """Return whether our primary, or this node, only has slots that a successor wouldn't claim."""
+    state = turn.state
+    our_primary = state.shard_primary(state.myself)
+    if our_primary is None or turn.config.is_durable:
+        return False
+    record = state.slot_record
+    moving = record.leaving_slots | record.arriving_slots | record.retained_slots
+    return not our_primary.slot_mask & ~state.unclaimed_slots & ~moving
+
+
+def _find_successor(turn: GossipTurn, primary: Node) -> Node | None:
+    """Return a node that has replaced this shard's primary, even if it claims no slots."""
+    for node in turn.state.other_members():
+        if (
+            node.is_primary
+            and node.shard_id == primary.shard_id
+            and node.config_epoch > primary.config_epoch
+            # Redis keeps its shard ID after CLUSTER RESET, so it may be in another shard by now.
+            and (node.supports_data_history or turn.state.slot_record.is_unfinished)
+            and (node.slot_mask or succession.peer_has_newer_data(turn, node))
+        ):
+            return node
+    return None
+
+
+def _follow_successor(turn: GossipTurn, successor: Node) -> None:
+    """Become a replica of a successor that hasn't claimed all the slots of this shard."""
+    myself, manual = turn.state.myself, turn.state.manual_failover
+    if myself.is_replica:
+        become_replica(turn, successor, reasons.RoleChangeReason.PRIMARY_LOST_LAST_SLOT)
+    elif manual is None or turn.now >= manual.ends_at - PRIMARY_EXTRA_PAUSE_MS:
+        # The successor already serves these slots. They can only remain assigned to this node while
+        # a manual failover pauses its writes.
+        turn.assign_slots(myself.slot_mask, None)
+        become_replica(turn, successor, reasons.RoleChangeReason.LOST_LAST_SLOT)
+
+
+def must_confirm_claim(
+    turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes, link: Link | None
+) -> bool:
+    """Return whether a claim must be confirmed before this node gives up slots.
+
+    Without `cluster-secret`, anything that can connect to the bus port can impersonate a member.
+    Before giving up data, this node therefore pings the claimer over an outbound link; if the claim
+    is genuine, the reply repeats it. If there's no reply, the claim is accepted after the node
+    timeout, because the successor may only be reachable in one direction.
+
+    The claim is usually genuine, so this node acknowledges no writes while it waits. See
+    `availability` and `fencing`.
+    """
+    myself, unconfirmed = turn.state.myself, turn.state.unconfirmed_claims
+    if turn.config.is_bus_authenticated or (link is not None and link is claimer.outbound_link):
+        unconfirmed.pop(claimer.node_id, None)
+        return False
+    if not bitmap_to_mask(slots) & myself.slot_mask or config_epoch <= myself.config_epoch:
+        return False
+    if claimer.node_id not in unconfirmed:
+        unconfirmed[claimer.node_id] = turn.now
+        turn.emit(events.ClaimUnconfirmed(claimer.node_id))
+    elif turn.now - unconfirmed[claimer.node_id] > turn.config.node_timeout_ms:
+        del unconfirmed[claimer.node_id]
+        return False
+    # If there's no link yet, the ping is sent once the link is established.
+    send_ping(turn, claimer)
+    return True
+
+
+def on_tick(turn: GossipTurn) -> None:
+    """Stop waiting for a successor's remaining claims, and drop obsolete unconfirmed claims."""
+    state, myself = turn.state, turn.state.myself
+    primary = state.shard_primary(myself)
+    has_migrated = state.slot_record != EMPTY_RECORD
+    if has_migrated and primary is not None and _has_only_moving_slots(turn):
+        successor = _find_successor(turn, primary)
+        if successor is not None:
+            _follow_successor(turn, successor)
+    for claimer_id, since in list(state.unconfirmed_claims.items()):
+        if not state.myself.slot_mask or turn.now - since > 2 * turn.config.node_timeout_ms:
+            del state.unconfirmed_claims[claimer_id]
+
+
+def _slots_won_by_claim(turn: GossipTurn, claimer: Node, config_epoch: int, claimed: int) -> int:
+    """Return the mask of claimed slots that the claimer wins."""
+    state = turn.state
+    newly_claimed = claimed & ~claimer.slot_mask
+    if not newly_claimed:
+        return 0
+    won = newly_claimed & (state.unclaimed_slots | ~state.assigned_slots)
+    for owner in state.slot_owners.values():
+        if owner.config_epoch < config_epoch:
+            won |= owner.slot_mask & newly_claimed
+    handed_over = newly_claimed & _slots_migrating_to_claimer(turn, claimer)
+    if config_epoch != state.myself.config_epoch:
+        handed_over &= turn.state.unadvertised_slot_mask
+    won |= handed_over
+    release = state.slot_record.release
+    # A predecessor may have taken the slots back, but it did so for this shard.
+    is_other_shard = claimer.shard_id != state.myself.shard_id
+    if release is not None and config_epoch > release.epoch and is_other_shard:
+        # This node's own epoch may be even greater, but it hasn't claimed these slots with it.
+        won |= newly_claimed & release.slots & state.myself.slot_mask
+    return won
+
+
+def _slots_migrating_to_claimer(turn: GossipTurn, claimer: Node) -> int:
+    """Return the mask of our slots that an operator is migrating to the claimer.
+
+    This node and the target may take the same new epoch concurrently, since CLUSTER BUMPEPOCH
+    doesn't require a vote. Resolving that collision could give this node the greater epoch, and it
+    would win back a slot that the target has already taken. To avoid this, the target wins with an
+    equal epoch, or even with a smaller one if this node is withholding the slot.
+    """
+    migrations = turn.state.migrating_to.items()
+    return sum(1 << slot for slot, target in migrations if target == claimer.node_id)
+
+
+def _slots_with_keys(turn: GossipTurn, mask: int) -> int:
+    return SlotSet.of(filter(turn.local_data.count_keys_in_slot, slots_in(mask))).mask
+
+
+def on_update_packet(turn: GossipTurn, sender: Node, message: Update) -> None:
+    """Handle an UPDATE, in which a member reports the slots that another node owns."""
+    state = turn.state
+    node = state.find_member(message.node_id)
+    reason = None
+    if message.config_epoch > state.epoch_limit:
+        # The owner will send its own heartbeat.
+        reason = reasons.DropReason.ABSURD_EPOCH
+    elif node is None:
+        reason = reasons.DropReason.UNKNOWN_SUBJECT
+    elif node is state.myself:
+        reason = reasons.DropReason.ABOUT_MYSELF
+        # The UPDATE may describe an earlier incarnation of this node, so our next claim needs a
+        # greater epoch.
+        raise_current_epoch(turn, message.config_epoch)
+    elif node.config_epoch >= message.config_epoch:
+        reason = reasons.DropReason.OLD_NEWS
+    if reason is not None or node is None:
+        turn.emit(
+            events.MessageDropped(sender.node_id, reason or reasons.DropReason.UNKNOWN_SUBJECT)
+        )
+        return
+    if must_confirm_claim(turn, node, message.config_epoch, message.slots, None):
+        return
+    record_role(turn, node, None)
+    node.config_epoch = message.config_epoch
+    raise_current_epoch(turn, message.config_epoch)
+    turn.schedule_save(sync=True)
+    on_claim(turn, node, message.config_epoch, message.slots)

@@ -1,0 +1,1 @@
+"""The messages of the cluster bus, and their encoding."""

@@ -1,0 +1,1 @@
+"""When a node serves clients, and when a primary stops accepting writes."""

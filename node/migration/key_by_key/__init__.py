@@ -1,0 +1,1 @@
+"""Key-by-key migration: MIGRATE, and the waits of MIGRATING and IMPORTING slots."""

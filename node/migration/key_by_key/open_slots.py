@@ -1,0 +1,205 @@
+"""The waits that make a key-by-key migration survive a failover of either shard.
+
+* The source redirects no client with ASK, and migrates no key, until its MIGRATING mark is settled.
+  A successor without the mark would create the key again, or serve an old value.
+* The target settles each batch of MIGRATE before the source deletes it (`transfers.py`).
+* The target only takes the slot once a majority has endorsed it. A replaced primary would
+  otherwise win back all of its slots with its new epoch.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from ....gossip.model import commands
+from ....gossip.ownership.epoch_reservations import (
+    FAILOVER_IN_PROGRESS_ERROR,
+    NO_MAJORITY_ERROR,
+    check_is_serving,
+    has_greatest_config_epoch,
+)
+from ....slots.hashing import key_slot
+from ...cluster.cluster import Cluster
+from ...cluster.settling import SettleError, Settlement, Subject
+from ...dispatch.clients import Clients
+from ...dispatch.context import NodeContext
+from ...dispatch.holds import RequestHolds
+from ...dispatch.session import Session, Wait
+from ...errors import FORCED_UNBLOCK, CommandError
+from ...persistence.status import Persistence
+from ...resp.encoder import OK
+
+#: A target without an AOF saves a snapshot once no keys have arrived for this long.
+_SNAPSHOT_DELAY_MS: Final = 1000
+
+
+class OpenSlotWaits:
+    """Delays the requests and replies that depend on a node's open slots."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        clients: Clients,
+        holds: RequestHolds,
+        persistence: Persistence,
+        cluster: Cluster,
+    ) -> None:
+        self._context = context
+        self._clients = clients
+        self._holds = holds
+        self._persistence = persistence
+        self._cluster = cluster
+        self._state = cluster.core.state
+        self._settler = cluster.settler
+        self._settled_slots: set[int] = set()
+        self._settling_slots: set[int] = set()
+        self._mark_settlement: Settlement | None = None
+        #: Whether deletions from before this node's promotion or restart may be unsettled.
+        self._has_inherited_marks = bool(self._state.migrating_to)
+        self._callbacks: dict[Settlement, Callable[[], None]] = {}
+        #: Blocked clients, with functions that return their replies, or None to keep waiting.
+        self._blocked: dict[Session, Callable[[], bytes | None]] = {}
+        self._snapshot_due_ms: int | None = None
+        cluster.slot_record_listeners.append(self._hold_unsettled_slots)
+        cluster.migration_steps.add(self._advance)
+
+    # --- the source -------------------------------------------------------------------------------
+
+    def _hold_unsettled_slots(self) -> None:
+        migrating = self._state.migrating_to.keys()
+        self._settled_slots &= migrating
+        self._settling_slots &= migrating
+        if not self._settling_slots:
+            self._mark_settlement = None
+        if self._state.myself.is_replica:
+            self._has_inherited_marks = bool(self._state.slot_record.migrating_to)
+        is_serving = self._cluster.is_serving_primary
+        self._holds.hold_missing_keys(migrating - self._settled_slots if is_serving else ())
+
+    def _settle_marks(self) -> str | None:
+        while len(self._settled_slots) < len(self._state.migrating_to):
+            if self._mark_settlement is None:
+                self._settling_slots = self._state.migrating_to.keys() - self._settled_slots
+                subject = Subject.WRITES if self._has_inherited_marks else Subject.RECORD
+                self._mark_settlement = self._settler.start(subject)
+            if awaited := self._settler.check(self._mark_settlement):
+                return awaited
+            self._settled_slots |= self._settling_slots
+            self._settling_slots, self._has_inherited_marks = set(), False
+            self._hold_unsettled_slots()
+        return None
+
+    def is_mark_unsettled(self, slot: int) -> bool:
+        """Return whether a slot is migrating, but a successor may not know that."""
+        return slot in self._state.migrating_to and slot not in self._settled_slots
+
+    def reply_when_mark_is_settled(self, session: Session, slot: int, timeout_ms: int) -> bytes:
+        """Answer SETSLOT MIGRATING. If the slot is empty, nothing else waits for its mark."""
+        clock = self._context.clock
+        deadline_ms = clock.monotonic_ms + (timeout_ms or inf)
+
+        def attempt() -> bytes | None:
+            if self._state.myself.is_replica:
+                raise FORCED_UNBLOCK
+            if not self.is_mark_unsettled(slot):
+                return OK
+            if clock.monotonic_ms > deadline_ms:
+                raise CommandError(
+                    b"NOREPLICAS Slot %d is marked as migrating, but not on all replicas yet. "
+                    b"Repeat this command before you continue" % slot
+                )
+            return None
+
+        return self._reply_when_ready(session, attempt)
+
+    def call_when_settled(self, callback: Callable[[], None]) -> None:
+        """Call a function once all writes so far are settled, or this node has been demoted."""
+        self._callbacks[self._settler.start(Subject.WRITES)] = callback
+        self._cluster.migration_steps.advance()
+
+    # --- the target -------------------------------------------------------------------------------
+
+    def reply_when_keys_are_settled(self, session: Session) -> bytes:
+        """Answer the request that ends a batch of MIGRATE."""
+        self._snapshot_due_ms = self._context.clock.monotonic_ms + _SNAPSHOT_DELAY_MS
+        settlement = self._settler.start(Subject.COPIED_KEYS)
+
+        def attempt() -> bytes | None:
+            try:
+                return None if self._settler.check(settlement) else OK
+            except SettleError as failure:
+                raise CommandError(f"NOREPLICAS {failure}".encode()) from None
+
+        reply = self._reply_when_ready(session, attempt)
+        if not reply:
+            self._cluster.unsettled_key_senders.add(session)
+        return reply
+
+    def may_discard(self, key: bytes) -> bool:
+        """Return False if this node owns the slot, where clients may have changed a copied key."""
+        return key_slot(key) in self._state.importing_from
+
+    def run_when_endorsed(
+        self, session: Session, timeout_ms: int, take_slot: Callable[[], bytes]
+    ) -> bytes:
+        """Reply with the result of `take_slot`, once a majority allows it. 0 means no timeout."""
+        clock = self._context.clock
+        deadline_ms = clock.monotonic_ms + (timeout_ms or inf)
+        poll_number = self._settler.start_poll()
+
+        def attempt() -> bytes | None:
+            if (refusal := self._refusal_to_take_slot(poll_number)) is None:
+                return take_slot()
+            if self._state.myself.is_replica or clock.monotonic_ms > deadline_ms:
+                raise CommandError(b"ERR " + refusal.error_message.encode())
+            return None
+
+        return self._reply_when_ready(session, attempt)
+
+    def _refusal_to_take_slot(self, poll_number: int) -> commands.Refused | None:
+        if self._state.manual_failover is not None:
+            return FAILOVER_IN_PROGRESS_ERROR
+        if refusal := check_is_serving(self._state):
+            return refusal
+        if not has_greatest_config_epoch(self._state):
+            answer = self._cluster.run_command(commands.ReserveEpoch())
+            if isinstance(answer, commands.Refused):
+                return answer
+        return None if self._settler.is_endorsed(poll_number) else NO_MAJORITY_ERROR
+
+    # --- waiting ----------------------------------------------------------------------------------
+
+    def _reply_when_ready(self, session: Session, attempt: Callable[[], bytes | None]) -> bytes:
+        if (reply := attempt()) is not None:
+            return reply
+        self._blocked[session] = attempt
+        return self._clients.park(
+            session, Wait("migrating", None, bytes, lambda: self._unblock(session))
+        )
+
+    def _unblock(self, session: Session) -> None:
+        self._blocked.pop(session, None)
+        self._cluster.unsettled_key_senders.discard(session)
+
+    def _advance(self) -> str | None:
+        awaited = self._settle_marks()
+        for settlement in list(self._callbacks):
+            try:
+                reason = self._settler.check(settlement)
+            except SettleError:
+                reason = None
+            if reason is None:
+                self._callbacks.pop(settlement)()
+            awaited = awaited or reason
+        for session, attempt in list(self._blocked.items()):
+            reply: bytes | CommandError | None
+            try:
+                reply = attempt()
+            except CommandError as failure:
+                reply = failure
+            if reply is not None:
+                self._clients.unpark(session, reply)
+        if self._context.clock.monotonic_ms >= (self._snapshot_due_ms or inf):
+            self._snapshot_due_ms = None
+            self._persistence.request_snapshot_without_aof()
+        return awaited and f"Requests for migrated keys are waiting for {awaited}"

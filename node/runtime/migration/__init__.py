@@ -1,0 +1,1 @@
+"""The connections and tasks that move keys and slots to other nodes."""

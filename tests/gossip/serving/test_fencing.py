@@ -1,0 +1,181 @@
+"""A primary holds back writes while a replica could be elected without its knowledge."""
+
+import pytest
+
+from clustrio.gossip.actions.packets import send_ping
+from clustrio.gossip.model import events
+from clustrio.gossip.model.commands import Failover
+from clustrio.gossip.model.outputs import BecomeReplica, PhaseChanged
+from clustrio.gossip.protocol import messages
+
+from ...support.gossip_world import World
+
+NODE_TIMEOUT_MS = 4_000
+WRITES_HELD_EVENT = events.WritesHeld(True)
+
+
+def make_cluster(primaries: int = 3, replicas: int = 1, **options: object) -> World:
+    options = {"allows_fast_failover": True, **options}
+    return World(assigns_distinct_epochs=True).cluster(
+        primaries, replicas, node_timeout_ms=NODE_TIMEOUT_MS, **options
+    )
+
+
+def measure_writable_ms(world: World, duration_ms: int) -> int:
+    """Write to A every 10 ms, and return for how many milliseconds it accepted the writes."""
+    primary, accepted_ms = world.sims["A"], 0
+    for _ in range(duration_ms // 10):
+        if primary.may_write(0):
+            primary.own_offset += 1
+            accepted_ms += 10
+        world.run(10)
+    return accepted_ms
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("primaries", "replicas"), [(3, 1), (3, 2), (1, 2)])
+def test_partitioned_primary_stops_writes_within_half_a_second(
+    primaries: int, replicas: int
+) -> None:
+    world = make_cluster(primaries, replicas, replicas_vote=True)
+    assert measure_writable_ms(world, 1_000) == 1_000
+    world.cut("A")
+    assert measure_writable_ms(world, 2_000) <= 550
+    assert world.sims["A"].core.state.is_ok
+    world.heal()
+    world.run_until(lambda: world.sims["A"].core.state.myself.is_replica, NODE_TIMEOUT_MS)
+
+
+@pytest.mark.parametrize(("primaries", "replicas", "names"), [(3, 2, "AD"), (1, 4, "AB")])
+def test_primary_in_minority_stops_writes_even_if_it_reaches_a_replica(
+    primaries: int, replicas: int, names: str
+) -> None:
+    """A still reaches one of its replicas, which is also one of five voters in the second case."""
+    world = make_cluster(primaries, replicas, replicas_vote=True)
+    world.cut(*names)
+    assert measure_writable_ms(world, 1_500) <= 550
+
+
+def test_idle_primary_also_holds_writes_when_partitioned() -> None:
+    world = make_cluster()
+    world.cut("A")
+    world.run(2_000)
+    assert not world.sims["A"].may_write(0)
+
+
+@pytest.mark.parametrize(
+    ("primaries", "replicas", "frozen"), [(3, 1, "D"), (3, 1, "BC"), (3, 0, "BC"), (2, 1, "BC")]
+)
+def test_primary_accepts_writes_while_no_replica_can_be_elected(
+    primaries: int, replicas: int, frozen: str
+) -> None:
+    world = make_cluster(primaries, replicas)
+    for name in frozen:
+        world.freeze(name)
+    assert measure_writable_ms(world, NODE_TIMEOUT_MS - 500) == NODE_TIMEOUT_MS - 500
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "option", [{"allows_fast_failover": False}, {"prefers_restart_to_failover": True}]
+)
+@pytest.mark.parametrize("phase_ms", range(0, 1_000, 200))
+def test_without_fast_failover_writes_stop_before_node_timeout(
+    option: dict[str, bool], phase_ms: int
+) -> None:
+    world = make_cluster(3, 1, **option)
+    # A primary that has only just started is fenced sooner.
+    world.run(3 * NODE_TIMEOUT_MS + phase_ms)
+    world.cut("A")
+    assert (
+        NODE_TIMEOUT_MS // 4
+        < measure_writable_ms(world, 2 * NODE_TIMEOUT_MS)
+        <= NODE_TIMEOUT_MS - 200
+    )
+    assert world.events(events.ElectionWon, "D")
+    assert not world.sims["A"].is_write_fenced, "after the timeout, clients get CLUSTERDOWN"
+
+
+def test_pongs_from_voters_do_not_release_writes_on_replaced_primary() -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    world.cut("A")
+    measure_writable_ms(world, 600)
+    world.sims["D"].run_command_ok(Failover(force=True))
+    world.run_until(lambda: world.sims["D"].myself.is_primary, NODE_TIMEOUT_MS // 2)
+    primary.changes.clear()
+    # A receives messages from the voters, but none from or about its successor yet.
+    world.drop = lambda sender, _, message: sender == "D" or isinstance(message, messages.Update)
+    world.heal()
+    healed_at = world.now
+    world.run_until(lambda: primary.view_of("B").replied_to_us_at > healed_at, NODE_TIMEOUT_MS // 2)
+    assert measure_writable_ms(world, 300) == 0
+    world.drop = lambda sender, receiver, message: False
+    world.run_until(lambda: primary.myself.is_replica)
+    kinds = [type(change) for change in primary.changes]
+    assert kinds.index(BecomeReplica) < kinds.index(PhaseChanged)
+
+
+@pytest.mark.parametrize(("stall_ms", "is_held"), [(500, False), (1_000, True)])
+def test_primary_only_holds_writes_after_a_stall_in_which_it_could_have_been_replaced(
+    stall_ms: int, is_held: bool
+) -> None:
+    world = make_cluster()
+    measure_writable_ms(world, 500)
+    world.freeze("A")
+    world.run(stall_ms)
+    world.thaw("A")
+    world.run(300)
+    assert world.events().count(WRITES_HELD_EVENT) == is_held
+    assert measure_writable_ms(world, 500) >= 500
+
+
+@pytest.mark.slow
+def test_primary_holds_writes_when_its_last_live_replica_follows_a_failed_one() -> None:
+    """The primary only hears that its replica has a new primary, not that this one was elected."""
+    world = make_cluster(3, 2, is_bus_authenticated=True)
+    primary = world.sims["A"]
+    successor, sibling = (
+        name for name, sim in world.sims.items() if sim.myself.replica_of == primary.myself.node_id
+    )
+    world.cut(successor)
+    world.run_until(lambda: primary.view_of(successor).is_failed, 3 * NODE_TIMEOUT_MS)
+    world.drop = lambda sender, receiver, _: {sender, receiver} == {"A", successor}
+    world.heal()
+    assert measure_writable_ms(world, NODE_TIMEOUT_MS) == NODE_TIMEOUT_MS
+    world.drop = lambda sender, receiver, _: (
+        sender == "A" or (receiver == "A" and sender != sibling)
+    )
+    world.sims[successor].run_command_ok(Failover(force=True, takeover=True))
+    successor_id = world.sims[successor].myself.node_id
+    world.run_until(lambda: primary.view_of(sibling).replica_of == successor_id, NODE_TIMEOUT_MS)
+    assert measure_writable_ms(world, 2_000) <= 550
+
+
+@pytest.mark.parametrize("ping_count", [1, 2])
+def test_replies_to_pings_from_before_a_stall_do_not_release_writes(ping_count: int) -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    turn = primary.core._start_turn(world.now)
+    for _ in range(ping_count):
+        send_ping(turn, primary.view_of("B"))
+    primary.apply_outputs(primary.core._finish_turn(turn))
+    world.freeze("A")
+    world.run(1_500)
+    world.drop = lambda sender, receiver, message: sender == "A"
+    world.thaw("A")
+    world.run(100)
+    assert (primary.view_of("B").pong_received_at or 0) >= world.now - 100
+    assert measure_writable_ms(world, 500) == 0
+
+
+def test_restarted_primary_holds_reads_although_it_has_not_heard_from_every_node() -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    world.freeze("F")
+    world.kill("A")
+    world.start("A")
+    world.run_until(lambda: primary.may_write(0), 2_500)
+    world.cut("A")
+    world.run(1_100)
+    assert primary.core.state.fencing.holds_reads
