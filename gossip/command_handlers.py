@@ -213,14 +213,14 @@ def _publish(turn: GossipTurn, request: commands.PublishToNodes) -> commands.Com
 def _drop_packet_types(
     turn: GossipTurn, request: commands.DropPacketTypes
 ) -> commands.CommandResult:
-    turn.state.dropped_packet_types = request.types
+    turn.state.traffic.dropped_packet_types = request.types
     return OK
 
 
 def _set_close_link_on_drop(
     turn: GossipTurn, request: commands.CloseLinkOnPacketDrop
 ) -> commands.CommandResult:
-    turn.state.closes_link_on_packet_drop = request.is_enabled
+    turn.state.traffic.closes_link_on_packet_drop = request.is_enabled
     return OK
 
 

@@ -29,7 +29,7 @@ from .model import commands, events, inputs, invariants, outputs, reasons
 from .model.config import TICK_MS, Config
 from .model.liveness import NodeBitIndex
 from .model.nodes_conf import StoredCluster
-from .model.state import Link, Node
+from .model.state import ClusterView, Link, Node
 from .model.storage import apply_config, load_state, new_state, to_stored_cluster
 from .model.turn import GossipTurn
 from .ownership import claims, collisions, polls
@@ -69,16 +69,39 @@ class GossipCore:
             self.state = new_state(config, rng, now, wall_offset_ms)
         else:
             self.state = load_state(stored, config, rng, now, wall_offset_ms)
+        #: The part of the state that the server may use. The rest is for tests and simulators.
+        self.view: ClusterView = self.state
         if config.has_planner and not config.announce_ip:
             # The node's IP address may have changed. It's rediscovered from the first ping.
             self.state.myself.ip = ""
         if numbers is not None:
-            self.state.liveness.bit_index = numbers
+            self.state.heartbeats.liveness.bit_index = numbers
         epochs.renew_epoch_limit(self.state, now)
 
     @property
     def node_id(self) -> str:
         return self.state.myself.node_id
+
+    @property
+    def holds_reads(self) -> bool:
+        """Whether a successor may already be serving this primary's slots."""
+        return self.state.fencing.holds_reads
+
+    @property
+    def has_unsaved_changes(self) -> bool:
+        return self.state.save_is_due
+
+    @property
+    def unadvertised_slot_mask(self) -> int:
+        return self.state.unadvertised_slot_mask
+
+    def is_poll_endorsed(self, number: int) -> bool:
+        """Return whether a majority has endorsed this poll or a later one."""
+        return polls.is_endorsed(self.state, number)
+
+    def recent_voter_ids(self) -> set[str]:
+        """Return the voters, and the former voters that still count."""
+        return set(self.state.voters).union(*self.state.elections.former_voters)
 
     def own_offset(self) -> int:
         """Return this node's replication offset."""
@@ -90,11 +113,11 @@ class GossipCore:
 
     def set_shard_members(self, shard_member_ids: tuple[str, ...]) -> None:
         """Set the members of this node's durable shard. Only an operator can remove them."""
-        self.state.shard_member_ids = shard_member_ids
+        self.state.membership.shard_member_ids = shard_member_ids
 
     def unreachable_shard_members(self) -> frozenset[str]:
         """Return the members of this node's durable shard that needn't get the full timeout."""
-        members = map(self.state.find_member, self.state.shard_member_ids)
+        members = map(self.state.find_member, self.state.membership.shard_member_ids)
         found = frozenset(node.node_id for node in members if node and node.is_unreachable)
         is_allowed = found and fast_failure.is_fast_failure_enabled_everywhere(self._query_turn())
         return found if is_allowed else frozenset()
@@ -133,9 +156,9 @@ class GossipCore:
         link = state.links.get(link_id)
         if link is None or link.node is None or link.node.in_handshake:
             return False
-        if message.header is not None or state.dropped_packet_types:
+        if message.header is not None or state.traffic.dropped_packet_types:
             return False
-        state.count_message(state.received_message_counts, message_type(message))
+        state.traffic.received_counts[message_type(message)] += 1
         return True
 
     def tick(self, now: int) -> outputs.Outputs:
@@ -226,7 +249,7 @@ def _ensure_replicating_primary(turn: GossipTurn) -> None:
     roles.resolve_chained_replication(turn)
     primary = state.primary_of(state.myself)
     # This is needed at startup, and when the primary's address was initially unknown.
-    if primary is not None and state.replicating_from != primary.node_id:
+    if primary is not None and state.actions.replicating_from != primary.node_id:
         turn.replicate_from(primary)
 
 
@@ -267,10 +290,10 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
         turn.emit(events.MessageDropped(claimed_sender, reasons.DropReason.STALE_LINK))
         return
     type_number = message_type(message)
-    turn.state.count_message(turn.state.received_message_counts, type_number)
-    if type_number in turn.state.dropped_packet_types:
+    turn.state.traffic.received_counts[type_number] += 1
+    if type_number in turn.state.traffic.dropped_packet_types:
         turn.emit(events.MessageDropped(claimed_sender, reasons.DropReason.FILTERED))
-        if turn.state.closes_link_on_packet_drop:
+        if turn.state.traffic.closes_link_on_packet_drop:
             turn.close_link(link, reasons.LinkCloseReason.KILLED)
         return
     if isinstance(message, messages.PlanMessage) and turn.config.has_planner:
@@ -416,7 +439,7 @@ def _on_config_changed(turn: GossipTurn, event: inputs.ConfigChanged) -> None:
 
 def _on_wall_clock_changed(turn: GossipTurn, event: inputs.WallClockChanged) -> None:
     turn.state.wall_offset_ms = event.offset_ms
-    turn.state.liveness.reply_masks_by_second.clear()
+    turn.state.heartbeats.liveness.reply_masks_by_second.clear()
 
 
 _INPUT_HANDLERS: Final[dict[type, Callable[..., None]]] = {

@@ -82,13 +82,13 @@ def on_tick(turn: GossipTurn) -> None:
     """Open and replace links, and send the pings that are due."""
     state = turn.state
     if not state.is_large_cluster or state.ticks % GOSSIP_SECTION_REUSE_TICKS == 0:
-        state.cached_gossip_section = None
-    for node in list(state.unlinked_nodes):
+        state.heartbeats.cached_gossip_section = None
+    for node in list(state.membership.unlinked_nodes):
         if not end_handshake_if_expired(turn, node):
             connect_if_due(turn, node)
-    if state.ticks % RANDOM_PING_TICKS == 0 and state.gossip_order:
+    if state.ticks % RANDOM_PING_TICKS == 0 and state.heartbeats.gossip_order:
         _ping_a_random_node(turn)
-    for node in list(state.awaiting_pong):
+    for node in list(state.failures.awaiting_pong):
         if not node.in_handshake:
             _reconnect_if_silent(turn, node)
     _ping_overdue_nodes(turn)
@@ -98,7 +98,7 @@ def on_tick(turn: GossipTurn) -> None:
     elif state.ticks % SHARD_PING_TICKS == 0:
         # Finding the replicas takes a scan of all nodes, which is too slow for every tick.
         _ping_own_shard(turn, silent_ms=0)
-    if state.has_members_to_introduce and state.ticks % INTRODUCTION_TICKS == 0:
+    if state.membership.has_members_to_introduce and state.ticks % INTRODUCTION_TICKS == 0:
         _introduce_members(turn)
 
 
@@ -118,7 +118,7 @@ def _ping_own_shard(turn: GossipTurn, silent_ms: int) -> None:
 def _introduce_members(turn: GossipTurn) -> None:
     """Send the newest members to all members, if ordinary gossip would spread them slowly."""
     state = turn.state
-    state.has_members_to_introduce = False
+    state.membership.has_members_to_introduce = False
     if _has_sparse_pings(state):
         members = [node for node in state.other_members() if node.is_linked and not node.is_failing]
         broadcast_pong(turn, *members[-INTRODUCED_MEMBERS_MAX:])
@@ -131,7 +131,7 @@ def _ping_migration_targets(turn: GossipTurn) -> None:
     after a few seconds.
     """
     state = turn.state
-    for slot in sorted(state.unadvertised_slots & state.migrating_to.keys()):
+    for slot in sorted(state.ownership.unadvertised_slots & state.migrating_to.keys()):
         target = state.find_member(state.migrating_to[slot])
         if target is not None and target.ping_sent_at is None:
             send_ping(turn, target)
@@ -140,17 +140,19 @@ def _ping_migration_targets(turn: GossipTurn) -> None:
 def _ping_overdue_nodes(turn: GossipTurn) -> None:
     """Ping the members that would exceed the interval before their next check."""
     state, interval_ms = turn.state, ping_interval_ms(turn)
-    tick_count, node_count = 1, len(state.gossip_order)
+    tick_count, node_count = 1, len(state.heartbeats.gossip_order)
     if state.is_large_cluster:
         tick_count = max(1, interval_ms // MEMBER_CHECKS_PER_PING_INTERVAL // TICK_MS)
         node_count = _assign_liveness_bits(state)
-    first = state.ping_check_cursor if state.ping_check_cursor < node_count else 0
-    state.ping_check_cursor = first + -(-node_count // tick_count)
+    first = (
+        state.heartbeats.ping_check_cursor if state.heartbeats.ping_check_cursor < node_count else 0
+    )
+    state.heartbeats.ping_check_cursor = first + -(-node_count // tick_count)
     latest = turn.now - interval_ms + (tick_count - 1) * TICK_MS
     checked = (
         _silent_members(state, latest, first)
         if state.is_large_cluster
-        else state.gossip_order[first:]
+        else state.heartbeats.gossip_order[first:]
     )
     for node in [node for node in checked if (node.pong_received_at or 0) <= latest]:
         if node.ping_sent_at is None and not node.in_handshake:
@@ -159,26 +161,28 @@ def _ping_overdue_nodes(turn: GossipTurn) -> None:
 
 def _assign_liveness_bits(state: ClusterState) -> int:
     """Assign each node a liveness bit if that hasn't been done, and return the bit count."""
-    if not state.liveness.healthy_nodes_mask:
-        for node in state.gossip_order:
+    if not state.heartbeats.liveness.healthy_nodes_mask:
+        for node in state.heartbeats.gossip_order:
             _trust_gossip_if_healthy(state, node)
-    return len(state.liveness.bit_index.ids_by_bit)
+    return len(state.heartbeats.liveness.bit_index.ids_by_bit)
 
 
 def _silent_members(state: ClusterState, latest: int, first: int) -> list[Node]:
     """Return the members in this batch that haven't replied to any node since `latest`."""
     since_s = state.to_unix_ms(latest) // 1000 + 1
-    found = state.liveness.silent_node_ids(first, state.ping_check_cursor, since_s)
+    found = state.heartbeats.liveness.silent_node_ids(
+        first, state.heartbeats.ping_check_cursor, since_s
+    )
     return [state.nodes[node_id] for node_id in found if node_id in state.nodes]
 
 
 def _trust_gossip_if_healthy(state: ClusterState, node: Node) -> None:
-    if not node.flags & UNHEALTHY_NODE_FLAGS and node not in state.failure_reports:
-        state.liveness.mark_healthy(node.node_id)
+    if not node.flags & UNHEALTHY_NODE_FLAGS and node not in state.failures.reports:
+        state.heartbeats.liveness.mark_healthy(node.node_id)
 
 
 def _ping_a_random_node(turn: GossipTurn) -> None:
-    nodes = turn.state.gossip_order
+    nodes = turn.state.heartbeats.gossip_order
     oldest: Node | None = None
     for _ in range(RANDOM_PING_SAMPLE_SIZE):
         node = nodes[turn.rng.randrange(len(nodes))]
@@ -252,7 +256,7 @@ def _process_heartbeat(
     fast_failure.record_fast_failure_flags(sender, header)
     link.peer_has_planner = bool(header.message_flags & messages.MessageFlag.HAS_PLANNER)
     process_role_and_slots(turn, link, sender, header)
-    if turn.state.unadvertised_slots and not polls.try_ask_target_for_epoch(turn, sender):
+    if turn.state.ownership.unadvertised_slots and not polls.try_ask_target_for_epoch(turn, sender):
         open_slots.resume_claiming_withheld_slots(turn, sender, header)
     if turn.state.is_large_cluster:
         _process_large_cluster_gossip(turn, sender, message.gossip)
@@ -348,7 +352,7 @@ def _process_large_cluster_gossip(
 ) -> None:
     """Process gossip in a large cluster, handling only unusual entries individually."""
     state = turn.state
-    liveness = state.liveness
+    liveness = state.heartbeats.liveness
     parsed = parse_gossip_section(gossip, liveness.bit_index)
     liveness.merge_reply_times(parsed, state.to_unix_ms(turn.now + CLOCK_TOLERANCE_MS) // 1000)
     untrusted_ids = liveness.bit_index.ids_in(
@@ -422,7 +426,7 @@ def _process_extensions(
     if not message.extensions and message.header.message_flags & messages.MessageFlag.EXT_DATA:
         # The sender hasn't discovered yet that this node supports extensions.
         return
-    if turn.state.bans_against_myself and isinstance(message, messages.Ping):
+    if turn.state.membership.bans_against_myself and isinstance(message, messages.Ping):
         _clear_own_ban_if_lifted(turn, sender, message)
     names = {messages.Hostname: "", messages.HumanNodename: ""}
     shard_id = ""
@@ -448,7 +452,10 @@ def _clear_own_ban_if_lifted(turn: GossipTurn, sender: Node, ping: messages.Ping
     """End a node's ban of this one early, for example after its restart. It only pings members."""
     bans = (each for each in ping.extensions if isinstance(each, messages.ForgottenNode))
     is_still_banned = any(ban.node_id == turn.state.myself.node_id for ban in bans)
-    if not is_still_banned and turn.state.bans_against_myself.pop(sender.node_id, None) is not None:
+    if (
+        not is_still_banned
+        and turn.state.membership.bans_against_myself.pop(sender.node_id, None) is not None
+    ):
         turn.must_check_health = True
 
 
@@ -460,7 +467,7 @@ def _process_forgotten_node(
     if node is state.myself and turn.config.has_planner:
         # The planner has given this node's slots away. The others still answer its pings, but don't
         # correct its claims until the ban ends.
-        state.bans_against_myself[sender.node_id] = turn.now + min(
+        state.membership.bans_against_myself[sender.node_id] = turn.now + min(
             extension.ttl_s * 1000, BAN_DURATION_MS
         )
         turn.must_check_health = True
@@ -468,7 +475,7 @@ def _process_forgotten_node(
         return
     if node.node_id == state.myself.replica_of or is_banned(turn, node.node_id):
         return
-    if node.node_id in state.shard_member_ids:
+    if node.node_id in state.membership.shard_member_ids:
         # Suppose A and A1 form a durable shard, and an operator makes B forget A1. If A also forgot
         # A1, it would wait forever for a vote that it can't request.
         return

@@ -255,8 +255,8 @@ def format_cluster_info(
         "cluster_my_epoch": shown.config_epoch,
     }
     for direction, by_type in (
-        ("sent", state.sent_message_counts),
-        ("received", state.received_message_counts),
+        ("sent", state.traffic.sent_counts),
+        ("received", state.traffic.received_counts),
     ):
         for type_number in sorted(by_type):
             if type_number < len(MESSAGE_NAMES):

@@ -162,6 +162,7 @@ VIOLATION_CASES = {
         "machine.gate.check = None\n",
         "sets machine.gate.check",
     ),
+    "check_gossip_state_access": ("node/a.py", "cluster.core.state.poll\n", "core's `view`"),
     "check_sleeps_in_tests": (
         "tests/a.py",
         "import time\ntime.sleep(1)\n",

@@ -50,13 +50,13 @@ class EpochGrant:
 
 def renew_epoch_limit(state: ClusterState, now: int) -> None:
     """Start a new rate limit window and recompute the epoch limit."""
-    state.epoch_limit = state.current_epoch + MAX_EPOCH_INCREASE
-    state.epoch_limit_renewed_at = now
+    state.actions.epoch_limit = state.current_epoch + MAX_EPOCH_INCREASE
+    state.actions.epoch_limit_renewed_at = now
 
 
 def on_tick(turn: GossipTurn) -> None:
     """Raise the limit at the end of each window."""
-    if turn.now - turn.state.epoch_limit_renewed_at >= EPOCH_LIMIT_WINDOW_MS:
+    if turn.now - turn.state.actions.epoch_limit_renewed_at >= EPOCH_LIMIT_WINDOW_MS:
         renew_epoch_limit(turn.state, turn.now)
 
 
@@ -70,7 +70,7 @@ def clamp_epochs(turn: GossipTurn, message: Message) -> Message:
     The rest of the message is accepted. If it were dropped, an attacker could partition two honest
     nodes by raising the epoch of one of them. With clamping, the other node eventually catches up.
     """
-    header, limit = message.header, turn.state.epoch_limit
+    header, limit = message.header, turn.state.actions.epoch_limit
     if header is None:
         return message
     greatest_reported = max(header.current_epoch, header.config_epoch)
@@ -78,7 +78,7 @@ def clamp_epochs(turn: GossipTurn, message: Message) -> Message:
         return message
     if all(node is turn.state.myself or node.in_handshake for node in turn.state.nodes.values()):
         # A new node has to accept the epoch of its cluster. CLUSTER RESET HARD undoes that.
-        limit = turn.state.epoch_limit = min(greatest_reported, EPOCH_LIMIT_WITHOUT_PEERS)
+        limit = turn.state.actions.epoch_limit = min(greatest_reported, EPOCH_LIMIT_WITHOUT_PEERS)
     turn.emit(events.EpochLeap(header.sender, greatest_reported, limit))
     current, config = min(header.current_epoch, limit), header.config_epoch
     if config > limit:
@@ -133,9 +133,9 @@ def take_config_epoch(turn: GossipTurn, grant: EpochGrant) -> None:
 
 def reset_epochs(state: ClusterState) -> None:
     """Set all of this node's epochs to 0, because it's getting a new ID."""
-    state.current_epoch = state.last_vote_epoch = state.myself.config_epoch = 0
-    state.epoch_collision = None
-    state.epoch_reservation.epoch = 0
+    state.current_epoch = state.elections.last_vote_epoch = state.myself.config_epoch = 0
+    state.ownership.epoch_collision = None
+    state.ownership.epoch_reservation.epoch = 0
 
 
 def mark_vote_used(turn: GossipTurn, epoch: int) -> None:
@@ -145,4 +145,4 @@ def mark_vote_used(turn: GossipTurn, epoch: int) -> None:
     C. Concurrently, an operator makes B1 request votes in epoch 5, and A votes for it. If the newly
     promoted A1 also voted for B1, both would win epoch 5.
     """
-    turn.state.last_vote_epoch = max(epoch, turn.state.last_vote_epoch)
+    turn.state.elections.last_vote_epoch = max(epoch, turn.state.elections.last_vote_epoch)

@@ -11,11 +11,11 @@ from ..model.turn import GossipTurn
 def end_election(turn: GossipTurn, reason: reasons.ElectionEndReason) -> None:
     """End this node's candidacy, if there is one."""
     state = turn.state
-    if state.election is not None:
+    if state.elections.candidacy is not None:
         turn.emit(events.ElectionEnded(reason))
     if reason is not reasons.ElectionEndReason.NO_VOTES:
-        state.election_retry_at = None
-    state.election = None
+        state.elections.retry_at = None
+    state.elections.candidacy = None
 
 
 def election_node_timeout_ms(turn: GossipTurn) -> int:

@@ -54,9 +54,9 @@ _FLAGS_SKIPPED_IN_ROUND_ROBIN: Final = NodeFlag.HANDSHAKE | NodeFlag.NOADDR | No
 def gossip_section(turn: GossipTurn, *first_nodes: Node) -> tuple[GossipEntry, ...]:
     """Return the gossip section for a packet, starting with the nodes in `first_nodes`."""
     state = turn.state
-    section = state.cached_gossip_section
+    section = state.heartbeats.cached_gossip_section
     if section is None:
-        section = state.cached_gossip_section = _build_gossip_section(turn)
+        section = state.heartbeats.cached_gossip_section = _build_gossip_section(turn)
     if not first_nodes:
         return section
     ids = {node.node_id for node in first_nodes}
@@ -68,8 +68,8 @@ def gossip_section(turn: GossipTurn, *first_nodes: Node) -> tuple[GossipEntry, .
 
 def _build_gossip_section(turn: GossipTurn) -> GossipSection:
     """Select recent replies (only in a large cluster), the rotation, and suspected nodes."""
-    state, parsed = turn.state, ParsedGossipSection(turn.state.liveness.bit_index)
-    gossip_order, index = state.gossip_order, state.gossip_cursor
+    state, parsed = turn.state, ParsedGossipSection(turn.state.heartbeats.liveness.bit_index)
+    gossip_order, index = state.heartbeats.gossip_order, state.heartbeats.gossip_cursor
     entry_count = min(
         max(MIN_GOSSIP_ENTRIES, len(gossip_order) // MEMBERS_PER_GOSSIP_ENTRY), len(gossip_order)
     )
@@ -77,7 +77,7 @@ def _build_gossip_section(turn: GossipTurn) -> GossipSection:
         news_count = entry_count - max(1, entry_count // ROUND_ROBIN_ENTRIES_DIVISOR)
         for node in _pop_recently_replied(state, news_count):
             parsed.add(turn.gossip_entry(node))
-        state.liveness.add_recent_replies_to_section(
+        state.heartbeats.liveness.add_recent_replies_to_section(
             parsed, news_count - len(parsed.healthy_entries)
         )
     missing = entry_count - len(parsed.healthy_entries)
@@ -94,18 +94,18 @@ def _build_gossip_section(turn: GossipTurn) -> GossipSection:
             continue
         parsed.add(turn.gossip_entry(node))
         missing -= 1
-    state.gossip_cursor = index
-    for node in state.awaiting_pong:
+    state.heartbeats.gossip_cursor = index
+    for node in state.failures.awaiting_pong:
         if node.is_suspected:
             parsed.add(turn.gossip_entry(node))
     return build_gossip_section(parsed)
 
 
 def _pop_recently_replied(state: ClusterState, count: int) -> list[Node]:
-    """Remove and return the members that were last added to `state.recently_replied`."""
-    latest = list(islice(reversed(state.recently_replied), count))
+    """Remove and return the members that were last added to `state.heartbeats.recently_replied`."""
+    latest = list(islice(reversed(state.heartbeats.recently_replied), count))
     for node in latest:
-        del state.recently_replied[node]
+        del state.heartbeats.recently_replied[node]
     return [
         node
         for node in latest
@@ -243,7 +243,7 @@ def _build_heartbeat(
     *first_nodes: Node,
 ) -> Ping | Pong | Meet:
     extended = node.flags & NodeFlag.EXTENSIONS_SUPPORTED
-    promise_request_id = turn.state.promise_request.pending_id if kind is Ping else 0
+    promise_request_id = turn.state.elections.promise_request.pending_id if kind is Ping else 0
     flags = MessageFlag.NO_ENDORSEMENT if kind is Pong else MessageFlag.NONE
     return kind(
         turn.build_header(

@@ -19,11 +19,11 @@ def become_primary(turn: GossipTurn, reason: reasons.RoleChangeReason) -> None:
     myself = turn.state.myself
     former = myself.replica_of
     set_replica_of(turn, myself, None)
-    turn.state.replicating_from = None
+    turn.state.actions.replicating_from = None
     end_manual_failover(turn, reasons.ManualFailoverEndReason.DONE)
     if reason is not reasons.RoleChangeReason.ELECTED:
         end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
-    turn.state.election = None
+    turn.state.elections.candidacy = None
     turn.request_local_action(outputs.BecomePrimary())
     turn.emit(events.BecamePrimary(reason, former))
     turn.schedule_save_and_health_check(sync=True)

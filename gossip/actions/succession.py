@@ -26,7 +26,7 @@ from typing import Final
 from ...slots import history
 from ..model import events, outputs
 from ..model.failover_state import DataState, DataWait, PhaseEvent, ShardNodeDataReport
-from ..model.state import ClusterState, Node
+from ..model.state import ClusterState, ClusterView, Node
 from ..model.turn import GossipTurn
 from ..protocol.messages import Fail, Heartbeat, HistoryTipExtension, MessageFlag, NodeFlag
 from .failover_attempts import election_node_timeout_ms
@@ -45,7 +45,7 @@ _REPORT_WAIT_AFTER_MS: Final = 1_000
 # ---- reports -------------------------------------------------------------------------------------
 
 
-def is_in_own_shard(state: ClusterState, node: Node) -> bool:
+def is_in_own_shard(state: ClusterView, node: Node) -> bool:
     """Return whether another node belongs to this node's shard, even as a former primary."""
     myself = state.myself
     primary_id = myself.replica_of or myself.node_id
@@ -100,7 +100,11 @@ def was_following_primary(turn: GossipTurn) -> bool:
     """Return whether this replica was following its primary until the primary failed."""
     primary = turn.state.primary_of(turn.state.myself)
     silence_ms = turn.local_data.current_primary_silence_ms()
-    if primary is None or silence_ms is None or turn.state.replicating_from != primary.node_id:
+    if (
+        primary is None
+        or silence_ms is None
+        or turn.state.actions.replicating_from != primary.node_id
+    ):
         return False
     if any(isinstance(change, outputs.BecomeReplica) for change in turn.node_state_changes):
         # Until that change is applied, the link is still the one to the previous primary.
@@ -242,10 +246,10 @@ def compare_data(turn: GossipTurn) -> PhaseEvent:
         )
         newer = [n for n in replicas if _has_reported_data(n) and peer_has_newer_data(turn, n)]
         # An election gets the full time, even if the replica's report came late.
-        if state.data_wait is None or (newer and not myself.requests_replacement):
-            state.data_wait = DataWait(turn.now)
-        if not _is_past_deadline(turn, state.data_wait.started_at):
-            _report_wait(turn, state.data_wait, newer or _awaited_members(turn))
+        if state.actions.data_wait is None or (newer and not myself.requests_replacement):
+            state.actions.data_wait = DataWait(turn.now)
+        if not _is_past_deadline(turn, state.actions.data_wait.started_at):
+            _report_wait(turn, state.actions.data_wait, newer or _awaited_members(turn))
             if newer:
                 _request_own_replacement(turn)
                 return PhaseEvent.NEWER_REPLICA_FOUND
@@ -278,9 +282,9 @@ def _request_own_replacement(turn: GossipTurn) -> None:
     if not myself.requests_replacement:
         myself.requests_replacement = True
         turn.emit(events.DataMissed(myself.node_id))
-    elif turn.now - state.own_replacement_requested_at < _FAIL_RESEND_INTERVAL_MS:
+    elif turn.now - state.actions.own_replacement_requested_at < _FAIL_RESEND_INTERVAL_MS:
         return
-    state.own_replacement_requested_at = turn.now
+    state.actions.own_replacement_requested_at = turn.now
     # The replicas need this node's new tip.
     turn.must_broadcast_pong = True
     turn.broadcast(Fail(turn.build_header(), myself.node_id))

@@ -70,9 +70,11 @@ def on_tick(turn: GossipTurn) -> None:
     manual = state.manual_failover is not None and state.manual_failover.can_start_election
     primary = state.primary_of(state.myself)
     if primary is None or not check_election_needed(turn, primary, manual=manual):
-        state.no_election_reason = None
+        state.elections.no_election_reason = None
         return
-    has_requested_votes = state.election is not None and state.election.epoch is not None
+    has_requested_votes = (
+        state.elections.candidacy is not None and state.elections.candidacy.epoch is not None
+    )
     reason = None
     if not turn.local_data.is_loaded():
         # Votes already received remain valid while the data finishes loading.
@@ -80,21 +82,21 @@ def on_tick(turn: GossipTurn) -> None:
     elif not (manual or has_requested_votes):
         reason = _no_election_reason(turn, primary)
     if reason is not None:
-        if reason is not state.no_election_reason:
+        if reason is not state.elections.no_election_reason:
             turn.emit(events.FailoverNotStarted(reason))
-        state.no_election_reason = reason
+        state.elections.no_election_reason = reason
         if (
-            state.election
+            state.elections.candidacy
             and not has_requested_votes
             and reason is not reasons.NoElectionReason.OUTRANKED
         ):
             # A better sibling probably can't stand either, so its time hasn't started yet.
-            state.election.starts_at = max(state.election.starts_at, turn.now)
+            state.elections.candidacy.starts_at = max(state.elections.candidacy.starts_at, turn.now)
         return
-    state.no_election_reason = None
-    if state.election is None:
+    state.elections.no_election_reason = None
+    if state.elections.candidacy is None:
         _schedule_election(turn, primary, manual=manual)
-    election = state.election
+    election = state.elections.candidacy
     if election is None:
         return
     if election.epoch is None:
@@ -147,9 +149,9 @@ def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionRe
     if not state.has_quorum:
         return reasons.NoElectionReason.NO_MAJORITY
     if (
-        state.election is None
-        and state.election_retry_at is not None
-        and turn.now < state.election_retry_at
+        state.elections.candidacy is None
+        and state.elections.retry_at is not None
+        and turn.now < state.elections.retry_at
     ):
         return reasons.NoElectionReason.RETRY_LATER
     return reasons.NoElectionReason.OUTRANKED if is_outranked_by_newer_data(turn, primary) else None
@@ -194,7 +196,7 @@ def is_outranked_by_newer_data(turn: GossipTurn, primary: Node) -> bool:
         and succession.compare_data_recency(turn, primary) >= 0
     ):
         return True
-    election = turn.state.election
+    election = turn.state.elections.candidacy
     if election is None or turn.now < election.starts_at:
         return False
     # A sibling that can't win, for example behind a partition, must not block the shard forever,
@@ -265,7 +267,7 @@ def failed_primary_rank(turn: GossipTurn, primary: Node) -> int:
 def _schedule_election(turn: GossipTurn, primary: Node, *, manual: bool) -> None:
     state, now = turn.state, turn.now
     if manual:
-        state.election = Election(now, 0, 0, is_manual=True)
+        state.elections.candidacy = Election(now, 0, 0, is_manual=True)
         turn.emit(events.ElectionScheduled(0, 0, 0))
         return
     step = delay_step_ms(turn)
@@ -275,7 +277,7 @@ def _schedule_election(turn: GossipTurn, primary: Node, *, manual: bool) -> None
     else:
         delay_ms = 0
     delay_ms += _shard_delay_ms(turn) * failed_rank
-    state.election = Election(now + delay_ms, rank, failed_rank, is_manual=False)
+    state.elections.candidacy = Election(now + delay_ms, rank, failed_rank, is_manual=False)
     turn.emit(events.ElectionScheduled(delay_ms, rank, failed_rank))
     # Send the siblings our tip and our failure report for the primary.
     for sibling in eligible_sibling_replicas(turn, primary):
@@ -298,7 +300,7 @@ def _reschedule_by_rank(turn: GossipTurn, election: Election, primary: Node) -> 
     if turn.now >= election.starts_at or rank or failed_rank:
         return
     siblings = eligible_sibling_replicas(turn, primary)
-    reports = turn.state.failure_reports.get(primary, {})
+    reports = turn.state.failures.reports.get(primary, {})
     # A sibling's failure report for our primary arrives in the same packet as its tip.
     if all(s.node_id in reports for s in siblings):
         election.starts_at = turn.now
@@ -345,7 +347,7 @@ def _request_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
 
 def on_rival_candidate(turn: GossipTurn, candidate: Node, message: FailoverAuthRequest) -> None:
     """Record a rival candidate, which competes with us for votes in the same epoch."""
-    election, requested_epoch = turn.state.election, message.header.current_epoch
+    election, requested_epoch = turn.state.elections.candidacy, message.header.current_epoch
     if election is None:
         return
     if candidate.replica_of != turn.state.myself.replica_of:
@@ -365,7 +367,7 @@ def on_rival_candidate(turn: GossipTurn, candidate: Node, message: FailoverAuthR
 
 def on_vote(turn: GossipTurn, voter: Node, message: FailoverAuthAck) -> None:
     """Count a vote for this node."""
-    state, election = turn.state, turn.state.election
+    state, election = turn.state, turn.state.elections.candidacy
     reason = None
     if election is None or election.epoch is None:
         reason = reasons.VoteIgnoredReason.NO_ELECTION
@@ -424,7 +426,7 @@ def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:
         return
     if waited_ms > 2 * election_node_timeout_ms(turn):
         # As in Redis, this is measured from the scheduled start of this attempt.
-        state.election_retry_at = election.starts_at + 4 * election_node_timeout_ms(turn)
+        state.elections.retry_at = election.starts_at + 4 * election_node_timeout_ms(turn)
         end_election(turn, reasons.ElectionEndReason.NO_VOTES)
 
 
@@ -460,7 +462,7 @@ def _may_be_overtaken_by_sibling(turn: GossipTurn, election: Election) -> bool:
 def _win_election(turn: GossipTurn, election: Election) -> None:
     state = turn.state
     if not turn.assert_rule(2 * len(election.votes) > len(state.voters), "a winner has a majority"):
-        state.election = None
+        state.elections.candidacy = None
         return
     epoch = election.epoch or state.current_epoch
     take_config_epoch(turn, EpochGrant(epoch, EpochGrantReason.ELECTION))

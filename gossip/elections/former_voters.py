@@ -30,11 +30,11 @@ def on_tick(turn: GossipTurn) -> None:
     if not state.replicas_vote:
         return
     _record_voter_change(turn)
-    for voter_ids, changed_at in list(state.former_voters.items()):
+    for voter_ids, changed_at in list(state.elections.former_voters.items()):
         voters = _known_voters(state, voter_ids)
         silent = [v for v in voters if v is not state.myself and v.replied_to_us_at <= changed_at]
         if not state.myself.slot_mask or not silent or 2 * len(silent) < len(voters):
-            del state.former_voters[voter_ids]
+            del state.elections.former_voters[voter_ids]
             continue
         for voter in silent:
             if voter.ping_sent_at is None:
@@ -43,21 +43,23 @@ def on_tick(turn: GossipTurn) -> None:
 
 def _record_voter_change(turn: GossipTurn) -> None:
     state = turn.state
-    before, had_replicas = state.voters_at_last_tick
+    before, had_replicas = state.elections.voters_at_last_tick
     if len(state.slot_owners) > MIN_VOTERS and not had_replicas:
         # Large clusters are not affected, and shouldn't pay for the comparison.
-        state.voters_at_last_tick = (), False
+        state.elections.voters_at_last_tick = (), False
         return
     voter_ids = tuple(sorted(state.voters))
     has_replicas = len(voter_ids) > len(state.slot_owners)
     if before and before != voter_ids and (had_replicas or has_replicas):
-        state.former_voters[before] = turn.now
-    state.voters_at_last_tick = voter_ids, has_replicas
+        state.elections.former_voters[before] = turn.now
+    state.elections.voters_at_last_tick = voter_ids, has_replicas
 
 
 def former_voter_sets(state: ClusterState) -> list[list[Node]]:
     """Return the former voter sets whose majority may not have seen the change of voters yet."""
-    return [voters for each in state.former_voters if (voters := _known_voters(state, each))]
+    return [
+        voters for each in state.elections.former_voters if (voters := _known_voters(state, each))
+    ]
 
 
 def _known_voters(state: ClusterState, voter_ids: tuple[NodeId, ...]) -> list[Node]:

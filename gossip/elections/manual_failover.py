@@ -37,7 +37,7 @@ def start(turn: GossipTurn, *, force: bool) -> None:
     end_manual_failover(turn, reasons.ManualFailoverEndReason.REPLACED)
     # An earlier automatic attempt must not delay this one.
     end_election(turn, reasons.ElectionEndReason.SUPERSEDED)
-    state.election_retry_at = None
+    state.elections.retry_at = None
     state.manual_failover = ManualFailover(turn.now + TIMEOUT_MS, can_start_election=force)
     turn.emit(events.ManualFailoverStarted(state.myself.node_id))
     primary = state.primary_of(state.myself)

@@ -73,7 +73,7 @@ def rejoin_delay_ms(config: Config) -> int:
 
 def request_promises(turn: GossipTurn) -> None:
     """Request a promise from each voter that hasn't made one. Called until we serve."""
-    state, request, now = turn.state, turn.state.promise_request, turn.now
+    state, request, now = turn.state, turn.state.elections.promise_request, turn.now
     if not state.is_voter(state.myself):
         return
     if not request.pending_id:
@@ -95,20 +95,20 @@ def request_promises(turn: GossipTurn) -> None:
 
 def on_minority(state: ClusterState) -> None:
     """Invalidate earlier promises, even those still in flight, while in a minority."""
-    state.promise_request.pending_id = 0
-    if state.promise_request.epoch_before_minority is None:
-        state.promise_request.epoch_before_minority = state.current_epoch
+    state.elections.promise_request.pending_id = 0
+    if state.elections.promise_request.epoch_before_minority is None:
+        state.elections.promise_request.epoch_before_minority = state.current_epoch
 
 
 def on_serving_resumed(state: ClusterState) -> None:
     """Stop requesting promises, because this node is serving again."""
-    state.promise_request.pending_id = 0
-    state.promise_request.epoch_before_minority = None
+    state.elections.promise_request.pending_id = 0
+    state.elections.promise_request.epoch_before_minority = None
 
 
 def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
     """Record a voter's promise, if its reply contains one."""
-    request_id = turn.state.promise_request.pending_id
+    request_id = turn.state.elections.promise_request.pending_id
     if request_id and header.granted_promise_id == request_id:
         voter.promise_id_granted_to_us = request_id
         turn.must_check_health = True
@@ -116,7 +116,7 @@ def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
 
 def has_majority_of_promises(turn: GossipTurn) -> bool:
     """Return whether a majority has promised, with no election in the meantime."""
-    state, request = turn.state, turn.state.promise_request
+    state, request = turn.state, turn.state.elections.promise_request
     if not request.pending_id or state.current_epoch != request.epoch_before_minority:
         return False
     promised = sum(
@@ -167,7 +167,7 @@ def record_vote_to_replace(turn: GossipTurn, primary: Node, claimed: int) -> Non
 def is_bound_by_promise(turn: GossipTurn, claimed: int) -> bool:
     """Return whether a promise prevents us from voting for a new owner of these slots."""
     state = turn.state
-    if _is_within_rejoin_delay(turn, state.voter_since):
+    if _is_within_rejoin_delay(turn, state.elections.voter_since):
         return True
     return any(
         owner.we_promised_no_failover_at is not None
@@ -191,7 +191,7 @@ def may_replaced_primary_still_vote(turn: GossipTurn) -> bool:
     the last epoch in which it may have voted.
     """
     state = turn.state
-    if not _is_within_rejoin_delay(turn, state.voter_since):
+    if not _is_within_rejoin_delay(turn, state.elections.voter_since):
         return False
     return any(
         node.is_primary

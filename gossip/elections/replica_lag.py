@@ -36,7 +36,7 @@ def is_too_far_behind(primary: Node, replica_offset: int) -> bool:
 def on_tick(turn: GossipTurn) -> None:
     """Send this primary's offset to the nodes that could otherwise elect a lagging replica."""
     state, config, now = turn.state, turn.config, turn.now
-    myself, sent = state.myself, state.offset_announcements
+    myself, sent = state.myself, state.elections.offset_announcements
     has_fast_failover = config.allows_fast_failover and not config.prefers_restart_to_failover
     if (
         not (has_fast_failover and (myself.slot_mask or state.importing_from))
@@ -46,7 +46,7 @@ def on_tick(turn: GossipTurn) -> None:
     sent.next_check_at, offset = now + ANNOUNCE_INTERVAL_MS, turn.local_data.replication_offset()
     silent = [
         node
-        for node in state.awaiting_pong
+        for node in state.failures.awaiting_pong
         if node.replica_of == myself.node_id
         and (node.ping_sent_at or 0) <= now - ANNOUNCE_INTERVAL_MS
     ]

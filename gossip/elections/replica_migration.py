@@ -29,7 +29,7 @@ def on_tick(turn: GossipTurn) -> None:
     """Migrate to an orphaned primary, if this node is the selected replica."""
     state, config = turn.state, turn.config
     myself = state.myself
-    if state.ticks % CHECK_INTERVAL_TICKS or not state.may_have_orphaned_primaries:
+    if state.ticks % CHECK_INTERVAL_TICKS or not state.elections.may_have_orphaned_primaries:
         return
     if not myself.is_replica or not config.migrates_replicas:
         return
@@ -84,5 +84,7 @@ def _find_orphaned_primary(turn: GossipTurn, working: dict[NodeId, list[NodeId]]
         elif turn.now - node.orphaned_at > ORPHAN_DELAY_MS and found is None:
             found = node
     owners = turn.state.slot_owners.values()
-    turn.state.may_have_orphaned_primaries = any(owner.orphaned_at is not None for owner in owners)
+    turn.state.elections.may_have_orphaned_primaries = any(
+        owner.orphaned_at is not None for owner in owners
+    )
     return found

@@ -36,15 +36,17 @@ def on_vote_request(
     if refusal is not None:
         turn.emit(events.VoteRefused(candidate.node_id, refusal))
         if refusal is reasons.VoteRefusal.PROMISED:
-            state.deferred_vote_requests[candidate.node_id] = (turn.now, message)
+            state.elections.deferred_vote_requests[candidate.node_id] = (turn.now, message)
         if refusal is reasons.VoteRefusal.STALE_SLOTS:
             header = message.header
             send_updates(turn, candidate, header.config_epoch, header.slots, link)
         return
-    if not turn.assert_rule(state.last_vote_epoch < state.current_epoch, "one vote per epoch"):
+    if not turn.assert_rule(
+        state.elections.last_vote_epoch < state.current_epoch, "one vote per epoch"
+    ):
         return
     primary = state.primary_of(candidate)
-    state.last_vote_epoch = state.current_epoch
+    state.elections.last_vote_epoch = state.current_epoch
     if primary is not None:
         primary.we_voted_for_its_replica_at = turn.now
         primary.replica_id_we_voted_for = candidate.node_id
@@ -60,14 +62,16 @@ def on_tick(turn: GossipTurn) -> None:
     """Reevaluate vote requests that were denied only because of a promise."""
     state = turn.state
     if not state.is_voter(state.myself):
-        state.voter_since = None
-    elif state.voter_since is None:
-        state.voter_since = turn.now
-    for candidate_id, (requested_at, message) in list(state.deferred_vote_requests.items()):
+        state.elections.voter_since = None
+    elif state.elections.voter_since is None:
+        state.elections.voter_since = turn.now
+    for candidate_id, (requested_at, message) in list(
+        state.elections.deferred_vote_requests.items()
+    ):
         is_expired = turn.now - requested_at > 2 * election_node_timeout_ms(turn)
         if not is_expired and _must_defer_vote(turn, message.header):
             continue
-        del state.deferred_vote_requests[candidate_id]
+        del state.elections.deferred_vote_requests[candidate_id]
         if is_expired:
             # The candidate has given up by now.
             continue
@@ -130,7 +134,7 @@ def _contested_slots(state: ClusterState, header: Header) -> int:
 
 def has_voted(state: ClusterState) -> bool:
     """Return whether this node has already used its vote in the current epoch."""
-    return state.last_vote_epoch >= state.current_epoch
+    return state.elections.last_vote_epoch >= state.current_epoch
 
 
 def voted_for_other_replica(turn: GossipTurn, primary: Node, candidate: Node) -> bool:

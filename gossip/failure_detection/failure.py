@@ -49,12 +49,12 @@ def on_tick(turn: GossipTurn) -> None:
     """Suspect nodes whose replies are overdue, and notify the voters."""
     mark_pfail(
         turn,
-        [node for node in turn.state.awaiting_pong if has_just_timed_out(turn, node)],
+        [node for node in turn.state.failures.awaiting_pong if has_just_timed_out(turn, node)],
         is_fast_failure=False,
     )
     # The quorum may have shrunk, so periodically recheck all suspected nodes.
     if turn.state.ticks % 10 == 0:
-        for node in list(turn.state.awaiting_pong):
+        for node in list(turn.state.failures.awaiting_pong):
             mark_failed_if_quorum(turn, node)
 
 
@@ -131,7 +131,7 @@ def extend_ping_timeouts(
         - timeout_ms
         + (timeout_ms if max_remaining_ms is None else min(max_remaining_ms, timeout_ms))
     )
-    for node in turn.state.awaiting_pong:
+    for node in turn.state.failures.awaiting_pong:
         since = node.ping_sent_at
         if since is not None:
             node.ping_sent_at = max(since, min(since + stall_ms, latest))
@@ -145,7 +145,7 @@ def on_stall_ended(turn: GossipTurn, stall_ms: int) -> None:
     """
     timeout_ms = turn.config.node_timeout_ms
     extend_ping_timeouts(turn, stall_ms, max_remaining_ms=max(STALL_GRACE_MS, timeout_ms // 4))
-    for node in turn.state.awaiting_pong:
+    for node in turn.state.failures.awaiting_pong:
         if node.outbound_link is not None:
             # A silent link is replaced after half the timeout. Allow time to read from it first.
             latest = turn.now - timeout_ms // 2 + LINK_READ_GRACE_AFTER_STALL_MS
@@ -161,14 +161,14 @@ def on_failure_report(
     if node is turn.state.myself or node is reporter:
         return
     if is_failing:
-        reports = turn.state.failure_reports.setdefault(node, {})
+        reports = turn.state.failures.reports.setdefault(node, {})
         if reporter.node_id not in reports:
             turn.emit(events.NodeReported(node.node_id, reporter.node_id))
-            turn.state.liveness.unmark_healthy(node.node_id)
+            turn.state.heartbeats.liveness.unmark_healthy(node.node_id)
         reports[reporter.node_id] = FailureReport(turn.now, is_fast)
         mark_failed_if_quorum(turn, node)
         _elect_if_own_primary_failed(turn, node)
-    elif turn.state.failure_reports.get(node, {}).pop(reporter.node_id, None) is not None:
+    elif turn.state.failures.reports.get(node, {}).pop(reporter.node_id, None) is not None:
         turn.emit(events.ReportWithdrawn(node.node_id, reporter.node_id))
 
 
@@ -191,14 +191,14 @@ def resend_fail_if_missed(turn: GossipTurn, node: Node, reporter: Node) -> None:
 
 def has_failure_reports(turn: GossipTurn, node: Node) -> bool:
     """Discard a node's expired failure reports, and return whether any remain."""
-    reports = turn.state.failure_reports.get(node)
+    reports = turn.state.failures.reports.get(node)
     if reports is None:
         return False
     oldest = turn.now - FAIL_REPORT_VALIDITY_FACTOR * turn.config.node_timeout_ms
     for reporter in [by for by, report in reports.items() if report.received_at < oldest]:
         del reports[reporter]
     if not reports:
-        del turn.state.failure_reports[node]
+        del turn.state.failures.reports[node]
     return bool(reports)
 
 
@@ -206,7 +206,7 @@ def count_failure_reports(turn: GossipTurn, node: Node) -> int:
     """Return the number of other voters that report a node as failing."""
     if not has_failure_reports(turn, node):
         return 0
-    reports, voters = turn.state.failure_reports[node], turn.state.voters
+    reports, voters = turn.state.failures.reports[node], turn.state.voters
     return sum(
         reporter in voters and not (report.is_fast and node.has_timed_out)
         for reporter, report in reports.items()
@@ -263,7 +263,7 @@ def on_fail(turn: GossipTurn, sender: Node, message: Fail) -> None:
 
 def clear_failure_of_new_voter(turn: GossipTurn, node: Node) -> None:
     """Clear the failure of a node that has won slots, so it can't trigger another election."""
-    turn.state.failure_reports.pop(node, None)
+    turn.state.failures.reports.pop(node, None)
     if node.is_failed:
         _clear_failure(turn, node)
 
@@ -276,7 +276,9 @@ def on_serving_again(turn: GossipTurn, node: Node) -> None:
     """
     state = turn.state
     has_replied = node.failed_at is not None and node.replied_to_us_at > node.failed_at
-    has_requested_votes = state.election is not None and state.election.epoch is not None
+    has_requested_votes = (
+        state.elections.candidacy is not None and state.elections.candidacy.epoch is not None
+    )
     if not (node.slot_mask and node.is_failed and has_replied) or has_requested_votes:
         return
     if all(each.supports_data_history or each.is_failing for each in state.other_members()):
@@ -290,8 +292,10 @@ def on_pong(turn: GossipTurn, node: Node) -> None:
     ):
         node.consecutive_slow_links = 0
     if turn.state.is_large_cluster:
-        turn.state.recently_replied[node] = None
-        turn.state.liveness.record_reply(node.node_id, turn.state.to_unix_ms(turn.now) // 1000)
+        turn.state.heartbeats.recently_replied[node] = None
+        turn.state.heartbeats.liveness.record_reply(
+            node.node_id, turn.state.to_unix_ms(turn.now) // 1000
+        )
     turn.state.record_pong(node, turn.now)
     node.connect_failures = 0
     if node.is_suspected or (node.is_failed and can_clear_fail(turn, node)):

@@ -42,15 +42,15 @@ def on_tick(turn: GossipTurn) -> None:
             [primary] if primary and (primary.slot_mask or state.slot_record.importing_from) else []
         )
     elif turn.config.is_durable:
-        watched = list(filter(None, map(state.find_member, state.shard_member_ids)))
+        watched = list(filter(None, map(state.find_member, state.membership.shard_member_ids)))
     else:
-        late = (node for node in state.awaiting_pong if node.ping_sent_at != turn.now)
+        late = (node for node in state.failures.awaiting_pong if node.ping_sent_at != turn.now)
         watched = [node for node in late if node.replica_of == myself.node_id]
     for node in watched:
         # The members of a durable shard use the result for their own elections.
         if turn.config.is_durable or not node.prefers_restart_to_failover:
             _check_if_silent(turn, node)
-    for node, reports in state.failure_reports.items():
+    for node, reports in state.failures.reports.items():
         if any(turn.now - each.received_at < _REPORT_AGE_MAX_MS for each in reports.values()):
             on_failure_report(turn, node)
 

@@ -153,7 +153,7 @@ def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartb
     state.mark_outbound_link_up(link)
     mark_replica_migration_target(turn, node)
     state.banned_until.pop(node.node_id, None)
-    state.has_members_to_introduce = True
+    state.membership.has_members_to_introduce = True
     turn.emit(events.NodeJoined(node.node_id))
     turn.schedule_save_and_health_check()
     return node

@@ -60,7 +60,7 @@ def remove_node(turn: GossipTurn, node: Node) -> None:
             else:
                 del migrations[slot]
             turn.report_open_slots()
-    for reports in state.failure_reports.values():
+    for reports in state.failures.reports.values():
         reports.pop(node.node_id, None)
     turn.close_link(node.outbound_link, reasons.LinkCloseReason.REMOVED)
     turn.close_link(node.inbound_link, reasons.LinkCloseReason.REMOVED)

@@ -27,14 +27,18 @@ def check_all(state: ClusterState) -> None:
             seen |= mask
     _require(seen == state.assigned_slots, "assigned slots differ from owned slots")
     others = len(state.nodes) - 1
-    _require(len(state.gossip_order) == others, "the gossip order must hold all other nodes")
     _require(
-        max(len(state.unlinked_nodes), len(state.awaiting_pong)) <= others,
+        len(state.heartbeats.gossip_order) == others, "the gossip order must hold all other nodes"
+    )
+    _require(
+        max(len(state.membership.unlinked_nodes), len(state.failures.awaiting_pong)) <= others,
         "a removed node is still tracked",
     )
-    for node_id in state.liveness.bit_index.ids_in(state.liveness.healthy_nodes_mask):
+    for node_id in state.heartbeats.liveness.bit_index.ids_in(
+        state.heartbeats.liveness.healthy_nodes_mask
+    ):
         trusted_node = state.nodes[node_id]
-        if trusted_node.flags & UNHEALTHY_NODE_FLAGS or trusted_node in state.failure_reports:
+        if trusted_node.flags & UNHEALTHY_NODE_FLAGS or trusted_node in state.failures.reports:
             raise BrokenInvariant("liveness gossip must only be trusted for healthy nodes")
     for link_id, link in state.links.items():
         if link.link_id != link_id:
@@ -80,9 +84,9 @@ def _find_node_violation(state: ClusterState, node_id: NodeId, node: Node) -> st
 
 def _find_link_tracking_violation(state: ClusterState, node: Node) -> str | None:
     is_linked = node.is_linked and not node.in_handshake
-    if (node in state.unlinked_nodes) == is_linked:
+    if (node in state.membership.unlinked_nodes) == is_linked:
         return "the set of unlinked nodes is out of date"
-    is_waiting = node in state.awaiting_pong
+    is_waiting = node in state.failures.awaiting_pong
     if is_waiting != (node.ping_sent_at is not None):
         return "the set of waiting nodes differs from the pending pings"
     if not is_waiting and node.is_suspected:
@@ -97,7 +101,7 @@ def check_cheap(state: ClusterState) -> None:
         raise BrokenInvariant("this node is missing from its node table")
     if myself.config_epoch > state.current_epoch:
         raise BrokenInvariant("this node's config epoch exceeds the current epoch")
-    if state.last_vote_epoch > state.current_epoch:
+    if state.elections.last_vote_epoch > state.current_epoch:
         raise BrokenInvariant("the last vote is in a future epoch")
     if myself.replica_of == myself.node_id:
         raise BrokenInvariant("a node is its own primary")

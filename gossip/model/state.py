@@ -12,6 +12,7 @@
   links.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
@@ -266,31 +267,16 @@ class Node(NodeHeartbeatFields):
 
 
 @define(eq=False)
-class ClusterState:
-    """A node's complete view of its cluster."""
+class ClusterView:
+    """The topology and this node's place in it: all that `node/` may see of `ClusterState`."""
 
     myself: Node
     #: Unix milliseconds minus monotonic milliseconds.
     wall_offset_ms: int = 0
     nodes: dict[NodeId, Node] = Factory(dict)
-    #: The other nodes in random order. Gossip sections rotate through this list.
-    gossip_order: list[Node] = Factory(list)
-    gossip_cursor: int = 0
-    #: The nodes without an outbound link, and those in handshake.
-    unlinked_nodes: dict[Node, None] = Factory(dict)
-    #: The nodes with a pending ping.
-    awaiting_pong: dict[Node, None] = Factory(dict)
-    #: For each reported node, each reporter's latest failure report.
-    failure_reports: dict[Node, dict[NodeId, FailureReport]] = Factory(dict)
-    #: In a large cluster, the number of nodes checked for overdue pings so far in this round.
-    ping_check_cursor: int = 0
     #: The nodes that own slots; all of them are primaries.
     slot_owners: dict[NodeId, Node] = Factory(dict)
     replicas_vote: bool = False
-    #: The voters at the last tick, and whether they included nodes without slots.
-    voters_at_last_tick: tuple[tuple[NodeId, ...], bool] = ((), False)
-    #: Former voter sets that still count, and when they were replaced; see `former_voters`.
-    former_voters: dict[tuple[NodeId, ...], int] = Factory(dict)
     #: Identifies a `cluster-join` cluster, and is 0 otherwise. See
     #: `handshake.is_from_other_cluster`.
     cluster_id_hash: int = 0
@@ -298,76 +284,19 @@ class ClusterState:
     #: Slots whose owner has stopped claiming them, and that no other node has claimed yet.
     unclaimed_slots: int = field(default=0, repr=False)
     current_epoch: int = 0
-    #: Messages cannot raise the current epoch beyond this; see `epochs.clamp_epochs`.
-    epoch_limit: int = 0
-    epoch_limit_renewed_at: int = 0
-    last_vote_epoch: int = 0
     #: Only `GossipTurn.set_slot_record` changes it.
     slot_record: SlotRecord = EMPTY_RECORD
     #: The open slots of a primary. A replica only has its primary's, in the slot record.
     migrating_to: dict[int, NodeId] = Factory(dict)
     importing_from: dict[int, NodeId] = Factory(dict)
-    #: Slots that this node owns, but does not claim at the moment; see `open_slots`.
-    unadvertised_slots: set[int] = Factory(set)
-    #: The nodes that are said to have won our slots, and when we first asked each to confirm that.
-    #: See `claims.must_confirm_claim`.
-    unconfirmed_claims: dict[NodeId, int] = Factory(dict)
     #: Persistent key-value state for durable shards and the planner.
     extra_vars: dict[str, str] = Factory(dict)
-    #: The members of this node's durable shard. They aren't removed when another node forgets them.
-    shard_member_ids: tuple[NodeId, ...] = ()
-    #: The nodes that have forgotten this one, and the time until which each of them ignores it.
-    bans_against_myself: dict[NodeId, int] = Factory(dict)
     banned_until: dict[NodeId, int] = Factory(dict)
     links: dict[LinkId, Link] = Factory(dict)
-    next_link_id: LinkId = 1
     availability: Availability = Factory(Availability)
     #: False while `cluster-require-full-coverage` stops the cluster.
     has_slot_coverage: bool = False
-    own_replacement_requested_at: int = 0
-    promise_request: PromiseRequest = Factory(PromiseRequest)
-    epoch_reservation: EpochReservation = Factory(EpochReservation)
-    poll: Poll = Factory(Poll)
-    epoch_collision: Collision | None = None
-    #: When this node became a voter, as observed on a tick.
-    voter_since: int | None = None
-    #: Vote requests that were denied only because of a promise, with their arrival times; see
-    #: `voting`.
-    deferred_vote_requests: dict[NodeId, tuple[int, FailoverAuthRequest]] = Factory(dict)
-    #: The primary in the most recent `BecomeReplica` output.
-    replicating_from: NodeId | None = None
-    election: Election | None = None
-    #: The earliest time for the next automatic election after a failed one.
-    election_retry_at: int | None = None
     manual_failover: ManualFailover | None = None
-    fencing: FencingState = Factory(FencingState)
-    offset_announcements: OffsetAnnouncements = Factory(OffsetAnnouncements)
-    data_wait: DataWait | None = None
-    #: The last reported reason for not starting a failover, so that it is not repeated.
-    no_election_reason: NoElectionReason | None = None
-    ticks: int = 0
-    #: Whether a handshake has added a member that the other members may not have discovered.
-    has_members_to_introduce: bool = False
-    #: Whether a change has to be saved at the next tick.
-    save_is_due: bool = False
-    #: Whether that change must be synced to disk before the next packet is sent.
-    fsync_is_due: bool = False
-    #: In a large cluster, when each node last replied to some node.
-    liveness: Liveness = Factory(Liveness)
-    #: Nodes that replied recently and that we haven't gossiped about yet.
-    recently_replied: dict[Node, None] = Factory(dict)
-    #: The cached gossip section for our heartbeats.
-    cached_gossip_section: tuple[GossipEntry, ...] | None = None
-    #: False if all primaries had replicas, and no node has changed since.
-    may_have_orphaned_primaries: bool = True
-    dropped_packet_types: frozenset[int] = frozenset()
-    #: Whether dropping a message in `dropped_packet_types` also closes its link.
-    closes_link_on_packet_drop: bool = False
-    sent_message_counts: dict[int, int] = Factory(dict)
-    received_message_counts: dict[int, int] = Factory(dict)
-
-    def __attrs_post_init__(self) -> None:
-        self.nodes[self.myself.node_id] = self.myself
 
     @property
     def is_ok(self) -> bool:
@@ -375,11 +304,6 @@ class ClusterState:
         return self.has_slot_coverage and self.availability.serves_clients
 
     # ---- nodes ----
-
-    @property
-    def is_large_cluster(self) -> bool:
-        """Whether the cluster is large enough to rely on gossip."""
-        return len(self.gossip_order) > LARGE_CLUSTER_THRESHOLD
 
     def other_nodes(self) -> Iterator[Node]:
         """Iterate over all other nodes, including those in handshake."""
@@ -407,13 +331,187 @@ class ClusterState:
         found = [node for node in self.nodes.values() if node.replica_of == primary.node_id]
         return sorted(found, key=lambda node: node.node_id)
 
+    # ---- slots ----
+
+    def owner_of(self, slot: int) -> Node | None:
+        """Return the owner of a slot, or None if it's unassigned."""
+        bit = 1 << slot
+        return next((node for node in self.slot_owners.values() if node.slot_mask & bit), None)
+
+    def is_responsible_for_keys(self, primary: Node) -> bool:
+        """Return whether the primary of this node's shard owns slots, or is migrating any."""
+        return bool(primary.slot_mask) or self.slot_record.is_unfinished
+
+    # ---- votes ----
+
+    @property
+    def voters(self) -> dict[NodeId, Node]:
+        """The nodes that may vote; see `electorate`."""
+        return (
+            select_voters(self.slot_owners, self.nodes) if self.replicas_vote else self.slot_owners
+        )
+
+    def is_voter(self, node: Node) -> bool:
+        """Return whether a node may vote."""
+        return node.node_id in self.voters
+
+    @property
+    def quorum(self) -> int:
+        """The number of votes needed for a majority. Failed voters are included in the total."""
+        return len(self.voters) // 2 + 1
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether this node reaches a quorum of the voters."""
+        return sum(not node.is_failing for node in self.voters.values()) >= self.quorum
+
+    # ---- time ----
+
+    def to_unix_ms(self, at: int | None) -> int:
+        """Convert a monotonic time to Unix milliseconds, or None to 0."""
+        return 0 if at is None else max(0, at + self.wall_offset_ms)
+
+
+@define(eq=False)
+class MembershipState:
+    """The fields that the `membership` package maintains."""
+
+    #: The nodes without an outbound link, and those in handshake.
+    unlinked_nodes: dict[Node, None] = Factory(dict)
+    next_link_id: LinkId = 1
+    #: Whether a handshake has added a member that the other members may not have discovered.
+    has_members_to_introduce: bool = False
+    #: The members of this node's durable shard. They aren't removed when another node forgets them.
+    shard_member_ids: tuple[NodeId, ...] = ()
+    #: The nodes that have forgotten this one, and the time until which each of them ignores it.
+    bans_against_myself: dict[NodeId, int] = Factory(dict)
+
+
+@define(eq=False)
+class HeartbeatState:
+    """The fields with which `heartbeat` and `packets` choose whom to ping and gossip about."""
+
+    #: The other nodes in random order. Gossip sections rotate through this list.
+    gossip_order: list[Node] = Factory(list)
+    gossip_cursor: int = 0
+    #: In a large cluster, the number of nodes checked for overdue pings so far in this round.
+    ping_check_cursor: int = 0
+    #: In a large cluster, when each node last replied to some node.
+    liveness: Liveness = Factory(Liveness)
+    #: Nodes that replied recently and that we haven't gossiped about yet.
+    recently_replied: dict[Node, None] = Factory(dict)
+    #: The cached gossip section for our heartbeats.
+    cached_gossip_section: tuple[GossipEntry, ...] | None = None
+
+
+@define(eq=False)
+class FailureDetectionState:
+    """The fields that the `failure_detection` package maintains."""
+
+    #: The nodes with a pending ping.
+    awaiting_pong: dict[Node, None] = Factory(dict)
+    #: For each reported node, each reporter's latest failure report.
+    reports: dict[Node, dict[NodeId, FailureReport]] = Factory(dict)
+
+
+@define(eq=False)
+class ElectionState:
+    """The fields that the `elections` package maintains, as a voter and as a candidate."""
+
+    last_vote_epoch: int = 0
+    #: When this node became a voter, as observed on a tick.
+    voter_since: int | None = None
+    #: Vote requests that were denied only because of a promise, with their arrival times; see
+    #: `voting`.
+    deferred_vote_requests: dict[NodeId, tuple[int, FailoverAuthRequest]] = Factory(dict)
+    #: The voters at the last tick, and whether they included nodes without slots.
+    voters_at_last_tick: tuple[tuple[NodeId, ...], bool] = ((), False)
+    #: Former voter sets that still count, and when they were replaced; see `former_voters`.
+    former_voters: dict[tuple[NodeId, ...], int] = Factory(dict)
+    candidacy: Election | None = None
+    #: The earliest time for the next automatic election after a failed one.
+    retry_at: int | None = None
+    #: The last reported reason for not starting a failover, so that it is not repeated.
+    no_election_reason: NoElectionReason | None = None
+    promise_request: PromiseRequest = Factory(PromiseRequest)
+    offset_announcements: OffsetAnnouncements = Factory(OffsetAnnouncements)
+    #: False if all primaries had replicas, and no node has changed since.
+    may_have_orphaned_primaries: bool = True
+
+
+@define(eq=False)
+class OwnershipState:
+    """The fields that the `ownership` package maintains."""
+
+    #: Slots that this node owns, but does not claim at the moment; see `open_slots`.
+    unadvertised_slots: set[int] = Factory(set)
+    #: The nodes that are said to have won our slots, and when we first asked each to confirm that.
+    #: See `claims.must_confirm_claim`.
+    unconfirmed_claims: dict[NodeId, int] = Factory(dict)
+    epoch_reservation: EpochReservation = Factory(EpochReservation)
+    epoch_collision: Collision | None = None
+    poll: Poll = Factory(Poll)
+
+
+@define(eq=False)
+class ActionState:
+    """The fields of `epochs`, `roles` and `succession` in the `actions` package."""
+
+    #: Messages cannot raise the current epoch beyond this; see `epochs.clamp_epochs`.
+    epoch_limit: int = 0
+    epoch_limit_renewed_at: int = 0
+    #: The primary in the most recent `BecomeReplica` output.
+    replicating_from: NodeId | None = None
+    data_wait: DataWait | None = None
+    own_replacement_requested_at: int = 0
+
+
+@define(eq=False)
+class TrafficState:
+    """The message counters of `core`, and the messages that DEBUG makes it drop."""
+
+    sent_counts: Counter[int] = Factory(Counter)
+    received_counts: Counter[int] = Factory(Counter)
+    dropped_packet_types: frozenset[int] = frozenset()
+    #: Whether dropping a message in `dropped_packet_types` also closes its link.
+    closes_link_on_packet_drop: bool = False
+
+
+@define(eq=False)
+class ClusterState(ClusterView):
+    """The shared view, and the private fields of each part of the protocol."""
+
+    membership: MembershipState = Factory(MembershipState)
+    heartbeats: HeartbeatState = Factory(HeartbeatState)
+    failures: FailureDetectionState = Factory(FailureDetectionState)
+    elections: ElectionState = Factory(ElectionState)
+    ownership: OwnershipState = Factory(OwnershipState)
+    actions: ActionState = Factory(ActionState)
+    traffic: TrafficState = Factory(TrafficState)
+    fencing: FencingState = Factory(FencingState)
+    ticks: int = 0
+    #: Whether a change has to be saved at the next tick.
+    save_is_due: bool = False
+    #: Whether that change must be synced to disk before the next packet is sent.
+    fsync_is_due: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        self.nodes[self.myself.node_id] = self.myself
+
+    @property
+    def is_large_cluster(self) -> bool:
+        """Whether the cluster is large enough to rely on gossip."""
+        return len(self.heartbeats.gossip_order) > LARGE_CLUSTER_THRESHOLD
+
     def add_node(self, node: Node, rng: RandomGenerator) -> None:
         """Add a node."""
         self.nodes[node.node_id] = node
-        self.gossip_order.insert(rng.randrange(len(self.gossip_order) + 1), node)
-        self.unlinked_nodes[node] = None
+        self.heartbeats.gossip_order.insert(
+            rng.randrange(len(self.heartbeats.gossip_order) + 1), node
+        )
+        self.membership.unlinked_nodes[node] = None
         if node.ping_sent_at is not None:
-            self.awaiting_pong[node] = None
+            self.failures.awaiting_pong[node] = None
 
     def change_node_id(self, node: Node, node_id: NodeId) -> None:
         """Change a node's ID, for example at the end of its handshake."""
@@ -424,19 +522,19 @@ class ClusterState:
     def remove_node(self, node: Node) -> None:
         """Remove a node. Its links must already be closed."""
         del self.nodes[node.node_id]
-        self.gossip_order.remove(node)
-        self.unlinked_nodes.pop(node, None)
-        self.awaiting_pong.pop(node, None)
-        self.failure_reports.pop(node, None)
-        self.recently_replied.pop(node, None)
-        self.liveness.unmark_healthy(node.node_id)
-        self.cached_gossip_section = None
+        self.heartbeats.gossip_order.remove(node)
+        self.membership.unlinked_nodes.pop(node, None)
+        self.failures.awaiting_pong.pop(node, None)
+        self.failures.reports.pop(node, None)
+        self.heartbeats.recently_replied.pop(node, None)
+        self.heartbeats.liveness.unmark_healthy(node.node_id)
+        self.heartbeats.cached_gossip_section = None
 
     def start_awaiting_pong(self, node: Node, now: int) -> None:
         """Start waiting for a node's reply, unless we're already waiting."""
         if node.ping_sent_at is None:
             node.ping_sent_at = now
-            self.awaiting_pong[node] = None
+            self.failures.awaiting_pong[node] = None
 
     def record_pong(self, node: Node, now: int) -> None:
         """Record a node's reply and stop waiting for it."""
@@ -448,49 +546,38 @@ class ClusterState:
         else:
             node.replied_to_us_at = now
         node.ping_sent_at = None
-        self.awaiting_pong.pop(node, None)
+        self.failures.awaiting_pong.pop(node, None)
 
     def set_unhealthy_flag(self, node: Node, flag: int, *, instead_of: int = NodeFlag.NONE) -> None:
         """Flag a node as failing or without an address."""
         node.flags = node.flags & ~instead_of | flag
-        self.liveness.unmark_healthy(node.node_id)
-
-    # ---- links ----
+        self.heartbeats.liveness.unmark_healthy(node.node_id)
 
     def mark_outbound_link_up(self, link: Link) -> None:
         """Record that an outbound link is up."""
         node = link.node
         if node is not None and not node.in_handshake:
-            self.unlinked_nodes.pop(node, None)
+            self.membership.unlinked_nodes.pop(node, None)
 
     def detach_link(self, link: Link) -> None:
         """Dissociate a link from its node."""
         node, link.node = link.node, None
         if node is not None and node.outbound_link is link:
             node.outbound_link = None
-            self.unlinked_nodes[node] = None
+            self.membership.unlinked_nodes[node] = None
         if node is not None and node.inbound_link is link:
             node.inbound_link = None
-
-    # ---- slots ----
-
-    def owner_of(self, slot: int) -> Node | None:
-        """Return the owner of a slot, or None if it's unassigned."""
-        bit = 1 << slot
-        return next((node for node in self.slot_owners.values() if node.slot_mask & bit), None)
 
     @property
     def unadvertised_slot_mask(self) -> int:
         """The slots that this node doesn't claim, as it might win them back from their target."""
         release = self.slot_record.release
-        mask = sum(1 << slot for slot in self.unadvertised_slots & self.migrating_to.keys())
+        mask = sum(
+            1 << slot for slot in self.ownership.unadvertised_slots & self.migrating_to.keys()
+        )
         if release is not None and self.myself.config_epoch > release.epoch:
             mask |= release.slots
         return mask
-
-    def is_responsible_for_keys(self, primary: Node) -> bool:
-        """Return whether the primary of this node's shard owns slots, or is migrating any."""
-        return bool(primary.slot_mask) or self.slot_record.is_unfinished
 
     def assign_slots(self, mask: int, owner: Node | None) -> dict[NodeId, int]:
         """Assign slots to `owner`, or unassign them. Return the mask each former owner lost."""
@@ -527,36 +614,3 @@ class ClusterState:
             self.slot_owners[node.node_id] = node
         else:
             self.slot_owners.pop(node.node_id, None)
-
-    # ---- votes ----
-
-    @property
-    def voters(self) -> dict[NodeId, Node]:
-        """The nodes that may vote; see `electorate`."""
-        return (
-            select_voters(self.slot_owners, self.nodes) if self.replicas_vote else self.slot_owners
-        )
-
-    def is_voter(self, node: Node) -> bool:
-        """Return whether a node may vote."""
-        return node.node_id in self.voters
-
-    @property
-    def quorum(self) -> int:
-        """The number of votes needed for a majority. Failed voters are included in the total."""
-        return len(self.voters) // 2 + 1
-
-    @property
-    def has_quorum(self) -> bool:
-        """Whether this node reaches a quorum of the voters."""
-        return sum(not node.is_failing for node in self.voters.values()) >= self.quorum
-
-    # ---- time ----
-
-    def to_unix_ms(self, at: int | None) -> int:
-        """Convert a monotonic time to Unix milliseconds, or None to 0."""
-        return 0 if at is None else max(0, at + self.wall_offset_ms)
-
-    def count_message(self, counts: dict[int, int], message_type: int) -> None:
-        """Count a message for CLUSTER INFO."""
-        counts[message_type] = counts.get(message_type, 0) + 1

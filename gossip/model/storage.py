@@ -62,7 +62,7 @@ def to_stored_cluster(state: ClusterState) -> StoredCluster:
     return StoredCluster(
         nodes=tuple(_to_stored_node(state, n) for n in state.nodes.values() if not n.in_handshake),
         current_epoch=state.current_epoch,
-        last_vote_epoch=state.last_vote_epoch,
+        last_vote_epoch=state.elections.last_vote_epoch,
         migrating_to=tuple(sorted(state.migrating_to.items())),
         importing_from=tuple(sorted(state.importing_from.items())),
         unclaimed_slots=mask_to_bitmap(state.unclaimed_slots & ~state.myself.slot_mask),
@@ -126,13 +126,16 @@ def load_state(
         if node is not state.myself:
             state.add_node(node, rng)
     state.current_epoch = max([stored.current_epoch, *(n.config_epoch for n in nodes)])
-    state.last_vote_epoch = min(stored.last_vote_epoch, state.current_epoch)
+    state.elections.last_vote_epoch = min(stored.last_vote_epoch, state.current_epoch)
     for node, stored_node in zip(nodes, stored.nodes, strict=True):
         mask = bitmap_to_mask(stored_node.slots)
         if mask and node.is_primary:
             state.assign_slots(mask, node)
         # The file doesn't record which candidate this node voted for, or when.
-        node.we_voted_to_replace_in_epoch, node.we_voted_to_replace_at = state.last_vote_epoch, now
+        node.we_voted_to_replace_in_epoch, node.we_voted_to_replace_at = (
+            state.elections.last_vote_epoch,
+            now,
+        )
         primary = state.primary_of(node)
         if primary is not None and primary.is_primary:
             primary.flags |= NodeFlag.MIGRATE_TO
@@ -147,7 +150,7 @@ def load_state(
             s: n for s, n in stored.importing_from if not myself.slot_mask >> s & 1
         }
         # The targets may have taken these slots while this node was down.
-        state.unadvertised_slots = set(state.migrating_to)
+        state.ownership.unadvertised_slots = set(state.migrating_to)
         if state.is_responsible_for_keys(myself):
             state.availability = Availability(data_state=DataState.UNVERIFIED)
     apply_config(state, config)

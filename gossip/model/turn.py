@@ -86,8 +86,8 @@ class GossipTurn:
         """
         self.must_save = True
         self.must_fsync = self.must_fsync or sync
-        self.state.cached_gossip_section = None
-        self.state.may_have_orphaned_primaries = True
+        self.state.heartbeats.cached_gossip_section = None
+        self.state.elections.may_have_orphaned_primaries = True
 
     def schedule_save_and_health_check(self, *, sync: bool = False) -> None:
         """Like `schedule_save`, for a change that may affect the health of the cluster."""
@@ -121,7 +121,7 @@ class GossipTurn:
 
     def send_on_link(self, link: Link, message: messages.Message) -> None:
         """Send a message over a link."""
-        self.state.count_message(self.state.sent_message_counts, messages.message_type(message))
+        self.state.traffic.sent_counts[messages.message_type(message)] += 1
         self.packets_to_send.append(Send(link.link_id, message))
 
     def send_to(self, node: Node, message: messages.Message) -> bool:
@@ -171,7 +171,9 @@ class GossipTurn:
     def claimed_slots(self, owner: Node) -> bytes:
         """Return the bitmap of an owner's slots, excluding any that this node withholds."""
         state = self.state
-        if owner is not state.myself or not (state.unadvertised_slots or state.slot_record.release):
+        if owner is not state.myself or not (
+            state.ownership.unadvertised_slots or state.slot_record.release
+        ):
             return owner.slots
         return mask_to_bitmap(owner.slot_mask & ~state.unadvertised_slot_mask)
 
@@ -207,11 +209,11 @@ class GossipTurn:
 
     def open_link(self, node: Node) -> None:
         """Start connecting to a node."""
-        link = Link(self.state.next_link_id, self.now, is_inbound=False, node=node)
-        self.state.next_link_id += 1
+        link = Link(self.state.membership.next_link_id, self.now, is_inbound=False, node=node)
+        self.state.membership.next_link_id += 1
         self.state.links[link.link_id] = link
         node.outbound_link = link
-        self.state.unlinked_nodes[node] = None
+        self.state.membership.unlinked_nodes[node] = None
         self.link_actions.append(Connect(link.link_id, node.node_id, node.ip, node.cport))
 
     def close_link(self, link: Link | None, reason: reasons.LinkCloseReason) -> None:
@@ -270,9 +272,9 @@ class GossipTurn:
 
     def replicate_from(self, primary: Node) -> None:
         """Replicate from a primary, if its address is known."""
-        self.state.replicating_from = None
+        self.state.actions.replicating_from = None
         if primary.has_address:
-            self.state.replicating_from = primary.node_id
+            self.state.actions.replicating_from = primary.node_id
             self.request_local_action(
                 BecomeReplica(primary.node_id, primary.ip, primary.port, primary.pport)
             )

@@ -59,7 +59,7 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
         turn.schedule_save(sync=taken_from_me != 0 and config_epoch <= myself.config_epoch)
         turn.emit(events.SlotsTaken(claimer.node_id, mask_to_bitmap(taken), config_epoch))
         # Our own election may have been waiting for the claimer's election to finish.
-        turn.must_check_election = turn.must_check_election or state.election is not None
+        turn.must_check_election = turn.must_check_election or state.elections.candidacy is not None
     # If replica migration is disabled, only follow a node that claims exactly the slots it just
     # took from us.
     may_follow = turn.config.allow_replica_migration or taken_from_our_primary == claimed
@@ -143,7 +143,7 @@ def must_confirm_claim(
     The claim is usually genuine, so this node acknowledges no writes while it waits. See
     `availability` and `fencing`.
     """
-    myself, unconfirmed = turn.state.myself, turn.state.unconfirmed_claims
+    myself, unconfirmed = turn.state.myself, turn.state.ownership.unconfirmed_claims
     if turn.config.is_bus_authenticated or (link is not None and link is claimer.outbound_link):
         unconfirmed.pop(claimer.node_id, None)
         return False
@@ -169,9 +169,9 @@ def on_tick(turn: GossipTurn) -> None:
         successor = _find_successor(turn, primary)
         if successor is not None:
             _follow_successor(turn, successor)
-    for claimer_id, since in list(state.unconfirmed_claims.items()):
+    for claimer_id, since in list(state.ownership.unconfirmed_claims.items()):
         if not state.myself.slot_mask or turn.now - since > 2 * turn.config.node_timeout_ms:
-            del state.unconfirmed_claims[claimer_id]
+            del state.ownership.unconfirmed_claims[claimer_id]
 
 
 def _slots_won_by_claim(turn: GossipTurn, claimer: Node, config_epoch: int, claimed: int) -> int:
@@ -218,7 +218,7 @@ def on_update_packet(turn: GossipTurn, sender: Node, message: Update) -> None:
     state = turn.state
     node = state.find_member(message.node_id)
     reason = None
-    if message.config_epoch > state.epoch_limit:
+    if message.config_epoch > state.actions.epoch_limit:
         # The owner will send its own heartbeat.
         reason = reasons.DropReason.ABSURD_EPOCH
     elif node is None:

@@ -27,8 +27,8 @@ def on_collision(turn: GossipTurn, peer: Node) -> None:
     if not must_take_new_epoch(turn, peer):
         turn.emit(events.EpochCollision(peer.node_id, myself.config_epoch, moves=False))
         return
-    if state.epoch_collision is None:
-        state.epoch_collision = Collision(
+    if state.ownership.epoch_collision is None:
+        state.ownership.epoch_collision = Collision(
             peer.node_id, epochs.greatest_epoch(turn) + 1 + _epoch_skip_count(turn)
         )
     on_tick(turn)
@@ -36,7 +36,7 @@ def on_collision(turn: GossipTurn, peer: Node) -> None:
 
 def on_tick(turn: GossipTurn) -> None:
     """Take the new epoch once it's granted, unless the collision has ended in another way."""
-    state, myself, collision = turn.state, turn.state.myself, turn.state.epoch_collision
+    state, myself, collision = turn.state, turn.state.myself, turn.state.ownership.epoch_collision
     if collision is None:
         return
     peer = state.find_member(collision.peer_id)
@@ -44,7 +44,7 @@ def on_tick(turn: GossipTurn) -> None:
         peer is not None and _has_epoch_collision(myself, peer) and must_take_new_epoch(turn, peer)
     )
     if not is_still_needed or collision.wanted_epoch <= myself.config_epoch:
-        state.epoch_collision = None
+        state.ownership.epoch_collision = None
         return
     grant = (
         epoch_reservations.try_reserve_epoch(turn, collision.wanted_epoch)
@@ -53,7 +53,7 @@ def on_tick(turn: GossipTurn) -> None:
     )
     if isinstance(grant, Refused):
         return
-    state.epoch_collision = None
+    state.ownership.epoch_collision = None
     turn.emit(events.EpochCollision(collision.peer_id, myself.config_epoch, moves=True))
     if grant is None:
         epochs.take_next_epoch(turn, EpochGrantReason.NO_SLOTS)

@@ -46,7 +46,7 @@ from ..elections import former_voters, no_failover_promises
 from ..elections.voting import is_stale_claim
 from ..model.commands import Refused
 from ..model.failover_state import Phase
-from ..model.state import ClusterState, Node
+from ..model.state import ClusterState, ClusterView, Node
 from ..model.turn import GossipTurn
 from ..protocol.messages import Header, MessageFlag
 
@@ -55,7 +55,7 @@ FAILOVER_IN_PROGRESS_ERROR: Final = Refused("A failover is in progress, try agai
 NO_MAJORITY_ERROR: Final = Refused("No majority has confirmed the new config epoch, try again")
 
 
-def check_is_serving(state: ClusterState) -> Refused | None:
+def check_is_serving(state: ClusterView) -> Refused | None:
     """Return why this node can't take part in a slot handover, or None if it's in SERVING."""
     phase = state.availability.phase
     if phase is Phase.SERVING:
@@ -68,7 +68,7 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
     state = turn.state
     if (refusal := check_is_serving(state)) is not None:
         return refusal
-    if not state.myself.config_epoch < epoch < state.epoch_limit:
+    if not state.myself.config_epoch < epoch < state.actions.epoch_limit:
         return EPOCH_IN_USE_ERROR
     if recently_voted_to_replace(turn, state.myself):
         return FAILOVER_IN_PROGRESS_ERROR
@@ -78,7 +78,7 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
         epochs.raise_current_epoch(turn, epoch + 1)
         broadcast_pong(turn)
     missing = missing_endorsers(state, lambda voter: voter.endorsed_us_in_epoch > epoch)
-    request = state.epoch_reservation
+    request = state.ownership.epoch_reservation
     is_new = epoch > request.epoch
     request.epoch = max(epoch, request.epoch)
     if not missing:
@@ -96,13 +96,13 @@ def try_reserve_greatest_epoch(turn: GossipTurn, above_epoch: int = 0) -> EpochG
     state = turn.state
     if state.myself.is_replica:
         return Refused("The node is no longer a primary")
-    epoch = state.epoch_reservation.epoch
+    epoch = state.ownership.epoch_reservation.epoch
     if epoch <= max(above_epoch, *(node.config_epoch for node in state.nodes.values())):
         epoch = max(above_epoch, epochs.greatest_epoch(turn)) + 1
     return try_reserve_epoch(turn, epoch)
 
 
-def has_greatest_config_epoch(state: ClusterState) -> bool:
+def has_greatest_config_epoch(state: ClusterView) -> bool:
     """Return whether this node's claims beat those of all other nodes."""
     return all(node.config_epoch < state.myself.config_epoch for node in state.other_nodes())
 

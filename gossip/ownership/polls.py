@@ -29,7 +29,7 @@ MESSAGE_PREFIX: Final = b"poll "
 
 def start_poll(turn: GossipTurn, request: commands.StartPoll) -> commands.CommandResult:
     """Start a poll and return its number. It is repeated until a majority has endorsed it."""
-    poll = turn.state.poll
+    poll = turn.state.ownership.poll
     # A random start keeps a reply to this node's previous process from counting.
     poll.first_number = poll.first_number or 1 + turn.rng.getrandbits(48)
     poll.number, poll.started_at = max(poll.number + 1, poll.first_number), turn.now
@@ -48,7 +48,7 @@ def _missing_voters(state: ClusterState, number: int) -> list[Node]:
 
 def on_tick(turn: GossipTurn) -> None:
     """Repeat the last poll if it has no majority."""
-    state, poll = turn.state, turn.state.poll
+    state, poll = turn.state, turn.state.ownership.poll
     is_due = turn.now - poll.sent_at >= no_failover_promises.REQUEST_RETRY_MS
     if poll.number and is_due and state.myself.is_primary:
         _ask(turn, [node for node in _missing_voters(state, poll.number) if not node.is_failing])
@@ -56,11 +56,11 @@ def on_tick(turn: GossipTurn) -> None:
 
 def _ask(turn: GossipTurn, voters: list[Node]) -> None:
     state, record = turn.state, turn.state.slot_record
-    state.poll.sent_at = turn.now
+    state.ownership.poll.sent_at = turn.now
     slots = encode_slots(record.arriving_slots | record.released_slots)
     for voter in voters:
         if voter.supports_data_history:
-            _send(turn, voter, f"ask {state.poll.number} {slots}")
+            _send(turn, voter, f"ask {state.ownership.poll.number} {slots}")
         elif voter is not state.myself and voter.ping_sent_at is None:
             send_ping(turn, voter)
 
@@ -77,7 +77,7 @@ def try_ask_target_for_epoch(turn: GossipTurn, node: Node) -> bool:
     Its heartbeats don't show that, and it takes the slot with any epoch that beats the recorded
     ones. Return False for other nodes, and for Redis and Valkey, which use their current epoch.
     """
-    targets = map(turn.state.migrating_to.get, turn.state.unadvertised_slots)
+    targets = map(turn.state.migrating_to.get, turn.state.ownership.unadvertised_slots)
     if not node.supports_data_history or node.node_id not in targets:
         return False
     _send(turn, node, "epoch")
@@ -86,8 +86,11 @@ def try_ask_target_for_epoch(turn: GossipTurn, node: Node) -> bool:
 
 def on_pong_without_polls(turn: GossipTurn, voter: Node) -> None:
     """Count the reply of a Redis or Valkey node, if the ping was sent during the last poll."""
-    if voter.ping_sent_at is not None and voter.ping_sent_at >= turn.state.poll.started_at:
-        voter.endorsed_poll = turn.state.poll.number
+    if (
+        voter.ping_sent_at is not None
+        and voter.ping_sent_at >= turn.state.ownership.poll.started_at
+    ):
+        voter.endorsed_poll = turn.state.ownership.poll.number
 
 
 def on_message(turn: GossipTurn, sender: Node, message: ShardMessage) -> None:
@@ -96,7 +99,7 @@ def on_message(turn: GossipTurn, sender: Node, message: ShardMessage) -> None:
         case ["ask", number, slots]:
             _reply(turn, sender, message.header, parse_number(number), parse_slots(slots))
         case ["yes" | "no" as answer, number, *owners]:
-            poll = turn.state.poll
+            poll = turn.state.ownership.poll
             if not poll.first_number <= parse_number(number) <= poll.number:
                 return
             are_recorded = [_record_owner(turn, text) for text in owners]

@@ -87,7 +87,7 @@ def mark_migrating(turn: GossipTurn, request: commands.SetSlotMigrating) -> comm
     if refusal is not None:
         return refusal
     if slot not in state.migrating_to:
-        state.unadvertised_slots.discard(slot)
+        state.ownership.unadvertised_slots.discard(slot)
     state.migrating_to[slot] = request.node_id
     # A successor has to inherit the slot, or it would drop this mark.
     turn.set_slot_record(state.slot_record.without_gained_slots(1 << slot))
@@ -101,7 +101,7 @@ def mark_importing(turn: GossipTurn, request: commands.SetSlotImporting) -> comm
     refusal = _check_can_migrate_or_import(turn, request.node_id, ownership_error)
     if refusal is not None:
         return refusal
-    if state.unconfirmed_claims:
+    if state.ownership.unconfirmed_claims:
         return _MAYBE_REPLACED_ERROR
     state.importing_from[slot] = request.node_id
     return _finish_setslot(turn)
@@ -169,7 +169,7 @@ def assign_owner(turn: GossipTurn, request: commands.SetSlotNode) -> commands.Co
 def _finish_import(turn: GossipTurn, request: commands.SetSlotNode) -> commands.CommandResult:
     """Take an importing slot. The other nodes only accept that from a greater config epoch."""
     state, myself, mask = turn.state, turn.state.myself, 1 << request.slot
-    if state.unconfirmed_claims:
+    if state.ownership.unconfirmed_claims:
         return _MAYBE_REPLACED_ERROR
     if request.is_override:
         epochs.bump_config_epoch(turn)

@@ -97,7 +97,7 @@ def record_reported_claim(turn: GossipTurn, owner_id: NodeId, epoch: int, slots:
     """Process a claim that a third node has reported. Return False if it isn't acceptable."""
     state = turn.state
     is_other_node = owner_id != state.myself.node_id and is_node_id(owner_id)
-    if not is_other_node or is_banned(turn, owner_id) or epoch > state.epoch_limit:
+    if not is_other_node or is_banned(turn, owner_id) or epoch > state.actions.epoch_limit:
         return False
     # The owner may have joined so recently that it's still unknown here.
     owner = state.nodes.get(owner_id) or add_primary_without_address(turn, owner_id)

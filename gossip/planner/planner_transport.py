@@ -30,8 +30,8 @@ def open_probe_link(turn: GossipTurn, request: commands.ProbeAddress) -> command
         link for link in state.links.values() if link.probe_request and link.created_at <= oldest
     ]:
         turn.close_link(old, reasons.LinkCloseReason.SILENT)
-    link = Link(state.next_link_id, turn.now, is_inbound=False, probe_request=request)
-    state.next_link_id += 1
+    link = Link(state.membership.next_link_id, turn.now, is_inbound=False, probe_request=request)
+    state.membership.next_link_id += 1
     state.links[link.link_id] = link
     turn.link_actions.append(Connect(link.link_id, "", request.ip, request.cport))
     return commands.Done()
@@ -83,7 +83,7 @@ def record_unresponsive_node(
     state, node_id, primary_id = turn.state, request.node_id, request.primary_id
     is_valid = is_node_id(node_id) and is_node_id(primary_id)
     is_valid = is_valid and (not request.name or is_valid_aux_value(request.name))
-    if not is_valid or request.config_epoch > state.epoch_limit or is_banned(turn, node_id):
+    if not is_valid or request.config_epoch > state.actions.epoch_limit or is_banned(turn, node_id):
         return commands.Refused(f"Cannot accept node {node_id}")
     node = state.nodes.get(node_id) or add_primary_without_address(turn, node_id)
     if node is None or node is state.myself or node.is_linked or node.in_handshake:

@@ -115,7 +115,7 @@ def _advance_phase(turn: GossipTurn) -> None:
     state, availability, now = turn.state, turn.state.availability, turn.now
     if availability.started_at is None:
         availability.started_at = now
-        state.promise_request.epoch_before_minority = state.current_epoch
+        state.elections.promise_request.epoch_before_minority = state.current_epoch
         if state.is_voter(state.myself):
             availability.reply_wait = ReplyWait("startup", now)
     must_delay_rejoin = availability.last_in_minority_at is not None
@@ -140,7 +140,7 @@ def _on_missing_majority(turn: GossipTurn) -> None:
         _transition(turn, PhaseEvent.FIRST_REPLIES_PENDING)
     else:
         turn.state.availability.last_in_minority_at = turn.now
-        turn.state.data_wait = None
+        turn.state.actions.data_wait = None
         no_failover_promises.on_minority(turn.state)
         _transition(turn, PhaseEvent.MINORITY_DETECTED)
 
@@ -148,7 +148,7 @@ def _on_missing_majority(turn: GossipTurn) -> None:
 def _try_end_rejoin_wait(turn: GossipTurn) -> bool:
     """Return whether this node may serve. If only a delay remains, request promises to skip it."""
     state = turn.state
-    if state.unconfirmed_claims:
+    if state.ownership.unconfirmed_claims:
         return False
     if turn.now < state.fencing.own_replica_stands_until:
         return False
@@ -203,7 +203,8 @@ def _has_majority(turn: GossipTurn) -> bool:
     ):
         return False
     return not (
-        state.myself.slot_mask and turn.now < max(state.bans_against_myself.values(), default=0)
+        state.myself.slot_mask
+        and turn.now < max(state.membership.bans_against_myself.values(), default=0)
     )
 
 

@@ -82,7 +82,7 @@ def on_tick(turn: GossipTurn) -> None:
     # Start pinging well before the limit, but after the regular pings are due.
     since = now - silence_limit_ms(turn) * 2 // 3
     is_in_contact = fence.role_unconfirmed_since is None and fence.last_contact_at >= since
-    if is_in_contact and not turn.state.unconfirmed_claims:
+    if is_in_contact and not turn.state.ownership.unconfirmed_claims:
         return
     _update_fencing(turn)
     if fence.role_unconfirmed_since is not None:
@@ -113,7 +113,7 @@ def on_vote_request(turn: GossipTurn, candidate: Node, header: Header) -> None:
     # A primary only grants or defers its vote if the election is forced.
     has_voted = myself.we_voted_to_replace_in_epoch == header.current_epoch
     wait_ms = _OPPOSED_ELECTION_MS
-    if has_voted or candidate.node_id in state.deferred_vote_requests:
+    if has_voted or candidate.node_id in state.elections.deferred_vote_requests:
         wait_ms = manual_failover.TIMEOUT_MS + manual_failover.PRIMARY_EXTRA_PAUSE_MS
     if turn.config.fences_writes:
         fence.own_replica_stands_until = max(fence.own_replica_stands_until, turn.now + wait_ms)
@@ -151,7 +151,7 @@ def _has_late_replica(turn: GossipTurn) -> bool:
     state, latest = turn.state, turn.now - _FAST_FAILOVER_REPLY_TIMEOUT_MS
     return any(
         _is_failover_candidate(state, node) and (node.ping_sent_at or 0) <= latest
-        for node in state.awaiting_pong
+        for node in state.failures.awaiting_pong
     )
 
 
@@ -167,14 +167,14 @@ def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
     """
     is_confirmed = (node.failed_at or 0) <= state.fencing.last_contact_at
     is_confirmed &= not node.is_fast_failure
-    is_dead = node.is_confirmed_failed and is_confirmed and not state.former_voters
+    is_dead = node.is_confirmed_failed and is_confirmed and not state.elections.former_voters
     followed = state.primary_of(node)
     primary_ids = node.replica_of, followed and followed.replica_of
     return state.myself.node_id in primary_ids and not is_dead
 
 
 def _failover_candidates(state: ClusterState) -> list[Node]:
-    return [node for node in state.gossip_order if _is_failover_candidate(state, node)]
+    return [node for node in state.heartbeats.gossip_order if _is_failover_candidate(state, node)]
 
 
 def _update_fencing(turn: GossipTurn) -> None:
@@ -196,7 +196,7 @@ def _update_fencing(turn: GossipTurn) -> None:
         turn, replicas, fence.role_unconfirmed_since
     ):
         fence.role_unconfirmed_since = None
-    unconfirmed_times = fence.role_unconfirmed_since, *state.unconfirmed_claims.values()
+    unconfirmed_times = fence.role_unconfirmed_since, *state.ownership.unconfirmed_claims.values()
     is_overdue = any(
         since is not None and now - since >= _FAST_FAILOVER_REPLY_TIMEOUT_MS
         for since in unconfirmed_times
@@ -209,7 +209,7 @@ def _have_voters_ruled_out_successor(state: ClusterState) -> bool:
     """Return whether the new epoch belongs to another shard. Redis and Valkey can't report that."""
     voters = (voter for voter in state.voters.values() if voter is not state.myself)
     can_report = all(voter.supports_data_history for voter in voters)
-    return can_report and polls.is_endorsed(state, state.poll.number)
+    return can_report and polls.is_endorsed(state, state.ownership.poll.number)
 
 
 def _is_fast_failover_ruled_out(

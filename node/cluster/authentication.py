@@ -201,13 +201,13 @@ class NodeAuthentication:
 
     def start_handshake(self, node_id: NodeId, address: Address, login: bytes) -> OutboundHandshake:
         """Start a handshake with the node that is expected at an address."""
-        own_id, tag = self._gossip_core.node_id, self._gossip_core.state.cluster_id_hash
+        own_id, tag = self._gossip_core.node_id, self._gossip_core.view.cluster_id_hash
         greeting = Greeting(self._new_nonce(), own_id, node_id, tag, address, login)
         return OutboundHandshake(self._config, greeting)
 
     def try_start_handshake_at(self, address: Address, login: bytes) -> OutboundHandshake | None:
         """Start a handshake with the member that has an address, or return None if none has it."""
-        node = find_member_at(self._gossip_core.state, *address)
+        node = find_member_at(self._gossip_core.view, *address)
         if node is None:
             return None
         return self.start_handshake(node.node_id, Address(node.ip, address.port), login)
@@ -238,7 +238,7 @@ class NodeAuthentication:
         raise SYNTAX_ERROR
 
     def _issue_challenge(self, session: Session, greeting: Greeting) -> bytes:
-        nonce, tag = self._new_nonce(), self._gossip_core.state.cluster_id_hash
+        nonce, tag = self._new_nonce(), self._gossip_core.view.cluster_id_hash
         signer = Signer(
             nonce, greeting.nonce, is_outbound=False, context=greeting.signing_context(tag)
         )
@@ -272,7 +272,7 @@ class NodeAuthentication:
         """Return why an authentic greeting wasn't meant for this node, or None if it was."""
         if greeting.target_id != self._gossip_core.node_id:
             return f"another node has taken the address of {greeting.target_id}"
-        tag = self._gossip_core.state.cluster_id_hash
+        tag = self._gossip_core.view.cluster_id_hash
         # As on the bus, a node that doesn't have a cluster ID yet fits into any cluster.
         if tag and greeting.cluster_id_hash not in (0, tag):
             return "the nodes belong to different clusters"

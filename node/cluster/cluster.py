@@ -136,7 +136,7 @@ class Cluster:
             stored=stored,
             wall_offset_ms=self._wall_offset_ms(),
         )
-        self.history = ShardHistory(context, persistence, replication, self.core.state)
+        self.history = ShardHistory(context, persistence, replication, self.core.view)
         self.topology_replies = TopologyReplies(self.core)
         self.routing_state = router.RoutingState(SlotTable(), self.core.node_id)
         #: The shard that this node was in when it last started to follow a primary.
@@ -148,7 +148,7 @@ class Cluster:
         self.listeners: list[ClusterListener] = []
         #: None without `cluster-join`.
         self.planning: Planning | None = None
-        self.data_guard = DataGuard(context, gate, persistence, replication, self.core.state)
+        self.data_guard = DataGuard(context, gate, persistence, replication, self.core.view)
         self.routing = Routing(context, self.core, self.routing_state)
         #: Called after this node has taken over the slots of a lost shard, without its data.
         self.on_lost_shard_taken_over: Callable[[], None] | None = None
@@ -173,7 +173,7 @@ class Cluster:
         context.config.on_change("tls-replication", self._on_replication_transport_changed)
 
     def _set_up_migrations(self) -> None:
-        shard_parts = self._context, self._persistence, self._replication, self.core.state
+        shard_parts = self._context, self._persistence, self._replication, self.core
         self.record_stream = RecordStream(*shard_parts, self.run_command)
         self.settler = Settler(*shard_parts, self.record_stream, self.run_command)
         #: Called when the slot record, this node's slots or `is_serving_primary` change.
@@ -200,7 +200,7 @@ class Cluster:
 
     def _apply_stored_state(self) -> None:
         """Apply the state that the gossip core has read from nodes.conf."""
-        state, table = self.core.state, self.routing_state.table
+        state, table = self.core.view, self.routing_state.table
         for owner in state.slot_owners.values():
             table.assign_all(slots_in(owner.slot_mask), owner.node_id)
         table.migrating = dict(state.migrating_to)
@@ -255,7 +255,7 @@ class Cluster:
 
     def replica_silence_ms(self, node_id: NodeId) -> int | None:
         """Return how long a replica's replication link has been silent, or None without a link."""
-        node, now_ms = self.core.state.nodes[node_id], self._context.clock.unfrozen_now_ms
+        node, now_ms = self.core.view.nodes[node_id], self._context.clock.unfrozen_now_ms
         peers = [peer for peer in self._replication.replicas if is_replication_link_of(peer, node)]
         return min((peer.idle_ms(now_ms) for peer in peers), default=None)
 
@@ -290,7 +290,7 @@ class Cluster:
         planner.
         """
         self.record_stream.on_data_loaded()
-        if self.core.state.myself.is_replica:
+        if self.core.view.myself.is_replica:
             return
         my_id = self.routing_state.my_id
         is_ours = (
@@ -335,7 +335,7 @@ class Cluster:
         if self._switches.cron_is_paused:
             return
         offset_ms = self._wall_offset_ms()
-        if abs(offset_ms - self.core.state.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
+        if abs(offset_ms - self.core.view.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
             self.process_bus_input(WallClockChanged(offset_ms))
         self._apply_outputs(self.core.tick(now_ms))
         self.record_stream.on_tick()
@@ -402,7 +402,7 @@ class Cluster:
     @property
     def last_backup_unix_s(self) -> int | None:
         """The Unix time of the last backup that this node was notified of, or None."""
-        text = self.core.state.extra_vars.get(_BACKUP_TIME_KEY, "")
+        text = self.core.view.extra_vars.get(_BACKUP_TIME_KEY, "")
         return int(text) if text.isdigit() and len(text) <= _BACKUP_TIME_DIGITS_MAX else None
 
     def record_backup(self, now_s: int) -> None:
@@ -410,12 +410,12 @@ class Cluster:
 
         Unlike `save_extra_vars`, this doesn't stop a node whose disk is full.
         """
-        self.core.state.extra_vars[_BACKUP_TIME_KEY] = str(now_s)
+        self.core.view.extra_vars[_BACKUP_TIME_KEY] = str(now_s)
         self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=False)
 
     def record_saved_history(self, record: HistoryRecord) -> None:
         """Record the history in the data files, to detect at startup that they were replaced."""
-        self.core.state.extra_vars[SAVED_HISTORY_VAR] = record.encode().decode()
+        self.core.view.extra_vars[SAVED_HISTORY_VAR] = record.encode().decode()
         self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=False)
 
     def publish(self, channel: bytes, message: bytes) -> None:
@@ -432,7 +432,7 @@ class Cluster:
     def _apply_outputs(self, outputs: Outputs) -> None:
         """Apply the core's outputs. State must be saved to disk before any packet is sent."""
         self.routing.invalidate_addresses()
-        self._replication.gate_checks.set_role_on_bus(is_primary=self.core.state.myself.is_primary)
+        self._replication.gate_checks.set_role_on_bus(is_primary=self.core.view.myself.is_primary)
         runtime = self._runtime
         if outputs.state_to_save is not None:
             runtime.save_nodes_conf(outputs.state_to_save, outputs.must_fsync)
@@ -442,7 +442,7 @@ class Cluster:
             self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
         if outputs.state_to_save is not None:
             self.history.update_shard_id(self.routing_state.primary_id)
-        if changes or outputs.state_to_save is not None or self.core.state.save_is_due:
+        if changes or outputs.state_to_save is not None or self.core.has_unsaved_changes:
             self._apply_slot_record()
         self._hold_requests_if_needed()
         for event in outputs.events:
@@ -513,7 +513,7 @@ class Cluster:
     @property
     def is_serving_primary(self) -> bool:
         """Whether this node is a primary that answers clients."""
-        return self.core.state.myself.is_primary and self.core.state.availability.serves_clients
+        return self.core.view.myself.is_primary and self.core.view.availability.serves_clients
 
     def migration_info_fields(self) -> list[tuple[str, str]]:
         """Return the INFO fields of unfinished migrations, for which a successor has no jobs."""
@@ -526,7 +526,7 @@ class Cluster:
 
     def _apply_slot_record(self) -> None:
         """Replicate the slot record, close the released slots, and hide the keys in transit."""
-        state, record = self.core.state, self.core.state.slot_record
+        state, record = self.core.view, self.core.view.slot_record
         self.record_stream.send_if_changed()
         owned = (state.shard_primary(state.myself) or state.myself).slot_mask
         slot_state = record, owned, state.myself.is_primary, self.is_serving_primary
@@ -635,7 +635,7 @@ class Cluster:
 
     def _propagate_new_owner(self, slots: Collection[int], owner_id: NodeId) -> None:
         """Notify the replicas if this primary has lost slots to another shard."""
-        state = self.core.state
+        state = self.core.view
         owner = state.find_member(owner_id)
         # The records of a durable shard already list its slots.
         has_stream = not (
@@ -694,9 +694,7 @@ class Cluster:
 
     def _hold_requests_if_needed(self) -> None:
         """Postpone even reads while a successor may be serving this primary's slots."""
-        is_fenced = (
-            self.core.state.fencing.holds_reads and not self.routing_state.allow_reads_when_down
-        )
+        is_fenced = self.core.holds_reads and not self.routing_state.allow_reads_when_down
         self._clients.hold_data_requests(self._holds_requests or is_fenced)
 
     def _on_node_id_changed(self, node_id: NodeId) -> None:
@@ -731,7 +729,7 @@ class Cluster:
         return self.slot_trimmer.delete_slot_keys(slots)
 
     def _on_foreign_keys_saved(self) -> None:
-        if self.core.state.myself.is_primary and self.may_expire_and_evict:
+        if self.core.view.myself.is_primary and self.may_expire_and_evict:
             self.drop_foreign_keys()
 
     def _replication_address(self, ip: str, port: int, other_port: int) -> PrimaryAddress:
@@ -742,13 +740,13 @@ class Cluster:
 
     def _on_replication_transport_changed(self) -> None:
         primary = self._replication.primary
-        if primary and (node := find_member_at(self.core.state, primary.host, primary.port)):
+        if primary and (node := find_member_at(self.core.view, primary.host, primary.port)):
             address = self._replication_address(node.ip, node.port, node.pport)
             self._replication.replicate_from(address.host, address.port, is_same_node=True)
 
     def restore_replication_role(self) -> None:
         """Restore the replication role that the cluster state assigns to this node."""
-        self._followed_shard_id = self.core.state.myself.shard_id
+        self._followed_shard_id = self.core.view.myself.shard_id
         primary_id = self.routing_state.primary_id
         address = None if primary_id is None else self.replication_address_of(primary_id)
         if primary_id is None:
@@ -759,12 +757,12 @@ class Cluster:
 
     def has_received_message_since(self, node_id: NodeId, since_ms: int) -> bool:
         """Return whether a node has a bus link and has sent a message after `since_ms`."""
-        node = self.core.state.find_member(node_id)
+        node = self.core.view.find_member(node_id)
         return node is not None and node.is_linked and (node.data_received_at or 0) > since_ms
 
     def replication_address_of(self, node_id: NodeId) -> PrimaryAddress | None:
         """Return a node's replication address, or None if it is unknown."""
-        node = self.core.state.find_member(node_id)
+        node = self.core.view.find_member(node_id)
         if node is None or not node.has_address:
             return None
         return self._replication_address(node.ip, node.port, node.pport)
@@ -781,7 +779,7 @@ class Cluster:
         self._outdated_slots.clear()
         for listener in self.listeners:
             listener.on_demoted()
-        if self._replication.lineage.shard_id == self.core.state.myself.shard_id:
+        if self._replication.lineage.shard_id == self.core.view.myself.shard_id:
             self.slot_trimmer.cancel_pending()
         elif self.slot_trimmer.pending_slot_count:
             self.slot_trimmer.discard_pending()
@@ -789,7 +787,7 @@ class Cluster:
         if self.durable_shard.controls_replication_role:
             self.update_health()
         else:
-            shard_id = self.core.state.myself.shard_id
+            shard_id = self.core.view.myself.shard_id
             if shard_id != self._followed_shard_id and not is_same_node:
                 # A link to another shard's primary must not qualify this node for an election.
                 self._replication.was_link_ever_up = False
@@ -806,7 +804,7 @@ class Cluster:
             self._replication.become_primary()
             self._replication.move_branch_to_current_term()
             self.record_stream.on_promoted()
-        if self.core.state.slot_record != EMPTY_RECORD:
+        if self.core.view.slot_record != EMPTY_RECORD:
             # The former primary may have left some. Its own slots are removed as they are assigned.
             self._outdated_slots.update(self.unowned_slots_with_keys())
         self._schedule_foreign_key_check()
@@ -821,7 +819,7 @@ class Cluster:
             self._foreign_key_check_due_ms = None
             # Don't use `routing_state.primary_id`, which is also None on a replica whose primary
             # has no address. That replica may have the last copy of its shard's keys.
-            if self.core.state.myself.is_primary:
+            if self.core.view.myself.is_primary:
                 self.drop_foreign_keys()
 
     def unowned_slots_with_keys(self) -> list[int]:
@@ -858,13 +856,13 @@ class Cluster:
 
         Otherwise, the deletions of a stale primary would make its data look newer than a replica's.
         """
-        state = self.core.state
+        state = self.core.view
         has_keys = state.myself.slot_mask or state.importing_from
         return not has_keys or state.availability.phase is Phase.SERVING
 
     def owns_slots(self) -> bool:
         """Return whether this node owns any slots."""
-        return bool(self.core.state.myself.slot_mask)
+        return bool(self.core.view.myself.slot_mask)
 
     # --- routing -----------------------------------------------------------------------------
 

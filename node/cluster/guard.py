@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from attrs import Factory, define
 
-from ...gossip.model.state import ClusterState, Link
+from ...gossip.model.state import ClusterView, Link
 from ...slots.hashing import key_slot
 from ...slots.history import History, common_prefix_offset, includes_all_writes
 from ..dispatch.context import NodeContext
@@ -98,7 +98,7 @@ class DataGuard:
         gate: Gate,
         persistence: Persistence,
         replication: Replication,
-        state: ClusterState,
+        state: ClusterView,
     ) -> None:
         self._context = context
         self._gate = gate

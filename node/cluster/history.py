@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ...gossip.model.state import ALL_SLOTS, ClusterState
+from ...gossip.model.state import ALL_SLOTS, ClusterView
 from ...gossip.protocol.messages import NodeId
 from ...slots.history import (
     NO_TERM,
@@ -35,7 +35,7 @@ class ShardHistory:
         context: NodeContext,
         persistence: Persistence,
         replication: Replication,
-        state: ClusterState,
+        state: ClusterView,
     ) -> None:
         self._context = context
         self._persistence = persistence

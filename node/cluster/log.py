@@ -87,7 +87,7 @@ def _format_generic_event(event: Event, core: GossipCore) -> str:
                 parts.append(str(value.value))
             case bytes():
                 parts.append(f"{label} {format_slots(value)}")
-            case str() if value in core.state.nodes:
+            case str() if value in core.view.nodes:
                 parts.append(f"{label.removesuffix(' id')} {_format_node(core, value)}")
             case _:
                 parts.append(f"{label} {value}")
@@ -95,7 +95,7 @@ def _format_generic_event(event: Event, core: GossipCore) -> str:
 
 
 def _format_node(core: GossipCore, node_id: NodeId) -> str:
-    node = core.state.nodes.get(node_id)
+    node = core.view.nodes.get(node_id)
     return f"{node_id} ({'' if node is None else node.human_nodename})"
 
 

@@ -14,9 +14,9 @@ from typing import Final
 
 from attrs import evolve
 
+from ...gossip.core import GossipCore
 from ...gossip.model.commands import Request, SetSlotRecord
 from ...gossip.model.slot_record import EMPTY_RECORD, parse_slot_record
-from ...gossip.model.state import ClusterState
 from ...slots.slotset import SlotSet
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext
@@ -37,15 +37,16 @@ class RecordStream:
         context: NodeContext,
         persistence: Persistence,
         replication: Replication,
-        state: ClusterState,
+        core: GossipCore,
         run_command: Callable[[Request], object],
     ) -> None:
         self._context = context
         self._persistence = persistence
         self._replication = replication
-        self._state = state
+        self._core = core
+        self._state = core.view
         self._run_command = run_command
-        self._last_sent = state.slot_record
+        self._last_sent = core.view.slot_record
         self._is_ahead_of_data = False
         #: The nodes that have taken slots from this one, with the config epochs that they used.
         self._new_owner_epochs: dict[str, int] = {}
@@ -105,7 +106,7 @@ class RecordStream:
         # An epoch only makes sense together with the owner's whole claim.
         withheld = state.unclaimed_slots
         if owner_id == state.myself.node_id:
-            withheld = state.unadvertised_slot_mask
+            withheld = self._core.unadvertised_slot_mask
         else:
             self._new_owner_epochs[owner_id] = epoch
         slots = (slots | state.nodes[owner_id].slot_mask) & ~withheld

@@ -1,6 +1,6 @@
 """Matches replication links and addresses with the members of a cluster."""
 
-from ...gossip.model.state import ClusterState, Node
+from ...gossip.model.state import ClusterView, Node
 from ..replication.primary import ConnectedReplica
 
 
@@ -14,7 +14,7 @@ def is_replication_link_of(peer: ConnectedReplica, node: Node) -> bool:
     return node.ip == peer.ip and peer.port in (node.port, node.pport)
 
 
-def find_member_at(state: ClusterState, host: str, port: int) -> Node | None:
+def find_member_at(state: ClusterView, host: str, port: int) -> Node | None:
     """Return the member that has this address as its plaintext or TLS address, if any."""
     members = [
         node

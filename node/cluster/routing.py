@@ -122,7 +122,7 @@ class Routing:
         viewer = node_id, session.uses_tls, session.name == FORWARDER_CLIENT_NAME
         address = self._redirect_addresses.get(viewer)
         if address is None:
-            is_known = node_id in self._core.state.nodes
+            is_known = node_id in self._core.view.nodes
             if not (is_known and (text := self._redirect_address(node_id, session)).isprintable()):
                 return b""
             address = self._redirect_addresses[viewer] = text.encode()
@@ -192,7 +192,7 @@ class Routing:
 
         Otherwise, its size could make a stale primary outrank a replica with newer keys.
         """
-        if not self._core.state.availability.has_verified_data:
+        if not self._core.view.availability.has_verified_data:
             raise _CLUSTERDOWN_ERRORS[DownReason.CLUSTER_DOWN]
 
     def _spans_databases(self, command: Command) -> bool:
@@ -279,13 +279,13 @@ class Routing:
     def primary_ids_by_address(self) -> dict[Address, NodeId]:
         """Map the client address of each slot owner to its ID, ordered by first slot."""
         owners = sorted(
-            self._core.state.slot_owners.values(), key=lambda node: node.slot_mask & -node.slot_mask
+            self._core.view.slot_owners.values(), key=lambda node: node.slot_mask & -node.slot_mask
         )
         return {self._client_address(node.node_id): node.node_id for node in owners}
 
     def node_silence_ms(self, node_id: NodeId) -> float:
         """Return the time since the last bus message from a node."""
-        node = self._core.state.nodes.get(node_id)
+        node = self._core.view.nodes.get(node_id)
         if node is None:
             return inf
         if node_id == self._routing_state.my_id:

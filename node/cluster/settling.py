@@ -19,9 +19,9 @@ from typing import Final
 from attrs import define
 
 from ...gossip.actions.succession import is_in_own_shard
+from ...gossip.core import GossipCore
 from ...gossip.model.commands import CommandResult, Done, Request, StartPoll
-from ...gossip.model.state import ClusterState, Node
-from ...gossip.ownership import polls
+from ...gossip.model.state import Node
 from ...gossip.protocol.messages import NodeId
 from ..config import Config
 from ..dispatch.context import NodeContext
@@ -79,14 +79,15 @@ class Settler:
         context: NodeContext,
         persistence: Persistence,
         replication: Replication,
-        state: ClusterState,
+        core: GossipCore,
         stream: RecordStream,
         run_command: Callable[[Request], CommandResult],
     ) -> None:
         self._context = context
         self._persistence = persistence
         self._replication = replication
-        self._state = state
+        self._core = core
+        self._state = core.view
         self._stream = stream
         self._run_command = run_command
         self._demotion_count = 0
@@ -126,7 +127,7 @@ class Settler:
 
     def is_endorsed(self, poll_number: int) -> bool:
         """Return whether a majority has endorsed a poll."""
-        return polls.is_endorsed(self._state, poll_number)
+        return self._core.is_poll_endorsed(poll_number)
 
     def check(self, wait: Settlement) -> str | None:
         """Return None if the position is settled, or what it waits for. May raise SettleError."""

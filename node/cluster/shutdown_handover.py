@@ -73,7 +73,7 @@ class ShutdownHandover:
         return False
 
     def _replica_id(self, peer: ConnectedReplica) -> NodeId | None:
-        state = self._cluster.core.state
+        state = self._cluster.core.view
         for node in state.replicas_of(state.myself):
             if is_replication_link_of(peer, node):
                 return node.node_id

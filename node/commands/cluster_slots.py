@@ -280,7 +280,7 @@ def trim_slots(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     if not session.context.clock.is_replaying:
         view, record = cluster.routing_state, cluster.durable_shard.latest_shard_record
         kept = record.owned_and_handover_slots if record else 0
-        kept |= cluster.core.state.slot_record.atomically_moving_slots
+        kept |= cluster.core.view.slot_record.atomically_moving_slots
         for slot in sorted(slots):
             is_mine = view.table.owner(slot) == (view.primary_id or view.my_id)
             if is_mine or slot in view.table.importing or kept >> slot & 1:

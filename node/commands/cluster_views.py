@@ -72,12 +72,12 @@ def my_id(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
 @since("7.2.0", tips="nondeterministic_output")
 def cluster_myshardid(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Returns the ID of this node's shard."""
-    return bulk(cluster.core.state.myself.shard_id.encode())
+    return bulk(cluster.core.view.myself.shard_id.encode())
 
 
 def _cluster_replicas_reply(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     node_id = decode_node_id(args[2])
-    node = cluster.core.state.find_member(node_id)
+    node = cluster.core.view.find_member(node_id)
     if node is None:
         raise CommandError(b"ERR Unknown node %b" % args[2])
     if node.is_replica:

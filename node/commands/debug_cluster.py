@@ -45,7 +45,7 @@ def debug_clusterlink_kill(session: Session, args: list[bytes], parts: NodeParts
     if cluster is None:
         raise CommandError(b"ERR Debug option only available for cluster mode enabled setup!")
     node_id = decode_node_id(args[4])
-    if node_id not in cluster.core.state.nodes:
+    if node_id not in cluster.core.view.nodes:
         raise CommandError(b"ERR Unknown node %b" % args[4])
     direction = args[3].upper()
     if args[2].upper() != b"KILL" or direction not in _LINK_DIRECTIONS:

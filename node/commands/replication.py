@@ -91,7 +91,7 @@ def role(session: Session, args: list[bytes], replication: Replication) -> bytes
 
 def _check_can_serve_sync(replication: Replication, cluster: Cluster | None) -> None:
     """Raise an error that makes a replica retry later, if this node's data may be outdated."""
-    if cluster is not None and not cluster.core.state.availability.has_verified_data:
+    if cluster is not None and not cluster.core.view.availability.has_verified_data:
         raise CommandError(b"NOMASTERLINK Can't SYNC while a replica may have more data")
     if replication.is_replica and not replication.is_link_up:
         raise CommandError(b"NOMASTERLINK Can't SYNC while not connected with my master")

@@ -118,7 +118,7 @@ def _parse_target_node(cluster: Cluster, text: bytes) -> str:
     if len(text) != _NODE_ID_LENGTH:
         raise CommandError(b"ERR Invalid node name: %b" % text)
     node_id = text.decode("latin-1")
-    node = cluster.core.state.find_member(node_id)
+    node = cluster.core.view.find_member(node_id)
     if node is None:
         raise CommandError(b"ERR Unknown node name: %b" % text)
     if node_id == cluster.routing_state.my_id:
@@ -293,7 +293,7 @@ def _syncslots_establish(
         raise SYNTAX_ERROR
     if cluster.durable_shard.is_durable_mode_on != (_SYNCSLOTS_SHARD_KEYWORD in names):
         raise CommandError(f"ERR {DURABILITY_MISMATCH_MESSAGE}".encode())
-    if cluster.core.state.find_member(source_id) is None:
+    if cluster.core.view.find_member(source_id) is None:
         raise CommandError(b"ERR Target node does not know the source node")
     if source_id == cluster.routing_state.my_id:
         raise CommandError(b"ERR Source node is target node itself")
@@ -336,7 +336,7 @@ def _syncslots_prepare(
         raise CommandError(f"ERR {DURABILITY_MISMATCH_MESSAGE}".encode())
     if (reason := slot_migration.prepare_import(session)) is not None:
         raise try_again_error(reason)
-    return bulk(cluster.core.state.myself.shard_id.encode())
+    return bulk(cluster.core.view.myself.shard_id.encode())
 
 
 def _syncslots_start_valkey_import(

@@ -32,7 +32,7 @@ from ...gossip.protocol.messages import NodeId
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext
 from ..protocol_events import ShardMessageSent
-from .ports import ClusterState
+from .ports import ClusterPort
 from .storage import ShardStorage
 
 #: Bounded because a peer could send arbitrary shard IDs.
@@ -74,7 +74,7 @@ class ShardBus:
         context: NodeContext,
         storage: ShardStorage,
         shard: ShardMessageReceiver,
-        cluster: ClusterState,
+        cluster: ClusterPort,
     ) -> None:
         self._context = context
         self._storage = storage
@@ -98,7 +98,7 @@ class ShardBus:
 
         The bus doesn't map durable shard IDs to nodes, so the message goes to all primaries.
         """
-        state = self._cluster.core.state
+        state = self._cluster.core.view
         for node in state.other_members():
             if node.is_primary and node is not state.myself:
                 self.send(node.node_id, message, shard_id)

@@ -38,7 +38,7 @@ from ..protocol_events import Committed, ShardMessageSent, ShardRecordAppended
 from ..replication.replica import NO_PRIMARY_ADDRESS
 from ..replication.state import Replication
 from .bus import ShardBus, encode_ack
-from .ports import ClusterState, ShardRuntime
+from .ports import ClusterPort, ShardRuntime
 from .slots import ShardSlots
 from .storage import ShardStorage
 
@@ -76,7 +76,7 @@ class MemberDriver:
         context: NodeContext,
         persistence: Persistence,
         replication: Replication,
-        cluster: ClusterState,
+        cluster: ClusterPort,
         storage: ShardStorage,
     ) -> None:
         self.member = member

@@ -43,7 +43,7 @@ from ...gossip.protocol.messages import NodeFlag, NodeId
 from ...slots.planner.shape import DurableMembership, Location, placement_penalty
 from ..dispatch.context import NodeContext
 from ..persistence.status import AofState, Persistence
-from .ports import ClusterState
+from .ports import ClusterPort
 from .shard import Shard
 
 #: The maximum number of nodes asked concurrently to become the witness.
@@ -63,7 +63,7 @@ class ShardMembers:
     """Manages the membership of this node's shard."""
 
     def __init__(
-        self, context: NodeContext, persistence: Persistence, shard: Shard, cluster: ClusterState
+        self, context: NodeContext, persistence: Persistence, shard: Shard, cluster: ClusterPort
     ) -> None:
         self._config, self._log = context.config, context.log
         self._persistence = persistence
@@ -138,7 +138,7 @@ class ShardMembers:
         if not self._config.cluster_durable:
             self._disable_durable_mode(config)
             return
-        state = self._cluster.core.state
+        state = self._cluster.core.view
         if state.manual_failover is not None and state.manual_failover.replica_id is not None:
             # A manual failover to this replica is in progress, and clients are paused.
             shard.resign(state.manual_failover.replica_id)
@@ -180,7 +180,7 @@ class ShardMembers:
 
     def _report_primary_to_gossip(self, state: MemberState) -> None:
         """Update the gossip core with the primary that this node replicates from."""
-        known = self._cluster.core.state.myself.replica_of
+        known = self._cluster.core.view.myself.replica_of
         if (
             state.is_attached_to_primary
             and state.primary_id is not None
@@ -194,7 +194,7 @@ class ShardMembers:
         A node with no slots or replicas may still become a replica, so it only creates a shard if
         `is_requested` is set.
         """
-        shard, state = self._shard, self._cluster.core.state
+        shard, state = self._shard, self._cluster.core.view
         member, myself = shard.member, state.myself
         if member is None or shard.latest_shard_record is not None or not shard.may_create_shard:
             return
@@ -239,7 +239,7 @@ class ShardMembers:
         `is_urgent` means that the other member is shutting down and is only waiting for a witness
         to respond.
         """
-        state, witness = self._cluster.core.state, config.witness
+        state, witness = self._cluster.core.view, config.witness
         offers = self._shard.bus.nodes_offering_to_witness
         requested = self._planner_witness_requests
         if witness is not None:
@@ -312,7 +312,7 @@ class ShardMembers:
                 self._planner_witness_requests, 1
             )
         if self._planner_removal_requests:
-            state, config = self._cluster.core.state, self._shard.latest_shard_record
+            state, config = self._cluster.core.view, self._shard.latest_shard_record
             present = [node.node_id for node in state.replicas_of(state.myself)]
             present += config.members if config else ()
             # A node may leave up to half a timeout after the planner last saw it as released.
@@ -394,7 +394,7 @@ class ShardMembers:
         """Handle CLUSTER ADDSLOTS and DELSLOTS."""
         shard = self._shard
         config = self._shard.latest_shard_record
-        state = self._cluster.core.state
+        state = self._cluster.core.view
         if not is_added and config is not None and slots & config.owned_and_handover_slots:
             if not shard.is_primary or slots & ~(config.slots & ~shard.served_slots):
                 return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)

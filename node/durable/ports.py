@@ -15,7 +15,7 @@ from ..persistence.aof_positions import DurableShardLog
 from ..replication.replica import PrimaryAddress
 
 
-class ClusterState(Protocol):
+class ClusterPort(Protocol):
     """The cluster state of this node."""
 
     core: GossipCore

@@ -32,7 +32,7 @@ from ..replication.replica import NO_PRIMARY_ADDRESS, DurableReplicationHooks
 from ..replication.state import GET_ACK, Replication
 from .bus import ShardBus
 from .driver import SHARD_RECORD_PREFIX, MemberDriver
-from .ports import NULL_SHARD_RUNTIME, ClusterState, ShardRuntime
+from .ports import NULL_SHARD_RUNTIME, ClusterPort, ShardRuntime
 from .slots import ShardSlots
 from .storage import (
     DurableModeRequiredError,
@@ -58,7 +58,7 @@ class Shard:
         persistence: Persistence,
         replication: Replication,
         slots: ShardSlots,
-        cluster: ClusterState,
+        cluster: ClusterPort,
     ) -> None:
         self._context = context
         self._persistence = persistence
@@ -72,7 +72,7 @@ class Shard:
         self.read_monotonic_ms = context.clock.read_monotonic_ms
         self.is_durable_mode_on = context.config.cluster_durable
         # Raises ValueError if nodes.conf is corrupt.
-        self._storage = ShardStorage(cluster.core.state.extra_vars, process.boot_id)
+        self._storage = ShardStorage(cluster.core.view.extra_vars, process.boot_id)
         self.bus = ShardBus(context, self._storage, self, cluster)
         #: None while durable mode is off, and until the data is loaded.
         self._driver: MemberDriver | None = None
@@ -385,7 +385,7 @@ class Shard:
             or (self.latest_shard_record is None and self.may_create_shard)
         ):
             return False
-        return self._cluster.core.state.myself.is_primary
+        return self._cluster.core.view.myself.is_primary
 
     @property
     def is_leaderless(self) -> bool:
@@ -481,7 +481,7 @@ class Shard:
 
     def expects_to_join(self, sender: NodeId) -> bool:
         """Return whether this node is expected to join the shard led by `sender`."""
-        return self.is_durable_mode_on and sender == self._cluster.core.state.myself.replica_of
+        return self.is_durable_mode_on and sender == self._cluster.core.view.myself.replica_of
 
     def on_invited_to_shard(self, shard_id: str) -> None:
         """Join the shard led by this node's primary, unless already a member of another shard."""
@@ -494,7 +494,7 @@ class Shard:
 
     def member_hosts(self) -> list[str]:
         """Return the IP addresses of the other members."""
-        config, state = self.latest_shard_record, self._cluster.core.state
+        config, state = self.latest_shard_record, self._cluster.core.view
         nodes = () if config is None else map(state.nodes.get, config.members)
         return [node.ip for node in nodes if node is not None and node is not state.myself]
 

@@ -41,7 +41,7 @@ def collect_readiness_state(
     )
     if cluster is None:
         return found
-    state, shard, planning = cluster.core.state, cluster.durable_shard, cluster.planning
+    state, shard, planning = cluster.core.view, cluster.durable_shard, cluster.planning
     primary = state.primary_of(state.myself) or state.myself
     phase = state.availability.phase if primary is state.myself else Phase.SERVING
     return found._replace(

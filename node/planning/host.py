@@ -55,7 +55,7 @@ class NodePlannerHost:
     ) -> None:
         self._context = context
         self._cluster = cluster
-        self._gossip_state = cluster.core.state
+        self._gossip_state = cluster.core.view
         self._migration = migration
         self._replication = replication
         self._loading = loading
@@ -169,10 +169,10 @@ class NodePlannerHost:
         # A node that refuses connections is flagged immediately, but it may only be restarting.
         silent_ids = {
             node.node_id
-            for node in state.awaiting_pong
-            if node.is_failing and (node.ping_sent_at or 0) <= latest
+            for node in state.nodes.values()
+            if node.is_failing and node.ping_sent_at is not None and node.ping_sent_at <= latest
         }
-        nodes, voters = state.nodes.values(), set(state.voters).union(*state.former_voters)
+        nodes, voters = state.nodes.values(), self._cluster.core.recent_voter_ids()
         peers = [_build_peer(node, silent_ids, voters) for node in nodes if not node.in_handshake]
         if state.myself.replica_of in silent_ids:
             # The bus only records the offsets of other nodes. If each of two replicas used 0 for

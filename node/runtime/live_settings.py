@@ -129,7 +129,7 @@ def reserved_descriptors(machine: Machine) -> int:
     )
     if machine.cluster is None:
         return reserved
-    members = len(machine.cluster.core.state.nodes)
+    members = len(machine.cluster.core.view.nodes)
     return reserved + UNIDENTIFIED_LINKS_MAX + _BUS_LINKS_PER_MEMBER * members
 
 
@@ -151,5 +151,5 @@ def max_unidentified_bus_links(machine: Machine) -> int:
     # A member's link starts out unidentified, and already has a descriptor reserved.
     return min(
         UNIDENTIFIED_LINKS_MAX,
-        max(left, _UNIDENTIFIED_BUS_LINKS_MIN, len(machine.cluster.core.state.nodes)),
+        max(left, _UNIDENTIFIED_BUS_LINKS_MIN, len(machine.cluster.core.view.nodes)),
     )

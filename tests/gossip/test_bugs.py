@@ -168,7 +168,7 @@ def trust_stale_links() -> bool:
     world.cut_pair("B", "C")
     world.run(2 * TIMEOUT_MS)
     sim.receive(MessageReceived(link.link_id, messages.Ping(world.sims["B"].header(), (old_view,))))
-    return id_of("B") in sim.core.state.failure_reports.get(sim.view_of("A"), {})
+    return id_of("B") in sim.core.state.failures.reports.get(sim.view_of("A"), {})
 
 
 def two_manual_failovers() -> bool:
@@ -194,9 +194,9 @@ def wait_for_gossip_quorum() -> bool:
 def no_backoff() -> bool:
     world = formed_cluster()
     world.kill("B")
-    before = world.sims["A"].core.state.next_link_id
+    before = world.sims["A"].core.state.membership.next_link_id
     world.run(10 * TIMEOUT_MS)
-    return world.sims["A"].core.state.next_link_id - before > 60
+    return world.sims["A"].core.state.membership.next_link_id - before > 60
 
 
 def never_suspect_unpinged_peer() -> bool:
@@ -220,7 +220,7 @@ def vote_before_sync() -> bool:
     while not world.events(events.VoteGranted, "B"):
         world.run(1)
     voter = world.sims["B"]
-    return voter.disk.synced_nodes_conf.last_vote_epoch < voter.core.state.last_vote_epoch
+    return voter.disk.synced_nodes_conf.last_vote_epoch < voter.core.state.elections.last_vote_epoch
 
 
 def vote_twice() -> bool:

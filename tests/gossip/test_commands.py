@@ -200,4 +200,4 @@ def test_publish_skips_step_only_if_it_is_light_unfiltered_and_from_member() -> 
     assert not core.try_accept_publish(-999, light)
     sim.run_command_ok(commands.DropPacketTypes(frozenset({MessageType.PUBLISH})))
     assert not core.try_accept_publish(link.link_id, light)
-    assert core.state.received_message_counts[MessageType.PUBLISH] == 1
+    assert core.state.traffic.received_counts[MessageType.PUBLISH] == 1

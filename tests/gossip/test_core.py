@@ -64,7 +64,7 @@ def test_outbound_link_ids_are_positive_and_below_next_link_id() -> None:
     world.run(10_000)
     sim = world.sims["A"]
     assert all(link_id > 0 for link_id, link in sim.core.state.links.items() if not link.is_inbound)
-    assert sim.core.state.next_link_id > max(sim.core.state.links)
+    assert sim.core.state.membership.next_link_id > max(sim.core.state.links)
 
 
 def test_closed_bus_link_sends_nothing_and_reconnects_on_next_tick() -> None:
@@ -78,7 +78,9 @@ def test_closed_bus_link_sends_nothing_and_reconnects_on_next_tick() -> None:
     assert len(outputs.events) == 1
     outputs = sim.core.tick(world.now)
     (order,) = outputs.link_actions
-    assert order == Connect(sim.core.state.next_link_id - 1, id_of("B"), "10.0.0.2", 16_379)
+    assert order == Connect(
+        sim.core.state.membership.next_link_id - 1, id_of("B"), "10.0.0.2", 16_379
+    )
 
 
 def test_bus_link_that_never_connects_is_closed_and_retried() -> None:

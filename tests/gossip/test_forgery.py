@@ -96,7 +96,7 @@ def test_forged_packet_raises_epoch_by_at_most_max_leap(
 ) -> None:
     world = World().cluster(2)
     target = world.sims["A"]
-    assert target.core.state.epoch_limit == epochs.MAX_EPOCH_INCREASE
+    assert target.core.state.actions.epoch_limit == epochs.MAX_EPOCH_INCREASE
     before = target.view_of("B").config_epoch
     send_forged_ping(target, "B", current_epoch=told, config_epoch=told)
     send_forged_ping(target, "B", current_epoch=told, config_epoch=told)

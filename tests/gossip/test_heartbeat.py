@@ -70,8 +70,8 @@ def test_every_peer_is_pinged_at_least_once_per_node_timeout() -> None:
 
 
 def connect_all(state: ClusterState, now: int) -> None:
-    for number, node in enumerate(state.gossip_order):
-        state.unlinked_nodes.pop(node)
+    for number, node in enumerate(state.heartbeats.gossip_order):
+        state.membership.unlinked_nodes.pop(node)
         node.outbound_link = Link(number + 1, now, is_inbound=False, is_up=True, node=node)
 
 
@@ -86,7 +86,7 @@ def test_large_cluster_spreads_pings_evenly_over_ticks() -> None:
         before = len(turn.packets_to_send)
         on_tick(turn)
         pinged.append(len(turn.packets_to_send) - before)
-    assert len(state.awaiting_pong) == 500
+    assert len(state.failures.awaiting_pong) == 500
     assert max(pinged) <= 500 // tick_count + 2
 
 
@@ -95,15 +95,17 @@ def test_large_cluster_skips_ping_of_peer_that_gossip_reports_alive() -> None:
     state = turn.state
     state.ticks = 1  # no ping at random
     connect_all(state, turn.now)
-    answered_peers, others = state.gossip_order[:60], state.gossip_order[60:]
-    for node in state.gossip_order:
-        state.liveness.mark_healthy(node.node_id)
+    answered_peers, others = state.heartbeats.gossip_order[:60], state.heartbeats.gossip_order[60:]
+    for node in state.heartbeats.gossip_order:
+        state.heartbeats.liveness.mark_healthy(node.node_id)
     now_s = state.to_unix_ms(turn.now) // 1000
     gossip = [GossipEntry(node.node_id, 0, now_s, "", 0, 0, node.flags) for node in answered_peers]
-    state.liveness.merge_reply_times(parse_gossip_section(gossip, state.liveness.bit_index), now_s)
+    state.heartbeats.liveness.merge_reply_times(
+        parse_gossip_section(gossip, state.heartbeats.liveness.bit_index), now_s
+    )
     for _ in range(ping_interval_ms(turn) // TICK_MS):
         on_tick(turn)
-    assert set(state.awaiting_pong) == set(others)
+    assert set(state.failures.awaiting_pong) == set(others)
 
 
 @pytest.mark.parametrize(("peers", "entries"), [(2, 2), (4, 3), (29, 3), (99, 9), (299, 29)])
@@ -130,7 +132,7 @@ def test_gossip_sections_rotate_through_all_peers() -> None:
         page = gossip_section(turn)
         assert gossip_section(turn) is page
         gossiped_ids += [entry.node_id for entry in page]
-        turn.state.cached_gossip_section = None
+        turn.state.heartbeats.cached_gossip_section = None
     assert len(gossiped_ids) == len(set(gossiped_ids)) == 50
     assert id_of("A") not in gossiped_ids
 
@@ -142,7 +144,7 @@ def test_gossip_section_starts_with_requested_node() -> None:
         gossiped_ids = [entry.node_id for entry in gossip_section(turn, first)]
         assert gossiped_ids[0] == first.node_id
         assert len(gossiped_ids) == len(set(gossiped_ids))
-        turn.state.cached_gossip_section = None
+        turn.state.heartbeats.cached_gossip_section = None
 
 
 def test_new_pfail_flag_is_gossiped_within_same_tick() -> None:
@@ -171,12 +173,12 @@ def test_ping_extensions_are_sent_only_after_peer_announces_support() -> None:
 def test_large_cluster_gossips_latest_pong_immediately() -> None:
     turn = make_turn_with_peers(200)
     turn.now += 10_000
-    deck = turn.state.gossip_order
+    deck = turn.state.heartbeats.gossip_order
     gossiped_ids: set[str] = set()
     for number in range(20):
         latest = deck[-number]
         on_pong(turn, latest)
-        turn.state.cached_gossip_section = None
+        turn.state.heartbeats.cached_gossip_section = None
         page = {entry.node_id for entry in gossip_section(turn)}
         assert len(page) == 20
         assert latest.node_id in page

@@ -22,7 +22,8 @@ _COPY_IGNORE_PATTERNS: Final = shutil.ignore_patterns(
 _FAILED_TEST_PATTERN: Final = re.compile(r"^(?:FAILED|ERROR) (\S+::.*?)(?: - .*)?$", re.MULTILINE)
 #: A missing attribute of a built-in type doesn't count, because a wrong reply can cause that.
 _OUTDATED_NAME_PATTERN: Final = re.compile(
-    r"NameError.*|AttributeError(?!.*'(NoneType|[a-z]+)' object).*|TypeError.* argument.*"
+    r"(Name|Import|ModuleNotFound)Error.*"
+    r"|AttributeError(?!.*'(NoneType|[a-z]+)' object).*|TypeError.* argument.*"
 )
 _PYTEST_FAILED_EXIT_CODE: Final = 1
 

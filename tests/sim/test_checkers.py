@@ -136,7 +136,7 @@ def test_votes_checker_detects_vote_by_node_without_slots(world: World) -> None:
 
 def test_votes_checker_detects_vote_counted_for_wrong_epoch(world: World) -> None:
     replica, voter = replica_of(world, world.processes[0]), world.processes[1]
-    replica.core.state.election = Election(0, 0, 0, is_manual=False, epoch=9)
+    replica.core.state.elections.candidacy = Election(0, 0, 0, is_manual=False, epoch=9)
     report_event(world, "votes", voter, VoteGranted(replica.node_id, 8))
     with pytest.raises(Violation, match="not given in epoch 9"):
         report_event(world, "votes", replica, VoteReceived(voter.node_id, 1, 2))

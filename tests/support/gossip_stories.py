@@ -244,7 +244,7 @@ class Story:
         sim = self.world.sims[names[0]]
         state = sim.core.state
         health = "ok" if state.is_ok else "fail"
-        lines = [f"{health} epoch={state.current_epoch} voted={state.last_vote_epoch}"]
+        lines = [f"{health} epoch={state.current_epoch} voted={state.elections.last_vote_epoch}"]
         lines += [
             self.node_text(sim, node_id) for node_id in sorted(state.nodes, key=self.world.name_of)
         ]

@@ -32,7 +32,7 @@ def check_can_open_slot(cluster: Cluster, job_log: JobLog, slot: int) -> None:
                 b"cannot be used at this time. To perform a legacy slot migration instead, first "
                 b"cancel the ongoing task with CLUSTER %b" % (slot, cancel)
             )
-    if cluster.core.state.slot_record.atomically_moving_slots >> slot & 1:
+    if cluster.core.view.slot_record.atomically_moving_slots >> slot & 1:
         raise CommandError(b"ERR The handover of slot %d is still in progress, try again" % slot)
 
 
@@ -43,7 +43,7 @@ def migration_unavailable_reason(cluster: Cluster) -> str | None:
     durable shard, the log decides instead.
     """
     reason = (
-        None if cluster.durable_shard.is_durable_mode_on else check_is_serving(cluster.core.state)
+        None if cluster.durable_shard.is_durable_mode_on else check_is_serving(cluster.core.view)
     )
     return None if reason is None else reason.error_message
 
@@ -60,7 +60,7 @@ def check_importable(cluster: Cluster, job: SlotMigrationJob) -> None:
     """
     if (reason := migration_unavailable_reason(cluster)) is not None:
         raise try_again_error(reason)
-    record = cluster.core.state.slot_record
+    record = cluster.core.view.slot_record
     if job.slot_mask & (record.released_slots | record.arriving_slots):
         raise try_again_error("An earlier handover of these slots is still in progress")
     disagreement = CommandError(b"ERR Target node does not agree about current slot ownership")

@@ -176,7 +176,7 @@ class SlotMigrationCoordinator:
 
     def slots_being_exported(self) -> set[int]:
         """Return the slots that are being exported, including those of a predecessor."""
-        return {*slots_in(self._cluster.core.state.slot_record.released_slots)} | {
+        return {*slots_in(self._cluster.core.view.slot_record.released_slots)} | {
             slot
             for job in self.job_log.active_jobs(MigrationDirection.EXPORT)
             for slot in job.slots
@@ -280,7 +280,7 @@ class SlotMigrationCoordinator:
         self._apply_event(job, event)
 
     def _apply_event(self, job: SlotMigrationJob, event: JobEvent) -> None:
-        job.apply_event(event, self._cluster.core.state.slot_record)
+        job.apply_event(event, self._cluster.core.view.slot_record)
         job.updated_ms = self._context.clock.unfrozen_now_ms
         step = MigrationStepped(job.state.value, job.source_id, job.target_id)
         self._context.observers.notify(step)
@@ -382,7 +382,7 @@ class SlotMigrationCoordinator:
         return True
 
     def _record_incoming_slots(self, job: SlotMigrationJob, *, is_incoming: bool) -> None:
-        state, mask = self._cluster.core.state, job.slot_mask
+        state, mask = self._cluster.core.view, job.slot_mask
         if state.myself.is_primary and not self._cluster.durable_shard.is_durable_mode_on:
             slots = state.slot_record.incoming_slots & ~mask | (mask if is_incoming else 0)
             record = evolve(state.slot_record, incoming_slots=slots)
@@ -469,7 +469,7 @@ class SlotMigrationCoordinator:
             raise CommandError(f"ERR {reason}".encode())
         self.finish_import(job, JobEvent.COMMITTED)
         self._cluster.run_command(commands.ClaimSlots(job.slot_mask))
-        state = self._cluster.core.state
+        state = self._cluster.core.view
         gain = Gain("", job.slot_mask, state.myself.config_epoch - 1)
         self.record_gain(gain)
         session.close(after_reply=False)
@@ -511,7 +511,7 @@ class SlotMigrationCoordinator:
             if awaited := settler.check(wait.settlement):
                 return f"Waiting for {awaited}"
             wait.settlement = None
-        state = self._cluster.core.state
+        state = self._cluster.core.view
         has_replica = any(not node.is_failing for node in state.replicas_of(state.myself))
         if not (has_replica or persistence.has_saved(wait.change_count)):
             if not (persistence.is_saving or persistence.rdb_save_stats.is_scheduled):
@@ -531,7 +531,7 @@ class SlotMigrationCoordinator:
 
     def record_gain(self, gain: Gain) -> None:
         """Replace incoming slots with a gain in the slot record."""
-        record = self._cluster.core.state.slot_record
+        record = self._cluster.core.view.slot_record
         incoming = record.incoming_slots & ~gain.slots
         record = evolve(record, incoming_slots=incoming, gains=(*record.gains, gain))
         self._cluster.run_command(commands.SetSlotRecord(record))

@@ -33,7 +33,7 @@ from ....gossip.model.slot_record import (
     parse_optional_id,
     parse_slots,
 )
-from ....gossip.model.state import ClusterState
+from ....gossip.model.state import ClusterView
 from ....gossip.protocol.messages import NodeId
 from ....slots.slotset import SlotSet
 from ...cluster.cluster import HANDOVER_MESSAGE_PREFIX, Cluster
@@ -85,7 +85,7 @@ class _Offer(NamedTuple):
     epoch: int
 
 
-def _slots_of_own_shard(state: ClusterState) -> int:
+def _slots_of_own_shard(state: ClusterView) -> int:
     """Return the slots of this primary, and those that are still assigned to a predecessor."""
     owners = state.slot_owners.values()
     return sum(node.slot_mask for node in owners if node.shard_id == state.myself.shard_id)
@@ -100,7 +100,7 @@ class _Side:
         self._context = context
         self._clock = context.clock
         self._cluster = cluster
-        self._state = cluster.core.state
+        self._state = cluster.core.view
         self._settler = cluster.settler
         self._migration = migration
 
@@ -420,7 +420,7 @@ class Handovers:
         self._holds = holds
         self._replication = replication
         self._cluster = cluster
-        self._state = cluster.core.state
+        self._state = cluster.core.view
         self._migration = migration
         self._start_over()
         cluster.handover_message_listeners.append(self._on_message)

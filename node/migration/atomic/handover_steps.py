@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from attrs import define
 
 from ....gossip.model.slot_record import Gain, SlotRecord
-from ....gossip.model.state import ClusterState
+from ....gossip.model.state import ClusterView
 from ....gossip.protocol.messages import NodeId
 from ...cluster.settling import Settlement
 from .jobs import next_state
@@ -96,7 +96,7 @@ class ReleaseProgress:
     poll_number: int = 0
     above_epoch: int = 0
 
-    def apply_event(self, event: HandoverEvent, state: ClusterState) -> None:
+    def apply_event(self, event: HandoverEvent, state: ClusterView) -> None:
         """Enter the next step, and assert that it agrees with the slot record."""
         self.step = next_state(SOURCE_TRANSITIONS, self.step, event)
         is_done = self.step is SourceStep.DONE
@@ -112,7 +112,7 @@ class GainProgress:
     poll_number: int
     step: TargetStep = TargetStep.SETTLING
 
-    def apply_event(self, event: HandoverEvent, state: ClusterState) -> None:
+    def apply_event(self, event: HandoverEvent, state: ClusterView) -> None:
         """Enter the next step, and assert that it agrees with the slot record."""
         self.step = next_state(TARGET_TRANSITIONS, self.step, event)
         slots = SlotRecord(gains=self.gains).gained_slots

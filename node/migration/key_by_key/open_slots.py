@@ -49,7 +49,7 @@ class OpenSlotWaits:
         self._holds = holds
         self._persistence = persistence
         self._cluster = cluster
-        self._state = cluster.core.state
+        self._state = cluster.core.view
         self._settler = cluster.settler
         self._settled_slots: set[int] = set()
         self._settling_slots: set[int] = set()

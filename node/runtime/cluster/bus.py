@@ -388,7 +388,7 @@ class Bus:
 
     async def _check_host(self, order: CheckHost) -> None:
         assert self.cluster is not None
-        node = self.cluster.core.state.nodes.get(order.node_id)
+        node = self.cluster.core.view.nodes.get(order.node_id)
         known = filter(None, (node.outbound_link, node.inbound_link) if node else ())
         links = [self._links[each.link_id] for each in known if each.link_id in self._links]
         links = [link for link in links if link.tcp_socket is not None]
@@ -535,14 +535,14 @@ class Bus:
     def _is_unidentified(self, link: BusLink) -> bool:
         cluster = self.cluster
         assert cluster is not None
-        known = cluster.core.state.links.get(link.link_id)
+        known = cluster.core.view.links.get(link.link_id)
         return known is None or known.node is None
 
     def _frame_limits(self, link: BusLink) -> FrameLimits:
         cluster = self.cluster
         assert cluster is not None
         return FrameLimits(
-            known_node_count=len(cluster.core.state.nodes),
+            known_node_count=len(cluster.core.view.nodes),
             max_bulk_bytes=self._machine.config.proto_max_bulk_len,
             is_unknown_node=self._is_unidentified(link),
         )

@@ -129,7 +129,7 @@ class KeySender:
         """Start a transfer."""
         cluster, slot = self._machine.cluster, key_slot(transfer.keys[0])
         if cluster and cluster.routing_state.table.is_migrating_or_importing(slot):
-            node = find_member_at(cluster.core.state, transfer.host, transfer.port)
+            node = find_member_at(cluster.core.view, transfer.host, transfer.port)
             is_other_server = node and node.replied_to_us_at and not node.supports_data_history
             transfer.is_in_open_slot = not transfer.is_copy
             transfer.settles_on_target = not (transfer.is_copy or is_other_server)
@@ -218,7 +218,7 @@ class KeySender:
         Tools pass the port from CLUSTER NODES, which depends on whether the tool itself uses TLS.
         """
         cluster, host, port = self._machine.cluster, transfer.host, transfer.port
-        node = None if cluster is None else find_member_at(cluster.core.state, host, port)
+        node = None if cluster is None else find_member_at(cluster.core.view, host, port)
         return Address(host, port if node is None else node.port)
 
     async def _connect(self, transfer: KeyTransfer) -> _Connection:

@@ -61,7 +61,7 @@ class LibraryFetcher:
     async def _fetch(self) -> str:
         """Query the other shards until one has libraries. Return a reason to retry, or ""."""
         problem, my_id = "", self._cluster.routing_state.my_id
-        for owner_id in sorted(self._cluster.core.state.slot_owners.keys() - {my_id}):
+        for owner_id in sorted(self._cluster.core.view.slot_owners.keys() - {my_id}):
             if not self._needs_libraries:
                 return ""
             try:

@@ -141,7 +141,7 @@ class SlotSender:
         assert cluster is not None
         is_export = job.direction is MigrationDirection.EXPORT
         role, node_id = ("target", job.target_id) if is_export else ("source", job.source_id)
-        node = cluster.core.state.find_member(node_id)
+        node = cluster.core.view.find_member(node_id)
         if node is None or not node.ip:
             raise SlotLinkError(f"The {role} node is unknown")
         address = Address(node.ip, node.port)
@@ -293,9 +293,7 @@ class SlotSender:
         Without `cluster-join`, the tool that adds the node is responsible for this, as in Redis.
         """
         cluster, functions = self._machine.parts[Cluster], self._machine.parts[Functions]
-        is_new = (
-            cluster.planning is not None and job.target_id not in cluster.core.state.slot_owners
-        )
+        is_new = cluster.planning is not None and job.target_id not in cluster.core.view.slot_owners
         libraries = functions.library_sources()
         if is_new and libraries != sent:
             # A former shard still has its old libraries, whose function names may conflict.

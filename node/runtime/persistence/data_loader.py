@@ -112,7 +112,7 @@ class DataLoader:
             return False
         if _has_other_copy(cluster):
             return True
-        state = cluster.core.state
+        state = cluster.core.view
         if state.myself.is_primary and not state.replicas_of(state.myself):
             return False
         # Clients and replicas must not see the incomplete data.
@@ -258,7 +258,7 @@ def _has_other_copy(cluster: Cluster) -> bool:
         return _would_yield_if_empty(cluster)
     if cluster.durable_shard.is_durable_mode_on:
         return True  # A member that has lost its log can't be elected.
-    primary = cluster.core.state.find_member(cluster.my_primary_id)
+    primary = cluster.core.view.find_member(cluster.my_primary_id)
     return bool(primary and primary.data_report and primary.data_report.is_current)
 
 
@@ -267,7 +267,7 @@ def _would_yield_if_empty(cluster: Cluster) -> bool:
 
     A primary that keeps restarting answers pings, so it might never be replaced otherwise.
     """
-    state = cluster.core.state
+    state = cluster.core.view
     return cluster.core.config.compares_data_after_restart and any(
         node.data_report is not None
         and node.data_report.was_following_primary

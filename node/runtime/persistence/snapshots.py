@@ -37,7 +37,7 @@ def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMeta
         position = None
     identity, offset, database = position or (None, 0, 0)
     cluster = machine.cluster
-    slot_record = EMPTY_RECORD if cluster is None else cluster.core.state.slot_record
+    slot_record = EMPTY_RECORD if cluster is None else cluster.core.view.slot_record
     return RdbMetadata(
         created_s=machine.clock.now_ms // 1000,
         used_memory_bytes=machine.parts.call_with_parts(measure_memory_usage).total,

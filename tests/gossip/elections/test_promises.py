@@ -110,12 +110,12 @@ def test_each_partition_uses_new_promise_request_id() -> None:
     request_ids = []
     for _ in range(3):
         world.heal()
-        world.run_until(lambda: sim.core.state.promise_request.pending_id != 0)
-        request_ids.append(sim.core.state.promise_request.pending_id)
+        world.run_until(lambda: sim.core.state.elections.promise_request.pending_id != 0)
+        request_ids.append(sim.core.state.elections.promise_request.pending_id)
         # Voters that have promised before have to do so again.
         assert all(sim.view_of(name).promise_id_granted_to_us != request_ids[-1] for name in "BC")
         world.run_until(lambda: sim.core.state.is_ok)
-        assert sim.core.state.promise_request.pending_id == 0
+        assert sim.core.state.elections.promise_request.pending_id == 0
         world.cut("A")
         world.run(4 * NODE_TIMEOUT_MS)
     assert request_ids == [request_ids[0], request_ids[0] + 1, request_ids[0] + 2]
@@ -123,12 +123,12 @@ def test_each_partition_uses_new_promise_request_id() -> None:
 
 def test_promise_request_id_wraps_after_255_and_clears_old_promises() -> None:
     world, sim = isolate_primary()
-    sim.core.state.promise_request.last_id = 255
+    sim.core.state.elections.promise_request.last_id = 255
     # B gave this promise more than 200 partitions ago.
     sim.view_of("B").promise_id_granted_to_us = 1
     world.heal()
-    world.run_until(lambda: sim.core.state.promise_request.pending_id != 0)
-    assert sim.core.state.promise_request.pending_id == 1
+    world.run_until(lambda: sim.core.state.elections.promise_request.pending_id != 0)
+    assert sim.core.state.elections.promise_request.pending_id == 1
     assert not sim.view_of("B").promise_id_granted_to_us
 
 
@@ -159,7 +159,7 @@ def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
         world.start(name)
     # An epoch newer than the partition would cause the delay by itself, so rule that out.
     sim.core.state.current_epoch = 60
-    sim.core.state.promise_request.epoch_before_minority = 60
+    sim.core.state.elections.promise_request.epoch_before_minority = 60
     world.run(2 * NODE_TIMEOUT_MS)
     world.heal()
     assert measure_rejoin_delay_ms(world, sim) >= NODE_TIMEOUT_MS - 200
@@ -203,7 +203,7 @@ def test_voters_that_promised_refuse_votes_while_primary_is_alive() -> None:
     refused = events.VoteRefused(id_of("D"), VoteRefusal.PROMISED)
     assert refused in vote_events(world, "B") + vote_events(world, "C")
     assert len(world.events(events.VotesAsked, "D")) > 1
-    assert not any(world.sims[name].core.state.deferred_vote_requests for name in "BC")
+    assert not any(world.sims[name].core.state.elections.deferred_vote_requests for name in "BC")
     assert world.sims["A"].core.state.is_ok
     assert world.perceived_owners(0) == {"A"}
 

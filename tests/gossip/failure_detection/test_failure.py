@@ -53,7 +53,7 @@ def test_fail_flag_requires_majority_of_recent_failure_reports(
 ) -> None:
     world = World().cluster(5)
     sim = world.sims["A"]
-    sim.core.state.failure_reports[sim.view_of("E")] = dict.fromkeys(
+    sim.core.state.failures.reports[sim.view_of("E")] = dict.fromkeys(
         map(id_of, reporters), FailureReport(world.now - later_ms)
     )
     mark_pfail(sim, "E")

@@ -166,7 +166,11 @@ def test_cluster_reset_hard_changes_node_id_and_zeroes_epochs() -> None:
     state = sim.core.state
     assert sim.core.node_id != id_of("D")
     assert NodeIdChanged(sim.core.node_id) in sim.changes
-    assert (state.current_epoch, state.last_vote_epoch, sim.myself.config_epoch) == (0, 0, 0)
+    assert (state.current_epoch, state.elections.last_vote_epoch, sim.myself.config_epoch) == (
+        0,
+        0,
+        0,
+    )
 
 
 def test_cluster_reset_is_rejected_on_primary_with_keys() -> None:

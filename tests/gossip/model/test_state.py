@@ -76,7 +76,7 @@ def set_config_epoch_above_current(state: ClusterState) -> None:
 
 
 def set_vote_epoch_above_current(state: ClusterState) -> None:
-    state.last_vote_epoch = 1
+    state.elections.last_vote_epoch = 1
 
 
 def give_slot_two_owners(state: ClusterState) -> None:

@@ -13,7 +13,7 @@ from ...support.gossip_world import World, id_of
 
 def start_poll(world: World) -> int:
     world.sims["A"].run_command_ok(commands.StartPoll())
-    return world.sims["A"].core.state.poll.number
+    return world.sims["A"].core.state.ownership.poll.number
 
 
 def is_endorsed_by_reply(world: World, text: str, *, is_inbound: bool = False) -> bool:

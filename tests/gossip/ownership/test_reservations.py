@@ -34,7 +34,10 @@ def reserve_epoch(world: World, name: str, epoch: int = 50) -> commands.CommandR
     request = commands.ReserveEpoch()
     state = world.sims[name].core.state
     # Continue a reservation of this epoch, instead of choosing the next free one.
-    state.epoch_reservation.epoch, state.epoch_reservation.requested_at = epoch, 0
+    state.ownership.epoch_reservation.epoch, state.ownership.epoch_reservation.requested_at = (
+        epoch,
+        0,
+    )
     world.sims[name].run_command(request)
     world.run(5)
     return world.sims[name].run_command(request)

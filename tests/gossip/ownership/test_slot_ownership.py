@@ -203,7 +203,7 @@ def test_delayed_heartbeats_do_not_undo_slot_handover_on_replica() -> None:
     world, source, target = make_handover_cluster(replicas=1)
     replica = world.sims["D"]
     reserve_epoch(world, target)
-    epoch = target.core.state.epoch_reservation.epoch
+    epoch = target.core.state.ownership.epoch_reservation.epoch
     delayed = {"B": Pong(target.header(), ()), "A": Pong(source.header(), ())}
     replica.run_command_ok(commands.RecordOwnerFromPrimary(SLOTS_MASK, id_of("B"), epoch))
     for sender, heartbeat in delayed.items():

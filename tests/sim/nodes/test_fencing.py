@@ -132,7 +132,7 @@ def test_old_failure_reports_about_a_replica_do_not_release_held_writes(
     cluster.run(SETTLE_S)
     # One voter reports the replica as failing, which isn't a majority yet.
     cluster.cut([voter], [replica])
-    assert cluster.run_until(lambda: primary.gossip_state.failure_reports, 10)
+    assert cluster.run_until(lambda: primary.gossip_state.failures.reports, 10)
     cluster.cut([replica], [primary])
     cluster.run(0.5)
     cluster.cut(cluster.nodes, [primary])

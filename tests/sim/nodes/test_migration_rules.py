@@ -180,7 +180,7 @@ def test_sources_replica_repeats_vote_request_that_crossed_the_targets_claim(
     shards.stall_bus(shards.target, 1, shards.replica)
     shards.stall_bus(shards.replica, 1)
     shards.source.kill()
-    shards.wait(lambda: candidate.election and candidate.election.epoch)
+    shards.wait(lambda: candidate.elections.candidacy and candidate.elections.candidacy.epoch)
     assert shards.target.owns_key("b")
     assert candidate.nodes[shards.source.node_id].slot_mask >> SLOT & 1
     shards.wait(lambda: shards.replica.is_primary, 2)

@@ -56,7 +56,7 @@ def test_replaced_primary_does_not_regain_its_slots_by_finishing_an_import(
     cluster.cut([replica], [primary])
     primary.start()
     assert cluster.run_until(
-        lambda: primary.has_opened_ports and primary.gossip_state.unconfirmed_claims, 5
+        lambda: primary.has_opened_ports and primary.gossip_state.ownership.unconfirmed_claims, 5
     )
     assert "not serving" in str(primary.call(*setslot, "NODE", primary.node_id, "TIMEOUT", 1))
     # A transaction doesn't wait for a majority.

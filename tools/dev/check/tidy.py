@@ -46,6 +46,7 @@ _UNSHIPPED_DIRECTORIES: Final = ("docs/", "tests/", "tools/dev/")
 _SUBPROCESS_TEXT_KEYWORDS: Final = ("text", "universal_newlines")
 _FILE_OPEN_FUNCTIONS: Final = ("open", "fdopen", "TemporaryFile", "NamedTemporaryFile")
 _TEXT_OPEN_MODE_PATTERN: Final = re.compile(r"'[rwax][t+]*'")
+_GOSSIP_STATE_PATTERN: Final = re.compile(r"\b(ClusterState|(cluster\.|gossip_)core\.state)\b")
 _IDENTIFIER_PATTERN: Final = re.compile(r"[^\W\d]\w*")
 #: Cython's syntax for the C name of a struct member.
 _CYTHON_C_NAME_PATTERN: Final = re.compile(r'(?<=\w) "\w+"$')
@@ -219,6 +220,15 @@ def check_nested_attribute_assignments(source: SourceFile) -> Iterator[Violation
                     yield Violation(source.path, node.lineno, f"sets {text}: call a method instead")
 
 
+def check_gossip_state_access(source: SourceFile) -> Iterator[Violation]:
+    """Report server code that bypasses the gossip core's `ClusterView`."""
+    if not source.path.startswith("node/"):
+        return
+    for number, line in enumerate(source.text.splitlines(), 1):
+        if found := _GOSSIP_STATE_PATTERN.search(line):
+            yield Violation(source.path, number, f"uses {found[0]}: use the gossip core's `view`")
+
+
 def check_sleeps_in_tests(source: SourceFile) -> Iterator[Violation]:
     """Report sleeps in tests that don't use real processes or sockets."""
     if not source.path.startswith("tests/") or source.path == _TEST_WAITING_MODULE_PATH:
@@ -253,6 +263,7 @@ LINT_RULES: Final[Sequence[LintRule]] = (
     check_silent_except,
     check_default_encodings,
     check_nested_attribute_assignments,
+    check_gossip_state_access,
     check_sleeps_in_tests,
 )
 

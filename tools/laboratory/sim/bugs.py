@@ -99,7 +99,7 @@ def ignore_rival_win(replace: PatchFunction) -> None:
             end_election(turn, reason)
 
     def is_still_wanted(turn: GossipTurn, primary: Node, *, manual: bool) -> bool:
-        if turn.state.election is not None:
+        if turn.state.elections.candidacy is not None:
             return turn.state.myself.is_replica
         return is_wanted(turn, primary, manual=manual)
 
@@ -112,11 +112,11 @@ def keep_retry_timer(replace: PatchFunction) -> None:
 
     def end(turn: GossipTurn, reason: ElectionEndReason) -> None:
         state = turn.state
-        retry_at = state.election_retry_at
-        if state.election is not None:
-            retry_at = state.election.starts_at + 4 * election_node_timeout_ms(turn)
+        retry_at = state.elections.retry_at
+        if state.elections.candidacy is not None:
+            retry_at = state.elections.candidacy.starts_at + 4 * election_node_timeout_ms(turn)
         end_election(turn, reason)
-        state.election_retry_at = retry_at
+        state.elections.retry_at = retry_at
 
     replace(end_election, end)
 
@@ -172,9 +172,9 @@ def vote_before_sync(replace: PatchFunction) -> None:
     on_request = voting.on_vote_request
 
     def vote(turn: GossipTurn, link: Link, candidate: Node, message: FailoverAuthRequest) -> None:
-        last_vote_epoch = turn.state.last_vote_epoch
+        last_vote_epoch = turn.state.elections.last_vote_epoch
         on_request(turn, link, candidate, message)
-        if turn.state.last_vote_epoch != last_vote_epoch:
+        if turn.state.elections.last_vote_epoch != last_vote_epoch:
             turn.must_save = turn.state.fsync_is_due = False
             turn.state.save_is_due = True
 
@@ -203,7 +203,7 @@ def count_replica_reports(replace: PatchFunction) -> None:
 
     def count(turn: GossipTurn, node: Node) -> int:
         return (
-            len(turn.state.failure_reports[node]) if failure.has_failure_reports(turn, node) else 0
+            len(turn.state.failures.reports[node]) if failure.has_failure_reports(turn, node) else 0
         )
 
     replace(failure.count_failure_reports, count)
@@ -222,7 +222,7 @@ def trust_old_promises(replace: PatchFunction) -> None:
         promised = [
             v for v in state.voters.values() if v is state.myself or v.promise_id_granted_to_us
         ]
-        return state.promise_request.pending_id != 0 and len(promised) >= state.quorum
+        return state.elections.promise_request.pending_id != 0 and len(promised) >= state.quorum
 
     replace(no_failover_promises.has_majority_of_promises, are_enough)
 

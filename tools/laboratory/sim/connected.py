@@ -34,15 +34,17 @@ def start_connected(world: World) -> None:
         state, boot = process.core.state, process.boot_count
         now = process.clock.monotonic(world.queue.now)
         # Primaries collect promises at startup, so the promises in a running cluster are old.
-        state.voter_since = long_ago = now - MAX_REJOIN_DELAY_MS
+        state.elections.voter_since = long_ago = now - MAX_REJOIN_DELAY_MS
         # Stagger the last pong times. Otherwise, all peers would be pinged at the same time.
         longest_ms = process.config.node_timeout_ms // 2
         # Visiting the nodes in memory order is much faster.
-        state.gossip_order = list(state.other_nodes())
-        state.gossip_cursor = world.rng.randrange(len(state.gossip_order))
-        state.ping_check_cursor = world.rng.randrange(len(state.gossip_order))
+        state.heartbeats.gossip_order = list(state.other_nodes())
+        state.heartbeats.gossip_cursor = world.rng.randrange(len(state.heartbeats.gossip_order))
+        state.heartbeats.ping_check_cursor = world.rng.randrange(len(state.heartbeats.gossip_order))
         # Each node numbers its outbound and inbound links in the order of its peers' indices.
-        for local_link_id, node in enumerate(state.gossip_order, state.next_link_id):
+        for local_link_id, node in enumerate(
+            state.heartbeats.gossip_order, state.membership.next_link_id
+        ):
             other = world.processes_by_id[node.node_id]
             peer_link_id = process.index + (process.index < other.index)
             node.cached_stored_node = stored[node.node_id]
@@ -60,9 +62,9 @@ def start_connected(world: World) -> None:
             process.pipes[-local_link_id] = Pipe(
                 process, -local_link_id, boot, other, peer_link_id, boot
             )
-        state.next_link_id += len(state.gossip_order)
-        process.next_inbound_link_id -= len(state.gossip_order)
-        state.unlinked_nodes.clear()
+        state.membership.next_link_id += len(state.heartbeats.gossip_order)
+        process.next_inbound_link_id -= len(state.heartbeats.gossip_order)
+        state.membership.unlinked_nodes.clear()
         skip_startup_delay(state, now)
 
 

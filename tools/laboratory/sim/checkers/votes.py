@@ -29,7 +29,7 @@ class VoteChecker(Checker):
         if isinstance(event, VoteGranted):
             self.check_granted_vote(process, event)
         elif isinstance(event, VoteReceived):
-            election = process.core.state.election
+            election = process.core.state.elections.candidacy
             epoch = None if election is None else election.epoch
             # The last vote may have ended the election within the step.
             if epoch is not None and self.granted_votes.get((event.by, epoch)) != process.node_id:

@@ -31,7 +31,7 @@ class ElectionChecks:
     def on_step(self, node: Node) -> None:
         """Check that a primary only skips the wait after a minority with new promises."""
         state, now = node.gossip_state, node.world.now
-        request_id = state.promise_request.last_id
+        request_id = state.elections.promise_request.last_id
         if not state.myself.slot_mask:
             self._minorities.pop(node.process, None)
         elif state.availability.phase is Phase.AWAITING_MAJORITY:
@@ -74,7 +74,7 @@ class ElectionChecks:
                 )
             case PersistenceStep.DATA_LOADED:
                 voted = (epoch for epoch, votes in self._votes.items() if node.node_id in votes)
-                if node.gossip_state.last_vote_epoch < max(voted, default=0):
+                if node.gossip_state.elections.last_vote_epoch < max(voted, default=0):
                     self._report_violation(
                         "vote on disk", f"{node} has forgotten a vote in its restart"
                     )

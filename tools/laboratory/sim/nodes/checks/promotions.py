@@ -99,7 +99,7 @@ class PromotionChecks:
                 self._fast_candidates.discard(node)
             case events.ElectionScheduled():
                 self._election_scheduled_at[node] = now
-                election = node.gossip_state.election
+                election = node.gossip_state.elections.candidacy
                 self._is_election_manual_by_node[node] = election is not None and election.is_manual
                 siblings = self._replicas_of(node.gossip_state.myself.replica_of)
                 self._sibling_writes_at_election[node] = {
