@@ -14,7 +14,8 @@
 
 See `help(clustrio.LocalCluster)` for the full cluster API. The package also provides pytest
 fixtures, such as `redis_client`, `redis_server` and `redis_cluster`; run `pytest --fixtures` to
-list them.
+list them. Use `from clustrio import factories` to define your own, and `from clustrio import chaos`
+to run chaos tests.
 
 Servers and clusters raise `clustrio.LocalServerError`, and `clustrio.Cache` raises
 `clustrio.CacheError`. `dir(clustrio)` includes the subclasses of both.
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from .tools.cache.errors import UnavailableError as UnavailableError
     from .tools.cache.flask_backend import FlaskCache as FlaskCache
     from .tools.cache.redlock import redlock as redlock
+    from .tools.laboratory import chaos as chaos
     from .tools.local.cluster import LocalCluster as LocalCluster
     from .tools.local.errors import LocalServerError as LocalServerError
     from .tools.local.errors import NodeDownError as NodeDownError
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
     from .tools.local.faults import Fault as Fault
     from .tools.local.sentinel import LocalSentinel as LocalSentinel
     from .tools.local.server import Server as Server
+    from .tools.pytest_cluster import factories as factories
 
 #: Keep this list short: `import *` loads every name in it, and some exports require Django or
 #: Flask.
@@ -77,13 +80,19 @@ _EXPORTS_BY_MODULE = {
     "clustrio.tools.local.server": ("Server",),
 }
 _MODULE_BY_EXPORT = {name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names}
+_PACKAGE_BY_EXPORTED_MODULE = {
+    "chaos": "clustrio.tools.laboratory",
+    "factories": "clustrio.tools.pytest_cluster",
+}
 
 
 def __getattr__(name: str) -> object:
     """Import public names such as `clustrio.LocalCluster` lazily, on first access."""
-    if name in _MODULE_BY_EXPORT:
-        from importlib import import_module
+    from importlib import import_module
 
+    if name in _PACKAGE_BY_EXPORTED_MODULE:
+        return import_module(f"{_PACKAGE_BY_EXPORTED_MODULE[name]}.{name}")
+    if name in _MODULE_BY_EXPORT:
         return getattr(import_module(_MODULE_BY_EXPORT[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 

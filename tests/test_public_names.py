@@ -23,7 +23,7 @@ def test_type_checking_imports_match_lazy_runtime_exports() -> None:
         if isinstance(node, ast.ImportFrom) and node.level
         for alias in node.names
     }
-    assert typed == clustrio._MODULE_BY_EXPORT
+    assert typed == clustrio._MODULE_BY_EXPORT | clustrio._PACKAGE_BY_EXPORTED_MODULE
 
 
 def test_importing_public_exceptions_loads_only_error_modules() -> None:

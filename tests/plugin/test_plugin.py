@@ -304,7 +304,7 @@ def test_plugin_factory_arguments_override_options_which_override_ini(
     )
     pytester.makepyfile(
         """
-        from clustrio.tools.pytest_cluster import factories
+        from clustrio import factories
 
         own_proc = factories.redis_cluster_proc(primaries=2)
         own = factories.redis_cluster("own_proc", decode=False)
@@ -331,7 +331,7 @@ def test_plugin_flushes_external_cluster_between_tests(
 ) -> None:
     pytester.makepyfile(
         """
-        from clustrio.tools.pytest_cluster import factories
+        from clustrio import factories
 
         foreign = factories.redis_cluster("redis_cluster_noproc")
 

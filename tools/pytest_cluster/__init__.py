@@ -2,7 +2,7 @@
 
 pytest loads `plugin.py`. Use `factories.py` to create fixtures for clusters of other sizes:
 
-    from clustrio.tools.pytest_cluster import factories
+    from clustrio import factories
 
     big_proc = factories.redis_cluster_proc(primaries=6, replicas=0)
     big = factories.redis_cluster("big_proc")

@@ -49,12 +49,12 @@ def python_entries() -> Iterator[Entry]:
     names = [f"clustrio.{name}" for name in _MODULE_BY_EXPORT]
     names += [f"clustrio.extension.{name}" for name in extension.__all__]
     names += [
-        f"{_FACTORIES_MODULE}.{name}"
+        f"clustrio.factories.{name}"
         for name, value in inspect.getmembers(resolve_name(_FACTORIES_MODULE), inspect.isfunction)
         if value.__module__ == _FACTORIES_MODULE and not name.startswith("_")
     ]
     for name in names:
-        value = resolve_name(":".join(name.rsplit(".", 1)))
+        value = resolve_name(name.replace(".", ":", 1))
         if inspect.isclass(value):
             has_public_init = value.__name__ not in CLASSES_WITH_PRIVATE_INIT
             yield from _class_entries("python", name, value, has_public_init=has_public_init)

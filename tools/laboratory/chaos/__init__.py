@@ -1,9 +1,9 @@
 """Chaos testing: inject faults into a cluster under load, and check the results.
 
-    from clustrio.tools.laboratory.chaos import check_history, load_plan, run_plan
+    from clustrio import chaos
 
-    history = run_plan(load_plan("kill"), server="redis-server")
-    verdict = check_history(history)
+    history = chaos.run_plan(chaos.load_plan("kill"), server="redis-server")
+    verdict = chaos.check_history(history)
     assert verdict.has_passed, verdict.violations
 
 `plan.py` describes a test, `run.py` executes it, and `history.py` stores what happened. `checkers/`
