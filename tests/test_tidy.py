@@ -6,6 +6,7 @@ import pytest
 
 from clustrio.tools.dev.check.terminology import violations_in
 from clustrio.tools.dev.check.tidy import LINT_RULES, violations
+from clustrio.tools.dev.check.tour import TOUR_PATH, check_tour
 
 MODULE_DOCSTRING = '"""A module."""\n'
 MINIMAL_TREE = {
@@ -295,3 +296,11 @@ def test_lint_detects_import_cycle_between_directories(tmp_path: Path) -> None:
     }
     (found,) = _lint_violations(tmp_path, files)
     assert "tools/up <- tools/capacity" in found
+
+
+def test_tour_check_reports_missing_names_and_files(tmp_path: Path) -> None:
+    page = tmp_path / TOUR_PATH
+    page.parent.mkdir(parents=True)
+    page.with_name("a.py").write_text("class A:\n    def run(self): ...\n")
+    page.write_text("[`A.run`](a.py)\n[`run`](a.py)\n[`A`](b.py)\n")
+    assert [violation.line for violation in check_tour(tmp_path)] == [2, 3]

@@ -29,6 +29,7 @@ from .imports import (
 )
 from .platform_rules import check_platform_dependencies, check_system_calls
 from .sources import SourceFile, Violation, read_sources, walk
+from .tour import check_tour
 from .words import BANNED_WORDS, THIRD_PARTY_NAMES
 
 COLUMNS_MAX: Final = 100
@@ -301,7 +302,7 @@ def violations(root: Path) -> list[Violation]:
 
 def main() -> int:
     """Print the violations, and return 1 if there are any."""
-    found = violations(REPOSITORY_ROOT)
+    found = [*violations(REPOSITORY_ROOT), *check_tour(REPOSITORY_ROOT)]
     for violation in found:
         print(violation)
     print(f"tidy: {len(found)} violations" if found else "tidy: no violations")
