@@ -2,15 +2,21 @@
 
 A vote is denied, with a reason, unless all of the following are true:
 
-* This node is a voter and hasn't voted in this epoch.
-* The candidate's primary has failed or lost data, or the failover is forced (FORCEACK).
+* This node is a voter, reaches a majority, and hasn't voted in this epoch.
+* The request's epoch is current, and the candidate is a replica of a known primary.
+* None of the requested slots is still claimed with a greater config epoch.
+
+A request is *forced* (FORCEACK) in a manual failover, or if the primary has asked to be replaced.
+Other requests have three more conditions:
+
+* The candidate's primary has failed or lost data.
 * Before the node timeout, the candidate has reached its primary's offset (see `replica_lag`).
 * This node hasn't voted for another replica of the same primary within twice the node timeout. This
   prevents two replicas from winning in quick succession.
-* None of the claimed slots belongs to a node with a greater epoch.
-* This node isn't bound by a promise to the owner of a claimed slot (see `no_failover_promises`),
-  and its predecessor can no longer vote in its place. If this condition fails, the request is
-  reevaluated once it holds.
+
+A forced request is deferred while this node's predecessor may still vote in its place. Any other
+request is deferred while this node is a new voter, or is bound by a promise to the owner of a
+requested slot (see `no_failover_promises`).
 
 The vote is persisted before it's sent.
 
@@ -97,12 +103,12 @@ def _vote_refusal_reason(
     primary = state.primary_of(candidate)
     if primary is None:
         return reasons.VoteRefusal.UNKNOWN_PRIMARY
-    is_manual = bool(header.message_flags & MessageFlag.FORCEACK)
-    if not primary.must_be_replaced and not is_manual:
+    is_forced = bool(header.message_flags & MessageFlag.FORCEACK)
+    if not primary.must_be_replaced and not is_forced:
         return reasons.VoteRefusal.PRIMARY_UP
-    if not is_manual and replica_lag.is_too_far_behind(primary, header.replication_offset):
+    if not is_forced and replica_lag.is_too_far_behind(primary, header.replication_offset):
         return reasons.VoteRefusal.BEHIND
-    if not is_manual and voted_for_other_replica(turn, primary, candidate):
+    if not is_forced and voted_for_other_replica(turn, primary, candidate):
         return reasons.VoteRefusal.VOTED_RECENTLY
     if is_stale_claim(turn, header.slots, header.config_epoch):
         return reasons.VoteRefusal.STALE_SLOTS

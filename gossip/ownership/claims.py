@@ -2,10 +2,12 @@
 
 1. If a slot is unassigned, or its owner has stopped claiming it, the first claimer gets it.
 2. Otherwise, the greater config epoch wins. A losing claimer is sent an UPDATE about the owner, so
-   that all nodes converge on the same slot table.
+   that all nodes converge on the same slot table. The source of a migration makes two exceptions. A
+   MIGRATING slot goes to its target with an equal epoch, or with any epoch while it is withheld
+   (see `open_slots`). A released slot goes to any other shard with a greater epoch than the
+   release.
 3. An importing mark remains until an operator removes it, even if the slot changes owners. If the
-   source fails over, the mark is updated to refer to its successor. A slot that is being handed
-   over goes to its target even if the epochs are equal.
+   source fails over, the mark is updated to refer to its successor.
 4. An owner that stops claiming a slot remains its owner, but the slot is omitted from UPDATEs.
 5. A primary that loses its last slot becomes a replica of the new owner, as do its replicas,
    unless its slot record has unfinished work. A primary that loses only some of its slots deletes
@@ -140,8 +142,8 @@ def must_confirm_claim(
     is genuine, the reply repeats it. If there's no reply, the claim is accepted after the node
     timeout, because the successor may only be reachable in one direction.
 
-    The claim is usually genuine, so this node acknowledges no writes while it waits. See
-    `availability` and `fencing`.
+    The claim is usually genuine, so this node doesn't resume serving while it waits (see
+    `availability`). If it's already serving, `fencing` holds back its writes after 250 ms.
     """
     myself, unconfirmed = turn.state.myself, turn.state.ownership.unconfirmed_claims
     if turn.config.is_bus_authenticated or (link is not None and link is claimer.outbound_link):
