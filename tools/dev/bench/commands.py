@@ -16,7 +16,7 @@ from .memory import memory_cases, memory_chart_section, memory_table
 from .results import Sample, SectionResults
 from .scenarios import IO_THREADS_SCENARIOS, SCENARIOS, measure_scenario
 from .section import BENCHMARK_PAGE, Case, Chart, Publication, Section, Sentence, Setup, Table
-from .servers import CLUSTRIO, REDIS, SYSTEM_REDIS, VALKEY
+from .servers import CLUSTRIO
 from .workloads import UNCOUNTED_WORKLOADS, WORKLOADS
 
 #: Every workload with a higher ratio is published. Lower ones are within the measurement noise.
@@ -130,9 +130,9 @@ def _publish_comparison(results: SectionResults, ratios: Mapping[str, float]) ->
     yield Table("commands-summary", rows)
 
 
-def _sentences(results: SectionResults, ratios: Mapping[str, float]) -> Iterator[Sentence]:
-    other, pipelined = _split_by_pipelining(ratios)
-    yield Sentence(
+def _pipelining_sentence(ratios: Mapping[str, float]) -> Sentence:
+    _, pipelined = _split_by_pipelining(ratios)
+    return Sentence(
         BENCHMARK_PAGE,
         f"In {{count}} of the {{total}} pipelined workloads, the ratio is at most {_SLOWER_RATIO}, "
         "and their median ratio is {median}.",
@@ -141,22 +141,6 @@ def _sentences(results: SectionResults, ratios: Mapping[str, float]) -> Iterator
             "total": str(len(pipelined)),
             "median": f"{median(pipelined):.2f}",
         },
-    )
-    yield Sentence(
-        "README.md",
-        "The median workload needs {alone} times the CPU of Redis or Valkey, or {pipelined} times",
-        {"alone": f"{median(other):.1f}", "pipelined": f"{median(pipelined):.1f}"},
-    )
-    versions = (results.label(each).split()[1] for each in (SYSTEM_REDIS, REDIS, VALKEY))
-    yield Sentence(
-        "README.md",
-        "the compiled core with the best of Redis {old}, Redis {new} and Valkey {valkey},",
-        dict(zip(("old", "new", "valkey"), versions, strict=True)),
-    )
-    yield Sentence(
-        "README.md",
-        "the Lua script needs {script} times the CPU, and a transaction with `WATCH` {watch} times",
-        {"script": f"{ratios[_SCRIPT_CASE]:.1f}", "watch": f"{ratios[_WATCH_CASE]:.1f}"},
     )
 
 
@@ -198,7 +182,7 @@ def _chart(results: SectionResults) -> Chart:
 def _publish(results: SectionResults) -> Iterator[Publication]:
     ratios = {name: ratio_to_best(results, name, "cpu_us") for name in COMPARED_CASES}
     yield from _publish_comparison(results, ratios)
-    yield from _sentences(results, ratios)
+    yield _pipelining_sentence(ratios)
     yield from _publish_pure_core(results)
     yield _io_threads_table(results)
     yield memory_table(results)

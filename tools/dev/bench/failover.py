@@ -28,7 +28,6 @@ from ..workloads.outages import (
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 from .harness import (
     CRASH,
-    DEAD_MACHINE,
     DURABLE,
     FAULTS,
     HUNG_PROCESS,
@@ -219,31 +218,14 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
             rows.append([fault, f"{timeout_ms // 1000} s", *cells])
         yield Table(name, rows)
 
-    def medians(fault: str, timeout_ms: int) -> dict[str, str]:
-        median = partial(results.median, _case_name(fault, timeout_ms), metric="outage_s")
-        others_s = min(median(REDIS), median(VALKEY))
-        return {"own": format_seconds(median(CLUSTRIO)), "others": format_seconds(others_s)}
-
-    dead = medians(DEAD_MACHINE, DEFAULT_NODE_TIMEOUT_MS)
-    crash = medians(CRASH, DEFAULT_NODE_TIMEOUT_MS)
-    yield Sentence("README.md", "a crashed process is replaced in {own} s (median)", crash)
-    yield Sentence(
-        "README.md",
-        "writes resume {own} s after `kill -9` of a primary, compared with {others} s on",
-        crash,
-    )
-    yield Sentence(
-        "README.md",
-        "A dead machine takes {own} s, compared with {others} s.",
-        dead,
-    )
-    yield Sentence("README.md", "and a dead machine in {own} s.", dead)
     zone_s = results.values(_ZONE_CASE, CLUSTRIO, "outage_s")
     yield Sentence(
         BENCHMARK_PAGE,
         "accept writes again after {median} s (median), and after {worst} s",
         {"median": format_seconds(statistics.median(zone_s)), "worst": format_seconds(max(zone_s))},
     )
+    crash_s = results.median(_case_name(CRASH, DEFAULT_NODE_TIMEOUT_MS), CLUSTRIO, "outage_s")
+    crash = {"own": format_seconds(crash_s)}
     yield Sentence("docs/pages/develop/application.md", "process crashes | About {own} s,", crash)
 
 

@@ -135,7 +135,7 @@ def memory_table(results: SectionResults) -> Table:
 
 
 def memory_chart_section(results: SectionResults) -> ChartSection:
-    """Return the bars of the README's chart."""
+    """Return the memory bars of the chart on the documentation's home page."""
     names = {"a 64-byte string": _DATASETS[0].name, "a field of a hash": "Hash, 300,000 elements"}
     bars = [chart_bar(results, label, f"memory: {name}", _METRIC) for label, name in names.items()]
     return "Memory", "bytes", bars

@@ -9,6 +9,7 @@ from .. import REPOSITORY_ROOT
 from ..bench.catalog import SECTIONS
 from ..bench.results import RESULTS_PATH, SectionResults, read_results
 from ..bench.section import PageError, Publication, Section, Table
+from ..bench.summary import summary_table
 from . import write_or_check
 
 
@@ -37,6 +38,8 @@ def _publications(
     yield _conditions_table({each.name: results[each.name] for each in sections})
     for section in sections:
         yield from section.publish(results[section.name])
+    if tuple(sections) == SECTIONS:  # A subset may be missing some of the summary's results.
+        yield summary_table(results)
 
 
 def updated_pages(

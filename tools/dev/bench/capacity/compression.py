@@ -186,13 +186,6 @@ def _publish_capacity(results: SectionResults) -> Iterator[Publication]:
     limit = f"{_metric(results, SAMPLE_SETS[0], 'compressed', 'maxmemory_mb'):.0f}"
     for path in (BENCHMARK_PAGE, _GUIDE):
         yield Sentence(path, "with `maxmemory {limit}mb`, relative", {"limit": limit})
-    gains = [_gain(results, each) for each in _COMPRESSIBLE_SETS]
-    stats = {"least": min(gains), "most": max(gains), "mean": geometric_mean(gains)}
-    yield Sentence(
-        "README.md",
-        "held {least} to {most} times as many keys ({mean} times on average)",
-        {name: f"{gain:.1f}" for name, gain in stats.items()},
-    )
     overfit = max(_metric(results, each, "compressed", "overfit_share") for each in SAMPLE_SETS)
     yield Sentence(BENCHMARK_PAGE, "at most {share}% larger", {"share": f"{100 * overfit:.1f}"})
 

@@ -18,7 +18,7 @@ from ...workloads.memory.trial import (
 )
 from ..results import SectionResults
 from ..section import BENCHMARK_PAGE, Case, Publication, Section, Sentence, Setup, Table
-from ..servers import CLUSTRIO, REDIS, VALKEY
+from ..servers import CLUSTRIO
 from .cases import COMPARED_SERVERS, trial_cases
 
 _SCALE: Final = BenchmarkScale(maxmemory_bytes=150 * MB)
@@ -212,14 +212,6 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 
     limit = f"{results.median(_BOUNDED_CASES[0].name, CLUSTRIO, 'maxmemory_mb'):.0f}"
     yield Sentence(BENCHMARK_PAGE, "as a multiple of `maxmemory {limit}mb`", {"limit": limit})
-    theirs = max(
-        _peak_multiple(results, case, each) for case in _BOUNDED_CASES for each in (REDIS, VALKEY)
-    )
-    yield Sentence(
-        "README.md",
-        "Valkey reached {peak} times `maxmemory {limit}mb`",
-        {"peak": f"{theirs:.1f}", "limit": limit},
-    )
     ours = max(_peak_multiple(results, case, CLUSTRIO) for case in _OTHER_TYPE_CASES)
     yield Sentence(
         "docs/pages/operate/deploy.md",

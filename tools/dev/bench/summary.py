@@ -1,0 +1,104 @@
+"""The README's comparison with Redis and Valkey, which combines the results of several sections."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from attrs import frozen
+
+from .harness import format_seconds
+from .results import SectionResults
+from .section import Table
+from .servers import CLUSTRIO, REDIS, VALKEY
+
+_SERVERS: Final = (CLUSTRIO, REDIS, VALKEY)
+
+
+@frozen
+class _Metric:
+    """A metric of one section, and the cases that get a row in the table."""
+
+    section: str
+    name: str
+    format_value: Callable[[float], str]
+    case_by_label: Mapping[str, str]
+
+    def cell(self, results: SectionResults, case: str, server: str) -> str:
+        """Format a server's median for one case."""
+        if server != CLUSTRIO and not results.values(case, server, self.name):
+            return "not measured"
+        return self.format_value(results.median(case, server, self.name))
+
+
+def _format_duration(seconds: float) -> str:
+    return f"{format_seconds(seconds)} s"
+
+
+#: Where the results of a section are mixed, show a case in which Clustrio is behind too.
+_METRICS: Final = (
+    _Metric(
+        "throughput",
+        "requests_per_s",
+        lambda rate: f"{round(rate, -3):,.0f}",
+        {
+            "`SET` requests per second": "SET -P 1",
+            "`SET` requests per second, in pipelines of 16": "SET -P 16",
+        },
+    ),
+    _Metric(
+        "settings",
+        "cpu_us",
+        "{:.1f} µs".format,
+        {
+            "CPU per request with TLS, ACLs, an AOF and a replica": "The production workload -P 1",
+            "The same, in pipelines of 16": "The production workload -P 16",
+            "CPU per transaction with `WATCH`": "WATCH, MULTI, SET, EXEC -P 1",
+        },
+    ),
+    _Metric(
+        "commands",
+        "bytes_per_element",
+        "{:.0f} bytes".format,
+        {"Memory per key with a 64-byte value": "memory: String of 64 bytes"},
+    ),
+    _Metric(
+        "scale",
+        "resident_mb",
+        "{:.0f} MB".format,
+        {"Memory of an idle node, in a cluster of 100": "real nodes"},
+    ),
+    _Metric(
+        "failover",
+        "outage_s",
+        _format_duration,
+        {
+            "Failover after a process crashes": "Crashed process, node timeout of 15 s",
+            "Failover after a machine dies": "Dead machine, node timeout of 15 s",
+            "Failover after a process hangs": "Hung process, node timeout of 15 s",
+        },
+    ),
+    _Metric(
+        "lost-writes",
+        "lost_writes",
+        "{:,.0f}".format,
+        {"Writes lost in a 15 s partition (5 s node timeout)": "Partitioned for 15 s"},
+    ),
+    _Metric(
+        "migration",
+        "move_s",
+        _format_duration,
+        {
+            "Resharding a million keys atomically": "Strings, replicas and AOF",
+            "Resharding 40 small slots with `redis-cli`": "Key by key, replicas and AOF",
+        },
+    ),
+)
+
+
+def summary_table(results: Mapping[str, SectionResults]) -> Table:
+    """Return the README's table, given the results of all sections."""
+    rows = [["Measurement", *map(results["throughput"].label, _SERVERS)]]
+    for metric in _METRICS:
+        for label, case in metric.case_by_label.items():
+            cells = (metric.cell(results[metric.section], case, server) for server in _SERVERS)
+            rows.append([label, *cells])
+    return Table("summary", rows, "README.md")
