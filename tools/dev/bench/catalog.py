@@ -14,6 +14,7 @@ from .hits import misses
 from .limit import container, latency, memory_usage
 from .lost_writes import LOST_WRITES
 from .migration import MIGRATION
+from .production.section import PRODUCTION
 from .scale import SCALE
 from .section import Section
 from .settings.section import SETTINGS
@@ -36,6 +37,7 @@ SECTIONS: Final[tuple[Section, ...]] = (
     AVAILABILITY,
     DURABLE_SHARDS,
     MIGRATION,
+    PRODUCTION,
     SCALE,
     GOSSIP_SCALE,
     ENDURANCE,

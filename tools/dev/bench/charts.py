@@ -11,7 +11,7 @@ _MARGIN: Final = 16
 _BARS_LEFT_X: Final = 164
 _BARS_WIDTH: Final = 240
 _ROW_HEIGHT: Final = 24
-_STYLE: Final = """<style>
+STYLE: Final = """<style>
 svg { --ink: #1b1c20; --quiet: #5f6169; --paper: #fbfaf6 }
 @media (prefers-color-scheme: dark) { svg { --ink: #eeece6; --quiet: #a3a4ab; --paper: #131417 } }
 text { font: 15px Inter, system-ui, sans-serif; fill: var(--ink) }
@@ -32,7 +32,7 @@ def ratio_chart(parts: list[ChartSection], subject: str, legend: str) -> str:
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" '
         f'viewBox="0 0 {_WIDTH} {height}" role="img" aria-label="{subject}. {legend}">',
-        _STYLE,
+        STYLE,
         f'<rect class="paper" width="{_WIDTH}" height="{height}" rx="12"/>',
         *shapes,
         _svg_text("quiet", _MARGIN, top - _MARGIN // 4, legend),

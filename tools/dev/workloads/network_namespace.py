@@ -15,6 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
+from ....node.platforms import children
 from ...local.errors import LocalServerError
 
 T = TypeVar("T")
@@ -35,23 +36,59 @@ def run_in_namespace(function: Callable[[], T]) -> T:
         return result
 
 
-def drop_packets(*matches: str) -> str:
-    """Drop the packets that match any of these nftables expressions. Return the table's name."""
+def _require_private_namespace() -> None:
     if _IN_NAMESPACE_ENV_VAR not in os.environ:
-        raise LocalServerError("packets can only be dropped inside run_in_namespace()")
+        raise LocalServerError("the network can only be changed inside run_in_namespace()")
+
+
+def machine_host(number: int) -> str:
+    """Return the IP address of a `routed_machine`."""
+    return f"10.0.{number}.2"
+
+
+@contextmanager
+def routed_machine(number: int) -> Iterator[tuple[str, ...]]:
+    """Create a namespace whose router is this one. Yield the prefix that runs a command in it."""
+    _require_private_namespace()
+    Path("/proc/sys/net/ipv4/ip_forward").write_bytes(b"1")
+    # The namespace outlives its servers, so that it refuses connections after a crash.
+    command = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
+    with children.start(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout is not None
+        holder.stdout.readline()
+        prefix = ("nsenter", f"--net=/proc/{holder.pid}/ns/net")
+        device, router = f"machine{number}", f"10.0.{number}.1"
+        outside = (
+            f"link add {device} type veth peer name eth0 netns {holder.pid}\n"
+            f"address add {router}/24 dev {device}\nlink set {device} up\n"
+        )
+        inside = (
+            f"address add {machine_host(number)}/24 dev eth0\nlink set eth0 up\nlink set lo up\n"
+            f"route add default via {router}\n"
+        )
+        subprocess.run(["ip", "-batch", "-"], input=outside, text=True, check=True)
+        subprocess.run([*prefix, "ip", "-batch", "-"], input=inside, text=True, check=True)
+        yield prefix
+
+
+def drop_packets(*matches: str, hook: str = "input") -> str:
+    """Drop the packets that match any of these nftables expressions. Return the table's name.
+
+    The `forward` hook has the packets between routed machines, and `prerouting` has all that they
+    send. In the `output` hook, the sender would get an error instead of silence.
+    """
+    _require_private_namespace()
     table, rules = f"fault{next(_table_numbers)}", "".join(f"{each} drop\n" for each in matches)
-    # In the output hook, the sender would get an error instead of silence.
-    text = (
-        f"table inet {table} {{\nchain input {{\ntype filter hook input priority 0\n{rules}}}\n}}\n"
-    )
+    chain = f"chain faults {{\ntype filter hook {hook} priority 0\n{rules}}}"
+    text = f"table inet {table} {{\n{chain}\n}}\n"
     subprocess.run(["nft", "-f", "-"], input=text, text=True, check=True)
     return table
 
 
 @contextmanager
-def dropping_packets(*matches: str) -> Iterator[None]:
+def dropping_packets(*matches: str, hook: str = "input") -> Iterator[None]:
     """Drop packets like `drop_packets`, until the end of the block."""
-    table = drop_packets(*matches)
+    table = drop_packets(*matches, hook=hook)
     try:
         yield
     finally:

@@ -8,7 +8,6 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Sequence
-from functools import cache
 from itertools import count
 from math import inf
 from random import Random
@@ -24,6 +23,7 @@ from ....laboratory.chaos.client import (
     OutcomeReportingClient,
     UnknownOutcomeError,
 )
+from ..production.dataset import compressible_text
 from ..report import print_progress
 from .history import ABSENT, KeyHistory, Write
 
@@ -83,16 +83,9 @@ class Tally:
         self.counts[metric] += amount
 
 
-@cache
-def _compressible_text() -> bytes:
-    rng = Random(0)
-    row = b'{"order": %d, "status": "shipped", "currency": "EUR", "total": %d, "gift": false}, '
-    return b"".join(row % (rng.randrange(10**5), rng.randrange(500)) for _ in range(2000))
-
-
 def elements_of(key: str, version: int) -> list[bytes]:
     """Return the elements of a version of a key. A string has one, of 2 to 14 KB."""
-    text, start = _compressible_text(), version * 7919 % 100_000
+    text, start = compressible_text(), version * 7919 % 100_000
     prefix = b"%d %s " % (version, key.encode())
     if key.startswith("string"):
         return [prefix + text[start : start + 2000 + version * 613 % 12_000]]

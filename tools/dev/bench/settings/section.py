@@ -1,7 +1,7 @@
 """The `settings` section: CPU time with TLS, ACLs, replicas, open slots and persistence."""
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from pathlib import Path
@@ -58,10 +58,12 @@ def _measure_recovery(
     return {"cpu_us": used_s / count * 1e6}
 
 
-def write_certificates(directory: Path) -> None:
+def write_certificates(directory: Path, hosts: Sequence[str] = (HOST,)) -> None:
+    """Write a new CA to `ca.pem`, and a key and certificate for the hosts to `node.pem`."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(directory / "ca.pem")
-    authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(directory / "node.pem")
+    certificate = authority.issue_cert(*hosts)
+    certificate.private_key_and_cert_chain_pem.write_to_path(directory / "node.pem")
 
 
 def _cases(setup: Setup) -> Iterator[Case]:

@@ -1,0 +1,99 @@
+"""Tests of how the production run checks replies, and calculates and publishes its figures."""
+
+from collections import defaultdict
+from xml.etree import ElementTree
+
+import pytest
+
+from clustrio.slots.slotset import SlotSet
+from clustrio.tools.dev import REPOSITORY_ROOT
+from clustrio.tools.dev.bench.production.dataset import version_in, write_command
+from clustrio.tools.dev.bench.production.operations import EVENTS
+from clustrio.tools.dev.bench.production.recording import (
+    WRONG_REPLY,
+    AcknowledgedWrite,
+    FailureWindow,
+    Recording,
+)
+from clustrio.tools.dev.bench.production.run import summarize
+from clustrio.tools.dev.bench.production.section import PRODUCTION, find_violations
+from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
+from clustrio.tools.dev.bench.section import BENCHMARK_PAGE
+from clustrio.tools.dev.gen.benchmarks import updated_pages
+
+pytestmark = pytest.mark.posix
+
+
+def _totals(load: Recording, application: Recording) -> dict[str, float]:
+    """Summarize a run in which the events take up seconds 1 to 6."""
+    periods = {event.name: range(second, second + 1) for second, event in enumerate(EVENTS, 1)}
+    usage = {0: {"cpu_s": 1, "busy_share": 0.5, "memory_mb": 9, "node_memory_mb": 1}}
+    return defaultdict(float, summarize(load, application, usage, periods, range(8)))
+
+
+@pytest.mark.parametrize(("number", "first_value"), [(1, 2), (10, 3)], ids=["string", "hash"])
+def test_only_a_complete_value_of_the_right_key_has_a_version(
+    number: int, first_value: int
+) -> None:
+    parts = [arg for arg in write_command(number, 7)[first_value::2] if isinstance(arg, bytes)]
+    assert version_in(number, [*parts]) == 7
+    assert version_in(number + 10, [*parts]) is None
+    assert version_in(number, [*parts[:-1], parts[-1][:-1]]) is None
+    assert version_in(number, None) is None
+
+
+def test_overlapping_delays_count_once_and_replica_reads_are_not_downtime() -> None:
+    load = Recording()
+    load.add(0, 0.05, needs_primary=True)
+    load.add(1, 3, needs_primary=True)
+    load.add(2, 3, needs_primary=True)
+    load.add(4, 6, needs_primary=False)
+    assert load.downtime_s(range(8)) == pytest.approx(2, abs=0.02)
+    assert (load.p99_ms([1]), load.answered[3]) == (2000, 2)
+
+
+def test_fast_error_does_not_improve_the_latency() -> None:
+    load = Recording()
+    load.add(0, 0.001, "CLUSTERDOWN", needs_primary=True)
+    assert (load.p99_ms([0]), load.answered[0]) == (5000, 0)
+
+
+@pytest.mark.parametrize(
+    ("slot", "time_s", "is_allowed"),
+    [(1, 5.5, True), (2, 5.5, False), (1, 4, False), (1, 7, False)],
+)
+def test_only_the_last_writes_of_a_failed_primary_may_be_lost(
+    slot: int, time_s: float, is_allowed: bool
+) -> None:
+    window = FailureWindow(SlotSet.of([1]), 5, 6)
+    assert window.allows_loss(slot, AcknowledgedWrite(1, time_s, time_s)) == is_allowed
+
+
+@pytest.mark.parametrize("second", range(8))
+def test_error_of_either_client_is_a_violation_except_during_a_failure(second: int) -> None:
+    failed = Recording()
+    failed.add(second, second, "CLUSTERDOWN", needs_primary=True)
+    for totals in _totals(failed, Recording()), _totals(Recording(), failed):
+        assert any(find_violations(totals)) == (second not in (2, 3))
+
+
+def test_wrong_reply_during_a_failure_and_unexplained_loss_are_violations() -> None:
+    load = Recording()
+    load.add(2, 2, WRONG_REPLY, needs_primary=False)
+    totals = _totals(load, Recording()) | {"lost_in_failures": 5, "lost_otherwise": 2}
+    assert list(find_violations(totals)) == [
+        "Writes lost at any other time: 2",
+        "Reads of a missing or corrupt value: 1",
+    ]
+
+
+def test_results_fill_the_tables_and_the_chart() -> None:
+    versions = {"clustrio": "Clustrio 0.1.0", "redis": "Redis 8.8.0", "valkey": "Valkey 9.1.0"}
+    totals = _totals(Recording(), Recording()) | {"offered_per_s": 10}
+    second = {"answered_per_s": 0, "p99_ms": 0}
+    cases = {name: [Sample(name, totals), Sample(name, second)] for name in versions}
+    results = SectionResults(Conditions("", "", "", 0, versions), cases)
+    pages = updated_pages(REPOSITORY_ROOT, [PRODUCTION], {"production": results})
+    assert "| Replace the machine | Valkey 9.1 |" in pages.pop(REPOSITORY_ROOT / BENCHMARK_PAGE)
+    (chart,) = pages.values()
+    assert "3. Lose a machine" in ElementTree.fromstring(chart).itertext()

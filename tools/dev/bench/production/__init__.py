@@ -1,0 +1,1 @@
+"""The production run: operates a cluster with the recommended settings at a fixed request rate."""
