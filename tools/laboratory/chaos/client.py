@@ -5,8 +5,8 @@ other failures are reported to the caller to be recorded, whereas ordinary clien
 """
 
 import random
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing, suppress
 from typing import Final
 
 import trio
@@ -40,9 +40,16 @@ class OutcomeReportingClient:
     """A client with one connection to each node, which sends one request at a time."""
 
     def __init__(
-        self, addresses: Sequence[Address], timeout_s: float, seed: str, *, sticks_to_node: bool
+        self,
+        addresses: Sequence[Address],
+        timeout_s: float,
+        seed: str,
+        *,
+        sticks_to_node: bool,
+        connect: Callable[[str, int], Awaitable[Link]] = Link.connect,
     ) -> None:
         """With `sticks_to_node`, the client uses the same node until that node redirects it."""
+        self._connect = connect
         self._addresses = list(addresses)
         self._topology = Topology(addresses)
         self._timeout_s = timeout_s
@@ -106,8 +113,8 @@ class OutcomeReportingClient:
             return link
         try:
             with trio.fail_after(self._timeout_s):
-                link = self._links[address] = await Link.connect(*address)
-        except (OSError, trio.TooSlowError) as failure:
+                link = self._links[address] = await self._connect(*address)
+        except (OSError, trio.BrokenResourceError, trio.TooSlowError) as failure:
             await self._refresh_slot_map(address)
             raise NotExecutedError(f"cannot connect: {type(failure).__name__}") from None
         return link
@@ -122,7 +129,12 @@ class OutcomeReportingClient:
         self._topology.deprioritize(suspect)
         others = [address for address in self._addresses if address != suspect]
         for address in self._rng.sample(others, min(2, len(others))):
-            for reply in await query_node(address, [["CLUSTER", "SLOTS"]], _SLOT_MAP_TIMEOUT_S):
+            with (
+                trio.move_on_after(_SLOT_MAP_TIMEOUT_S),
+                suppress(OSError, trio.BrokenResourceError),
+                closing(await self._connect(*address)) as link,
+            ):
+                (reply,) = await link.call([["CLUSTER", "SLOTS"]])
                 self._topology.update_from_cluster_slots(reply, address[0])
                 return
 

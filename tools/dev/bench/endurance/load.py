@@ -3,6 +3,7 @@
 Times are taken from the wall clock, because the nodes use it to expire keys.
 """
 
+import ssl
 import threading
 import time
 import traceback
@@ -16,6 +17,8 @@ from typing import Final
 import trio
 from attrs import evolve, frozen
 
+from .....node.runtime.clients.link import Link
+from .....node.runtime.system.tls import TlsContexts
 from .....slots.address import Address
 from ....common.wire import Argument, Reply
 from ....laboratory.chaos.client import (
@@ -23,18 +26,19 @@ from ....laboratory.chaos.client import (
     OutcomeReportingClient,
     UnknownOutcomeError,
 )
+from ..production.cluster import APP_LOGIN
 from ..production.dataset import compressible_text
 from ..report import print_progress
 from .history import ABSENT, KeyHistory, Write
 
 _CLIENT_COUNT: Final = 8
 #: The mean pause of each client between two steps. A step is a read, and usually a write.
-_PAUSE_S: Final = 0.4
+_PAUSE_S: Final = 0.1
 _WRITE_SHARE: Final = 0.7
 _DELETE_SHARE: Final = 0.05
 _TTL_SHARE: Final = 0.1
 _WAIT_SHARE: Final = 0.2
-_RECONNECT_SHARE: Final = 0.02
+_RECONNECT_SHARE: Final = 0.005
 #: A share of the steps goes to the first few keys of each client.
 _HOT_SHARE: Final = 0.3
 _HOT_KEY_COUNT: Final = 16
@@ -44,7 +48,7 @@ _FINAL_READS_TIMEOUT_S: Final = 300.0
 _EXPIRY_TOLERANCE_S: Final = 1.0
 _PRINTED_PROBLEMS_MAX: Final = 20
 #: No fault of this test explains these errors.
-_UNEXPECTED_ERRORS: Final = ("ERR", "OOM", "MISCONF", "WRONGTYPE", "CROSSSLOT")
+UNEXPECTED_ERRORS: Final = ("ERR", "OOM", "MISCONF", "WRONGTYPE", "CROSSSLOT", "NOAUTH", "NOPERM")
 #: The name of a key starts with its type.
 _KEY_TYPES: Final = ("hash", "list", "set", "zset", *["string"] * 12)
 _READ_COMMANDS: Final[dict[str, tuple[Argument, ...]]] = {
@@ -122,7 +126,10 @@ def _write_commands(key: str, version: int, ttl_s: int) -> list[Sequence[Argumen
 class Load:
     """A thread that writes all keys, keeps changing them until `finish`, and then reads them."""
 
-    def __init__(self, addresses: Sequence[Address], key_count: int, tally: Tally) -> None:
+    def __init__(
+        self, addresses: Sequence[Address], context: ssl.SSLContext, key_count: int, tally: Tally
+    ) -> None:
+        self._tls_contexts = TlsContexts(context, context, context, lambda host: host)
         self._addresses, self._tally = addresses, tally
         self._histories = {
             f"{_KEY_TYPES[number // _CLIENT_COUNT % len(_KEY_TYPES)]}:{number}": KeyHistory()
@@ -164,10 +171,23 @@ class Load:
         except Exception:
             self._tally.report("failed_steps", traceback.format_exc())
 
+    async def _connect(self, host: str, port: int) -> Link:
+        link = await Link.connect(host, port, self._tls_contexts)
+        try:
+            await link.call([APP_LOGIN])
+        except BaseException:
+            link.close()
+            raise
+        return link
+
     async def _run_client(self, number: int) -> None:
         rng, keys = Random(number), list(self._histories)[number::_CLIENT_COUNT]
         client = OutcomeReportingClient(
-            self._addresses, _REQUEST_TIMEOUT_S, str(number), sticks_to_node=number % 2 == 0
+            self._addresses,
+            _REQUEST_TIMEOUT_S,
+            str(number),
+            sticks_to_node=number % 2 == 0,
+            connect=self._connect,
         )
         for key in keys:
             await self._write(client, key, rng)
@@ -188,7 +208,7 @@ class Load:
 
     def _count_rejection(self, key: str, error: NotExecutedError) -> None:
         self._tally.counts["failed_requests"] += 1
-        if str(error).startswith(_UNEXPECTED_ERRORS):
+        if str(error).startswith(UNEXPECTED_ERRORS):
             self._tally.report("wrong_replies", f"{key}: {error}")
 
     async def _read(self, client: OutcomeReportingClient, key: str) -> bool:

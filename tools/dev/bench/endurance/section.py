@@ -8,13 +8,18 @@ import shutil
 import statistics
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from itertools import count
+from pathlib import Path
 from typing import Final
 
 from attrs import frozen
 
 from ... import REPOSITORY_ROOT
+from ...workloads.network_namespace import run_in_namespace
+from ..measure import require_program
 from ..report import print_progress
 from ..results import Sample, SectionResults
 from ..section import Case, Chart, Publication, Section, Setup, Table
@@ -24,6 +29,7 @@ from .soaked_cluster import DURABLE, ORDINARY, SoakedCluster
 CASE: Final = "soak"
 _CLUSTERS: Final = (ORDINARY, DURABLE)
 _CHART_PATH: Final = "tools/dev/bench/endurance/chart.svg"
+_NODE_TIMEOUT_MS: Final = 5000
 #: Enough for every kind of fault, and for two samples in each quarter of the run.
 _ROUNDS_MIN: Final = 8
 #: In a shorter run, the nodes are still warming up.
@@ -34,6 +40,8 @@ _ACTIVITY_LABELS: Final = {
     "acknowledged_writes": "Acknowledged writes",
     "reads": "Reads",
     "failed_requests": "Requests that were rejected or got no reply",
+    "generated_writes_per_s": "Load generator: acknowledged writes per second",
+    "failed_generated_requests": "Load generator: failed requests",
     "kills": "Crashes (`kill -9`)",
     "pauses": "Pauses (SIGSTOP)",
     "partitions": "Partitions",
@@ -72,37 +80,42 @@ class _Resource:
 _RESOURCES: Final = (
     _Resource("memory_mb", "Resident memory, in MB", 2),
     _Resource("descriptors", "Open file descriptors", 8),
-    _Resource("disk_mb", "Disk usage, in MB", 1.5),
+    _Resource("disk_mb", "Disk usage, in MB", 10),
 )
 _NODE_GROUPS: Final = {"long_lived_": "Never restarted", "": "All"}
 
 
-def _soak(*, is_quick: bool) -> list[Sample]:
-    duration_s, round_s, node_timeout_ms = (0, 8, 2000) if is_quick else (7200, 60, 5000)
-    directory = REPOSITORY_ROOT / "build" / "bench" / f"endurance{'-quick' if is_quick else ''}"
-    clusters = [SoakedCluster(name, directory / name, node_timeout_ms) for name in _CLUSTERS]
+def _soak_cluster(name: str, directory: Path, *, is_quick: bool) -> list[Sample]:
+    duration_s, round_s = (0, 8) if is_quick else (7200, 60)
     samples = []
     with ExitStack() as stack:
-        for cluster in clusters:
-            stack.enter_context(cluster.running())
+        cluster = SoakedCluster(stack, name, directory, _NODE_TIMEOUT_MS)
+        stack.enter_context(cluster.running())
         started_s = time.monotonic()
         for number in count(1):
             round_end_s = time.monotonic() + round_s
-            faults = [cluster.inject_next_fault() for cluster in clusters]
+            fault = cluster.inject_next_fault()
             time.sleep(max(0, round_end_s - time.monotonic()))
             elapsed_s = time.monotonic() - started_s
-            for cluster, fault in zip(clusters, faults, strict=True):
-                if usage := cluster.measure():
-                    metrics = {"elapsed_min": round(elapsed_s / 60, 2), **usage}
-                    samples.append(Sample(cluster.name, metrics))
-                _print_round(cluster, fault, elapsed_s, usage)
+            if usage := cluster.measure():
+                samples.append(Sample(name, {"elapsed_min": round(elapsed_s / 60, 2), **usage}))
+            _print_round(cluster, fault, elapsed_s, usage)
             if number >= _ROUNDS_MIN and elapsed_s >= duration_s:
                 break
-    for cluster in clusters:
-        counts = cluster.tally.counts
-        counts["duration_min"] = round(elapsed_s / 60)
-        totals = {name: counts[name] for name in _ACTIVITY_LABELS | _PROBLEM_LABELS}
-        samples.append(Sample(cluster.name, totals))
+    counts = cluster.tally.counts
+    counts["duration_min"] = round(elapsed_s / 60)
+    totals = {metric: counts[metric] for metric in _ACTIVITY_LABELS | _PROBLEM_LABELS}
+    return [*samples, Sample(name, totals)]
+
+
+def _soak(*, is_quick: bool) -> list[Sample]:
+    directory = REPOSITORY_ROOT / "build" / "bench" / f"endurance{'-quick' if is_quick else ''}"
+
+    def run(name: str) -> list[Sample]:
+        return run_in_namespace(partial(_soak_cluster, name, directory / name, is_quick=is_quick))
+
+    with ThreadPoolExecutor(len(_CLUSTERS)) as pool:
+        samples = [sample for each in pool.map(run, _CLUSTERS) for sample in each]
     if any(find_violations(samples)):
         print_progress(f"The logs and the data of the nodes are in {directory}.")
     else:
@@ -124,6 +137,8 @@ def _print_round(
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
+    require_program("nft", "nftables")
+    require_program("ip", "iproute2")
     if CLUSTRIO in setup.servers:
         yield Case(CASE, lambda: _soak(is_quick=setup.is_quick))
 
@@ -229,6 +244,8 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     samples = results.cases[CASE]
     totals = [["Measurement", *(f"{name.capitalize()} shards" for name in _CLUSTERS)]]
     for metric, label in (_ACTIVITY_LABELS | _PROBLEM_LABELS).items():
+        if not results.values(CASE, ORDINARY, metric):
+            continue
         totals.append([label, *(f"{results.median(CASE, n, metric):,.0f}" for n in _CLUSTERS)])
     yield Table("endurance", totals)
     quarters = [f"{n.capitalize()}, {q} quarter" for n in _CLUSTERS for q in ("second", "last")]

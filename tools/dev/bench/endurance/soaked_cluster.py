@@ -4,7 +4,8 @@ import os
 import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -15,39 +16,44 @@ from .....slots.address import Address
 from .....slots.slotset import SlotSet
 from ....common.wire import CallError
 from ....laboratory.chaos.checkers.loss_windows import isolated_write_limit_ms
-from ....local.cluster import LocalCluster
 from ....local.directories import LOG_FILE
 from ....local.errors import LocalServerError
-from ....local.internal_options import InternalOptions
 from ....local.migration import migrate_slots_atomically
 from ....local.node import Node
+from ....local.server_process import CLUSTRIO_SERVER_COMMAND
 from ....local.views import (
     failover_pending_reason,
     startup_pending_reason,
     take_snapshot,
     wait_until,
 )
-from .load import Load, LossWindow, Tally
+from ..production.cluster import ADMIN_LOGIN, RoutedCluster, client_tls_context, replication_offset
+from ..production.dataset import fill, read_command, run_for_keys, version_in
+from ..production.generator import GeneratorProcess, Traffic
+from ..production.operations import fail_over
+from ..production.recording import WRONG_REPLY, Recording
+from ..servers import CLUSTRIO
+from .load import UNEXPECTED_ERRORS, Load, LossWindow, Tally
 
 DURABLE: Final = "durable"
 ORDINARY: Final = "ordinary"
 _SEED: Final = 1
-#: The values of a shard take about 8 MB. Compression starts at half of `maxmemory`.
+#: In each shard, the keys of `Load` take about 8 MB, and those of the load generator 32 MB.
+#: Compression starts at half of `maxmemory`.
 _KEYS_PER_SHARD: Final = 1500
+_GENERATOR_KEYS_PER_SHARD: Final = 30_000
+#: More than 1,000 of these should succeed on average, despite the faults.
+_GENERATOR_WRITES_PER_S: Final = 1200
 _OPTIONS: Final = {
-    "maxmemory": "10mb",
-    "maxmemory-policy": "noeviction",
+    "maxmemory": "64mb",
     "value-compression": "yes",
-    "appendonly": "yes",
     "auto-aof-rewrite-min-size": "1mb",
-    "save": "",
-    "repl-diskless-sync-delay": "0",
-    "cluster-allow-replica-migration": "no",
 }
 #: Leaks only show in long-lived processes, so this many of the initial primaries are never killed.
 _LONG_LIVED_NODE_COUNT: Final = 2
 _ATOMIC_MIGRATION_SLOTS: Final = 300
 _KEY_BY_KEY_MIGRATION_SLOTS: Final = 30
+_MIGRATE_TIMEOUT_MS: Final = 5000
 _TIMEOUT_S: Final = 180.0
 _POLL_PAUSE_S: Final = 0.15
 #: A manual failover or a migration may time out on a busy machine.
@@ -79,21 +85,18 @@ def _resource_usage(node: Node) -> dict[str, float]:
 class SoakedCluster:
     """A cluster under load. Its problems are counted instead of raised, so that a run goes on."""
 
-    def __init__(self, name: str, directory: Path, node_timeout_ms: int) -> None:
+    def __init__(self, stack: ExitStack, name: str, directory: Path, node_timeout_ms: int) -> None:
         self.name, self.tally = name, Tally(name)
         self._is_durable = name == DURABLE
         self._rng = Random(f"{_SEED} {name}")
-        self._cluster = LocalCluster(
-            *((2, 2) if self._is_durable else (3, 1)),
-            mode="processes",
-            directory=directory,
-            fresh=True,
-            node_timeout_ms=node_timeout_ms,
-            seed=self._rng.getrandbits(32),
-            options={**_OPTIONS, "cluster-durable": "yes" if self._is_durable else "no"},
-            start_timeout_s=_TIMEOUT_S,
-            _internal=InternalOptions(uses_test_presets=False),
-        )
+        self._shard_count, self._replica_count = (2, 2) if self._is_durable else (3, 1)
+        self._node_timeout_ms = node_timeout_ms
+        options = {
+            **_OPTIONS,
+            "cluster-node-timeout": str(node_timeout_ms),
+            "cluster-durable": "yes" if self._is_durable else "no",
+        }
+        self._cluster = RoutedCluster(stack, CLUSTRIO, CLUSTRIO_SERVER_COMMAND, directory, options)
         self._faults: dict[str, Callable[[], None]] = {
             "kills": self._kill_primary,
             "pauses": lambda: self._pause(self._rng.choice(self._primaries)),
@@ -113,21 +116,43 @@ class SoakedCluster:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Run the cluster and its load during the block, and then check the data and the logs."""
-        with self._cluster as cluster:
-            addresses = [Address(node.host, node.port) for node in cluster.nodes]
-            self._load = Load(addresses, _KEYS_PER_SHARD * cluster.primaries, self.tally)
-            self._load.start()
-            self._wait("all keys are written", lambda: not self._load.has_filled)
+        self._cluster.create(self._shard_count, self._replica_count)
+        nodes, directory = self._cluster.nodes, self._cluster.directory
+        self._wait("the cluster is up", lambda: startup_pending_reason(nodes, take_snapshot(nodes)))
+        addresses, context = [Address(n.host, n.port) for n in nodes], client_tls_context(directory)
+        self._load = Load(addresses, context, _KEYS_PER_SHARD * self._shard_count, self.tally)
+        self._load.start()
+        self._wait("all keys are written", lambda: not self._load.has_filled)
+        self._recover()
+        keys = range(_GENERATOR_KEYS_PER_SHARD * self._shard_count)
+        fill(self._primaries, keys)
+        # The load generator expects every key on the replicas too.
+        for node in self._primaries:
+            node.wait_for_replicas(_TIMEOUT_S)
+        traffic = Traffic(len(keys), _GENERATOR_WRITES_PER_S, reads_per_write=1)
+        generator = GeneratorProcess(traffic, directory, nodes[0].host)
+        yield
+        with self._counting_failure():
             self._recover()
-            yield
+        with self._counting_failure():
+            self._check_generated_load(keys, generator.elapsed_s(), generator.finish())
+        self._load.finish()
+        for node in nodes:
             with self._counting_failure():
-                self._recover()
-            self._load.finish()
-            for node in cluster.nodes:
-                with self._counting_failure():
-                    self._add_info_counters(node)
-                if found := node.log().count("Traceback (most recent call last)"):
-                    self.tally.report("tracebacks", str(node.directory / LOG_FILE), found)
+                self._add_info_counters(node)
+            if found := node.log().count("Traceback (most recent call last)"):
+                self.tally.report("tracebacks", str(node.directory / LOG_FILE), found)
+
+    def _check_generated_load(self, keys: range, duration_s: float, recording: Recording) -> None:
+        """Count the load generator's requests, and check that all its keys are still intact."""
+        self.tally.counts["generated_writes_per_s"] = round(recording.write_count / duration_s)
+        for kind, amount in recording.errors_in(recording.errors).items():
+            self.tally.counts["failed_generated_requests"] += amount
+            if kind in (WRONG_REPLY, *UNEXPECTED_ERRORS):
+                self.tally.report("wrong_replies", f"the load generator got: {kind}", amount)
+        for number, reply in run_for_keys(self._primaries, keys, read_command):
+            if version_in(number, reply) is None:
+                self.tally.report("wrong_replies", f"key:{number} is {reply!r:.300}")
 
     @contextmanager
     def _counting_failure(self) -> Iterator[None]:
@@ -176,11 +201,8 @@ class SoakedCluster:
                 self._cluster.restart(node)
 
     def _recover(self) -> None:
-        """Remove all faults, and wait until the cluster is healthy and acknowledges writes."""
+        """Restart stopped nodes, and wait until the cluster is healthy and acknowledges writes."""
         self._has_recovered, nodes, counts = False, self._cluster.nodes, self.tally.counts
-        self._cluster.restore_links()
-        for node in nodes:
-            self._cluster.resume(node)
         self._restart_exited_nodes()
         write_count = counts["acknowledged_writes"]
 
@@ -188,7 +210,7 @@ class SoakedCluster:
             if reason := startup_pending_reason(nodes, take_snapshot(nodes)):
                 return reason
             primaries = [node for node in nodes if node.role == "primary"]
-            if len(primaries) != self._cluster.primaries:
+            if len(primaries) != self._shard_count:
                 return f"the primaries are {primaries}"
             self._primaries = sorted(primaries, key=self._shard_of)
             for node in primaries:
@@ -202,7 +224,7 @@ class SoakedCluster:
         self._has_recovered = True
 
     def _shard_of(self, node: Node) -> int:
-        return node.index % self._cluster.primaries
+        return node.index % self._shard_count
 
     # --- faults -----------------------------------------------------------------------------------
 
@@ -241,12 +263,10 @@ class SoakedCluster:
             return
         self._load.window = LossWindow(Address(node.host, node.port))
         shard = [n for n in self._cluster.nodes if self._shard_of(n) == self._shard_of(node)]
-
-        def offset(member: Node) -> int:
-            return int(member.info("replication")["master_repl_offset"])
-
-        target = offset(node)
-        wait_until("the replica has caught up", lambda: min(map(offset, shard)) < target, shard)
+        target = replication_offset(node)
+        wait_until(
+            "the replica has caught up", lambda: min(map(replication_offset, shard)) < target, shard
+        )
 
     def _wait_for_replacement(self, node: Node, slots: SlotSet) -> None:
         nodes = self._cluster.nodes
@@ -267,7 +287,7 @@ class SoakedCluster:
             self._wait_for_replacement(node, slots)
 
     def _pause(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
-        slots, timeout_s = node.myself().slots, self._cluster.node_timeout_ms / 1000
+        slots, timeout_s = node.myself().slots, self._node_timeout_ms / 1000
         self._open_loss_window(node)
         on_ready()
         with self._cluster.pause(node):
@@ -277,7 +297,7 @@ class SoakedCluster:
 
     def _isolate(self, node: Node) -> None:
         slots = node.myself().slots
-        limit_s = isolated_write_limit_ms(self._cluster.node_timeout_ms) / 1000
+        limit_s = isolated_write_limit_ms(self._node_timeout_ms) / 1000
         self._open_loss_window(node)
         with self._cluster.isolate(node):
             self._load.end_window_by(time.time() + limit_s)
@@ -300,7 +320,7 @@ class SoakedCluster:
         replicas = [node for node in self._cluster.nodes if node not in self._primaries]
         long_lived = [node for node in replicas if node.index < _LONG_LIVED_NODE_COUNT]
         replica = self._rng.choice(long_lived or replicas)
-        self._cluster.failover(replica, timeout_s=_FAILOVER_ATTEMPT_TIMEOUT_S)
+        fail_over(replica, _FAILOVER_ATTEMPT_TIMEOUT_S)
 
     def _plan_migration(self, slot_count: int) -> tuple[Node, Node, SlotSet]:
         """Choose slots to move from the largest shard to the smallest, which keeps them even."""
@@ -313,9 +333,23 @@ class SoakedCluster:
         migrate_slots_atomically(*self._plan_migration(_ATOMIC_MIGRATION_SLOTS))
 
     def _migrate_key_by_key(self) -> None:
-        _, target, slots = self._plan_migration(_KEY_BY_KEY_MIGRATION_SLOTS)
-        shard = self._shard_of(target)
-        self._retry(lambda: self._cluster.migrate(slots, self._primaries[shard]))
+        source, target, slots = self._plan_migration(_KEY_BY_KEY_MIGRATION_SLOTS)
+        for slot in slots:
+            self._retry(
+                partial(self._move_slot, slot, self._shard_of(source), self._shard_of(target))
+            )
+
+    def _move_slot(self, slot: int, source_shard: int, target_shard: int) -> None:
+        source, target = self._primaries[source_shard], self._primaries[target_shard]
+        if not target.serves(slot):
+            target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
+            source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
+            options = (0, _MIGRATE_TIMEOUT_MS, "REPLACE", "AUTH2", *ADMIN_LOGIN[1:], "KEYS")
+            while keys := source.call_list("CLUSTER", "GETKEYSINSLOT", slot, 100):
+                names = [key for key in keys if isinstance(key, bytes)]
+                source.call("MIGRATE", target.host, target.port, "", *options, *names)
+        for node in dict.fromkeys((target, source, *self._primaries)):
+            node.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
 
     def _interrupt_migration(self) -> None:
         """Start a migration, and kill its source or target, or pause it if it is long-lived."""
