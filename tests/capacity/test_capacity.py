@@ -59,6 +59,25 @@ def test_capacity_plan_is_sized_by_scarcest_resource(
     assert (plan.bottleneck, plan.primaries, plan.nodes) == (bottleneck, primaries, 2 * primaries)
 
 
+@pytest.mark.parametrize(
+    ("workload", "replicas", "machines", "nodes_per_machine"),
+    [
+        (ExpectedLoad(100 * GB // 200, 50, 50, 0), 1, 20, 1),
+        (ExpectedLoad(24 * GB // 200, 50, 50, 0, reads_per_s=600_000), 1, 5, 4),
+        (ExpectedLoad(1000, 50, 4000, 0, reads_per_s=600_000), 1, 10, 2),
+        (ExpectedLoad(1000, 50, 50, 0, reads_per_s=4_790_000), 1, 10, 16),
+        (ExpectedLoad(1000, 50, 50, 0, reads_per_s=230_000), 1, 4, 2),
+        (ExpectedLoad(1000, 50, 50), 4, 5, 3),
+    ],
+    ids=["full nodes", "memory", "network", "cores", "majority", "copies"],
+)
+def test_nodes_share_machines_as_far_as_resources_and_failures_allow(
+    workload: ExpectedLoad, replicas: int, machines: int, nodes_per_machine: int
+) -> None:
+    plan = compute_sizing(workload, MACHINE, replicas, COSTS)
+    assert (plan.machines, plan.nodes_per_machine) == (machines, nodes_per_machine)
+
+
 def test_capacity_plan_counts_ttl_memory_and_replication_traffic() -> None:
     plan = compute_sizing(ExpectedLoad(10**9, 50, 50, 0.5, writes_per_s=1000), MACHINE, 0, COSTS)
     assert plan.bytes_per_key == 225

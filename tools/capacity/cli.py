@@ -200,11 +200,15 @@ def measured_costs() -> Costs:
 
 def format_plan(plan: Sizing, costs: Costs) -> list[str]:
     needed = ", ".join(f"{name} {count:,}" for name, count in plan.primaries_needed.items())
+    count = plan.nodes_per_machine
+    sharing = f"up to {count} nodes each, with a core per node" if count > 1 else "one node each"
     rows = [
+        ("machines", f"{plan.machines:,}",
+         f"{sharing}; {count * plan.memory_utilization:.0%} of the memory"),
         ("nodes", f"{plan.nodes:,}", f"{plan.primaries:,} primaries, {plan.replicas:,} replicas"),
         ("decided by", plan.bottleneck, f"primaries needed for {needed}"),
         ("data per node", format_bytes(plan.data_bytes_per_node),
-         f"{plan.bytes_per_key:,.0f} bytes per key; {plan.memory_utilization:.0%} of the memory"),
+         f"{plan.bytes_per_key:,.0f} bytes per key"),
         ("slots per node", f"{plan.slots_per_node:,.0f}", ""),
     ]  # fmt: skip
     is_compressed = plan.uncompressed_bytes_per_node > plan.data_bytes_per_node

@@ -1,7 +1,8 @@
 """Calculates the size of a cluster from its workload, its machines and measured costs.
 
 Memory, CPU time and network traffic each require a minimum number of primaries. The largest of
-these determines the cluster size. This module does no I/O.
+these determines the number of nodes. A node uses one core, so several can share a machine. This
+module does no I/O.
 """
 
 import math
@@ -16,6 +17,8 @@ from ...slots.hashing import SLOT_COUNT
 MIN_PRIMARIES: Final = 3
 #: The maximum utilization. Above it, latency increases noticeably.
 MAX_UTILIZATION: Final = 0.6
+#: Each node needs a core, and the plan doesn't assume that a machine has more than this many.
+_NODES_PER_MACHINE_MAX: Final = 16
 #: The protocol overhead of a request and its reply.
 _PROTOCOL_OVERHEAD_BYTES: Final = 40
 #: The AOF grows to twice the size of the data, and a rewrite then adds a second file.
@@ -64,7 +67,7 @@ class ExpectedLoad:
 
 @frozen
 class NodeMachine:
-    """The machine that each node runs on."""
+    """The kind of machine that the nodes run on."""
 
     memory_bytes: int
     #: The fraction of memory available for data. The rest is for the operating system; snapshots
@@ -78,6 +81,9 @@ class Sizing:
     primaries: int
     #: The total number of replicas in the cluster.
     replicas: int
+    #: The number of machines, and the highest number of nodes on one of them.
+    machines: int
+    nodes_per_machine: int
     bottleneck: str
     #: The number of primaries required for memory, CPU time and network.
     primaries_needed: Mapping[str, int]
@@ -86,9 +92,9 @@ class Sizing:
     data_bytes_per_node: float
     #: The size of a node's data in snapshots and full syncs, which aren't compressed.
     uncompressed_bytes_per_node: float
-    #: The disk space that a node needs for its AOF once its memory is full.
+    #: The disk space that a node needs for its AOF once its share of the memory is full.
     disk_bytes_per_node: float
-    #: The fraction of each machine's memory that is used.
+    #: The fraction of a machine's memory that one node uses.
     memory_utilization: float
     cpu_utilization: float
     #: The combined inbound and outbound traffic per primary.
@@ -102,6 +108,18 @@ class Sizing:
     @property
     def nodes(self) -> int:
         return self.primaries + self.replicas
+
+
+def _count_machines(primaries: int, nodes_per_shard: int, fitting_nodes: float) -> int:
+    """Return the number of machines, if each has the resources for `fitting_nodes` nodes."""
+    nodes_per_machine = max(1, int(min(fitting_nodes, _NODES_PER_MACHINE_MAX)))
+    # The loss of a machine may only take one node of each shard, and a minority of the primaries.
+    minority = (primaries - 1) // 2
+    return max(
+        math.ceil(primaries * nodes_per_shard / nodes_per_machine),
+        nodes_per_shard,
+        math.ceil(primaries / minority),
+    )
 
 
 def compute_sizing(
@@ -119,7 +137,8 @@ def compute_sizing(
         requests * (payload + _PROTOCOL_OVERHEAD_BYTES)
         + workload.writes_per_s * payload * replicas_per_primary
     )
-    capacity_bytes = machine.memory_bytes * machine.usable_memory_fraction - costs.empty_node_bytes
+    usable_bytes = machine.memory_bytes * machine.usable_memory_fraction
+    capacity_bytes = usable_bytes - costs.empty_node_bytes
     if capacity_bytes <= 0:
         raise ValueError("the machine has too little memory for a single node")
     needed = {
@@ -137,17 +156,25 @@ def compute_sizing(
             "use larger machines"
         )
     per_node, copied_bytes = data_bytes / primaries, uncompressed_bytes / primaries
+    fitting_nodes = min(
+        usable_bytes / max(1, per_node + costs.empty_node_bytes),
+        # After failovers, all nodes of a machine may be primaries.
+        machine.network_bytes_per_s * MAX_UTILIZATION / max(1, traffic / primaries),
+    )
+    machines = _count_machines(primaries, 1 + replicas_per_primary, fitting_nodes)
+    nodes_per_machine = math.ceil(primaries * (1 + replicas_per_primary) / machines)
+    disk_bytes = _AOF_DISK_SPACE_FACTOR * machine.memory_bytes * workload.compression_ratio
     return Sizing(
         primaries=primaries,
         replicas=primaries * replicas_per_primary,
+        machines=machines,
+        nodes_per_machine=nodes_per_machine,
         bottleneck=bottleneck,
         primaries_needed=needed,
         bytes_per_key=per_key / workload.compression_ratio,
         data_bytes_per_node=per_node,
         uncompressed_bytes_per_node=copied_bytes,
-        disk_bytes_per_node=_AOF_DISK_SPACE_FACTOR
-        * machine.memory_bytes
-        * workload.compression_ratio,
+        disk_bytes_per_node=disk_bytes / nodes_per_machine,
         memory_utilization=(per_node + costs.empty_node_bytes) / machine.memory_bytes,
         cpu_utilization=busy_us / 1e6 / primaries,
         network_bytes_per_s=traffic / primaries,
