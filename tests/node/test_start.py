@@ -15,7 +15,7 @@ _LAZY_MODULES: Final = (
     *("urllib.request", "xml"),
     *("numpy", "orjson", "re2", "clustrio.extension", "clustrio.node.modules"),
     *("clustrio.tools", "clustrio.tests"),
-    *("clustrio.gossip.planner", "clustrio.node.planning", "clustrio.slots.planner.rules"),
+    *("clustrio.gossip.planner.core", "clustrio.node.planning", "clustrio.slots.planner.rules"),
 )
 _LOADED_BY_TRIO: Final = ["asyncio", "concurrent.futures"] if IS_WINDOWS else []
 _PROGRAM: Final = """

@@ -247,9 +247,10 @@ def test_restart_fsyncs_aof_written_by_previous_process(
     files.buffer.write_annotation(b"never synced")
     files.flush()
     reopened, synced = AofFiles(node.machine, Disk()), list[int]()
-    monkeypatch.setattr(reopened.disk, "sync", synced.append)
+    monkeypatch.setattr(reopened.disk, "sync", lambda each: synced.append(os.fstat(each).st_ino))
     reopened.load_manifest()
     reopened.open_at_start()
-    assert synced == [reopened.incremental_file_descriptor]
+    assert reopened.incremental_file_descriptor is not None
+    assert synced == [os.fstat(reopened.incremental_file_descriptor).st_ino]
     reopened.close()
     files.close()

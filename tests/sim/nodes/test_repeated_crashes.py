@@ -37,7 +37,7 @@ def test_restart_syncs_files_of_rewrite_that_had_just_started(
     old_increment = node.disk.lookup_or_raise("appendonlydir/appendonly.aof.1.incr.aof")
     assert isinstance(old_increment, Inode)
     node.disk.write(
-        old_increment, len(old_increment.data), encode_command(["SET", "a", "<before>"])
+        old_increment, len(old_increment.data), encode_command([b"SET", b"a", b"<before>"])
     )
     recover(cluster)
     assert is_in_aof(node.disk, b"<before>", is_synced=True)
