@@ -256,7 +256,11 @@ class Machine:
     def tick(self, is_time_up: Callable[[], bool]) -> None:
         """Run all periodic tasks, then run chores until `is_time_up()` returns True."""
         self.clients.expire_waits()
-        if self._debug_switches.cron_is_paused or self.loading.is_active:
+        if self.loading.is_active:
+            # The readable keys of corrupt files are set aside before loading ends.
+            self.snapshots.wake()
+            return
+        if self._debug_switches.cron_is_paused:
             return
         self._expiry.on_tick(self.config.active_expire_effort)
         self._field_expiry.untrack_deleted_hashes()

@@ -92,6 +92,16 @@ def test_corrupt_copy_is_set_aside_and_repaired(
     assert_set_aside_data_is_reported(victim)
 
 
+def test_delayed_snapshot_of_corrupt_copy_finishes(simulate: SimulatedClusterFactory) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic", rdb_key_save_delay=8000)
+    cluster.write_keys(5)
+    cluster.call("SET", "key", "balance=100")
+    stop(cluster, replica)
+    edit_aof(replica, b"balance=100", b"balance=9000")
+    recover(cluster)
+    assert replica.string_values() == primary.string_values()
+
+
 @pytest.mark.parametrize("is_in_base", [False, True])
 def test_only_copy_loads_with_one_warning_and_outranks_empty_replica(
     simulate: SimulatedClusterFactory, is_in_base: bool
