@@ -2,6 +2,7 @@
 
 import pytest
 
+from clustrio.gossip.elections.replica_migration import ORPHAN_DELAY_MS
 from clustrio.gossip.model.commands import MeetNode, Replicate
 from clustrio.gossip.model.events import BecameReplica
 from clustrio.gossip.model.reasons import RoleChangeReason
@@ -58,3 +59,18 @@ def test_replica_does_not_migrate_while_cluster_is_down() -> None:
         for event in world.events(BecameReplica)
         if isinstance(event, BecameReplica) and event.reason is RoleChangeReason.MIGRATION
     ]
+
+
+def test_replica_only_migrates_once_its_silent_primary_replies() -> None:
+    world = World().cluster(2, 2, node_timeout_ms=4_000)
+    replica = world.sims["C"]
+    for name in "DF":
+        world.kill(name)
+    world.run_until(lambda: replica.view_of("B").orphaned_at is not None)
+    world.run(ORPHAN_DELAY_MS - 1_000)
+    world.freeze("A")
+    world.run(2_500)
+    assert not replica.view_of("A").is_failing
+    assert replica.myself.replica_of == id_of("A")
+    world.thaw("A")
+    world.run_until(lambda: replica.myself.replica_of == id_of("B"), 1_000)

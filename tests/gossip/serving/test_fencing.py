@@ -32,6 +32,13 @@ def measure_writable_ms(world: World, duration_ms: int) -> int:
     return accepted_ms
 
 
+def isolate_until_timed_out(world: World, name: str) -> None:
+    """Isolate a node until A has flagged it as FAIL because of the node timeout."""
+    node = world.sims["A"].view_of(name)
+    world.cut(name)
+    world.run_until(lambda: node.is_failed and not node.is_fast_failure, 3 * NODE_TIMEOUT_MS)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("primaries", "replicas"), [(3, 1), (3, 2), (1, 2)])
 def test_partitioned_primary_stops_writes_within_half_a_second(
@@ -138,8 +145,7 @@ def test_primary_holds_writes_when_its_last_live_replica_follows_a_failed_one() 
     successor, sibling = (
         name for name, sim in world.sims.items() if sim.myself.replica_of == primary.myself.node_id
     )
-    world.cut(successor)
-    world.run_until(lambda: primary.view_of(successor).is_failed, 3 * NODE_TIMEOUT_MS)
+    isolate_until_timed_out(world, successor)
     world.drop = lambda sender, receiver, _: {sender, receiver} == {"A", successor}
     world.heal()
     assert measure_writable_ms(world, NODE_TIMEOUT_MS) == NODE_TIMEOUT_MS
@@ -150,6 +156,33 @@ def test_primary_holds_writes_when_its_last_live_replica_follows_a_failed_one() 
     successor_id = world.sims[successor].myself.node_id
     world.run_until(lambda: primary.view_of(sibling).replica_of == successor_id, NODE_TIMEOUT_MS)
     assert measure_writable_ms(world, 2_000) <= 550
+
+
+def test_partitioned_primary_stops_writes_after_fast_failure_of_its_replica() -> None:
+    world = make_cluster()
+    replica = world.sims["A"].view_of("D")
+    world.kill("D")
+    assert measure_writable_ms(world, 1_000) == 1_000
+    assert replica.is_failed
+    assert replica.is_fast_failure
+    world.cut("A")
+    world.start("D")
+    assert measure_writable_ms(world, 1_500) <= 550
+
+
+def test_replica_that_timed_out_does_not_stand_after_fast_failure_of_its_primary() -> None:
+    """The primary has given up on the replica, so it doesn't expect an early election."""
+    world = make_cluster()
+    isolate_until_timed_out(world, "D")
+    world.heal()
+    world.cut_pair("A", "D")
+    # Unlike A, the voters see D recover.
+    world.run(NODE_TIMEOUT_MS)
+    world.reject("A", "B", "C", both=True)
+    world.run_until(lambda: world.sims["B"].view_of("A").is_failed, 500)
+    world.run(NODE_TIMEOUT_MS // 2)
+    assert world.sims["D"].myself.is_replica
+    world.run_until(lambda: world.sims["D"].myself.is_primary, NODE_TIMEOUT_MS)
 
 
 @pytest.mark.parametrize("ping_count", [1, 2])

@@ -292,7 +292,8 @@ def test_a_primary_in_a_minority_deletes_no_key_even_after_a_client_pause(cause:
 def test_primary_without_replicas_reports_an_offset_that_includes_its_writes() -> None:
     """With offset 0, an empty replica would count as caught up in a manual failover."""
     node, cluster = restarted_primary(is_alone=True)
+    offset_at_start = cluster.replication_offset()
     node.machine.keyspace.database(0).set(b"key", b"new")
     node.machine.keyspace.database(0).record_change(b"key", "$", b"set")
     assert node.machine.replication.backlog is None
-    assert cluster.replication_offset() > 0
+    assert cluster.replication_offset() > offset_at_start

@@ -37,7 +37,9 @@ def test_waitaof_does_not_count_an_offset_from_before_a_full_sync(
     cluster.replicate(replica, primary)
     assert cluster.run_until_logged("Finished with success", 5)
     assert replica.server_state_machine.persistence.pending_fsyncs
-    assert cluster.run_until(lambda: not replica.server_state_machine.persistence.pending_fsyncs, 5)
+    # The next fsync would correct the offset, so WAITAOF has to arrive before it ends.
+    replica.thread_delay_s = 0.5
     assert primary.call("SET", "a", "awaited") == b"OK"
-    assert primary.call("WAITAOF", 0, 1, 0)[1] == 1
+    # Each call requests an acknowledgment.
+    assert any(primary.call("WAITAOF", 0, 1, 50)[1] == 1 for _ in range(200))
     assert is_in_aof(replica.disk, b"awaited", is_synced=True)
