@@ -918,9 +918,22 @@ def test_migrating_slot_survives_two_failovers_while_its_target_is_down(
 # --- outdated keys --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("holder", ["primary", "successor"])
+def test_former_owner_redirects_writes_to_slot_that_was_taken_without_migration(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 0)
+    source, target = shards.source, shards.target
+    assert setslot(target, "IMPORTING", source.node_id) == b"OK"
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    shards.wait(lambda: not source.owns_key("b"))
+    assert str(source.call("SET", "b", "late")) == f"MOVED {SLOT} {target.ip}:{PORT}"
+
+
+@pytest.mark.parametrize(
+    ("holder", "mark"), [("primary", "open"), ("successor", "open"), ("successor", "closed")]
+)
 def test_lost_slot_only_returns_after_its_outdated_keys_are_set_aside(
-    simulate: SimulatedClusterFactory, tmp_path: Path, holder: str
+    simulate: SimulatedClusterFactory, tmp_path: Path, holder: str, mark: str
 ) -> None:
     shards = Shards(simulate, 1, 0)
     cluster, source, target = shards.cluster, shards.source, shards.target
@@ -928,6 +941,9 @@ def test_lost_slot_only_returns_after_its_outdated_keys_are_set_aside(
         # A file is in the way of the directory.
         node.disk.link("set-aside", node.disk.lookup_or_raise("nodes.conf"))
     shards.open_slot()
+    if mark == "closed":
+        # The replica then only identifies the keys as outdated when it is promoted.
+        assert setslot(source, "STABLE") == b"OK"
     assert setslot(target, "NODE", target.node_id) == b"OK"
     shards.wait(lambda: source.cluster_part.data_guard.disk_error)
     if holder == "successor":
