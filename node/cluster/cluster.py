@@ -807,7 +807,18 @@ class Cluster:
         if self.core.view.slot_record != EMPTY_RECORD:
             # The former primary may have left some. Its own slots are removed as they are assigned.
             self._outdated_slots.update(self.unowned_slots_with_keys())
+        else:
+            self._outdated_slots.update(self._slots_with_keys_served_elsewhere())
         self._schedule_foreign_key_check()
+
+    def _slots_with_keys_served_elsewhere(self) -> list[int]:
+        """Return the foreign slots with keys, except a failed owner's, which may be last copies."""
+        view = self.core.view
+        others = (node for node in view.slot_owners.values() if node is not view.myself)
+        is_served = SlotSet(sum(node.slot_mask for node in others if not node.is_failing)).flags()
+        if not any(is_served[slot] for slot in self._context.keyspace.non_empty_slots()):
+            return []  # This is the usual case, and the check below would delay the failover.
+        return [slot for slot in self.unowned_slots_with_keys() if is_served[slot]]
 
     def _schedule_foreign_key_check(self) -> None:
         """Schedule a check for keys in other nodes' slots, to run once ownership has settled."""

@@ -964,3 +964,19 @@ def test_lost_slot_only_returns_after_its_outdated_keys_are_set_aside(
     assert setslot(source, "NODE", source.node_id) == b"OK"
     assert source.call("MGET", *shards.keys) == [None, None]
     assert restorable_keys(source, tmp_path) == set(shards.keys)
+
+
+def test_successor_does_not_serve_outdated_keys_in_shard_that_never_migrated(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    source, target, replica = shards.source, shards.target, shards.replica
+    source.disk.link("set-aside", source.disk.lookup_or_raise("nodes.conf"))
+    assert setslot(target, "IMPORTING", source.node_id) == b"OK"
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    shards.wait(lambda: source.cluster_part.data_guard.disk_error)
+    shards.cluster.run(0.5)
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert setslot(replica, "IMPORTING", target.node_id) == b"OK"
+    assert setslot(replica, "NODE", replica.node_id) == b"OK"
+    assert replica.call("MGET", *shards.keys) == [None, None]
