@@ -47,6 +47,8 @@ class ShardHistory:
         self._start_count = min(int(text), PRIMARY_START_COUNT_MAX - 1) if text.isdigit() else 0
         if state.myself.is_primary and (state.myself.slot_mask or len(state.nodes) > 1):
             self._start_count += 1
+        # The first start counts as 1, with or without a prepared nodes.conf.
+        self._start_count = max(1, self._start_count)
         state.extra_vars[_START_COUNT_VAR] = str(self._start_count)
         replication.shard_and_term_provider = self
         replication.begin_history_branch()

@@ -58,7 +58,7 @@ class Lineage:
 
         It may have been started without its files by mistake, and return with them.
         """
-        return not self.history and last_tip(self.branch_tips).primary_start_count > 0
+        return not self.history and last_tip(self.branch_tips).primary_start_count > 1
 
     def replace_history(self, record: HistoryRecord) -> None:
         """Replace the history, because the data has been replaced."""
