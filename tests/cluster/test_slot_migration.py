@@ -189,12 +189,11 @@ def test_atomic_migration_is_replicated_on_source_and_target() -> None:
         migrate_slot_range(source, target, 0, 4999)
 
         def differing() -> str:
-            sizes = [node.call_int("DBSIZE") for node in nodes]
-            return "" if sizes[0] == sizes[2] and sizes[1] == sizes[3] else str(sizes)
+            # Unlike DBSIZE, the digest includes the moved keys until they have been deleted.
+            digests = [node.call_str("DEBUG", "DIGEST") for node in nodes]
+            return "" if digests[:2] == digests[2:] else str(digests)
 
         wait_until("the replicas have what their primaries have", differing, nodes)
-        digests = [node.call_str("DEBUG", "DIGEST") for node in nodes]
-        assert digests[:2] == digests[2:]
         check_filled_keys(source, 5000)
 
 
