@@ -66,6 +66,7 @@ def test_pickle_outline_is_bounded_for_shared_and_circular_references() -> None:
     assert "too deeply" in json.dumps(pickle_outline(b"\x80\x04N" + b"\x85" * 5000 + b".", 10_000))
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*invalid .*escape sequence")
 def test_corrupt_pickles_only_raise_value_error() -> None:
     rng = random.Random(0)

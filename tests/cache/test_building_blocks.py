@@ -72,6 +72,7 @@ def test_key_template_renders_and_escapes_arguments() -> None:
     assert KeyTemplate("{id}", {"id": Colour}).render({"id": Colour.RED}) == "Colour.RED"
 
 
+@pytest.mark.slow
 @given(*[st.text(alphabet="a:-%{}|", max_size=4)] * 4)
 def test_key_template_gives_different_arguments_different_keys(
     a: str, b: str, c: str, d: str

@@ -132,6 +132,7 @@ class BreakableNetwork:
         monkeypatch.setattr(MemoryServer, "handle_client_data", pass_on)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reads_at_once", [False, True])
 async def test_invalidations_that_failed_during_outage_apply_after_reconnect(
     monkeypatch: pytest.MonkeyPatch, reads_at_once: bool

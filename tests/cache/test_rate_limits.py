@@ -53,6 +53,7 @@ def test_rate_limit_allows_exactly_configured_number_of_requests(kind: Algorithm
     assert limit.request(5)
 
 
+@pytest.mark.slow
 @for_each_algorithm
 def test_rate_limit_allows_request_after_retry_after_but_not_before(
     kind: Algorithm, seed: int

@@ -95,6 +95,7 @@ def test_linearizability_search_classifies_counter_histories(
     assert search_linearization(calls, apply_call_to_counter) is answer
 
 
+@pytest.mark.slow
 def test_linearizability_search_returns_unknown_at_step_limit() -> None:
     calls = [write_call(0, 9, number) for number in range(12)]
     calls.append(read_call(10, 11, 99))

@@ -109,6 +109,7 @@ def test_invalid_slot_migration_commands_are_rejected(nodes: list[Node]) -> None
     one.call("CLUSTER", "SETSLOT", 3, "STABLE")
 
 
+@pytest.mark.slow
 def test_slot_migration_authenticates_with_masterauth(nodes: list[Node]) -> None:
     for node in nodes:
         node.call("CONFIG", "SET", "requirepass", "secret", "masterauth", "secret")

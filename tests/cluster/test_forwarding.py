@@ -176,6 +176,7 @@ def test_forwarding_does_not_follow_or_retry_script_errors(
     check_script_errors_are_passed_through(client, cluster.nodes[2].port)
 
 
+@pytest.mark.slow
 def test_forwarding_node_replies_like_standalone_server(client: RawClient) -> None:
     requests = parse_requests(REQUESTS)
     protocol = client.call("HELLO").items[5].number
@@ -193,6 +194,7 @@ def test_forwarding_honors_client_reply_off_and_skip(client: RawClient) -> None:
     assert client.call("GET", "x") == bulk("1")
 
 
+@pytest.mark.slow
 def test_forwarded_scan_returns_keys_of_all_nodes(client: RawClient) -> None:
     keys = {f"key:{number}".encode() for number in range(200)}
     client.pipeline([[b"SET", key, b""] for key in keys])
@@ -325,6 +327,7 @@ def test_forwarding_enforces_acl_of_client(client: RawClient, cluster: LocalClus
             node.call("ACL", "DELUSER", "bob")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_forwarding_finds_keys_during_slot_migration(protocol: int) -> None:
     # Use a separate cluster, because the other tests rely on the slot layout of the shared one.

@@ -77,6 +77,7 @@ def test_set_config_epoch_succeeds_only_once_on_new_node() -> None:
     )
 
 
+@pytest.mark.slow
 def test_cluster_failover_requires_force_if_primary_is_down() -> None:
     world = World().cluster(3, 1, replica_no_failover=True)
     world.kill("A")

@@ -105,6 +105,7 @@ def test_forged_packet_raises_epoch_by_at_most_max_leap(
     assert bool(world.events(EpochLeap)) is (told > current)
 
 
+@pytest.mark.slow
 def test_forged_packets_raise_epoch_by_one_max_leap_per_time_window() -> None:
     world = World().cluster(2)
     target = world.sims["A"]
@@ -128,6 +129,7 @@ def test_cluster_catches_up_with_node_whose_epoch_is_far_ahead() -> None:
     assert_failover_works(world)
 
 
+@pytest.mark.slow
 def test_cluster_with_huge_saved_epoch_works_after_restart() -> None:
     """Earlier versions let one packet raise the epoch to 2^62, and then ignored all higher
     epochs.

@@ -222,6 +222,7 @@ def test_advancing_clock_expires_keys_and_hash_fields_immediately(server: Server
         server.advance_clock(-1)
 
 
+@pytest.mark.slow
 def test_advancing_clock_deletes_few_expired_keys_in_large_keyspace(server: Server) -> None:
     client = server.client()
     with closing(LocalConnection(server.port)) as caller:

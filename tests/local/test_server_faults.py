@@ -171,6 +171,7 @@ def test_server_restart_keeps_persisted_data_and_advanced_clock(tmp_path: Path) 
         assert 0 < client.ttl("key") <= 3600
 
 
+@pytest.mark.slow
 def test_injected_latency_applies_to_open_connections_without_breaking_them(server: Server) -> None:
     client, large = long_timeout_client(server), b"x" * 5_000_000
     before = client.client_info()
@@ -210,6 +211,7 @@ def test_network_faults_also_affect_a_unix_socket(tmp_path_factory: pytest.TempP
         assert client.ping()
 
 
+@pytest.mark.slow
 def test_server_restart_keeps_tls_port(tmp_path: Path) -> None:
     identity, reserved = str(tmp_path / "identity.pem"), reserve_port()
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(identity)

@@ -60,6 +60,7 @@ def test_every_lesson_on_page_has_measurement() -> None:
     assert names == list(MEASUREMENTS_BY_LESSON)
 
 
+@pytest.mark.slow
 def test_browser_simulator_imports_without_compiled_packages() -> None:
     """Only hiredis and xxhash are replaced for them; see `build.py`."""
     missing = ("crcmod", "lupa", "httptools", "setproctitle")

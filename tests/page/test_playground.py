@@ -36,6 +36,7 @@ def test_playground_promotes_replica_of_killed_primary() -> None:
     assert event_kinds(playground.take_events())[-1] == "ready"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "refuses"), [("kill", True), ("pause", False), ("isolate", False)]
 )
@@ -48,6 +49,7 @@ def test_playground_detects_only_crashes_before_node_timeout(fault: str, refuses
     assert (float(str(first["t"])) < 1000) == refuses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "replicas"), [(3, 0), (6, 1), (9, 2), (20, 1)])
 def test_new_playground_of_any_size_refuses_no_requests(size: int, replicas: int) -> None:
     playground = Playground(3, size, replicas)
@@ -55,6 +57,7 @@ def test_new_playground_of_any_size_refuses_no_requests(size: int, replicas: int
     assert all(event.get("refused", 0) == 0 for event in playground.take_events())
 
 
+@pytest.mark.slow
 def test_deep_copy_of_playground_produces_same_events() -> None:
     playground = Playground(seed=5)
     playground.run(1000)
@@ -82,6 +85,7 @@ def make_replay(*actions: list[object]) -> Replay:
     return Replay(json.dumps({"seed": 7, "size": 6, "replicas": 1, "actions": actions}))
 
 
+@pytest.mark.slow
 def test_replay_from_shared_link_reproduces_all_events() -> None:
     played = make_replay()
     events = json.loads(played.run(2500))
@@ -94,6 +98,7 @@ def test_replay_from_shared_link_reproduces_all_events() -> None:
     assert json.loads(opened.run(10_000)) == events
 
 
+@pytest.mark.slow
 def test_replay_action_at_earlier_time_forks_run() -> None:
     played = make_replay([1000, "pause", 1, {}])
     first = json.loads(played.run(9000))

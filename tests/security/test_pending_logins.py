@@ -146,6 +146,7 @@ def test_client_that_keeps_getting_noauth_errors_is_disconnected(port: ClientPor
     assert not _is_connected(client)
 
 
+@pytest.mark.slow
 def test_new_and_authenticated_clients_are_served_before_junk_senders(
     port: ClientPortHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

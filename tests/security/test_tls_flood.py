@@ -70,6 +70,7 @@ def test_oldest_stalled_tls_handshake_is_closed_above_limit(port: TlsPort) -> No
     _wait_until_closed(peers[0])
 
 
+@pytest.mark.slow
 def test_oldest_unauthenticated_tls_client_is_closed_above_limit(port: TlsPort) -> None:
     authenticated = port.connect_and_send("AUTH", "secret")
     assert authenticated.read() == b"OK"

@@ -120,6 +120,7 @@ def test_paused_sentinel_enters_tilt_mode_and_starts_no_failover(world: Sentinel
     assert event_names_since(world, 5_000, FIRST_SENTINEL_PORT) == ["+tilt", "-tilt"]
 
 
+@pytest.mark.slow
 def test_primary_that_died_while_all_sentinels_were_paused_is_replaced(
     world: SentinelWorld,
 ) -> None:
@@ -140,6 +141,7 @@ def test_primary_that_died_while_all_sentinels_were_down_is_replaced(world: Sent
     assert world.primary_ports_seen_by_sentinels() <= {7001, 7002}
 
 
+@pytest.mark.slow
 def test_sentinels_do_not_promote_long_disconnected_replica() -> None:
     world = SentinelWorld(seed=1, replicas=1)
     primary, replica = world.servers
@@ -182,6 +184,7 @@ def test_sentinel_failover_command_loses_no_writes() -> None:
     assert world.has_converged()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 4))
 def test_random_sentinel_simulations_violate_no_invariants(seed: int) -> None:
     assert run_seed(seed) == []
@@ -201,6 +204,7 @@ def test_sentinel_simulation_detects_injected_bugs(name: str) -> None:
         assert any(run_seed(seed) for seed in range(1, 100))
 
 
+@pytest.mark.slow
 def test_no_leader_is_elected_while_most_sentinels_can_reach_primary() -> None:
     world = SentinelWorld(seed=1, sentinels=5, quorum=2)
     world.run_until(5_000)

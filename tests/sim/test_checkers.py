@@ -241,6 +241,7 @@ def test_failure_checker_detects_fail_flag_without_quorum(world: World) -> None:
         report_event(world, "failure", observer, NodeFailed(subject.node_id, FailureSource.QUORUM))
 
 
+@pytest.mark.slow
 def test_failure_checker_detects_delayed_fail_flag(world: World) -> None:
     first, second, dead = world.processes[:3]
     world.run(5_000)

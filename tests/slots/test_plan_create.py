@@ -109,6 +109,7 @@ def test_plan_create_spreads_by_zone_and_machine_rather_than_address() -> None:
 host_lists = st.lists(st.sampled_from("abcd"), min_size=2, max_size=10)
 
 
+@pytest.mark.slow
 @given(host_lists, st.integers(0, 3))
 def test_plan_create_uses_each_node_once_and_spreads_replicas_evenly(
     names: list[str], replicas: int
@@ -137,6 +138,7 @@ def _best_score(plan: CreatePlan) -> int:
     return min(map(score, permutations(plan.replicas)))
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from("abc"), min_size=2, max_size=8))
 def test_plan_create_finds_optimal_replica_placement_for_small_clusters(names: list[str]) -> None:
     addresses = [Address(host, port) for port, host in enumerate(names)]

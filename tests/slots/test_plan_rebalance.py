@@ -162,6 +162,7 @@ def test_rebalance_by_load_rejects_negative_load() -> None:
         plan_rebalance_by_load(BALANCED_PRIMARIES, {0: -1.0})
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(st.integers(0, 39), st.floats(0, 1000), max_size=40),
     st.floats(0, 20),

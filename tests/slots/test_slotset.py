@@ -86,6 +86,7 @@ def test_slotset_operations_match_builtin_set(left: frozenset[int], right: froze
         assert (one.minimum(), one.maximum()) == (min(left), max(left))
 
 
+@pytest.mark.slow
 @given(slot_sets)
 def test_slotset_round_trips_through_text_and_ranges(members: frozenset[int]) -> None:
     found = SlotSet.of(members)

@@ -104,6 +104,7 @@ def test_clustrio_help_shows_usage_of_nested_subcommand(capsys: pytest.CaptureFi
     assert "--cluster-search" not in shown  # the names that redis-cli has are accepted, not shown
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("man") is None, reason="there is no man")
 def test_man_page_renders_without_warnings() -> None:
     command = ["man", "--warnings=w", "--local-file", "-"]

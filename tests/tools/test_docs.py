@@ -119,6 +119,7 @@ def test_error_reference_lists_only_errors_that_exist() -> None:
     assert [name for name in names - exceptions if name not in source] == []
 
 
+@pytest.mark.slow
 def test_extension_api_reference_omits_internal_methods() -> None:
     text = dict(classes.pages())["extensions"]
     assert "::: clustrio.extension.command\n" in text

@@ -91,6 +91,7 @@ def receivers_of_tips(sim: SimNode) -> set[str]:
     return receivers
 
 
+@pytest.mark.slow
 def test_history_tip_extension_is_sent_only_within_shard() -> None:
     world = World().cluster(2, 2)
     for sim in world.sims.values():

@@ -70,6 +70,7 @@ def test_slot_migration_continues_after_target_fails_over(is_killed: bool) -> No
     assert source.core.state.migrating_to == {SLOT: id_of("E")}
 
 
+@pytest.mark.slow
 def test_slot_migration_continues_after_source_and_target_fail_over() -> None:
     world, _, _, source_replica, target_replica = make_migrating_cluster()
     take_over(world, source_replica)

@@ -57,6 +57,7 @@ def test_durable_shard_replica_is_not_promoted_by_gossip_failover() -> None:
     assert world.sims["D"].myself.is_replica
 
 
+@pytest.mark.slow
 def test_durable_shard_without_slots_keeps_members_and_follows_new_leader() -> None:
     world = World().cluster(2, 1, is_durable=True)
     world.sims["B"].run_command_ok(commands.BecomeShardPrimary(ALL_SLOTS_MASK))

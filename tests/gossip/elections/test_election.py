@@ -31,6 +31,7 @@ def test_election_quorum_does_not_shrink_when_primary_steps_down() -> None:
     assert candidate.core.state.owner_of(16_383) is candidate.view_of("H")
 
 
+@pytest.mark.slow
 def test_running_election_needs_same_votes_after_voter_becomes_replica() -> None:
     world = World().cluster(4, 1)
     candidate = world.sims["E"]
@@ -72,6 +73,7 @@ def test_old_and_new_primary_of_shard_cast_only_one_vote_per_epoch(
     assert [name for _, name, event in world.event_log if isinstance(event, VoteGranted)] == [voter]
 
 
+@pytest.mark.slow
 def test_replication_offset_resets_when_replica_moves_to_another_shard() -> None:
     world = World().cluster(2, 2, node_timeout_ms=1_000)
     world.sims["B"].own_offset = 1_000
@@ -113,6 +115,7 @@ def test_manual_failover_does_not_start_an_election_unless_the_primary_has_pause
     assert not world.events(VotesAsked)
 
 
+@pytest.mark.slow
 def test_primary_stays_paused_until_a_slow_manual_failover_is_complete() -> None:
     world = World().cluster(3, 1, node_timeout_ms=15_000)
     world.network.latency_ms = 400
@@ -148,6 +151,7 @@ def test_empty_replica_without_siblings_starts_election_immediately(
     assert world.events(ElectionScheduled, "D") == [ElectionScheduled(0, 0, 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loading_ms", [500, 10_000])
 def test_elected_replica_is_promoted_only_after_loading_finishes(loading_ms: int) -> None:
     """A replica that was promoted while loading a late full sync would have only part of the
@@ -206,6 +210,7 @@ def test_voters_exclude_spares_but_include_empty_shard_with_replica() -> None:
     assert len(first.core.state.voters) == 5
 
 
+@pytest.mark.slow
 def test_winner_claims_its_slots_in_the_epoch_of_its_election() -> None:
     world = World(assigns_distinct_epochs=True).cluster(3, 1)
     epoch = world.sims["D"].core.state.current_epoch + 1

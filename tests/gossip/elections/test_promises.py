@@ -95,6 +95,7 @@ def rewrite_promise_id(number: int) -> Callable[[messages.Message], messages.Mes
     return through
 
 
+@pytest.mark.slow
 def test_voter_promise_with_wrong_request_id_is_ignored() -> None:
     world, sim = isolate_primary()
     world.through = rewrite_promise_id(200)
@@ -121,6 +122,7 @@ def test_each_partition_uses_new_promise_request_id() -> None:
     assert request_ids == [request_ids[0], request_ids[0] + 1, request_ids[0] + 2]
 
 
+@pytest.mark.slow
 def test_promise_request_id_wraps_after_255_and_clears_old_promises() -> None:
     world, sim = isolate_primary()
     sim.core.state.elections.promise_request.last_id = 255
@@ -132,6 +134,7 @@ def test_promise_request_id_wraps_after_255_and_clears_old_promises() -> None:
     assert not sim.view_of("B").promise_id_granted_to_us
 
 
+@pytest.mark.slow
 def test_voter_gives_primary_no_promise_after_voting_for_its_replica() -> None:
     """The candidate may be suspended with the votes in its socket, and win as soon as it
     resumes.
@@ -148,6 +151,7 @@ def test_voter_gives_primary_no_promise_after_voting_for_its_replica() -> None:
     assert not world.events(events.PromiseGiven)
 
 
+@pytest.mark.slow
 def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
     world, sim = isolate_primary()
     for name in "BC":
@@ -166,6 +170,7 @@ def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
     assert not world.events(events.PromiseGiven)
 
 
+@pytest.mark.slow
 def test_primary_waits_rejoin_delay_if_epoch_rose_during_partition() -> None:
     world, sim = isolate_primary()
     world.sims["B"].core.state.current_epoch += 1
@@ -208,6 +213,7 @@ def test_voters_that_promised_refuse_votes_while_primary_is_alive() -> None:
     assert world.perceived_owners(0) == {"A"}
 
 
+@pytest.mark.slow
 def test_voter_promises_do_not_delay_failover_after_new_failure() -> None:
     world = make_healed_cluster()
     world.sims["D"].configure(replica_no_failover=False)
@@ -216,6 +222,7 @@ def test_voter_promises_do_not_delay_failover_after_new_failure() -> None:
     assert elapsed_ms <= NODE_TIMEOUT_MS + NODE_TIMEOUT_MS // 2
 
 
+@pytest.mark.slow
 def test_vote_request_deferred_by_promise_is_granted_later_without_retry() -> None:
     world = make_healed_cluster()
     world.sims["D"].configure(replica_no_failover=False)
@@ -229,6 +236,7 @@ def test_vote_request_deferred_by_promise_is_granted_later_without_retry() -> No
     assert len(world.events(events.VotesAsked, "D")) == 1
 
 
+@pytest.mark.slow
 def test_voter_promises_do_not_delay_forced_failover() -> None:
     world = make_healed_cluster()
     world.sims["D"].run_command_ok(Failover(force=True))
@@ -257,6 +265,7 @@ def test_restarted_voter_defers_votes_until_earlier_promises_have_expired(is_new
     assert any(isinstance(event, events.VoteGranted) for event in vote_events(world, "B"))
 
 
+@pytest.mark.slow
 def test_large_cluster_sends_promise_request_with_regular_pings(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

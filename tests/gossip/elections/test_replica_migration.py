@@ -36,6 +36,7 @@ def test_replica_migrates_to_orphaned_primary_if_config_allows(
     assert migrated == ([("C", id_of("B"))] if moves else [])
 
 
+@pytest.mark.slow
 def test_replica_does_not_migrate_to_primary_that_never_had_replicas() -> None:
     world = World().cluster(2, 0)
     for name in "CD":
@@ -49,6 +50,7 @@ def test_replica_does_not_migrate_to_primary_that_never_had_replicas() -> None:
     assert all(world.sims[name].myself.replica_of == id_of("A") for name in "CD")
 
 
+@pytest.mark.slow
 def test_replica_does_not_migrate_while_cluster_is_down() -> None:
     world = World().cluster(3, 2, node_timeout_ms=1_000)
     for name in "CEHFI":
@@ -61,6 +63,7 @@ def test_replica_does_not_migrate_while_cluster_is_down() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_replica_only_migrates_once_its_silent_primary_replies() -> None:
     world = World().cluster(2, 2, node_timeout_ms=4_000)
     replica = world.sims["C"]

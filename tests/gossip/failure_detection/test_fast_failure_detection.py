@@ -72,6 +72,7 @@ def test_fast_failure_detection_never_slows_down_recovery(
     assert duration_of(True) <= duration_of(False)
 
 
+@pytest.mark.slow
 def test_fail_flag_from_refused_connection_is_not_persisted() -> None:
     world = make_cluster(1)
     world.kill("D")

@@ -98,6 +98,7 @@ def test_gossip_entry_with_noaddr_or_handshake_flag_adds_no_node(flags: int) -> 
     assert not world.events(events.NodeLearned)
 
 
+@pytest.mark.slow
 def test_cluster_forget_ban_expires_after_sixty_seconds() -> None:
     world = World().cluster(3)
     sim = world.sims["A"]

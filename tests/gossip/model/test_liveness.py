@@ -90,6 +90,7 @@ def test_liveness_does_not_forward_pong_time_of_suspected_node() -> None:
     assert liveness.silent_node_ids(0, 2, NOW_S) == [f"{0:040x}"]
 
 
+@pytest.mark.slow
 def test_large_cluster_detects_dead_node_without_false_positives(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -362,6 +362,7 @@ def test_nodes_conf_truncated_at_any_offset_is_rejected() -> None:
             decode_nodes_conf(text[:size])
 
 
+@pytest.mark.slow
 def test_randomly_mutated_nodes_conf_is_rejected_or_round_trips() -> None:
     rng = random.Random(SEED)
     redis_7_2_line = f"{'e' * 40} ::1:1@2,,tls-port=3,shard-id={SHARD} master - 0 0 0 connected\n"

@@ -59,6 +59,7 @@ def test_malformed_slot_record_is_rejected(text: str) -> None:
         parse_slot_record(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise", ["", " ", "\n", ",", ":", ";", "-", "9"])
 def test_corrupt_slot_record_is_rejected_or_can_be_saved_and_loaded(noise: str) -> None:
     text = RECORD.encode()

@@ -117,6 +117,7 @@ def first_primary_slot_mask(world: World) -> int:
     return sum(1 << slot for slot in range(16_384 // 3))
 
 
+@pytest.mark.slow
 def test_old_primary_follows_promoted_replica_with_replica_migration_off() -> None:
     world = World().cluster(3, 1, allow_replica_migration=False, node_timeout_ms=1_000)
     world.sims["D"].run_command_ok(commands.Failover())

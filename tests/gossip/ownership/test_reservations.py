@@ -94,6 +94,7 @@ def test_candidate_that_missed_a_reservation_cannot_win_the_reserved_epoch() -> 
     assert world.sims["F"].myself.config_epoch > epoch
 
 
+@pytest.mark.slow
 def test_candidate_retries_promptly_if_epoch_reservation_overtakes_election() -> None:
     world = World().cluster(3, 2, node_timeout_ms=5 * NODE_TIMEOUT_MS, allows_fast_failover=True)
     best, sibling = world.sims["D"], world.sims["G"]
@@ -142,6 +143,7 @@ def test_replaced_primary_that_is_still_serving_cannot_reserve_epoch(voters: str
     assert reserve_epoch(world, "A") == epoch_reservations.NO_MAJORITY_ERROR
 
 
+@pytest.mark.slow
 def test_failed_election_blocks_epoch_reservation_only_temporarily() -> None:
     world = make_five_shard_cluster()
     world.drop = lambda sender, receiver, message: isinstance(message, FailoverAuthAck)
@@ -154,6 +156,7 @@ def test_failed_election_blocks_epoch_reservation_only_temporarily() -> None:
     assert reserve_epoch(world, "A") == commands.Done(50)
 
 
+@pytest.mark.slow
 def test_reservation_does_not_raise_the_epoch_while_another_shard_fails_over() -> None:
     world = make_five_shard_cluster()
     world.drop = lambda sender, receiver, message: isinstance(message, FailoverAuthAck)
@@ -179,6 +182,7 @@ def test_epoch_reservation_counts_voters_that_never_set_no_endorsement_flag() ->
     assert reserve_epoch(world, "A", 60) == epoch_reservations.NO_MAJORITY_ERROR
 
 
+@pytest.mark.slow
 def test_epoch_collision_in_minority_is_resolved_only_after_partition_heals() -> None:
     world = make_five_shard_cluster()
     mover, peer = world.sims["B"], world.sims["C"]

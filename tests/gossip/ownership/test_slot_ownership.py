@@ -148,6 +148,7 @@ def test_claim_needs_new_reservation_if_its_epoch_has_become_stale(name: str) ->
     assert slot_owners(world) == {"B"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["A", "B"])
 @pytest.mark.parametrize("delay_ms", [0, 1, 2, 5, 50])
 def test_failover_right_after_slot_handover_leaves_exactly_one_owner(

@@ -26,6 +26,7 @@ def test_briefly_paused_node_stays_healthy_and_suspects_no_peers(stopped_ms: int
     assert not world.events(NodeSuspected, "A")
 
 
+@pytest.mark.slow
 def test_keep_alive_during_long_operation_prevents_failure_suspicion() -> None:
     world = World().cluster(3, 1)
     sim = world.sims["A"]

@@ -59,6 +59,7 @@ def test_restarted_primary_compares_data_before_starting_history_branch() -> Non
     assert sim.changes.count(StartHistoryBranch()) == 1
 
 
+@pytest.mark.slow
 def test_restarted_primary_with_stale_data_rejoins_as_replica() -> None:
     world = formed_cluster()
     sim = restart(world, "A", 9)
@@ -68,6 +69,7 @@ def test_restarted_primary_with_stale_data_rejoins_as_replica() -> None:
     assert StartHistoryBranch() not in sim.changes
 
 
+@pytest.mark.slow
 def test_primary_that_yielded_earlier_stays_primary_after_failback() -> None:
     world = formed_cluster()
     sim = restart(world, "A", 9)
@@ -102,6 +104,7 @@ def test_restarted_replica_enters_serving_phase_directly() -> None:
     assert phase_history(sim) == [Phase.SERVING]
 
 
+@pytest.mark.slow
 def test_isolated_primary_is_fenced_then_rejoins_without_comparing_data() -> None:
     world = formed_cluster(allows_fast_failover=True)
     sim = world.sims["A"]
@@ -114,6 +117,7 @@ def test_isolated_primary_is_fenced_then_rejoins_without_comparing_data() -> Non
     assert phase_history(sim)[2:] == [Phase.REJOINING, Phase.SERVING]
 
 
+@pytest.mark.slow
 def test_stalled_primary_stops_serving_until_majority_replies() -> None:
     world = formed_cluster()
     sim = world.sims["A"]

@@ -53,6 +53,7 @@ def test_partitioned_primary_stops_writes_within_half_a_second(
     world.run_until(lambda: world.sims["A"].core.state.myself.is_replica, NODE_TIMEOUT_MS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("primaries", "replicas", "names"), [(3, 2, "AD"), (1, 4, "AB")])
 def test_primary_in_minority_stops_writes_even_if_it_reaches_a_replica(
     primaries: int, replicas: int, names: str
@@ -63,6 +64,7 @@ def test_primary_in_minority_stops_writes_even_if_it_reaches_a_replica(
     assert measure_writable_ms(world, 1_500) <= 550
 
 
+@pytest.mark.slow
 def test_idle_primary_also_holds_writes_when_partitioned() -> None:
     world = make_cluster()
     world.cut("A")
@@ -170,6 +172,7 @@ def test_partitioned_primary_stops_writes_after_fast_failure_of_its_replica() ->
     assert measure_writable_ms(world, 1_500) <= 550
 
 
+@pytest.mark.slow
 def test_replica_that_timed_out_does_not_stand_after_fast_failure_of_its_primary() -> None:
     """The primary has given up on the replica, so it doesn't expect an early election."""
     world = make_cluster()

@@ -39,6 +39,7 @@ def test_primary_waits_rejoin_delay_before_serving_after_partition_heals(
     assert delay_ms - 200 <= elapsed_ms <= delay_ms + 2 * timeout_ms + 300
 
 
+@pytest.mark.slow
 def test_replica_serves_without_rejoin_delay_after_partition_heals() -> None:
     world = World().cluster(3, 1)
     world.cut("D")
@@ -49,6 +50,7 @@ def test_replica_serves_without_rejoin_delay_after_partition_heals() -> None:
     assert world.run_until(lambda: world.sims["D"].core.state.is_ok) <= 100
 
 
+@pytest.mark.slow
 def test_restarted_primary_waits_two_seconds_before_serving() -> None:
     world = World(through=as_redis_message).cluster(3, 1)
     world.kill("A")
@@ -58,6 +60,7 @@ def test_restarted_primary_waits_two_seconds_before_serving() -> None:
     assert STARTUP_WRITABLE_DELAY_MS <= elapsed_ms <= STARTUP_WRITABLE_DELAY_MS + 300
 
 
+@pytest.mark.slow
 def test_restarted_primary_does_not_start_serving_during_a_manual_failover() -> None:
     """The replica may already have won, even if its claim hasn't arrived."""
     world = World(through=as_redis_message).cluster(3, 1, node_timeout_ms=15_000)

@@ -214,6 +214,7 @@ def test_slot_stats_of_a_replica_list_the_slots_of_its_primary() -> None:
     assert rows == [[0, {b"key-count": 0}], [1, {b"key-count": 0}]]
 
 
+@pytest.mark.slow
 def test_slot_stats_do_not_call_the_encoder_for_each_slot() -> None:
     node = node_serving_slots(range(16_384))
     node.call("CONFIG", "SET", "cluster-slot-stats-enabled", "yes")

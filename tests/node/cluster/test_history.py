@@ -198,6 +198,7 @@ def test_malformed_replconf_history_returns_error_or_valid_offer() -> None:
         )
 
 
+@pytest.mark.slow
 def test_fuzzed_psync_replies_abort_handshake_or_leave_valid_history(seed: int) -> None:
     rng, (node, cluster) = Random(seed), restarted_primary(history_entry(STORED_RECORD))
     replication, accepted_count = node.machine.replication, 0

@@ -156,6 +156,7 @@ def test_a_member_without_its_log_does_not_vote_as_a_witness(shard_id: str) -> N
     assert node.sent == [messages.Vote(0, 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_founder", [False, True])
 def test_restart_ignores_durable_log_of_former_shard(
     monkeypatch: pytest.MonkeyPatch, is_founder: bool

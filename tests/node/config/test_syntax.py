@@ -51,6 +51,7 @@ def test_config_line_is_split_into_tokens_honoring_quotes_and_escapes(line: str)
     assert split_args(line) == TOKENS_BY_LINE[line]
 
 
+@pytest.mark.slow
 @given(st.binary())
 def test_quoted_config_value_round_trips_through_tokenizer(data: bytes) -> None:
     text = quote_arg(decode_lossless(data))

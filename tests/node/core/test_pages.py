@@ -135,6 +135,7 @@ def test_defrag_preserves_eviction_candidates() -> None:
     assert victims[0] == victims[1]
 
 
+@pytest.mark.slow
 @pytest.mark.uncompressed
 def test_defrag_empties_sparse_pages_and_returns_them_to_os() -> None:
     """Two nodes share each page, so neither can empty one alone."""

@@ -85,6 +85,7 @@ def random_aof(random: Random) -> bytes:
     return data
 
 
+@pytest.mark.slow
 def test_command_runs_do_not_change_loaded_history(seed: int) -> None:
     random, loop = Random(seed), node_without_effect_recording().machine.request_loop
     hidden_lines = 0

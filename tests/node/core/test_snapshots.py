@@ -134,6 +134,7 @@ def test_rdb_reader_rejects_corrupt_lzf_string(packed: bytes) -> None:
     assert "corrupt" in load_snapshot(KeyspaceSink, data, chunk_bytes=1 << 20)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")
 def test_compiled_and_python_listpack_codecs_agree(seed: int) -> None:
     random = Random(seed)
@@ -154,6 +155,7 @@ def test_compiled_and_python_listpack_codecs_agree(seed: int) -> None:
                     assert found is None
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")
 def test_lists_round_trip_through_listpack_nodes(seed: int) -> None:
     random = Random(seed)

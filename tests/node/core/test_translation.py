@@ -74,6 +74,7 @@ def test_cython_translation_rejects_name_unavailable_in_core() -> None:
         translate_command_modules({"clock": text})
 
 
+@pytest.mark.slow
 def test_all_in_core_commands_can_be_translated_to_cython() -> None:
     """Otherwise, only developers with a C compiler would notice a translation error."""
     paths = Path(commands.__file__).parent.glob("*.py")

@@ -180,6 +180,7 @@ def test_compiled_set_matches_pure_set_on_random_operations(round_number: int, s
     _assert_scan_across_cores_is_complete(random, compiled_value, pure_value)
 
 
+@pytest.mark.slow
 def test_set_union_intersection_and_difference_match_in_both_cores(seed: int) -> None:
     random = Random(f"{seed} algebra")
     for _ in range(200):

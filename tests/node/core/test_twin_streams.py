@@ -184,6 +184,7 @@ def test_compiled_stream_matches_pure_stream_on_random_operations(
     assert _consumer_group_state(copied) == _consumer_group_state(streams.both[1])
 
 
+@pytest.mark.slow
 def test_both_cores_reject_same_corrupt_stream_listpacks(seed: int) -> None:
     rng = Random(f"{seed} damage")
     accepted = 0

@@ -50,6 +50,7 @@ def test_unpacked_collection_uses_more_memory_until_repacked(words: tuple[str, .
     assert budget.used_bytes == 0
 
 
+@pytest.mark.slow
 def test_commands_reply_identically_on_packed_and_unpacked_collections(seed: int) -> None:
     random = Random(f"{seed} compaction")
     reference, unpacked = MemoryNode(), MemoryNode()

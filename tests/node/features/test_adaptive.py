@@ -100,6 +100,7 @@ def test_adaptive_eviction_matches_lru_after_restart_or_failover(event: str) -> 
     assert misses_after("allkeys-adaptive") <= misses_after("allkeys-lru")
 
 
+@pytest.mark.slow
 def test_adaptive_eviction_keeps_new_key_even_if_all_keys_are_recent() -> None:
     node = cache_node("allkeys-adaptive", 60_000)
     write_filler_keys(node, 200)
@@ -163,6 +164,7 @@ def test_ghost_entries_start_at_first_eviction_and_count_toward_maxmemory() -> N
     assert node.machine.keyspace.adaptive_policy is None
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not IS_COMPILED, reason="there is only the pure-Python core")
 def test_compiled_adaptive_policy_matches_python_implementation() -> None:
     def story(policy: AdaptivePolicy, sample: ReuseSample) -> list[object]:

@@ -127,6 +127,7 @@ def test_lru_and_lfu_eviction_keep_frequently_read_keys(policy: str, tag: str) -
         assert sum(number >= 1100 for number in left) > len(left) * 0.55
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-lrm", "volatile-lrm"])
 def test_lrm_policy_evicts_least_recently_modified_keys_even_if_read(policy: str) -> None:
     left = fill_and_evict_half(MemoryNode(), policy, 2000)

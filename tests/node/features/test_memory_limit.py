@@ -114,6 +114,7 @@ def test_field_ttl_index_is_swept_faster_only_while_hashes_are_deleted(
     assert len(index) <= most_entries
 
 
+@pytest.mark.slow
 def test_field_ttl_index_does_not_crowd_out_keys_under_eviction() -> None:
     node = node_without_effect_recording(maxmemory="500kb", maxmemory_policy="allkeys-lru")
     for start in range(0, 6000, 1000):
@@ -169,6 +170,7 @@ def _lua_state_count() -> int:
     return sum(type(each).__name__ == "LuaRuntime" for each in gc.get_objects())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_without_collections")
 def test_flushed_lua_state_is_freed_without_garbage_collector() -> None:
     node, before = MemoryNode(), _lua_state_count()

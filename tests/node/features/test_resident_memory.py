@@ -181,6 +181,7 @@ def _state_after_holding_rss(node: MemoryNode, resident_mb: int) -> str:
     return info(node, "memory")["maxmemory_state"]
 
 
+@pytest.mark.slow
 def test_deleting_keys_ends_overrun_state_even_if_rss_does_not_shrink() -> None:
     node = MemoryNode(maxmemory="36mb")
     writes = [("SET", number, _VALUE) for number in range(80)]

@@ -132,6 +132,7 @@ def connect_over_socket(node: SlowEvictionNode) -> Iterator[tuple[DataPlane, Soc
             plane.close_all()
 
 
+@pytest.mark.slow
 def test_input_buffer_of_queued_writer_stays_bounded() -> None:
     node = SlowEvictionNode()
     rest = memoryview(b"".join(encode_command([b"SET", b"k%d" % n, bytes(MB)]) for n in range(20)))
@@ -151,6 +152,7 @@ def test_input_buffer_of_queued_writer_stays_bounded() -> None:
     assert waited > 10
 
 
+@pytest.mark.slow
 def test_half_closed_client_gets_replies_to_its_queued_writes() -> None:
     node = SlowEvictionNode()
     key = str(node.count).encode()

@@ -228,6 +228,7 @@ def test_valid_http_requests_before_malformed_one_are_still_parsed() -> None:
         conversation.next_request()
 
 
+@pytest.mark.slow
 def test_fuzzed_http_requests_are_parsed_or_cleanly_rejected() -> None:
     rng = Random(1)
     heads = (

@@ -82,6 +82,7 @@ def _run_promtool(*arguments: str, text: str = "") -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 @needs_promtool
 def test_metrics_pass_promtool_check() -> None:
     _run_promtool("check", "metrics", text=_metrics())

@@ -200,6 +200,7 @@ def test_read_only_transactions_and_scripts_do_not_wait_for_snapshot(node: Memor
     assert node.call("EVAL", script, 5, "large").startswith("ERR Number of keys")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["stream", "set", "hash", "string"])
 def test_aof_rewrite_emits_large_value_in_small_chunks(node: MemoryNode, name: str) -> None:
     elements = [Random(number).randbytes(100) for number in range(6000)]

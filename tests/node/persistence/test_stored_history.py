@@ -74,6 +74,7 @@ def test_longest_history_record_fits_aof_annotation_line_limit() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_backlog", [False, True])
 def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: bool) -> None:
     node = node_serving_slots([key_slot(b"k")])

@@ -32,6 +32,7 @@ def test_backlog_returns_exact_stream_from_any_retained_offset(
         assert not backlog.can_resume_from(backlog.next_offset + 1)
 
 
+@pytest.mark.slow
 def test_backlog_of_short_commands_needs_little_more_memory_than_its_size() -> None:
     backlog = Backlog(1_000_000, 1)
     tracemalloc.start()

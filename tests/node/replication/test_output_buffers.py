@@ -65,6 +65,7 @@ def test_total_net_repl_output_bytes_counts_bytes_sent_to_replicas(node: MemoryN
     assert sent_bytes() == 0
 
 
+@pytest.mark.slow
 def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
     node = MemoryNode(repl_backlog_size=16384, client_output_buffer_limit="replica 12mb 0 0")
     node.machine.snapshots.set_spill_function(lambda block: lambda: block)

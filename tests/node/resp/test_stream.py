@@ -224,6 +224,7 @@ def test_split_inline_is_not_quadratic_on_adversarial_input(
     assert word_count == (None if args is None else len(args))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [777, 1000, 4096, 16_384])
 def test_long_pipeline_in_fixed_size_chunks_is_parsed_completely(size: int) -> None:
     rng = random.Random(size)
@@ -267,6 +268,7 @@ def test_unusual_array_headers_parse_same_as_exact_parser(head: bytes, width: in
     assert parse_chunks_with_stream([sent]) == parse_with_exact_parser(sent)
 
 
+@pytest.mark.slow
 def test_request_with_many_args_parses_when_split_anywhere() -> None:
     args = [b"GET"] + [b"%d" % number for number in range(150)]
     sent = encode(b"PING") + encode(*args) + encode(b"PING")

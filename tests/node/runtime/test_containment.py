@@ -102,6 +102,7 @@ def test_bug_during_migrate_leaves_no_key_locked(
         assert client.call("INCR", "b").number == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["deleting migrated keys", "a pass in a task", "in the tests"])
 def test_uncontained_bugs_crash_node_with_logged_error(
     case: str, monkeypatch: pytest.MonkeyPatch

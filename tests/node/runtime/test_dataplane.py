@@ -139,6 +139,7 @@ def test_reply_over_hard_output_limit_disconnects_client_after_executing(
     assert plane.machine.keyspace.database(0).exists(b"done")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_pipeline_with_large_replies_pauses_until_client_reads(
     plane: DataPlane, clients: list[SocketPairClient], has_ended: bool

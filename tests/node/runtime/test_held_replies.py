@@ -369,6 +369,7 @@ MULTI;GET K;SET K V;EXEC|RENAME a b|GET|EVAL x|COPY K K REPLACE|DBSIZE|NOPE
 )
 
 
+@pytest.mark.slow
 def test_random_workload_reveals_only_durable_writes_and_loses_no_replies(
     plane: DataPlane, log: FakeDurableLog, seed: int
 ) -> None:

@@ -205,6 +205,7 @@ def _start_snapshot_of_large_list(replica: ReplicaWithLink, applier: StreamAppli
     return replica.machine.snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [["LPOP large"], ["MULTI", "LPOP large", "EXEC"]])
 async def test_replication_stream_waits_for_snapshot_to_save_large_value(
     replica: ReplicaWithLink, lines: list[str]
@@ -267,6 +268,7 @@ def random_requests(rng: Random) -> list[list[bytes]]:
     return [[b"MULTI"], *requests, [b"EXEC"]] if rng.random() < 0.3 else requests
 
 
+@pytest.mark.slow
 def test_replication_stream_split_anywhere_yields_same_data(
     seed: int, replica: ReplicaWithLink
 ) -> None:

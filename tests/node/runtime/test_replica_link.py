@@ -184,6 +184,7 @@ async def test_small_full_sync_causes_no_loading_errors_for_clients(
     assert set(replies) == {b":1\r\n", b":5\r\n"}
 
 
+@pytest.mark.slow
 async def test_replica_promoted_before_loading_rdb_keeps_its_old_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,6 +200,7 @@ async def test_replica_promoted_before_loading_rdb_keeps_its_old_data(
             assert await send_and_receive(client, b"DBSIZE\r\n", 4) == b":1\r\n"
 
 
+@pytest.mark.slow
 async def test_replica_reconnects_immediately_after_long_lived_link_drops(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -226,6 +228,7 @@ async def test_replica_reconnects_immediately_after_long_lived_link_drops(
         await wait_until(lambda: len(connections) == 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lacking", ["room", "permission"])
 async def test_disk_error_during_full_sync_is_logged_and_loses_no_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lacking: str

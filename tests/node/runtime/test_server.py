@@ -49,6 +49,7 @@ async def test_pipelined_requests_are_answered_in_order(tmp_path: Path) -> None:
         assert await send_and_receive(stream, request, len(expected)) == expected
 
 
+@pytest.mark.slow
 async def test_large_value_round_trips_over_socket(tmp_path: Path) -> None:
     value = bytes(range(256)) * 40_000
     async with running_server(tmp_path), await connect(tmp_path) as stream:

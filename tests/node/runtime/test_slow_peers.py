@@ -69,6 +69,7 @@ async def test_replica_that_stops_reading_snapshot_is_disconnected(
                 await trio.sleep(1)
 
 
+@pytest.mark.slow
 async def test_migrate_sends_large_value_to_slow_target(tmp_path: Path, clock: MockClock) -> None:
     value = b"x" * (24 << 20)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")

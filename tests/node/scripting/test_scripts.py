@@ -40,6 +40,7 @@ def test_script_cache_evicts_least_recently_used_eval_scripts() -> None:
     assert _info_field(node, "evicted_scripts") == 0
 
 
+@pytest.mark.slow
 def test_script_cache_limits_total_size_of_eval_scripts() -> None:
     node = MemoryNode()
     for number in range(40):

@@ -329,6 +329,7 @@ def drop_change(*_: object) -> None:
     """Discard a change instead of recording it."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "bug"),
     [("mark_saved", mark_saved_without_comparing), ("_enqueue_change", drop_change)],

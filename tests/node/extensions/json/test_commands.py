@@ -246,6 +246,7 @@ def random_command(rng: random.Random) -> list[Any]:
     )
 
 
+@pytest.mark.slow
 def test_json_commands_match_on_parsed_and_serialized_documents(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

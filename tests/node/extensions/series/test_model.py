@@ -10,6 +10,8 @@ from random import Random
 from statistics import fmean, pstdev, pvariance, stdev, variance
 from typing import Any
 
+import pytest
+
 from clustrio.extension import SavedParts
 from clustrio.node.modules.time_series.series import Series
 
@@ -105,6 +107,7 @@ def test_ts_range_aggregations_match_reference_model(seed: int) -> None:
                 )
 
 
+@pytest.mark.slow
 def test_compaction_rule_output_matches_ts_range_aggregation(seed: int) -> None:
     node, rng = MemoryNode(), Random(seed)
     for name in (*_REFERENCE_AGGREGATORS, "twa"):

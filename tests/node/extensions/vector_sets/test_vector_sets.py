@@ -141,6 +141,7 @@ def _add_random_vectors(node: MemoryNode, random: Random, count: int, option: st
         node.call("VSETATTR", "k", name, f'{{"x":{name % 3}}}')
 
 
+@pytest.mark.slow
 def test_only_slow_vsim_searches_yield_to_other_clients(node: MemoryNode, seed: int) -> None:
     _add_random_vectors(node, Random(seed), 300)
     runner, slow = (

@@ -105,6 +105,7 @@ def test_snapshot_with_long_strings_loads_in_chunks(seed: int, compress: bool) -
         assert data_digest(load_snapshot(data, chunk_bytes).keyspace) == data_digest(keyspace)
 
 
+@pytest.mark.slow
 def test_corrupt_snapshot_with_long_strings_is_rejected(seed: int) -> None:
     random = Random(seed)
     data = b"".join(

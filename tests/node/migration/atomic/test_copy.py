@@ -175,6 +175,7 @@ def test_import_fails_once_its_keys_are_trimmed() -> None:
     assert "flushed" in str(pair.send_syncslots("KEYS", _TAG, "=", "x"))
 
 
+@pytest.mark.slow
 def test_moved_keys_are_deleted_in_background_except_in_regained_slot() -> None:
     pair = MigrationPair()
     add_migrating_keys(pair.a, 1500)

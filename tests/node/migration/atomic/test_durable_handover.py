@@ -193,6 +193,7 @@ def test_durable_shard_refuses_import_of_own_slots_despite_gossip() -> None:
     assert stored_items(pair.b) == {b"foo": b"value"}
 
 
+@pytest.mark.slow
 def test_slot_migration_rejects_mixed_or_changed_durability(pair: DurablePair) -> None:
     for node in (pair.a, pair.b):
         assert "slots are being migrated" in str(
