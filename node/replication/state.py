@@ -120,6 +120,7 @@ class Replication:
         self.ack_waits = AckWaits(context, clients, persistence, self)
         self.stats = ReplicationStats(self)
         context.config.on_change("repl-backlog-size", self._resize_backlog)
+        context.config.on_change("maxmemory", self._resize_backlog)
         self._sizing = StreamSizing(context, process)
         self._cron = ReplicationCron(context, holds, output_limits, self._sizing, self)
         self.gate_checks = ReplicationChecks(context, gate, self)

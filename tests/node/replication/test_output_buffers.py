@@ -124,6 +124,7 @@ def test_backlog_grows_with_node_unless_its_size_is_set(
         ("repl-backlog-size", "auto", expected_mb << 20),
     ):
         node.call("CONFIG", "SET", name, value)
+        assert node.machine.config.repl_backlog_size == size_bytes
         node.tick()
         backlog = node.machine.replication.backlog
         assert backlog is not None
