@@ -351,11 +351,15 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
         form_cluster([ours, theirs, other], [(their_replica, ours), (our_replica, theirs)])
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
             wait_until("a replica is ready", partial(not_synced_reason, replica), nodes)
+            # A primary only hands over to a replica that has acknowledged its whole stream.
+            primary.wait_for_replicas()
             replica_id, slots = replica.node_id, primary.myself().slots
             with contextlib.suppress(OSError):
                 primary.call("SHUTDOWN", "FAILOVER")
-            check = partial(nodes_disagreeing_on_owner, [other], replica_id, slots)
-            wait_until("the replica took over", check, [other, replica])
+            # The next candidate needs the vote of this winner, so it has to know the result too.
+            survivors = [other, our_replica, their_replica]
+            check = partial(nodes_disagreeing_on_owner, survivors, replica_id, slots)
+            wait_until("the replica took over", check, survivors)
 
 
 def not_synced_reason(replica: Node) -> str:
