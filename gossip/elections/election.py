@@ -181,7 +181,7 @@ def is_behind_primary(turn: GossipTurn, primary: Node) -> bool:
     if turn.local_data.primary_link_down_or_idle_ms() is None:
         return True
     if failure.is_silent(turn, primary):
-        # The primary may have given up on this replica, and then `fencing` ignores it.
+        # The primary's last announced offset is too old to show how much this replica has missed.
         return True
     if turn.local_data.may_primary_have_other_data():
         return True

@@ -4,7 +4,8 @@ A partitioned primary may observe nothing but silence, and every write it acknow
 is lost if a replica takes over. It therefore only accepts writes while it's *in contact*, meaning
 that at least one of the following is true:
 
-* All of its replicas are replying, so none of them has been elected.
+* All of its replicas are replying, so none of them has been elected. This includes failed replicas
+  and former primaries, until they are forgotten.
 * Enough voters are replying that the remaining voters can't form a majority and elect a replica.
 
 How long it may be out of contact depends on how soon the other nodes may vote:
@@ -31,6 +32,7 @@ nodes. Durable shards use a lease instead.
 import heapq
 from typing import Final
 
+from ..actions import succession
 from ..actions.packets import send_ping
 from ..elections import former_voters, manual_failover, no_failover_promises
 from ..failure_detection.failure import FAIL_UNDO_TIME_FACTOR, MAX_VOTERS_TO_NOTIFY
@@ -156,21 +158,12 @@ def _has_late_replica(turn: GossipTurn) -> bool:
 
 
 def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
-    """Return whether a node is our replica and hasn't been declared failed by a majority.
+    """Return whether a node could be elected in place of this primary.
 
-    A failure only counts once this primary has been in contact since. While it is cut off, it can
-    reach a quorum with old failure reports about a replica that has recovered and replaced it. A
-    fast failure never counts, because the voters clear it as soon as the replica replies to them.
-
-    A node that follows one of our replicas also counts, because that replica has probably been
-    elected, even if we regard it as failed.
+    Its role and health don't matter, because our view of them may be outdated. Behind a partition,
+    a failed replica can recover, and a former primary can become a replica.
     """
-    is_confirmed = (node.failed_at or 0) <= state.fencing.last_contact_at
-    is_confirmed &= not node.is_fast_failure
-    is_dead = node.is_confirmed_failed and is_confirmed and not state.elections.former_voters
-    followed = state.primary_of(node)
-    primary_ids = node.replica_of, followed and followed.replica_of
-    return state.myself.node_id in primary_ids and not is_dead
+    return succession.is_in_own_shard(state, node) and not node.slot_mask
 
 
 def _failover_candidates(state: ClusterState) -> list[Node]:

@@ -174,7 +174,7 @@ def test_partitioned_primary_stops_writes_after_fast_failure_of_its_replica() ->
 
 @pytest.mark.slow
 def test_replica_that_timed_out_does_not_stand_after_fast_failure_of_its_primary() -> None:
-    """The primary has given up on the replica, so it doesn't expect an early election."""
+    """The replica can't measure how many writes it has missed."""
     world = make_cluster()
     isolate_until_timed_out(world, "D")
     world.heal()

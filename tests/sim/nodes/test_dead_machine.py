@@ -318,3 +318,19 @@ def test_primary_does_not_serve_alongside_a_replica_that_it_regards_as_failed(
     cluster.isolate(primary)
     assert is_replaced_within(primary, 20)
     assert isinstance(primary.call("APPEND", KEY, "late,"), Exception)
+
+
+def test_primary_does_not_serve_alongside_a_replica_that_timed_out_while_it_was_stopped(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=4000, repl_ping_replica_period=50)
+    primary, *_, replica = cluster.nodes
+    assert primary.call("SET", "b", "old") == b"OK"
+    cluster.run(1)
+    replica.pause()
+    cluster.run(7)
+    assert primary.gossip_state.nodes[replica.node_id].has_timed_out
+    cluster.isolate(primary)
+    replica.resume()
+    assert cluster.run_until(lambda: replica.is_primary, 3)
+    assert isinstance(primary.call("SET", "b", "late"), Exception)

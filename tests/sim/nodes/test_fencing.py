@@ -142,3 +142,19 @@ def test_old_failure_reports_about_a_replica_do_not_release_held_writes(
     )
     assert primary.gossip_state.nodes[replica.node_id].is_failed
     assert not is_released
+
+
+def test_primary_holds_writes_if_it_missed_that_its_predecessor_became_its_replica(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=4000, cluster_secret="s" * 32)
+    predecessor, *_, primary = cluster.nodes
+    cluster.hold_packets(predecessor, primary, 10, is_bus=True)
+    assert primary.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert cluster.run_until(lambda: predecessor.primary is primary, 1)
+    cluster.run(1)
+    assert primary.gossip_state.nodes[predecessor.node_id].is_primary
+    assert primary.call("SET", "b", "kept") == b"OK"
+    cluster.isolate(primary)
+    cluster.run(0.6)
+    assert isinstance(primary.call("SET", "b", "late"), Exception)
