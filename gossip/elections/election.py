@@ -20,6 +20,7 @@
   with (see `replica_lag`).
 * A replica that is still loading its primary's data doesn't stand or accept a win, because it would
   be promoted with an incomplete dataset.
+* If a sibling has already taken some of the primary's slots, the majority must include its vote.
 * The new epoch is persisted before votes are requested, and the win before it's announced.
 
 State transitions:
@@ -103,7 +104,7 @@ def on_tick(turn: GossipTurn) -> None:
         _reschedule_by_rank(turn, election, primary)
         if turn.now >= election.starts_at and not _is_bound_by_promise(turn, primary):
             _request_votes(turn, election, primary)
-    elif len(election.votes) >= max(election.quorum, state.quorum):
+    elif _has_enough_votes(turn, election, primary):
         _win_election(turn, election)
     else:
         _retry_or_abandon_election(turn, election)
@@ -388,6 +389,24 @@ def on_vote(turn: GossipTurn, voter: Node, message: FailoverAuthAck) -> None:
 def is_vote_for_election(vote: FailoverAuthAck, election: Election) -> bool:
     """Return whether a vote belongs to the current attempt rather than an earlier one."""
     return vote.header.current_epoch == election.epoch
+
+
+def _has_enough_votes(turn: GossipTurn, election: Election, primary: Node) -> bool:
+    """Return whether a majority has voted, including any sibling that was promoted before us.
+
+    Such a sibling may already serve the primary's remaining slots without claiming them (see
+    `open_slots`). It then denies its vote, but the other voters can't detect the conflict.
+    """
+    state = turn.state
+    successor_ids = {
+        owner.node_id
+        for owner in state.slot_owners.values()
+        if owner.shard_id == primary.shard_id
+        and owner.config_epoch > primary.config_epoch
+        and not owner.is_confirmed_failed
+    }
+    has_majority = len(election.votes) >= max(election.quorum, state.quorum)
+    return has_majority and successor_ids <= election.votes
 
 
 def _retry_or_abandon_election(turn: GossipTurn, election: Election) -> None:

@@ -453,3 +453,25 @@ def test_replica_follows_elected_sibling_that_does_not_claim_every_slot(
     source.kill()
     cluster.run(7)
     assert first.primary is second or second.primary is first
+
+
+def test_replica_that_missed_migrating_mark_is_not_elected_for_slot_that_sibling_withholds(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    options = {"repl_diskless_sync_delay": 0, "cluster_node_timeout": 1000, "appendonly": "no"}
+    cluster = simulate.classic(2, 0, 0, **options)
+    source, target, _, successor, sibling = cluster.nodes
+    keys = cluster.write_keys(2, "{b}")
+    cluster.run(1)
+    cluster.hold_packets(source, sibling, 5, is_bus=False)
+    keys += cluster.write_keys(2, "{b}new")
+    command = "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id
+    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
+    assert cluster.run_until(lambda: successor.gossip_state.slot_record.migrating_to, 1)
+    # The successor only claims the slot once the target has replied.
+    cluster.hold_packets(target, successor, 1.5, is_bus=True)
+    source.restart()
+    assert cluster.run_until(lambda: successor.is_primary, 1)
+    assert not cluster.run_until(lambda: sibling.is_primary, 3)
+    assert sibling.primary is successor
+    assert cluster.missing_keys(keys) == []
