@@ -83,7 +83,8 @@ $(RUNTIME): pyproject.toml setup.py $(LOCKS)/build.txt $(LOCKS)/all.txt
 		echo "python3 can't create virtual environments: install its venv module" >&2; \
 		echo "(Debian and Ubuntu: apt-get install python3-venv)" >&2; exit 1; }
 	@echo "installing Clustrio into $(VENV)"
-	@$(PYTHON) -m venv $(VENV)
+	@# Creating it again with another Python would mix the two installations.
+	@[ -x $(BIN)/python ] && [ -x $(BIN)/pip ] || $(PYTHON) -m venv $(VENV)
 	@$(PIP_LOCKED) $(LOCKS)/build.txt
 	@$(PIP_LOCKED) $(LOCKS)/all.txt && $(PIP_EDITABLE) '.[all]' || { \
 		echo "installation failed; retrying without the optional dependencies" >&2; \
