@@ -8,6 +8,7 @@ peer and the core until the peer has authenticated (see `bus_secret`).
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -28,6 +29,7 @@ from ....gossip.protocol.signing import (
 )
 from ....gossip.protocol.wire import decode_untrusted, encode
 from ...cluster.cluster import Cluster
+from ...core import TlsCodec
 from ...features.pending_logins import TLS_HANDSHAKE_BYTES, PendingLogins
 from ...machine import Machine
 from ...platforms import sockets
@@ -36,7 +38,7 @@ from ..system.clock import update_clock
 from ..system.import_reserve import IMPORT_RESERVE
 from ..system.log import RedisLog
 from ..system.nodes_file import NodesFile
-from ..system.tls import TlsContexts, wrap_incoming, wrap_outgoing
+from ..system.tls import TlsContexts, TlsStream, wrap_incoming, wrap_outgoing
 from .bus_budget import IDLE_LINK_BYTES, BudgetedStream, UnidentifiedLinkBudget
 from .bus_secret import ONLY_PEER_HAS_SECRET_REASON, BusAuthenticator
 from .host_check import is_host_silent
@@ -71,8 +73,9 @@ class BusLink:
         self.closed = False
         #: The socket, while the link carries packets.
         self.tcp_socket: trio.socket.SocketType | None = None
-        #: The socket, if the link is not encrypted.
-        self.unencrypted_socket: trio.socket.SocketType | None = None
+        self.tls_codec: TlsCodec | None = None
+        #: The output that precedes `outgoing_packets`. With TLS, it is already encrypted.
+        self.unsent = b""
         #: Whether the writing task is sending.
         self.is_sending = False
         #: The direction and the peer's address, for the log.
@@ -80,17 +83,19 @@ class BusLink:
         self.signer: Signer | None = None
 
     def flush(self) -> None:
-        """Send as much as possible without blocking. Do nothing on an encrypted link."""
-        if self.unencrypted_socket is None or self.is_sending or not self.outgoing_packets:
+        """Send as much as possible without blocking, and leave the rest in `unsent`."""
+        if self.tcp_socket is None or self.is_sending or not (self.outgoing_packets or self.unsent):
             return
         data = b"".join(self.outgoing_packets)
+        self.outgoing_packets.clear()
         try:
-            sent = sockets.write(self.unencrypted_socket.fileno(), data)
+            self.unsent += data if self.tls_codec is None else self.tls_codec.encrypt(data)
         except OSError:
-            # If there is an error, the link's task will handle it.
-            return
-        self.outgoing_packets[:] = [data[sent:]] if sent < len(data) else []
-        self.outgoing_bytes -= sent
+            self.cancel_scope.cancel()
+        # If there is an error, the link's task will handle it.
+        with suppress(OSError):
+            self.unsent = self.unsent[sockets.write(self.tcp_socket.fileno(), self.unsent) :]
+        self.outgoing_bytes = len(self.unsent)
 
 
 class Bus:
@@ -212,7 +217,7 @@ class Bus:
                 closing.cancel_scope.cancel()
 
     def flush(self) -> None:
-        """Send queued output on unencrypted links without waiting, during a long command."""
+        """Send queued output without waiting, during a long command."""
         for link in self._links.values():
             link.flush()
 
@@ -444,10 +449,9 @@ class Bus:
         """
         link.reader = FrameReader(self._frame_limits(link))
         link.tcp_socket = transport.socket
-        if stream is transport:
-            link.unencrypted_socket = transport.socket
+        link.tls_codec = stream.codec if isinstance(stream, TlsStream) else None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._write, link, stream, nursery.cancel_scope)
+            nursery.start_soon(self._write, link, transport, nursery.cancel_scope)
             try:
                 await self._read(link, stream, read_ahead)
             except SignatureError as failure:
@@ -458,20 +462,21 @@ class Bus:
                 link.tcp_socket = None
             nursery.cancel_scope.cancel()
 
-    async def _write(self, link: BusLink, stream: trio.abc.Stream, scope: trio.CancelScope) -> None:
+    async def _write(
+        self, link: BusLink, transport: trio.abc.Stream, scope: trio.CancelScope
+    ) -> None:
         try:
             while True:
                 await link.output_event.wait()
                 # Try a direct write first. `send_all` yields, so a long command could start while
                 # the link is busy and can't be flushed.
                 link.flush()
-                data = b"".join(link.outgoing_packets)
-                link.outgoing_packets.clear()
+                data, link.unsent = link.unsent, b""
                 if not data:
                     link.output_event = trio.Event()
                     continue
                 link.is_sending = True
-                await stream.send_all(data)
+                await transport.send_all(data)
                 link.is_sending = False
                 link.outgoing_bytes -= len(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):

@@ -312,7 +312,8 @@ class ReplicaLink:
         config, contexts = self._machine.config, self._tls_contexts()
         with trio.fail_after(config.repl_timeout):
             stream = await sockets.connect(primary.host, primary.port, config.bind_source_addr)
-            return stream, None if contexts is None else await negotiate_codec(stream, contexts)
+            codec = None if contexts is None else await negotiate_codec(stream, contexts.outgoing)
+            return stream, codec
 
     async def _authenticate(self, connection: _PrimaryConnection, primary: PrimaryAddress) -> None:
         """With `cluster-secret`, exchange proofs with the primary before anything else is sent."""

@@ -9,7 +9,7 @@ handshakes of clients, see `tls_handshakes.py`.
 import contextlib
 import ssl
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from attrs import frozen
@@ -17,8 +17,6 @@ from attrs import frozen
 from ...config import Config
 from ...core import TlsCodec
 from ...platforms import files, sockets
-
-_Stream = TypeVar("_Stream", bound=trio.abc.Stream)
 
 #: The timeout of a handshake between nodes.
 _HANDSHAKE_TIMEOUT_S: Final = 10.0
@@ -183,24 +181,59 @@ def _apply_tls_setting(setting_name: str, value: str, load: Callable[[str], None
 # --- links between nodes ---------------------------------------------------------------------
 
 
-async def wrap_incoming(
-    stream: trio.abc.Stream, contexts: TlsContexts
-) -> "trio.SSLStream[trio.abc.Stream]":
+class TlsStream(trio.abc.Stream):
+    """An encrypted link to another node.
+
+    Unlike with `trio.SSLStream`, the owner may use `codec` and the socket directly, for example
+    during a long command, when no task can run. Sending also takes fewer task switches. Invalid
+    input ends the stream, and no close_notify alert is sent or required.
+    """
+
+    def __init__(self, transport: trio.abc.Stream, codec: TlsCodec) -> None:
+        self._transport, self.codec = transport, codec
+        # Data may have arrived together with the end of the handshake.
+        self._unread_plaintext = codec.decrypt(b"")
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        """Return some plaintext, or nothing at the end of the stream."""
+        if self._unread_plaintext or self.codec.is_at_eof:
+            await trio.lowlevel.checkpoint()
+        while not (self._unread_plaintext or self.codec.is_at_eof):
+            if not (ciphertext := await self._transport.receive_some()):
+                break
+            self._unread_plaintext = self.codec.decrypt(bytes(ciphertext))
+        data = self._unread_plaintext[:max_bytes]
+        self._unread_plaintext = self._unread_plaintext[len(data) :]
+        return data
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        """Encrypt and send data."""
+        # Once a record is encrypted, the peer can't decrypt later ones without it.
+        await trio.lowlevel.checkpoint_if_cancelled()
+        try:
+            ciphertext = self.codec.encrypt(memoryview(data))
+        except OSError as failure:
+            raise trio.BrokenResourceError(str(failure)) from failure
+        await self._transport.send_all(ciphertext)
+
+    async def wait_send_all_might_not_block(self) -> None:
+        """Wait until the socket is writable."""
+        await self._transport.wait_send_all_might_not_block()
+
+    async def aclose(self) -> None:
+        """Close the socket."""
+        await self._transport.aclose()
+
+
+async def wrap_incoming(stream: trio.abc.Stream, contexts: TlsContexts) -> TlsStream:
     """Perform a handshake with a peer on the bus; raises BrokenResourceError or TooSlowError."""
-    # As with HTTPS, allow peers to disconnect without a close_notify alert.
-    return await _handshake_or_close(
-        trio.SSLStream(stream, contexts.incoming_bus, server_side=True, https_compatible=True)
-    )
+    return TlsStream(stream, await negotiate_codec(stream, contexts.incoming_bus, is_server=True))
 
 
-async def wrap_outgoing(
-    stream: trio.SocketStream, contexts: TlsContexts, host: str
-) -> "trio.SSLStream[trio.SocketStream]":
+async def wrap_outgoing(stream: trio.SocketStream, contexts: TlsContexts, host: str) -> TlsStream:
     """Perform a handshake as the client; raises trio.BrokenResourceError or TooSlowError."""
     name = None if contexts.expected_hostname_for is None else contexts.expected_hostname_for(host)
-    return await _handshake_or_close(
-        trio.SSLStream(stream, contexts.outgoing, server_hostname=name, https_compatible=True)
-    )
+    return TlsStream(stream, await negotiate_codec(stream, contexts.outgoing, hostname=name))
 
 
 async def dial(
@@ -222,22 +255,27 @@ async def dial(
     return stream if contexts is None else await wrap_outgoing(stream, contexts, host)
 
 
-async def negotiate_codec(stream: trio.SocketStream, contexts: TlsContexts) -> TlsCodec:
-    """Like `wrap_outgoing`, but for a caller that reads and writes the socket itself.
-
-    Also raises OSError.
-    """
+async def negotiate_codec(
+    stream: trio.abc.Stream,
+    context: ssl.SSLContext,
+    *,
+    is_server: bool = False,
+    hostname: str | None = None,
+) -> TlsCodec:
+    """Perform a handshake, or close the stream and raise BrokenResourceError or TooSlowError."""
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     try:
-        tls = contexts.outgoing.wrap_bio(incoming, outgoing)
+        tls = context.wrap_bio(incoming, outgoing, is_server, hostname)
         with trio.fail_after(_HANDSHAKE_TIMEOUT_S):
             while not continue_handshake(tls):
                 await stream.send_all(outgoing.read())
                 if not incoming.write(await stream.receive_some()):
                     raise trio.BrokenResourceError("the peer closed the connection")
             await stream.send_all(outgoing.read())
-    except BaseException:
+    except BaseException as failure:
         await trio.aclose_forcefully(stream)
+        if isinstance(failure, OSError):
+            raise trio.BrokenResourceError(str(failure)) from failure
         raise
     return make_codec(tls, incoming, outgoing)
 
@@ -249,29 +287,6 @@ def continue_handshake(tls: ssl.SSLObject) -> bool:
     except ssl.SSLWantReadError:
         return False
     return True
-
-
-async def _handshake_or_close(stream: "trio.SSLStream[_Stream]") -> "trio.SSLStream[_Stream]":
-    """Perform a handshake; if it fails, close the connection."""
-    try:
-        with trio.fail_after(_HANDSHAKE_TIMEOUT_S):
-            await stream.do_handshake()
-    except BaseException:
-        await trio.aclose_forcefully(stream)
-        raise
-    finally:
-        _break_stream_reference_cycle(stream)
-    return stream
-
-
-def _break_stream_reference_cycle(stream: "trio.SSLStream[_Stream]") -> None:
-    """Remove the reference that a stream has to itself, which only its handshake needs.
-
-    A server doesn't collect cycles among old objects (see `garbage.py`), so each link would leak
-    OpenSSL's buffers. trio has no public API for this, and a later version may not need it.
-    """
-    with contextlib.suppress(AttributeError):
-        del stream._handshook._afn
 
 
 # --- after the handshake ---------------------------------------------------------------------

@@ -54,9 +54,9 @@ async def test_bus_flush_sends_in_order_regardless_of_writer_task_state(tmp_path
     bus._links[1] = link
     ours, theirs = sockets.open_pair()
     theirs.setblocking(False)
-    with theirs, trio.socket.from_stdlib_socket(ours) as link.unencrypted_socket:
+    with theirs, trio.socket.from_stdlib_socket(ours) as link.tcp_socket:
         async with trio.open_nursery() as nursery:
-            stream = trio.SocketStream(link.unencrypted_socket)
+            stream = trio.SocketStream(link.tcp_socket)
             nursery.start_soon(bus._write, link, stream, nursery.cancel_scope)
             # trio runs its tasks in a random order.
             for _ in range(200):

@@ -1,6 +1,7 @@
 """Tests of an encrypted cluster bus: TLS nodes can meet, and nodes without TLS can't join."""
 
 import contextlib
+import re
 import socket
 import ssl
 from collections.abc import Iterator
@@ -106,6 +107,25 @@ def test_cluster_meet_works_over_tls(options: list[str], secret: str) -> None:
             b":%d\r\n" % port.port
         )
         assert first.call("GET", "{06S}").text.endswith(b":%d" % two.port)
+
+
+def test_node_sends_heartbeats_over_tls_during_long_script(options: list[str]) -> None:
+    with running_nodes(options, "yes", "yes") as ((server, _, first), (_, port, second)):
+
+        def pong_count() -> int:
+            info = second.call("CLUSTER", "INFO").text
+            return sum(map(int, re.findall(rb"pong_received:(\d+)", info)))
+
+        first.call("CONFIG", "SET", "busy-reply-threshold", "1")
+        first.call("CLUSTER", "MEET", "127.0.0.1", str(port.port))
+        wait_for(lambda: link_states(first) == link_states(second) == ["connected"])
+        wait_for(lambda: b"handshake" not in first.call("CLUSTER", "NODES").text)
+        with socket.create_connection(("127.0.0.1", server.port)) as script_client:
+            script_client.sendall(b"EVAL 'while true do end' 0\r\n")
+            wait_for(lambda: first.call("PING").text.startswith(b"BUSY"))
+            before = pong_count()
+            wait_for(lambda: pong_count() >= before + 4)
+            first.call("SCRIPT", "KILL")
 
 
 def test_slot_migration_works_over_tls(options: list[str]) -> None:
