@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from ..config.kinds import AutoComputedSize
 from ..dispatch.context import NodeContext
 from ..dispatch.parts import NodeParts
 from ..durable.links import ShardLinks
@@ -79,6 +80,7 @@ def replication_info(context: NodeContext, replication: Replication) -> Sequence
         ("second_repl_offset", ids.second_offset),
         ("repl_backlog_active", int(backlog is not None)),
         ("repl_backlog_size", config.repl_backlog_size),
+        ("repl_backlog_auto", int(isinstance(config.repl_backlog_size, AutoComputedSize))),
         ("repl_backlog_first_byte_offset", backlog.first_offset if backlog else 0),
         ("repl_backlog_histlen", backlog.used_bytes if backlog else 0),
     ]

@@ -70,6 +70,24 @@ class _ConfigStubConnection(Connection):
     def call_list(self, *_: object) -> list[Reply]:
         return [word.encode() for pair in self._settings.items() for word in pair]
 
+    def info(self, *_: str) -> dict[str, str]:
+        return {}
+
+
+@pytest.mark.slow
+def test_diff_ignores_size_that_both_nodes_compute_automatically() -> None:
+    with new_cluster("clustrio", primaries=2, replicas=0, node_timeout_ms=8000) as cluster:
+        first = cluster.nodes[0]
+
+        def different_names() -> list[str]:
+            result = run_admin("diff", first.address, "--json").assert_exit_code(1)
+            return [row["name"] for row in result.document["differences"]]
+
+        first.call("CONFIG", "SET", "maxmemory", "8gb")
+        assert different_names() == ["maxmemory"]
+        first.call("CONFIG", "SET", "repl-backlog-size", "5mb")
+        assert different_names() == ["maxmemory", "repl-backlog-size"]
+
 
 def test_diff_ignores_node_specific_settings() -> None:
     own = {"port": "1", "daemonize": "yes", "databases": "16", "bio-cpulist": "1"}

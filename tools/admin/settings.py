@@ -3,7 +3,7 @@
 Nodes don't propagate these to each other. This module reads them, compares them with a reference
 node, and builds the commands that resolve each difference. It ignores node-specific settings such
 as ports and paths, settings that only some of the servers support, and settings that CONFIG SET
-can't change.
+can't change. It also ignores a size that is `auto` on both nodes, which copying would make fixed.
 """
 
 import re
@@ -28,6 +28,14 @@ _NODE_SPECIFIC_SETTINGS: Final = re.compile(
 _SECRET_SETTINGS: Final = re.compile(r"masterauth|.*-pass")
 _PASSWORD_HASH_PATTERN: Final = re.compile(r"#([0-9a-f]{8})[0-9a-f]{56}")
 _MAX_SHOWN_LENGTH: Final = 60
+#: CONFIG GET shows a number for these settings. A field of INFO tells whether they are `auto`.
+_AUTO_FIELDS: Final = {"maxmemory": "maxmemory_auto", "repl-backlog-size": "repl_backlog_auto"}
+
+
+class _ComputedSize(str):
+    """The current value of a setting that is `auto`."""
+
+    __slots__ = ()
 
 
 @frozen
@@ -90,7 +98,12 @@ def _read_users(connection: Connection) -> dict[str, str]:
 def _read_settings(connection: Connection) -> dict[str, str]:
     flat = [_decode_losslessly(item) for item in connection.call_list("CONFIG", "GET", "*")]
     pairs = zip(flat[::2], flat[1::2], strict=True)
-    return {name: value for name, value in pairs if _is_shared_setting(name)}
+    settings = {name: value for name, value in pairs if _is_shared_setting(name)}
+    info = connection.info()
+    for name, field in _AUTO_FIELDS.items():
+        if info.get(field) == "1":
+            settings[name] = _ComputedSize(settings[name])
+    return settings
 
 
 def _is_shared_setting(name: str) -> bool:
@@ -123,6 +136,10 @@ _READERS_BY_KIND: Final = {
 }
 
 
+def _are_comparable(*values: str | None) -> bool:
+    return None not in values and not all(isinstance(each, _ComputedSize) for each in values)
+
+
 def find_differences(expected: ClusterWideConfig, found: ClusterWideConfig) -> list[Difference]:
     """Return the differences between a node (`found`) and the reference (`expected`)."""
     different: list[Difference] = []
@@ -130,7 +147,7 @@ def find_differences(expected: ClusterWideConfig, found: ClusterWideConfig) -> l
         own = found[kind]
         names: Sequence[str] = sorted(reference.keys() | own.keys())
         if kind == "setting":
-            names = [name for name in names if name in reference and name in own]
+            names = [name for name in names if _are_comparable(reference.get(name), own.get(name))]
         different += [
             Difference(kind, name, reference.get(name), own.get(name))
             for name in names
