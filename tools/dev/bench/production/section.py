@@ -17,8 +17,8 @@ from .operations import EVENTS
 from .run import Scale, run_server
 
 #: The request rate should keep about half of a machine with two cores busy, including the clients.
-_FULL_SCALE: Final = Scale(
-    shard_mb=1024, writes_per_s=300, node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS, quiet_s=4
+FULL_SCALE: Final = Scale(
+    shard_mb=1024, writes_per_s=200, node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS, quiet_s=4
 )
 _QUICK_SCALE: Final = Scale(shard_mb=4, writes_per_s=30, node_timeout_ms=5000, quiet_s=1)
 
@@ -59,7 +59,7 @@ def _measure(setup: Setup, server: str) -> list[Sample]:
     name = "production-quick" if setup.is_quick else "production"
     directory = REPOSITORY_ROOT / "build" / "bench" / name / server
     print_progress(f"The logs of the nodes are in {directory}.")
-    scale = _QUICK_SCALE if setup.is_quick else _FULL_SCALE
+    scale = _QUICK_SCALE if setup.is_quick else FULL_SCALE
     return run_in_namespace(partial(run_server, server, setup.servers[server], scale, directory))
 
 
@@ -100,7 +100,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 PRODUCTION: Final = Section(
     "production",
     "resharding, failures and restarts with production settings and load",
-    25,
+    40,
     _cases,
     _publish,
     lambda results: find_violations(results.cases[CLUSTRIO][0].metrics),
