@@ -152,7 +152,8 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
     yield from _plan_forget_nodes(layout)
     # A shard with no members left gets priority for free nodes.
     pairs = zip(orphaned, successions, strict=True)
-    if all(shard.members or plan.state is PlanState.BLOCKED for shard, plan in pairs):
+    may_add_replicas = all(s.members or plan.state is PlanState.BLOCKED for s, plan in pairs)
+    if may_add_replicas and not _are_idle_nodes_reserved(layout, orphaned):
         yield from _plan_adding_missing_replicas(layout)
     if orphaned:
         return
@@ -219,6 +220,19 @@ def _shards_without_primary(layout: Layout) -> list[Shard]:
     """Return the shards that have slots but whose primary is gone."""
     shards = [shard for shard in layout.shards.values() if shard.primary.slots]
     return [shard for shard in shards if shard.primary.node_id in layout.gone_node_ids]
+
+
+def _are_idle_nodes_reserved(layout: Layout, orphaned: list[Shard]) -> bool:
+    """Return whether all idle nodes are needed to take lost slots once the loss is accepted.
+
+    A lost primary's replacement that became another shard's only replica could never leave it.
+    """
+    needed = sum(not s.members and is_provably_gone(layout, s.primary) for s in orphaned)
+    idle = sum(
+        node.is_up and not layout.is_in_shard_with_slots(node) and not layout.is_retired(node)
+        for node in layout.nodes_not_gone
+    )
+    return 0 < idle <= needed
 
 
 def _plan_forget_nodes(layout: Layout) -> CandidatePlans:

@@ -385,3 +385,22 @@ def test_failovers_and_scaling_set_no_data_aside(
     assert cluster.run_until_healthy()
     assert cluster.missing_keys(keys) == []
     assert not set_aside_files(*cluster.nodes)
+
+
+def test_replacement_node_stays_free_for_lost_slots_until_the_loss_is_accepted(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(
+        shards=3, replicas=0, cluster_node_timeout=TIMEOUT_MS, cluster_give_up="never"
+    )
+    first, replaced, last = cluster.nodes
+    cluster.write_keys(20)
+    kept = [*first.string_values(), *last.string_values()]
+    replaced.swap_disk()
+    assert first.call("CLUSTER", "SHAPE", 1, 1) == b"OK"
+    assert cluster.run_until_logged("no running node has the data", 20)
+    cluster.run(2)
+    for node in cluster.nodes:
+        assert node.call("CONFIG", "SET", "cluster-give-up", "auto") == b"OK"
+    assert cluster.run_until_healthy(30), cluster.unsettled_reason()
+    assert cluster.missing_keys(kept) == []
