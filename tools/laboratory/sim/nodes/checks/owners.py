@@ -261,7 +261,10 @@ class SlotOwnerChecks:
     def _slot_that_entitles(self, node: Node, tag: str) -> int:
         """Return the slot that a node must own in order to serve a tag."""
         opened = self._open_slots.get(tag)
-        for slot in () if opened is None else (opened.source_anchor, opened.target_anchor):
+        anchors = () if opened is None else (opened.source_anchor, opened.target_anchor)
+        # A node that has changed shards is still listed as a rival in its former shard.
+        shard_id = node.gossip_state.myself.shard_id
+        for slot in sorted(anchors, key=lambda each: self._owners[each].shard_id != shard_id):
             if node.node_id in (self._owners[slot].node_id, *self._owners[slot].rivals):
                 return slot
         return TRACKED_SLOTS[tag]
