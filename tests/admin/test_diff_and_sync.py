@@ -76,7 +76,7 @@ class _ConfigStubConnection(Connection):
 
 @pytest.mark.slow
 def test_diff_ignores_size_that_both_nodes_compute_automatically() -> None:
-    with new_cluster("clustrio", primaries=2, replicas=0, node_timeout_ms=8000) as cluster:
+    with new_cluster("clustrio", primaries=1, replicas=1, node_timeout_ms=8000) as cluster:
         first = cluster.nodes[0]
 
         def different_names() -> list[str]:
