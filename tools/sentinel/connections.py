@@ -10,7 +10,7 @@ import trio
 
 from ...node.client.channel import encode
 from ...node.config.syntax import decode_lossless, encode_lossless
-from ...node.runtime.system.tls import TlsContexts, dial
+from ...node.runtime.system.tls import TlsContexts, TlsStream, dial
 from .core import messages
 from .core.state import Instance, is_ip
 
@@ -46,7 +46,7 @@ class InstanceConnection:
         with self.cancel_scope, contextlib.suppress(*_CONNECTION_ERRORS):
             stream = await dial(host, self._connect_request.port, contexts, source=source)
             try:
-                plain: Any = getattr(stream, "transport_stream", stream)
+                plain: Any = stream.transport if isinstance(stream, TlsStream) else stream
                 if not is_ip(host):
                     self._send_event_to_core(
                         messages.HostResolved(host, plain.socket.getpeername()[0])

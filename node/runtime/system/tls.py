@@ -190,7 +190,7 @@ class TlsStream(trio.abc.Stream):
     """
 
     def __init__(self, transport: trio.abc.Stream, codec: TlsCodec) -> None:
-        self._transport, self.codec = transport, codec
+        self.transport, self.codec = transport, codec
         # Data may have arrived together with the end of the handshake.
         self._unread_plaintext = codec.decrypt(b"")
 
@@ -199,7 +199,7 @@ class TlsStream(trio.abc.Stream):
         if self._unread_plaintext or self.codec.is_at_eof:
             await trio.lowlevel.checkpoint()
         while not (self._unread_plaintext or self.codec.is_at_eof):
-            if not (ciphertext := await self._transport.receive_some()):
+            if not (ciphertext := await self.transport.receive_some()):
                 break
             self._unread_plaintext = self.codec.decrypt(bytes(ciphertext))
         data = self._unread_plaintext[:max_bytes]
@@ -214,15 +214,15 @@ class TlsStream(trio.abc.Stream):
             ciphertext = self.codec.encrypt(memoryview(data))
         except OSError as failure:
             raise trio.BrokenResourceError(str(failure)) from failure
-        await self._transport.send_all(ciphertext)
+        await self.transport.send_all(ciphertext)
 
     async def wait_send_all_might_not_block(self) -> None:
         """Wait until the socket is writable."""
-        await self._transport.wait_send_all_might_not_block()
+        await self.transport.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
         """Close the socket."""
-        await self._transport.aclose()
+        await self.transport.aclose()
 
 
 async def wrap_incoming(stream: trio.abc.Stream, contexts: TlsContexts) -> TlsStream:
