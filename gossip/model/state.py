@@ -162,6 +162,8 @@ class Node(NodeHeartbeatFields):
     data_received_at: int | None = None
     #: When the node last replied to us directly on the outbound link, or 0 if it never has.
     replied_to_us_at: int = 0
+    #: When `fencing` last saw it receive our replication stream.
+    replicated_us_at: int = 0
     #: Whether the node reports the cluster state as ok.
     reports_cluster_ok: bool = True
     #: When the node was flagged FAIL. None if the flag was only loaded from nodes.conf (see

@@ -161,9 +161,18 @@ def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
     """Return whether a node could be elected in place of this primary.
 
     Its role and health don't matter, because our view of them may be outdated. Behind a partition,
-    a failed replica can recover, and a former primary can become a replica.
+    a failed replica can recover, and a former primary can become a replica. A new replica can also
+    sync before its role arrives on the bus.
     """
-    return succession.is_in_own_shard(state, node) and not node.slot_mask
+    may_follow_us = node.replicated_us_at > node.replied_to_us_at
+    return (may_follow_us or succession.is_in_own_shard(state, node)) and not node.slot_mask
+
+
+def _record_replication_links(turn: GossipTurn) -> None:
+    """Remember which nodes replicate this primary, because a partition may close their links."""
+    for node in turn.state.other_members():
+        if not node.slot_mask and turn.local_data.replica_silence_ms(node.node_id) is not None:
+            node.replicated_us_at = turn.now
 
 
 def _failover_candidates(state: ClusterState) -> list[Node]:
@@ -180,6 +189,7 @@ def _update_fencing(turn: GossipTurn) -> None:
     if fence.election_seen_at is not None and _have_voters_ruled_out_successor(state):
         fence.election_seen_at = None
     fence.last_checked_epoch = state.current_epoch
+    _record_replication_links(turn)
     replicas = _failover_candidates(state)
     contact_at = min((replica.replied_to_us_at for replica in replicas), default=now)
     if contact_at < now - _HEALTHY_REPLICA_SILENCE_MAX_MS and fence.election_seen_at is None:

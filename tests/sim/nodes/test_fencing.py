@@ -158,3 +158,19 @@ def test_primary_holds_writes_if_it_missed_that_its_predecessor_became_its_repli
     cluster.isolate(primary)
     cluster.run(0.6)
     assert isinstance(primary.call("SET", "b", "late"), Exception)
+
+
+def test_primary_holds_writes_if_its_new_replica_has_synced_without_announcing_its_role(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 1, 0, cluster_node_timeout=4000, repl_diskless_sync_delay=0)
+    primary, *_, replica = cluster.nodes
+    cluster.hold_packets(replica, primary, 10, is_bus=True)
+    cluster.replicate(replica, primary)
+    Workload(cluster, ["b"])
+    cluster.run(1)
+    assert "b" in replica.string_values()
+    cluster.reset_non_bus_connections(primary, replica)
+    cluster.isolate(primary)
+    cluster.run(0.6)
+    assert isinstance(primary.call("SET", "b", "late"), Exception)
