@@ -25,7 +25,7 @@ from ..system.disk import Disk
 from ..system.world import START_UNIX_TIME_S, Process
 from . import stored_writes
 from .report import ViolationReporter
-from .stored_writes import TRACKED_TAGS
+from .stored_writes import TRACKED_SLOTS, TRACKED_TAGS
 
 REGISTER_TTL_S: Final = 100_000
 #: How long after a disk fault a node's AOF may still lag behind its memory.
@@ -207,7 +207,10 @@ class WriteLedger:
         If they return before the next `check_aof`, the AOFs have to store them again, and need as
         much time for that as for new writes.
         """
-        kept = set().union(*(stored_writes.tokens_in_memory(primary, tag) for tag in TRACKED_TAGS))
+        # The keys of a discarded slot are still in memory when their deletion starts.
+        discarded = primary.server_state_machine.keyspace.discarded_slots
+        tags = (tag for tag, slot in TRACKED_SLOTS.items() if slot not in discarded)
+        kept = set().union(*(stored_writes.tokens_in_memory(primary, tag) for tag in tags))
         for node in (primary, *primary.replicas):
             for _, held in self._writes_at_past_aof_checks[node.process]:
                 held.intersection_update(kept)

@@ -1,4 +1,4 @@
-"""The simulator's checks of slot owners accept correct behavior."""
+"""The simulator's invariant checks accept correct behavior."""
 
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
@@ -6,6 +6,8 @@ from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
 
 from .conftest import SimulatedClusterFactory
+from .durable import durable
+from .test_failover_after_migration import migrate
 
 
 def start_owner_checks(cluster: Cluster) -> SlotOwnerChecks:
@@ -34,3 +36,24 @@ def test_target_of_open_slot_may_serve_it_although_it_was_once_replaced_in_the_s
     promote(target, checks)
     assert checks.open_slot("{b}", source, target) is not None
     assert checks.reply_loss_cause(target, "{b}key", cluster.now, is_write=False) is None
+
+
+def test_aof_gets_time_to_sync_a_slot_that_left_and_returned_between_two_checks(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 2, 1)
+    ledger = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.DURABLE)).ledger
+    node, other = cluster.owner_of_key("{b}"), cluster.owner_of_key("{a}")
+    assert cluster.call("SET", "{b}key", "<00001>") == b"OK"
+    ledger.add(b"<00001>", "{b}key", node, None)
+    ledger.check_writes_in_memory(node)
+    ledger.check_aof(node)
+    cluster.run(2)
+    migrate(node, other)
+    assert cluster.run_until(lambda: not node.string_values(), 1)
+    node.call("BGREWRITEAOF")
+    cluster.run(0.5)
+    migrate(other, node)
+    assert cluster.run(1, node.string_values)
+    ledger.check_aof(node)
+    assert not cluster.log_lines_containing("violation")
