@@ -3,6 +3,7 @@
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
+from clustrio.tools.laboratory.sim.nodes.episodes import _is_healthy
 from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
 
 from .conftest import SimulatedClusterFactory
@@ -57,3 +58,17 @@ def test_aof_gets_time_to_sync_a_slot_that_left_and_returned_between_two_checks(
     assert cluster.run(1, node.string_values)
     ledger.check_aof(node)
     assert not cluster.log_lines_containing("violation")
+
+
+def test_calm_episodes_wait_for_a_replica_whose_link_to_its_rebooted_primary_is_half_open(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, cluster_node_timeout=1000, repl_diskless_sync_delay=0)
+    primary, replica = cluster.nodes
+    cluster.hold_packets(replica, primary, 4, is_bus=False)
+    primary.power_off()
+    primary.start()
+    cluster.run(3)
+    assert replica.server_state_machine.replication.is_link_up
+    assert not all(map(_is_healthy, cluster.nodes))
+    assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 5)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Final, TypeVar
 
+from .....node.cluster.replicas import is_replication_link_of
 from .....node.protocol_events import PersistenceStep
 from ..verdict import NotConverged, Violation
 from .checks.all import InvariantChecks
@@ -650,6 +651,12 @@ def _is_healthy(node: Node) -> bool:
     """Return whether a node serves, and has working links to all nodes that it has heard of."""
     state = node.gossip_state
     has_links = all(other.is_linked and not other.is_failing for other in state.other_nodes())
+    # After its primary's machine has rebooted, a replica may still regard the old link as up.
+    peers = node.server_state_machine.replication.replicas
+    has_links &= all(
+        any(is_replication_link_of(peer, replica) for peer in peers)
+        for replica in state.replicas_of(state.myself)
+    )
     is_idle = (
         state.manual_failover is None and not node.shard.slots.migrations.is_any_migration_active
     )
