@@ -86,10 +86,12 @@ class NodePlannerHost:
         machine = config.cluster_machine or config.host_name
         key_count, members = self._cluster.total_key_count(), self._cluster.shard_members
         set_aside = self._persistence.set_aside_files.paths()
+        # A handover needs a majority, which may only return once the planner replaces a lost voter.
+        can_finish_handover = state.slot_record.has_handover and state.has_quorum
         # Replicas must receive the deletions of moved keys before they leave an emptied shard.
         is_moving = (
             self._migration.is_migrating
-            or (state.myself.is_primary and state.slot_record.has_handover)
+            or (state.myself.is_primary and can_finish_handover)
             or self._cluster.slot_trimmer.pending_slot_count > 0
         )
         report = NodeReport(

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from clustrio.slots.hashing import key_slot
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.admin.rdb_reader import RdbFile
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
@@ -404,3 +405,23 @@ def test_replacement_node_stays_free_for_lost_slots_until_the_loss_is_accepted(
         assert node.call("CONFIG", "SET", "cluster-give-up", "auto") == b"OK"
     assert cluster.run_until_healthy(30), cluster.unsettled_reason()
     assert cluster.missing_keys(kept) == []
+
+
+@pytest.mark.parametrize("field", ["incoming_slots", "release", "gains"])
+def test_handover_that_has_lost_its_majority_does_not_block_the_replacement_of_its_peer(
+    simulate: SimulatedClusterFactory, tmp_path: Path, field: str
+) -> None:
+    cluster = simulate(shards=2, replicas=0, cluster_node_timeout=TIMEOUT_MS, appendfsync="always")
+    source, target = cluster.owner_of_key("b"), cluster.owner_of_key("a")
+    survivor, lost = (source, target) if field == "release" else (target, source)
+    keys, slot = cluster.write_keys(3, "{b}"), key_slot(b"b")
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id
+    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
+    state = survivor.gossip_state
+    assert cluster.run(2, lambda: getattr(state.slot_record, field) and target.string_values())
+    lost.swap_disk()
+    survivor.restart()
+    assert cluster.run_until(lambda: lost.is_loaded and lost.gossip_state.myself.slot_mask, 30)
+    assert cluster.run_until(lambda: not survivor.has_unfinished_migration, 30)
+    cluster.run(2)
+    assert set(cluster.missing_keys(keys)) == restorable_keys(survivor, tmp_path)
