@@ -72,3 +72,16 @@ def test_calm_episodes_wait_for_a_replica_whose_link_to_its_rebooted_primary_is_
     assert replica.server_state_machine.replication.is_link_up
     assert not all(map(_is_healthy, cluster.nodes))
     assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 5)
+
+
+def test_calm_episodes_wait_for_a_replication_stream_that_a_partition_left_in_tcp_backoff(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, cluster_node_timeout=1000, repl_diskless_sync_delay=0)
+    primary, replica = cluster.nodes
+    cluster.isolate(replica)
+    assert primary.call("SET", "key", "value") == b"OK"
+    cluster.run(7)
+    cluster.heal()
+    assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 10)
+    assert "key" in replica.string_values()

@@ -21,6 +21,7 @@ from .faults import FAULT_DESCRIPTIONS, FaultInjector
 from .load import ClientLoad
 from .operators import OperatorStep, SlotMigrationOperator
 from .swarm import ClusterKind, Settings
+from .system.tcp import Socket
 from .system.world import FirewallAction
 from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
 
@@ -656,6 +657,12 @@ def _is_healthy(node: Node) -> bool:
     has_links &= all(
         any(is_replication_link_of(peer, replica) for peer in peers)
         for replica in state.replicas_of(state.myself)
+    )
+    sockets = (file for file in node.process.files.values() if isinstance(file, Socket))
+    has_links &= not any(
+        each.is_awaiting_retransmission and each.remote_address[0] in node.world.hosts
+        for each in sockets
+        if not each.is_cluster_bus_connection
     )
     is_idle = (
         state.manual_failover is None and not node.shard.slots.migrations.is_any_migration_active

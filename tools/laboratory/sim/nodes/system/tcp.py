@@ -240,6 +240,11 @@ class Socket(Pollable):
 
     read, write = recv, send
 
+    @property
+    def is_awaiting_retransmission(self) -> bool:
+        """Whether data was lost, and is delayed even if the network has recovered since."""
+        return bool(self._outbox) and self._backoff_s > _DATA_BACKOFF_RANGE_S[0]
+
     def is_ack_overdue(self, seconds: float) -> bool:
         """Return whether data is in flight, and nothing was acknowledged for some time."""
         is_in_flight = bool(self._outbox) or self._backoff_s > _DATA_BACKOFF_RANGE_S[0]
