@@ -306,7 +306,10 @@ class Cluster:
             self._foreign_key_check_due_ms = None
             return
         unassigned_slots = tuple(slot for slot in filled_slots if table.owner(slot) is None)
-        if unassigned_slots:
+        if is_ours and self.core.view.slot_owners.keys() - {my_id}:
+            # Another shard may serve these slots without claiming them (see `open_slots`).
+            self._outdated_slots.update(set(unassigned_slots).difference(table.importing))
+        elif unassigned_slots:
             log.notice(
                 f"Found keys in {len(unassigned_slots)} unassigned slots. Taking responsibility "
                 "for them."

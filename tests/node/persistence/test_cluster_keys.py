@@ -47,7 +47,7 @@ def test_loaded_keys_of_foreign_slots_are_kept_unless_node_wrote_the_rdb(
     machine = node.machine
     cluster.reconcile_loaded_keys(facts)
     table = cluster.routing_state.table
-    assert table.owner(key_slot(UNASSIGNED_SLOT_KEY)) == MY_ID
+    assert table.owner(key_slot(UNASSIGNED_SLOT_KEY)) == (MY_ID if is_kept else None)
     assert table.importing == ({key_slot(FOREIGN_SLOT_KEY): OTHER_ID} if is_kept else {})
     assert table.owner(key_slot(FOREIGN_SLOT_KEY)) == OTHER_ID
     # The cluster has been healthy for a long time.

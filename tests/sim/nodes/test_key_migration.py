@@ -306,3 +306,25 @@ def test_target_that_gives_its_last_slot_to_an_empty_primary_keeps_imported_keys
     cluster.run(1)
     assert target.is_primary
     assert cluster.missing_keys([KEY]) == []
+
+
+@pytest.mark.parametrize("origin", ["imported", "left over"])
+def test_restarted_node_does_not_claim_a_withheld_slot_in_which_it_has_keys(
+    simulate: SimulatedClusterFactory, origin: str
+) -> None:
+    """The slot appears unassigned until the source's successor has heard from the target."""
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, appendfsync="always")
+    source, target, _, successor = cluster.nodes
+    _, unmoved_key = cluster.write_keys(2, "{b}")
+    move_one_key(source, target)
+    if origin == "left over":
+        close_slot(target)
+    cluster.cut([target], [successor])
+    assert successor.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert cluster.run_until(lambda: target.gossip_state.owner_of(SLOT) is None, 2)
+    cluster.run(0.3)
+    target.restart()
+    assert not cluster.run_until(lambda: target.owns_key(KEY), 1)
+    cluster.heal()
+    cluster.run(4)
+    assert cluster.missing_keys([unmoved_key]) == []
