@@ -37,14 +37,16 @@ class Costs:
     expiry_bytes: float
     #: The memory of an empty node.
     empty_node_bytes: float
-    #: The CPU time of a GET.
+    #: The CPU time of a GET with TLS and an ACL user.
     read_us: float
-    #: The CPU time of a SET with one replica.
+    #: The CPU time of such a SET, with an AOF and one replica.
     write_us: float
     #: The throughput of a full sync.
     full_sync_bytes_per_s: float
     #: The throughput of slot migration.
     migration_bytes_per_s: float
+    #: The memory per byte of names and values. It exceeds 1 because allocations are rounded up.
+    payload_factor: float = 1.0
 
 
 #: Costs for a back-of-the-envelope estimate, in which only values take space.
@@ -127,7 +129,8 @@ def compute_sizing(
 ) -> Sizing:
     """Return the smallest sufficient cluster, with `replicas_per_primary` replicas per primary."""
     payload = workload.key_name_bytes + workload.value_bytes
-    per_key = payload + costs.key_bytes + workload.expiring_share * costs.expiry_bytes
+    overhead = costs.key_bytes + workload.expiring_share * costs.expiry_bytes
+    per_key = payload * costs.payload_factor + overhead
     uncompressed_bytes = workload.key_count * per_key
     data_bytes = uncompressed_bytes / workload.compression_ratio
     busy_us = workload.reads_per_s * costs.read_us + workload.writes_per_s * costs.write_us

@@ -1,14 +1,16 @@
 """Measures a node's resource usage: `python -m clustrio.tools.dev.capacity_costs`.
 
 It updates `measured.toml`. Run it on an idle machine after changing the data structures or the
-request path.
+request path, and after the `production` benchmark, whose results it uses.
 """
 
 import platform
 import sys
-import time
-from collections.abc import Sequence
-from statistics import median
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import linear_regression, median
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import attrs
@@ -17,17 +19,21 @@ from ... import __version__
 from ..capacity.model import Costs
 from ..local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from . import REPOSITORY_ROOT
-from .bench.measure import pin_to_cpu, reserve_server_cpu, run_workload_without_setup
-from .bench.migration import MigrationSize, measure_moves, move_atomically
+from .bench.measure import reserve_server_cpu
+from .bench.production.dataset import VALUE_BYTES, key_of
+from .bench.production.operations import REPLICA_COUNT, SHARD_COUNT
+from .bench.production.section import FULL_SCALE
+from .bench.results import RESULTS_PATH, read_results
 from .bench.servers import CLUSTRIO
-from .bench.workloads import Workload
+from .bench.settings.deployment import Deployment
+from .bench.settings.scenarios import PRODUCTION_WORKLOAD, Scenario
+from .bench.settings.section import write_certificates
 
 MEASURED_COSTS_PATH: Final = REPOSITORY_ROOT / "tools" / "capacity" / "measured.toml"
 _KEY_BYTES: Final = 16
 _VALUE_BYTES: Final = 64
 _BATCH_SIZE: Final = 1000
 _KEY_COUNT: Final = 500_000
-_READY_TIMEOUT_S: Final = 120.0
 
 
 def _set_request(index: int, *, expires: bool) -> bytes:
@@ -58,67 +64,59 @@ def _measure_memory(*, expires: bool) -> tuple[float, float]:
         return empty, (server.rss_bytes() - empty) / _KEY_COUNT
 
 
-def _cpu_us_per_request(server: ServerProcess, command: tuple[str, ...]) -> float:
-    workload = Workload(command[0], command, 50, 1, 100_000, ())
-    return run_workload_without_setup(server, workload, scale=1.0)["cpu_us"]
+def _measure_read_and_write_us() -> tuple[float, float]:
+    """Return the CPU time of a busy primary per read and per write, with production settings."""
+    assert PRODUCTION_WORKLOAD.occasionally is not None
+    request, reply = PRODUCTION_WORKLOAD.occasionally
+    reads = attrs.evolve(PRODUCTION_WORKLOAD, occasionally=None)
+    writes = attrs.evolve(reads, requests=request, replies=reply)
+    with TemporaryDirectory() as directory, ExitStack() as stack:
+        write_certificates(Path(directory))
+        deployment = Deployment(
+            stack, CLUSTRIO_SERVER_COMMAND, reads.peer, Path(directory), reserve_server_cpu()
+        )
+
+        def cpu_us(scenario: Scenario) -> float:
+            return median(deployment.run(scenario, depth=1, scale=3)["cpu_us"] for _ in range(3))
+
+        return cpu_us(reads), cpu_us(writes)
 
 
-def _send_inline_command(server: ServerProcess, *args: str) -> bytes:
-    with server.connect() as connection:
-        connection.sendall(" ".join(args).encode() + b"\r\n")
-        return connection.recv(65536)
-
-
-def measure_costs() -> Costs:
-    """Take all measurements, which takes about a minute."""
-    processor = reserve_server_cpu()
-    empty, plain = _measure_memory(expires=False)
-    _, expiring = _measure_memory(expires=True)
-    # Otherwise the primary waits five seconds for more replicas.
-    no_sync_delay = ("--repl-diskless-sync-delay", "0")
-    with (
-        ServerProcess(CLUSTRIO_SERVER_COMMAND, no_sync_delay) as primary,
-        ServerProcess(CLUSTRIO_SERVER_COMMAND) as replica,
-    ):
-        pin_to_cpu(primary, processor)
-        _fill_with_keys(primary, _KEY_COUNT, expires=False)
-        started_s = time.monotonic()
-        _send_inline_command(replica, "REPLICAOF", "127.0.0.1", str(primary.port))
-        while b"master_link_status:up" not in _send_inline_command(replica, "INFO", "replication"):
-            if time.monotonic() - started_s > _READY_TIMEOUT_S:
-                raise TimeoutError("the replica didn't finish its full sync")
-            time.sleep(0.02)
-        full_sync_s = time.monotonic() - started_s
-        read_us = _cpu_us_per_request(primary, ("GET", "key:__rand_int__"))
-        write_us = _cpu_us_per_request(primary, ("SET", "key:__rand_int__", "x" * _VALUE_BYTES))
+def measure_costs(production: Mapping[str, float]) -> Costs:
+    """Take the measurements, and combine them with the totals of the production run."""
+    empty, small_key_bytes = _measure_memory(expires=False)
+    _, expiring_key_bytes = _measure_memory(expires=True)
+    read_us, write_us = _measure_read_and_write_us()
+    node_count = SHARD_COUNT * (1 + REPLICA_COUNT)
+    shard_bytes = production["initial_memory_mb"] * 2**20 / node_count - empty
+    large_key_bytes = shard_bytes * SHARD_COUNT / FULL_SCALE.traffic.key_count
+    payload_factor, key_bytes = linear_regression(
+        (_KEY_BYTES + _VALUE_BYTES, len(key_of(FULL_SCALE.traffic.key_count)) + VALUE_BYTES),
+        (small_key_bytes, large_key_bytes),
+    )
+    migrated_bytes = shard_bytes * SHARD_COUNT / (SHARD_COUNT + 1)
     return Costs(
         version=__version__,
         machine=f"{platform.machine()}, Python {platform.python_version()}",
-        key_bytes=round(plain - _KEY_BYTES - _VALUE_BYTES),
-        expiry_bytes=round(expiring - plain),
+        key_bytes=round(key_bytes),
+        expiry_bytes=round(expiring_key_bytes - small_key_bytes),
         empty_node_bytes=round(empty),
         read_us=round(read_us, 1),
         write_us=round(write_us, 1),
-        full_sync_bytes_per_s=round(_KEY_COUNT * plain / full_sync_s, -6),
-        migration_bytes_per_s=round(_migration_bytes_per_s(plain), -6),
+        full_sync_bytes_per_s=round(shard_bytes / production["replace_duration_s"], -6),
+        migration_bytes_per_s=round(migrated_bytes / production["add_duration_s"], -6),
+        payload_factor=round(payload_factor, 2),
     )
-
-
-def _migration_bytes_per_s(bytes_per_key: float) -> float:
-    """Return the migration speed in bytes of memory per second, with an active client."""
-    size = MigrationSize(keys_per_slot=50, value_bytes=_VALUE_BYTES, move_count=2)
-    moves = measure_moves({CLUSTRIO: None}, move_atomically, size)
-    seconds = median(move.metrics["move_s"] for move in moves)
-    return size.slot_count * size.keys_per_slot * bytes_per_key / seconds
 
 
 def main(arguments: Sequence[str]) -> int:
     if arguments:
         print("usage: python -m clustrio.tools.dev.capacity_costs", file=sys.stderr)
         return 2
+    production = read_results(RESULTS_PATH)["production"].cases[CLUSTRIO][0].metrics
     lines = [
         f"{name} = {value!r}".replace("'", '"')
-        for name, value in attrs.asdict(measure_costs()).items()
+        for name, value in attrs.asdict(measure_costs(production)).items()
     ]
     MEASURED_COSTS_PATH.write_text("\n".join(lines) + "\n", encoding="utf-8")
     print(MEASURED_COSTS_PATH.read_text(encoding="utf-8"), end="")

@@ -79,19 +79,20 @@ def encode_requests(requests: str, number: int = 0) -> bytes:
     return encode(*map(str.split, filter(None, requests.replace("#", str(number)).split("|"))))
 
 
+PRODUCTION_WORKLOAD: Final = Scenario(
+    "The production workload",
+    "GET key:#",
+    f"$1024\r\n{_LARGE_VALUE}\r\n",
+    occasionally=(f"SET key:# {_LARGE_VALUE} EX 3600", _OK),
+    fill=f"SET key:# {_LARGE_VALUE}",
+    config={"appendonly": "yes", **_CACHE, **_MIN_REPLICAS},
+    greeting="AUTH app secret",
+    peer=Peer.TLS_REPLICA,
+    uses_tls=True,
+)
 SCENARIOS: Final = (
     Scenario("GET with the defaults", *_GET),
-    Scenario(
-        "The production workload",
-        "GET key:#",
-        f"$1024\r\n{_LARGE_VALUE}\r\n",
-        occasionally=(f"SET key:# {_LARGE_VALUE} EX 3600", _OK),
-        fill=f"SET key:# {_LARGE_VALUE}",
-        config={"appendonly": "yes", **_CACHE, **_MIN_REPLICAS},
-        greeting="AUTH app secret",
-        peer=Peer.TLS_REPLICA,
-        uses_tls=True,
-    ),
+    PRODUCTION_WORKLOAD,
     Scenario(
         "GET on a replica",
         *_GET,
