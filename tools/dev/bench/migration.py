@@ -285,14 +285,6 @@ def _measure_in(
             node.call("FLUSHALL", "SYNC")
 
 
-def measure_moves(
-    servers: Mapping[str, ClusterServer], move: SlotMover, size: MigrationSize
-) -> Iterator[Sample]:
-    """Move slots back and forth in a cluster of each server, and yield a sample for each move."""
-    with _clusters(servers, 0) as clusters:
-        yield from _measure_in(clusters, move, size)
-
-
 def _cases(setup: Setup) -> Iterator[Case]:
     require_program("redis-cli", "redis-tools")
     for replicas, cases in _CASES.items():
