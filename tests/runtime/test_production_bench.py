@@ -27,7 +27,7 @@ pytestmark = pytest.mark.posix
 def _totals(load: Recording, application: Recording) -> dict[str, float]:
     """Summarize a run in which the events take up seconds 1 to 6."""
     periods = {event.name: range(second, second + 1) for second, event in enumerate(EVENTS, 1)}
-    usage = {0: {"cpu_s": 1, "busy_share": 0.5, "memory_mb": 9, "node_memory_mb": 1}}
+    usage = {0: {"cpu_s": 1, "memory_mb": 9, "node_memory_mb": 1}}
     return defaultdict(float, summarize(load, application, usage, periods, range(8)))
 
 

@@ -108,15 +108,6 @@ def test_section_without_results_is_an_error(tmp_path: Path) -> None:
         updated_pages(tmp_path, sections, {"failover": _results(1)})
 
 
-def test_new_section_is_only_published_once_it_has_results(tmp_path: Path) -> None:
-    (tmp_path / BENCHMARK_PAGE).parent.mkdir(parents=True)
-    (tmp_path / BENCHMARK_PAGE).write_text("<!-- table: conditions --><!-- end of table -->")
-    (tmp_path / "README.md").write_text("It is replaced in 9 s.")
-    sections = [evolve(_section("new", []), publish=_publish, requires_results=False)]
-    assert tmp_path / "README.md" not in updated_pages(tmp_path, sections, {})
-    assert tmp_path / "README.md" in updated_pages(tmp_path, sections, {"new": _results(1)})
-
-
 def test_interrupted_run_resumes_and_one_section_can_be_measured_again(tmp_path: Path) -> None:
     paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
     first, second = _section("a", measured), _section("b", measured)

@@ -109,5 +109,3 @@ class Section:
     publish: Callable[[SectionResults], Iterable[Publication]]
     #: Describes each guarantee that the results violate, such as a lost write. Slow isn't one.
     violations: Callable[[SectionResults], Iterable[str]] = field(default=lambda results: ())
-    #: False for a new section, whose pages only have placeholders until it is first measured.
-    requires_results: bool = True

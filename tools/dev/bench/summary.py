@@ -11,6 +11,8 @@ from .section import Table
 from .servers import CLUSTRIO, REDIS, VALKEY
 
 _SERVERS: Final = (CLUSTRIO, REDIS, VALKEY)
+#: In the `production` section, each server is a case of its own.
+_OWN_CASE: Final = ""
 
 
 @frozen
@@ -24,6 +26,7 @@ class _Metric:
 
     def cell(self, results: SectionResults, case: str, server: str) -> str:
         """Format a server's median for one case."""
+        case = server if case == _OWN_CASE else case
         if server != CLUSTRIO and not results.values(case, server, self.name):
             return "not measured"
         return self.format_value(results.median(case, server, self.name))
@@ -53,6 +56,31 @@ _METRICS: Final = (
             "The same, in pipelines of 16": "The production workload -P 16",
             "CPU per transaction with `WATCH`": "WATCH, MULTI, SET, EXEC -P 1",
         },
+    ),
+    _Metric(
+        "production",
+        "quiet_cpu_us",
+        "{:.0f} µs".format,
+        {"Production run: CPU of all nodes per request": _OWN_CASE},
+    ),
+    _Metric(
+        "production",
+        "quiet_p99_ms",
+        "{:.1f} ms".format,
+        {"Production run: p99 latency between events": _OWN_CASE},
+    ),
+    _Metric(
+        "production",
+        "add_duration_s",
+        "{:.0f} s".format,
+        {"Production run: adding a shard": _OWN_CASE},
+    ),
+    _Metric("production", "downtime_s", _format_duration, {"Production run: downtime": _OWN_CASE}),
+    _Metric(
+        "production",
+        "peak_memory_mb",
+        "{:,.0f} MB".format,
+        {"Production run: peak memory of all nodes": _OWN_CASE},
     ),
     _Metric(
         "commands",

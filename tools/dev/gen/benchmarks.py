@@ -30,7 +30,6 @@ def _conditions_table(results: Mapping[str, SectionResults]) -> Table:
 def _publications(
     sections: Sequence[Section], results: Mapping[str, SectionResults]
 ) -> Iterator[Publication]:
-    sections = [each for each in sections if each.requires_results or each.name in results]
     if missing := " ".join(each.name for each in sections if each.name not in results):
         raise MissingResultsError(
             f"{RESULTS_PATH.name} has no results for: {missing}\n"

@@ -85,12 +85,6 @@ def _usage_by_server(pids: set[int]) -> tuple[Counter[int], Counter[int]]:
     return ticks, kilobytes
 
 
-def _idle_s() -> float:
-    """Return the time for which the average CPU has been idle, or has waited for I/O."""
-    idle, waiting = map(int, Path("/proc/stat").read_bytes().split()[4:6])
-    return (idle + waiting) / os.sysconf("SC_CLK_TCK") / (os.cpu_count() or 1)
-
-
 def monitor_resources(
     cluster: RoutedCluster, clock: Callable[[], float], stop: threading.Event
 ) -> dict[int, dict[str, float]]:
@@ -99,13 +93,12 @@ def monitor_resources(
     def measure() -> tuple[Counter[int], Counter[int]]:
         return _usage_by_server({node.pid for node in list(cluster.nodes)})
 
-    usage, (counted_ticks, _), idle_s, measured_s = {}, measure(), _idle_s(), clock()
+    usage, (counted_ticks, _), measured_s = {}, measure(), clock()
     while not stop.wait(1 - clock() % 1):
-        (ticks, kilobytes), previous_idle_s, previous_s = measure(), idle_s, measured_s
-        idle_s, measured_s = _idle_s(), clock()
+        ticks, kilobytes = measure()
+        previous_s, measured_s = measured_s, clock()
         usage[int(previous_s)] = {
             "cpu_s": (ticks - counted_ticks).total() / os.sysconf("SC_CLK_TCK"),
-            "busy_share": 1 - (idle_s - previous_idle_s) / (measured_s - previous_s),
             "memory_mb": kilobytes.total() / 1024,
             "node_memory_mb": max(kilobytes.values(), default=0) / 1024,
         }

@@ -2,7 +2,6 @@
 
 import json
 import os
-import statistics
 import threading
 import time
 from collections import Counter
@@ -137,7 +136,6 @@ def summarize(
         "quiet_p99_ms": load.p99_ms(quiet),
         "quiet_lag_p99_ms": p99_ms(lag for each in quiet for lag in load.lags_s[each]),
         "quiet_cpu_us": 1e6 * quiet_cpu_s / max(1, sum(load.answered[each] for each in quiet)),
-        "quiet_busy_percent": 100 * statistics.mean(each["busy_share"] for each in quiet_usage),
         "cpu_s": sum(each["cpu_s"] for each in usage.values()),
         "initial_memory_mb": quiet_usage[0]["memory_mb"],
         "peak_memory_mb": max(each["memory_mb"] for each in usage.values()),

@@ -16,7 +16,7 @@ from .chart import draw_chart
 from .operations import EVENTS
 from .run import Scale, run_server
 
-#: The request rate should keep about half of a machine with two cores busy, including the clients.
+#: At this request rate, Clustrio's nodes use about half of a machine with two cores.
 FULL_SCALE: Final = Scale(
     shard_mb=1024, writes_per_s=200, node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS, quiet_s=4
 )
@@ -39,7 +39,6 @@ _TOTAL_LABELS: Final = {
     "retried_operations": "Manual failovers and migrations that were retried",
     "quiet_p99_ms": "p99 latency between events, in ms",
     "quiet_lag_p99_ms": "p99 of the load generator's own delay, in ms",
-    "quiet_busy_percent": "Utilization of the machine between events, in %",
     "quiet_cpu_us": "CPU time of all nodes per request between events, in µs",
     "cpu_s": "CPU time of all nodes in the whole run, in seconds",
     "initial_memory_mb": "Memory of all nodes at the start, in MB",
@@ -100,9 +99,8 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 PRODUCTION: Final = Section(
     "production",
     "resharding, failures and restarts with production settings and load",
-    40,
+    25,
     _cases,
     _publish,
     lambda results: find_violations(results.cases[CLUSTRIO][0].metrics),
-    requires_results=False,
 )
