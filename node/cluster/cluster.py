@@ -188,6 +188,8 @@ class Cluster:
         self.is_giving_up_slots = False
         #: Other nodes' slots in which this node has outdated keys that it hasn't set aside yet.
         self._outdated_slots: set[int] = set()
+        #: Unassigned slots with loaded keys, which are outdated if another node claims the slot.
+        self._slots_awaiting_owner: set[int] = set()
         #: The outdated slots that their target took while this node still had keys to migrate.
         self._half_moved_slots: set[int] = set()
         self._replication.ack_listeners.append(self.migration_steps.advance)
@@ -283,7 +285,8 @@ class Cluster:
         Unassigned slots are claimed and other nodes' slots are marked as importing, so that no keys
         are lost and they can be migrated to their owner. However, if a member of this shard wrote
         the file, keys in other nodes' slots are normally left over from a handover, and
-        the owner has newer data. They are set aside once slot ownership has settled.
+        the owner has newer data. They are set aside once slot ownership has settled. If there are
+        other shards, that file's unassigned slots keep their keys, but aren't claimed.
 
         `metadata` is the file's metadata. Not every file identifies its writer, so a node with
         `cluster-join` always sets such keys aside instead of opening slots, which would block the
@@ -308,7 +311,7 @@ class Cluster:
         unassigned_slots = tuple(slot for slot in filled_slots if table.owner(slot) is None)
         if is_ours and self.core.view.slot_owners.keys() - {my_id}:
             # Another shard may serve these slots without claiming them (see `open_slots`).
-            self._outdated_slots.update(set(unassigned_slots).difference(table.importing))
+            self._slots_awaiting_owner = set(unassigned_slots).difference(table.importing)
         elif unassigned_slots:
             log.notice(
                 f"Found keys in {len(unassigned_slots)} unassigned slots. Taking responsibility "
@@ -611,6 +614,8 @@ class Cluster:
                 table.unassign(slot)
         else:
             table.assign_all(slots, owner_id)
+            self._outdated_slots |= self._slots_awaiting_owner.intersection(slots)
+            self._slots_awaiting_owner.difference_update(slots)
         self.routing.refresh_fast_path_slots(slots)
         if not self.is_giving_up_slots:
             self.data_guard.invalidate_copies(slots)
@@ -663,6 +668,7 @@ class Cluster:
         table.migrating, table.importing = migrating, importing
         self.routing.refresh_fast_path_slots(touched | imported)
         self._outdated_slots.difference_update(importing)
+        self._slots_awaiting_owner.difference_update(importing)
 
     def _on_cluster_ok_changed(self, is_ok: bool) -> None:
         self._is_ok = is_ok
@@ -780,6 +786,7 @@ class Cluster:
         self._clients.cancel_shard_subscriptions(foreign)
         self.settler.on_demoted()
         self._outdated_slots.clear()
+        self._slots_awaiting_owner.clear()
         for listener in self.listeners:
             listener.on_demoted()
         if self._replication.lineage.shard_id == self.core.view.myself.shard_id:

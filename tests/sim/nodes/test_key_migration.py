@@ -328,3 +328,23 @@ def test_restarted_node_does_not_claim_a_withheld_slot_in_which_it_has_keys(
     cluster.heal()
     cluster.run(4)
     assert cluster.missing_keys([unmoved_key]) == []
+
+
+@pytest.mark.parametrize("has_other_owner", [False, True], ids=["unassigned", "served elsewhere"])
+def test_loaded_keys_of_unassigned_slot_are_only_outdated_once_another_node_claims_it(
+    simulate: SimulatedClusterFactory, has_other_owner: bool
+) -> None:
+    cluster = simulate.classic(0, 0, appendfsync="always")
+    node, other = cluster.nodes
+    cluster.write_keys(1, "{b}")
+    for each in cluster.nodes:
+        assert each.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
+    cluster.run(0.3)
+    node.restart()
+    assert cluster.run_until(lambda: node.is_loaded, 1)
+    if has_other_owner:
+        assert other.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
+        assert cluster.run_until(lambda: node.gossip_state.owner_of(SLOT), 1.5)
+        assert node.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
+    assert node.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
+    assert node.call("CLUSTER", "COUNTKEYSINSLOT", SLOT) == (0 if has_other_owner else 1)
