@@ -40,6 +40,9 @@ class LocalData(Protocol):
     def current_primary_silence_ms(self) -> int | None:
         """Return the time since the *current* primary last sent data; None if not synced."""
 
+    def connected_replica_ids(self) -> list[NodeId]:
+        """Return the IDs of the known nodes that receive this node's replication stream."""
+
     def replica_silence_ms(self, node_id: NodeId) -> int | None:
         """Return how long a replica's replication link has been silent, or None without a link."""
 

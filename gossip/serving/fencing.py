@@ -170,9 +170,8 @@ def _is_failover_candidate(state: ClusterState, node: Node) -> bool:
 
 def _record_replication_links(turn: GossipTurn) -> None:
     """Remember which nodes replicate this primary, because a partition may close their links."""
-    for node in turn.state.other_members():
-        if not node.slot_mask and turn.local_data.replica_silence_ms(node.node_id) is not None:
-            node.replicated_us_at = turn.now
+    for node_id in turn.local_data.connected_replica_ids():
+        turn.state.nodes[node_id].replicated_us_at = turn.now
 
 
 def _failover_candidates(state: ClusterState) -> list[Node]:

@@ -79,7 +79,7 @@ from .interfaces import ClusterListener, ClusterRuntime, Planning
 from .migration_steps import MigrationSteps
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
 from .record_stream import RecordStream
-from .replicas import find_member_at, is_replication_link_of
+from .replicas import find_member_at, is_replication_link_of, nodes_of_replication_link
 from .routing import Routing
 from .settling import Settler
 from .topology_replies import TopologyReplies
@@ -254,6 +254,11 @@ class Cluster:
         replication = self._replication
         silence_ms = max(0, self._context.clock.unfrozen_now_ms - replication.last_primary_io_ms)
         return silence_ms if replication.is_synced else None
+
+    def connected_replica_ids(self) -> list[NodeId]:
+        """Return the IDs of the known nodes that receive this node's replication stream."""
+        view, peers = self.core.view, self._replication.replicas
+        return [node.node_id for peer in peers for node in nodes_of_replication_link(view, peer)]
 
     def replica_silence_ms(self, node_id: NodeId) -> int | None:
         """Return how long a replica's replication link has been silent, or None without a link."""

@@ -14,6 +14,13 @@ def is_replication_link_of(peer: ConnectedReplica, node: Node) -> bool:
     return node.ip == peer.ip and peer.port in (node.port, node.pport)
 
 
+def nodes_of_replication_link(state: ClusterView, peer: ConnectedReplica) -> list[Node]:
+    """Return the members that match a link. This only scans them if the peer has reported no ID."""
+    node_id = peer.cluster_node_id
+    nodes = [state.find_member(node_id)] if node_id else state.other_members()
+    return [node for node in nodes if node is not None and is_replication_link_of(peer, node)]
+
+
 def find_member_at(state: ClusterView, host: str, port: int) -> Node | None:
     """Return the member that has this address as its plaintext or TLS address, if any."""
     members = [

@@ -29,6 +29,9 @@ class EmptyDataStub:
     def history_tip(self) -> BranchTip:
         return NO_TIP
 
+    def connected_replica_ids(self) -> list[str]:
+        return []
+
     def replica_silence_ms(self, node_id: str) -> None:
         return None
 

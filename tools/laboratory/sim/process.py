@@ -134,6 +134,10 @@ class Process(Peer):
         """
         return self.primary_link_down_or_idle_ms()
 
+    def connected_replica_ids(self) -> list[NodeId]:
+        """Return no IDs, because a primary in the model relies on the bus."""
+        return []
+
     def replica_silence_ms(self, node_id: NodeId) -> int | None:
         """Return None. The model has no replica acknowledgments, so a primary relies on the bus."""
         return None
