@@ -398,13 +398,7 @@ def _has_enough_votes(turn: GossipTurn, election: Election, primary: Node) -> bo
     `open_slots`). It then denies its vote, but the other voters can't detect the conflict.
     """
     state = turn.state
-    successor_ids = {
-        owner.node_id
-        for owner in state.slot_owners.values()
-        if owner.shard_id == primary.shard_id
-        and owner.config_epoch > primary.config_epoch
-        and not owner.is_confirmed_failed
-    }
+    successor_ids = state.successor_ids(primary)
     has_majority = len(election.votes) >= max(election.quorum, state.quorum)
     return has_majority and successor_ids <= election.votes
 

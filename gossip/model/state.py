@@ -333,6 +333,16 @@ class ClusterView:
         found = [node for node in self.nodes.values() if node.replica_of == primary.node_id]
         return sorted(found, key=lambda node: node.node_id)
 
+    def successor_ids(self, primary: Node) -> set[NodeId]:
+        """Return the IDs of the newer slot owners in a primary's shard, except for failed ones."""
+        return {
+            owner.node_id
+            for owner in self.slot_owners.values()
+            if owner.shard_id == primary.shard_id
+            and owner.config_epoch > primary.config_epoch
+            and not owner.is_confirmed_failed
+        }
+
     # ---- slots ----
 
     def owner_of(self, slot: int) -> Node | None:

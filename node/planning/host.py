@@ -319,7 +319,24 @@ class NodePlannerHost:
                 self._step_error = answer.error_message
                 return
 
+    def _may_successor_withhold_slots(self, lost_primary_id: str) -> bool:
+        """Return whether a promoted sibling may serve more slots than it claims (see `open_slots`).
+
+        A member counts as changing its slots while its status disagrees with its claim.
+        """
+        state = self._gossip_state
+        lost = state.find_member(lost_primary_id)
+        settled_ids = {
+            node.node_id
+            for node in self.cluster_members
+            if node.is_up and not node.self_report.is_changing_slots_or_role
+        }
+        return lost is not None and not state.successor_ids(lost) <= settled_ids
+
     def _take_over_lost_primary(self, lost_primary_id: str) -> None:
+        if self._may_successor_withhold_slots(lost_primary_id):
+            self._step_error = "another node of the shard may already serve the remaining slots"
+            return
         has_connected = any(
             node.primary_id == lost_primary_id and node.is_in_sync for node in self.cluster_members
         )

@@ -475,3 +475,27 @@ def test_replica_that_missed_migrating_mark_is_not_elected_for_slot_that_sibling
     assert not cluster.run_until(lambda: sibling.is_primary, 3)
     assert sibling.primary is successor
     assert cluster.missing_keys(keys) == []
+
+
+def test_planner_does_not_promote_replica_for_slot_that_sibling_withholds(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(shards=3, replicas=2, cluster_node_timeout=1000)
+    source, target = cluster.owner_of_key("b"), cluster.owner_of_key("a")
+    successor, sibling = source.replicas
+    keys = cluster.write_keys(2, "{b}")
+    cluster.run(2)
+    cluster.hold_packets(source, sibling, 5, is_bus=False)
+    keys += cluster.write_keys(2, "{b}new")
+    command = "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id
+    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
+    assert cluster.run_until(lambda: successor.gossip_state.slot_record.migrating_to, 1)
+    cluster.cut([target], [successor])
+    source.swap_disk()
+    assert cluster.run_until(lambda: successor.is_primary, 8)
+    assert cluster.run_until_logged("takes over from", 12)
+    assert not cluster.run_until(lambda: sibling.is_primary, 1)
+    cluster.heal()
+    assert cluster.run_until(lambda: sibling.primary is successor, 5)
+    cluster.run(2)
+    assert cluster.missing_keys(keys) == []
