@@ -1,5 +1,7 @@
 """The simulator's invariant checks accept correct behavior."""
 
+import pytest
+
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
@@ -85,3 +87,21 @@ def test_calm_episodes_wait_for_a_replication_stream_that_a_partition_left_in_tc
     cluster.heal()
     assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 10)
     assert "key" in replica.string_values()
+
+
+def test_connected_replica_may_replace_a_primary_that_only_served_between_two_checks(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = simulate(shards=1, replicas=1, cluster_node_timeout=1000, cluster_give_up="never")
+    primary = cluster.owner_of_key("{b}")
+    (replica,) = primary.replicas
+    checks = start_owner_checks(cluster)
+    checks.check_owners_and_rivals()
+    monkeypatch.setattr(InvariantChecks, "check_all_nodes", lambda _: None)
+    replica.restart()
+    assert cluster.run_until_healthy()
+    assert cluster.call("SET", "{b}key", "<00001>") == b"OK"
+    cause = checks.reply_loss_cause(primary, "{b}key", cluster.now, is_write=True)
+    checks._ledger.add(b"<00001>", "{b}key", primary, cause)
+    checks._give_up_never_checks.check_no_avoidable_rollback(replica, "{b}", {b"<00001>"})
+    assert not cluster.log_lines_containing("violation")

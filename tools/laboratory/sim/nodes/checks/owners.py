@@ -223,6 +223,9 @@ class SlotOwnerChecks:
         slot = self._slot_that_entitles(node, tag)
         owner = self._owners[slot]
         if node.node_id == owner.node_id:
+            if is_write:
+                # The node may stop serving again before the next inspection.
+                self._give_up_never_checks.record_serving_shard(node, tag)
             if (opened := self._open_slots.get(tag)) is not None:
                 source, target = self._sides_of(opened)
                 opened.permit_overridden_writes(source, target)
