@@ -1,11 +1,14 @@
 """The simulator's invariant checks accept correct behavior."""
 
+from typing import cast
+
 import pytest
 
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.episodes import _is_healthy
+from clustrio.tools.laboratory.sim.nodes.run import Run
 from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
 
 from .conftest import SimulatedClusterFactory
@@ -105,3 +108,13 @@ def test_connected_replica_may_replace_a_primary_that_only_served_between_two_ch
     checks._ledger.add(b"<00001>", "{b}key", primary, cause)
     checks._give_up_never_checks.check_no_avoidable_rollback(replica, "{b}", {b"<00001>"})
     assert not cluster.log_lines_containing("violation")
+
+
+def test_final_restart_waits_for_a_durable_member_whose_fsync_is_slower_than_the_quorum(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = durable(simulate, 1, 2, appendfsync="always")
+    primary = cluster.owner_of_key("{b}")
+    monkeypatch.setattr(primary.process, "random_thread_delay_s", lambda: 0.5)
+    cluster.write_keys(2, "{b}")
+    assert list(Run._differences_after_restart(cast("Run", cluster))) == []

@@ -267,6 +267,7 @@ class Run(Cluster):
         """Restart all nodes, and compare what they load with what they had."""
         self.wait_for_leftover_deletion()
         self.run(0.2)  # A replica may not have written the last commands yet.
+        self.run_until(lambda: not any(map(_has_writes_behind_fsync, self.nodes)), 5)
         before = {
             (node, tag): stored_writes.slot_contents(node, tag)
             for node in self.nodes
@@ -317,6 +318,15 @@ def _describe_error_replies(command: str, replies: Mapping[str, object]) -> Iter
     for key, reply in replies.items():
         if isinstance(reply, Exception):
             yield f"all health checks pass, but {command} {key} fails: {reply}"
+
+
+def _has_writes_behind_fsync(node: Node) -> bool:
+    """Return whether AOF writes wait for an fsync, which may have started on a slow disk.
+
+    A durable shard acknowledges such writes as soon as a quorum of other members has stored them.
+    """
+    persistence = node.server_state_machine.persistence
+    return bool(persistence.pending_fsyncs and persistence.files.aof_buffer_bytes())
 
 
 def _require_no_violations(invariant: str, violations: Iterable[str]) -> None:
