@@ -269,9 +269,24 @@ def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
         ]
     first = next((node for node in layout.nodes_not_gone if node.is_up), None)
     if gone and first is not None:
-        yield plan_with_step(
-            StepKind.FORGET, first, f"forgets the former {format_node_names(gone)}", *gone
-        )
+        reason = f"forgets the former {format_node_names(gone)}"
+        voters = _voters_needed_to_forget(layout, gone)
+        yield plan_with_step(StepKind.FORGET, first, reason, *gone, needs_consent_from=voters)
+
+
+def _voters_needed_to_forget(layout: Layout, gone: list[Member]) -> list[Member]:
+    """Return a majority of the voters if one of the nodes is a voter that may only be partitioned.
+
+    The nodes behind a partition time out one by one, so a minority briefly appears to be a
+    majority. By forgetting the first of those nodes, it could become one.
+    """
+    is_voter_in_doubt = any(
+        node.is_voter_without_slots and not is_provably_gone(layout, node) for node in gone
+    )
+    if not (is_voter_in_doubt and layout.is_voter_majority_responsive):
+        return []
+    voters = sorted(layout.voters, key=lambda node: node.availability)
+    return voters[: len(voters) // 2 + 1]
 
 
 def is_surplus_node(layout: Layout, shard: Shard, node: Member) -> bool:

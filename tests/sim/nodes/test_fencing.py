@@ -174,3 +174,16 @@ def test_primary_holds_writes_if_its_new_replica_has_synced_without_announcing_i
     cluster.isolate(primary)
     cluster.run(0.6)
     assert isinstance(primary.call("SET", "b", "late"), Exception)
+
+
+def test_half_of_the_voters_cannot_forget_a_voter_before_the_next_one_times_out(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """They would become a majority, and could serve alongside a successor in the other half."""
+    cluster = simulate(shards=2, replicas=1, cluster_node_timeout=2000, cluster_replace_after=2)
+    primaries = [node for node in cluster.nodes if node.is_primary]
+    for replica in [node for node in cluster.nodes if not node.is_primary]:
+        cluster.isolate(replica)
+        cluster.run(1.2)
+    cluster.run(4)
+    assert [len(node.gossip_state.voters) for node in primaries] == [4, 4]
