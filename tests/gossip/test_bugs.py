@@ -282,9 +282,7 @@ def serves_too_early(world: World, sim: SimNode) -> bool:
     """Return whether the primary serves right after the partition heals, although it receives no
     promises.
     """
-    world.drop = lambda sender, receiver, message: (
-        isinstance(message, messages.Pong) and message.header.granted_promise_id != 0
-    )
+    world.remove_promises("B", "C")
     world.heal()
     world.run_until(lambda: sim.core.state.has_quorum)
     return world.run_until(lambda: sim.core.state.is_ok) < TIMEOUT_MS - 200

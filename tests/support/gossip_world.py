@@ -26,7 +26,7 @@ from clustrio.gossip.model.inputs import ConfigChanged, MessageReceived
 from clustrio.gossip.model.nodes_conf import StoredCluster, StoredNode
 from clustrio.gossip.model.outputs import NodeStateChange
 from clustrio.gossip.model.state import Node
-from clustrio.gossip.protocol.messages import NO_SLOTS, Header, Message, NodeFlag
+from clustrio.gossip.protocol.messages import NO_SLOTS, Header, Message, NodeFlag, Pong
 from clustrio.tools.laboratory.sim.clock import Clocks
 from clustrio.tools.laboratory.sim.data import DataChange, Dataset
 from clustrio.tools.laboratory.sim.disk import FakeDisk
@@ -297,6 +297,16 @@ class World:
         inwards = [(self.sims[other], self.sims[name]) for other in others]
         outwards = [(target, source) for source, target in inwards] if both else []
         self.network.reject_connections(inwards + outwards, resets=True)
+
+    def remove_promises(self, *names: str) -> None:
+        """Deliver the replies of these nodes without their no-failover promises."""
+
+        def remove(message: Message) -> Message:
+            if not isinstance(message, Pong) or message.header.sender not in map(id_of, names):
+                return message
+            return attrs.evolve(message, header=attrs.evolve(message.header, granted_promise_id=0))
+
+        self.through = remove
 
     def heal(self) -> None:
         self.network.heal_all()

@@ -62,11 +62,7 @@ def test_primary_skips_rejoin_delay_with_promises_from_majority(primaries: int) 
 @pytest.mark.slow
 def test_primary_waits_rejoin_delay_with_promises_from_minority() -> None:
     world, sim = isolate_primary(5)
-    world.drop = lambda sender, receiver, message: (
-        isinstance(message, messages.Pong)
-        and message.header.granted_promise_id != 0
-        and sender in "CDE"
-    )
+    world.remove_promises("C", "D", "E")
     world.heal()
     assert measure_rejoin_delay_ms(world, sim) >= NODE_TIMEOUT_MS - 200
     assert sim.view_of("B").promise_id_granted_to_us

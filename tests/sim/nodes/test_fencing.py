@@ -187,3 +187,20 @@ def test_half_of_the_voters_cannot_forget_a_voter_before_the_next_one_times_out(
         cluster.run(1.2)
     cluster.run(4)
     assert [len(node.gossip_state.voters) for node in primaries] == [4, 4]
+
+
+def test_restarted_primary_does_not_serve_if_it_is_isolated_during_its_startup_delay(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=2000, repl_diskless_sync_delay=0)
+    primary, *_, replica = cluster.nodes
+    assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    primary.kill()
+    cluster.run(3)
+    primary.start()
+    cluster.run(0.7)
+    assert primary.gossip_state.availability.phase is Phase.REJOINING
+    cluster.isolate(primary)
+    assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "no") == b"OK"
+    assert not cluster.run_until(lambda: primary.gossip_state.is_ok, 3)
+    assert replica.is_primary
