@@ -8,6 +8,7 @@ from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.episodes import _is_healthy
+from clustrio.tools.laboratory.sim.nodes.operators import _is_migration_complete
 from clustrio.tools.laboratory.sim.nodes.run import Run
 from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
 
@@ -118,3 +119,26 @@ def test_final_restart_waits_for_a_durable_member_whose_fsync_is_slower_than_the
     monkeypatch.setattr(primary.process, "random_thread_delay_s", lambda: 0.5)
     cluster.write_keys(2, "{b}")
     assert list(Run._differences_after_restart(cast("Run", cluster))) == []
+
+
+def test_calm_episodes_wait_until_the_witness_would_vote_for_the_replica_again(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 2, 1)
+    primary = cluster.owner_of_key("b")
+    (replica,) = primary.replicas
+    replica.pause()
+    assert cluster.call("SET", "b", "value") == b"OK"
+    replica.resume()
+    assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 2)
+    primary.pause()
+    assert cluster.run_until(lambda: replica.is_primary, 5)
+
+
+def test_operator_does_not_inspect_a_target_that_is_restarting(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    _, target = simulate.classic(0, 0).nodes
+    assert _is_migration_complete("{a}", target)
+    target.restart()
+    assert not _is_migration_complete("{a}", target)

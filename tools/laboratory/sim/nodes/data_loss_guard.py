@@ -50,14 +50,10 @@ class DataLossGuard:
 
     def _keeps_quorum_without(self, node: Node) -> bool:
         """Return whether every durable shard, in every node's view, can do without one vote."""
-        nodes, config = self._cluster.nodes, node.shard.latest_shard_record
+        nodes = self._cluster.nodes
         if not all(other.is_up and other.is_loaded for other in nodes):
             return False
-        if (
-            config is not None
-            and config.witness is not None
-            and _may_be_witness_only_candidate(node)
-        ):
+        if may_be_witness_only_candidate(node):
             return False
         # While the members change, the previous record may be the last one that is committed.
         count = 1 if self._cluster.is_settled else 2
@@ -71,8 +67,11 @@ class DataLossGuard:
         return True
 
 
-def _may_be_witness_only_candidate(node: Node) -> bool:
+def may_be_witness_only_candidate(node: Node) -> bool:
     """Return whether a witness may consider this member ahead, and so vote for no other."""
+    config = node.shard.latest_shard_record
+    if config is None or config.witness is None:
+        return False
     member = (node.primary or node).shard.member
     leading = None if member is None else member.state.primary_state
     if leading is None or leading.witness_update is None or not leading.is_witness_acked:

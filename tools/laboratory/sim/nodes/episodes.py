@@ -16,6 +16,7 @@ from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_TAGS
 from .clients import PORT, SimCoroutine
 from .cluster import Cluster, Node
+from .data_loss_guard import may_be_witness_only_candidate
 from .election_episodes import ElectionEpisodes
 from .faults import FAULT_DESCRIPTIONS, FaultInjector
 from .load import ClientLoad
@@ -650,6 +651,9 @@ class FaultEpisodeRunner:
 
 def _is_healthy(node: Node) -> bool:
     """Return whether a node serves, and has working links to all nodes that it has heard of."""
+    # After a stall, a durable primary briefly runs alone, and can't be replaced in the meantime.
+    if node.shard.is_primary and may_be_witness_only_candidate(node):
+        return False
     state = node.gossip_state
     has_links = all(other.is_linked and not other.is_failing for other in state.other_nodes())
     # After its primary's machine has rebooted, a replica may still regard the old link as up.

@@ -118,13 +118,13 @@ class SlotMigrationOperator:
         while True:
             source, target = map(self._primary_owning, (opened.source_anchor, opened.target_anchor))
             if source is not None and target is not None:
-                if self._is_migration_complete(tag, target):
+                if _is_migration_complete(tag, target):
                     checks.close_slot(tag)
                     return
                 source.log_action(f"SETSLOT {tag} to {target}")
                 if (yield from self._try_migrating_keys(tag, opened, source, target)):
                     yield 10 * self._cluster.latency_s
-                    if self._is_migration_complete(tag, target):
+                    if _is_migration_complete(tag, target):
                         continue
             yield 0.3 * self._settings.node_timeout_s
 
@@ -136,21 +136,6 @@ class SlotMigrationOperator:
             if node.is_loaded and node.gossip_state.myself.slot_mask >> slot & 1
         ]
         return found[0] if len(found) == 1 else None
-
-    def _is_migration_complete(self, tag: str, target: Node) -> bool:
-        """Return whether all nodes are running, agree on the owner, and have closed the slot."""
-        for node in self._cluster.nodes:
-            if not (node.is_up and node.is_loaded):
-                return False
-            state, owner = node.gossip_state, node.gossip_state.owner_of(TRACKED_SLOTS[tag])
-            # Another slot may be open because a node has loaded a snapshot that it didn't write.
-            is_open = (
-                TRACKED_SLOTS[tag] in state.migrating_to
-                or TRACKED_SLOTS[tag] in state.importing_from
-            )
-            if is_open or owner is None or owner.node_id != target.node_id:
-                return False
-        return target.cluster_part.routing_state.is_cluster_state_ok
 
     def _setslot(self, node: Node, tag: str, *arguments: Argument) -> SimCoroutine[bool]:
         reply = yield from self._client.call_node(
@@ -221,3 +206,19 @@ class SlotMigrationOperator:
             self.is_keeping_slot_open = False
             # Requests must arrive while the slot is open.
             yield self._rng.choice([0, 0, 0.2 * self._settings.node_timeout_s**0.5])
+
+
+def _is_migration_complete(tag: str, target: Node) -> bool:
+    """Return whether all nodes are running, agree on the owner, and have closed the slot."""
+    nodes = target.cluster.nodes
+    if not all(node.is_up and node.is_loaded for node in nodes):
+        return False
+    for node in nodes:
+        state, owner = node.gossip_state, node.gossip_state.owner_of(TRACKED_SLOTS[tag])
+        # Another slot may be open because a node has loaded a snapshot that it didn't write.
+        is_open = (
+            TRACKED_SLOTS[tag] in state.migrating_to or TRACKED_SLOTS[tag] in state.importing_from
+        )
+        if is_open or owner is None or owner.node_id != target.node_id:
+            return False
+    return target.cluster_part.routing_state.is_cluster_state_ok
