@@ -455,19 +455,26 @@ def test_replica_follows_elected_sibling_that_does_not_claim_every_slot(
     assert first.primary is second or second.primary is first
 
 
+def open_slot_while_second_replica_lags(source: Node, target: Node) -> list[str]:
+    """Mark `SLOT` as migrating on the source and its first replica, and return the slot's keys."""
+    cluster, (successor, sibling) = source.cluster, source.replicas
+    keys = cluster.write_keys(2, "{b}")
+    cluster.run(2)
+    cluster.hold_packets(source, sibling, 5, is_bus=False)
+    keys += cluster.write_keys(2, "{b}new")
+    command = "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id
+    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
+    assert cluster.run_until(lambda: successor.gossip_state.slot_record.migrating_to, 1)
+    return keys
+
+
 def test_replica_that_missed_migrating_mark_is_not_elected_for_slot_that_sibling_withholds(
     simulate: SimulatedClusterFactory,
 ) -> None:
     options = {"repl_diskless_sync_delay": 0, "cluster_node_timeout": 1000, "appendonly": "no"}
     cluster = simulate.classic(2, 0, 0, **options)
     source, target, _, successor, sibling = cluster.nodes
-    keys = cluster.write_keys(2, "{b}")
-    cluster.run(1)
-    cluster.hold_packets(source, sibling, 5, is_bus=False)
-    keys += cluster.write_keys(2, "{b}new")
-    command = "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id
-    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
-    assert cluster.run_until(lambda: successor.gossip_state.slot_record.migrating_to, 1)
+    keys = open_slot_while_second_replica_lags(source, target)
     # The successor only claims the slot once the target has replied.
     cluster.hold_packets(target, successor, 1.5, is_bus=True)
     source.restart()
@@ -483,13 +490,7 @@ def test_planner_does_not_promote_replica_for_slot_that_sibling_withholds(
     cluster = simulate(shards=3, replicas=2, cluster_node_timeout=1000)
     source, target = cluster.owner_of_key("b"), cluster.owner_of_key("a")
     successor, sibling = source.replicas
-    keys = cluster.write_keys(2, "{b}")
-    cluster.run(2)
-    cluster.hold_packets(source, sibling, 5, is_bus=False)
-    keys += cluster.write_keys(2, "{b}new")
-    command = "CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id
-    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
-    assert cluster.run_until(lambda: successor.gossip_state.slot_record.migrating_to, 1)
+    keys = open_slot_while_second_replica_lags(source, target)
     cluster.cut([target], [successor])
     source.swap_disk()
     assert cluster.run_until(lambda: successor.is_primary, 8)
