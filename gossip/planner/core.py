@@ -383,7 +383,9 @@ class Planner:
             presence = NodeAvailability.UP_WITHOUT_REPORT
         else:
             report, slots = status.report, peer.slots
-            if (status.primary_id, status.slot_count) != (peer.primary_id, len(slots)):
+            # A node that withholds all its slots must not be mistaken for an idle one.
+            slot_count = len(slots | report.withheld_slots) if slots else 0
+            if (status.primary_id, status.slot_count) != (peer.primary_id, slot_count):
                 report = report._replace(is_changing_slots_or_role=True)
             # Treat the node as the owner of its slots until the bus reports a new owner.
             primary_id = peer.primary_id if slots else status.primary_id

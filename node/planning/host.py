@@ -94,6 +94,7 @@ class NodePlannerHost:
             or (state.myself.is_primary and can_finish_handover)
             or self._cluster.slot_trimmer.pending_slot_count > 0
         )
+        withheld = self._cluster.core.unadvertised_slot_mask & state.myself.slot_mask
         report = NodeReport(
             Location(_to_printable_text(config.availability_zone), _to_printable_text(machine)),
             is_in_sync=self._is_in_sync(),
@@ -117,6 +118,7 @@ class NodePlannerHost:
             is_serving=self._cluster.routing_state.is_cluster_state_ok,
             data_history=self._history_for_status(),
             full_sync_disk_error=_to_printable_text(self._cluster.data_guard.disk_error),
+            withheld_slots=SlotSet(withheld),
         )
         return LocalStatus(self._loading.is_active, self._shutdown.is_in_progress, report)
 
@@ -329,7 +331,8 @@ class NodePlannerHost:
         settled_ids = {
             node.node_id
             for node in self.cluster_members
-            if node.is_up and not node.self_report.is_changing_slots_or_role
+            if node.is_up
+            and not (node.self_report.is_changing_slots_or_role or node.self_report.withheld_slots)
         }
         return lost is not None and not state.successor_ids(lost) <= settled_ids
 

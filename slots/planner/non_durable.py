@@ -76,6 +76,11 @@ def silent_nodes_that_may_have_data(layout: Layout) -> list[Member]:
     ]
 
 
+def _nodes_withholding_slots(layout: Layout, lost: Member) -> list[Member]:
+    """Return the nodes that have inherited slots of a lost primary, but don't claim them yet."""
+    return [node for node in layout.nodes_not_gone if node.self_report.withheld_slots & lost.slots]
+
+
 def _plan_reassigning_lost_slots(layout: Layout, shard: Shard) -> Plan:
     """Return the plan for a shard when none of its known members has any of its data."""
     lost = shard.primary
@@ -85,7 +90,7 @@ def _plan_reassigning_lost_slots(layout: Layout, shard: Shard) -> Plan:
             f"only the AOF of {lost.display_name} has the data of its shard; restart that node, "
             "or accept the loss by starting an empty node with the same name",
         )
-    if holders := silent_nodes_that_may_have_data(layout):
+    if holders := silent_nodes_that_may_have_data(layout) or _nodes_withholding_slots(layout, lost):
         text = f"{format_node_names(holders)} may have the data of {lost.display_name}"
         if all(node.availability is NodeAvailability.DUE_FOR_REPLACEMENT for node in holders):
             return Plan(

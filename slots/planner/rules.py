@@ -145,6 +145,9 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
     outages = (layout.shard_rules.outage_plan(layout, shard) for shard in layout.shards.values())
     yield from filter(None, outages)
     if view.unassigned_slots:
+        if view.unassigned_slots <= _withheld_slots(layout):
+            # If their migration target is gone, their owner only claims them once it's forgotten.
+            yield from _plan_forget_nodes(layout)
         text = f"{len(view.unassigned_slots)} slots have no known owner"
         yield Plan(PlanState.BLOCKED, f"{text}; if this persists, run 'clustrio cluster fix'")
         return
@@ -222,6 +225,11 @@ def _shards_without_primary(layout: Layout) -> list[Shard]:
     return [shard for shard in shards if shard.primary.node_id in layout.gone_node_ids]
 
 
+def _withheld_slots(layout: Layout) -> SlotSet:
+    reports = (node.self_report for node in layout.nodes_not_gone)
+    return SlotSet.of(slot for report in reports for slot in report.withheld_slots)
+
+
 def _are_idle_nodes_reserved(layout: Layout, orphaned: list[Shard]) -> bool:
     """Return whether all idle nodes are needed to take lost slots once the loss is accepted.
 
@@ -267,7 +275,9 @@ def _plan_forget_nodes(layout: Layout) -> CandidatePlans:
             if node.node_id not in member_ids
             and all(is_surplus_node(layout, shard, node) for shard in serving)
         ]
-    first = next((node for node in layout.nodes_not_gone if node.is_up), None)
+    # A node that withholds slots may get no consent, because it disagrees about who owns them.
+    running = (node for node in layout.nodes_not_gone if node.is_up)
+    first = min(running, key=lambda node: bool(node.self_report.withheld_slots), default=None)
     if gone and first is not None:
         reason = f"forgets the former {format_node_names(gone)}"
         voters = _voters_needed_to_forget(layout, gone)

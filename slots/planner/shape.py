@@ -185,6 +185,8 @@ class NodeReport(NamedTuple):
     data_history: History = ()
     #: The disk error that keeps it from receiving a snapshot or from setting keys aside.
     full_sync_disk_error: str = ""
+    #: The slots that it owns, but doesn't claim because their migration target may have taken them.
+    withheld_slots: SlotSet = SlotSet()
 
 
 class Member(NamedTuple):

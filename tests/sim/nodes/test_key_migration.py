@@ -351,9 +351,6 @@ def test_loaded_keys_of_unassigned_slot_are_only_outdated_once_another_node_clai
 
 
 @pytest.mark.nightly
-@pytest.mark.xfail(
-    strict=True, reason="The planner and the source wait for each other until SETSLOT STABLE."
-)
 def test_planner_replaces_lost_target_shard_while_the_source_withholds_an_open_slot(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -367,6 +364,26 @@ def test_planner_replaces_lost_target_shard_while_the_source_withholds_an_open_s
         node.swap_disk()
     assert successor.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
     assert cluster.run_until(lambda: successor.is_primary, 3)
+    assert successor.call("CLUSTER", "SHAPE", 3, 1) == b"OK"
+    assert cluster.run_until_healthy(20), cluster.unsettled_reason()
+    assert cluster.missing_keys([unmoved_key]) == []
+
+
+def test_planner_does_not_reassign_withheld_slot_of_a_source_that_lost_its_disk(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(shards=3, replicas=1, cluster_node_timeout=1000)
+    source, target = cluster.owner_of_key("b"), cluster.owner_of_key("a")
+    (successor,) = source.replicas
+    _, unmoved_key = cluster.write_keys(2, "{b}")
+    move_one_key(source, target)
+    cluster.run(2)
+    cluster.hold_packets(target, successor, 6, is_bus=True)
+    source.swap_disk()
+    assert successor.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert not cluster.run_until_logged("without their keys", 5)
+    for node in (target, *target.replicas):
+        node.swap_disk()
     assert successor.call("CLUSTER", "SHAPE", 3, 1) == b"OK"
     assert cluster.run_until_healthy(20), cluster.unsettled_reason()
     assert cluster.missing_keys([unmoved_key]) == []
