@@ -112,12 +112,16 @@ class Link:
     node: "Node | None" = None
     meet_sent_at: int | None = None  # When this node last sent a MEET.
     unanswered_ping_count: int = 0
-    #: How many of those pings predate this node's last stall. Their replies may be just as old.
+    #: How many of those pings may have been answered before this node was replaced.
     stale_ping_count: int = 0
     #: The probe request, if this is a probe link; see `planner_transport`.
     probe_request: ProbeAddress | None = None
     peer_has_planner: bool = False  # Whether the last heartbeat on this link had HAS_PLANNER.
     peer_accepts_light_publish: bool = False  # See `Header.accepts_light_publish`.
+
+    def mark_pings_stale(self) -> None:
+        """Don't count the outstanding replies as proof that this node still has its role."""
+        self.stale_ping_count = self.unanswered_ping_count
 
 
 @define(eq=False)

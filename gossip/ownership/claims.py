@@ -147,12 +147,18 @@ def must_confirm_claim(
     """
     myself, unconfirmed = turn.state.myself, turn.state.ownership.unconfirmed_claims
     if turn.config.is_bus_authenticated or (link is not None and link is claimer.outbound_link):
-        unconfirmed.pop(claimer.node_id, None)
+        if claimer.node_id in unconfirmed and (
+            _takes_slots_from(myself, config_epoch, slots)
+            or _has_replied_since_claim(turn, claimer)
+        ):
+            del unconfirmed[claimer.node_id]
         return False
-    if not bitmap_to_mask(slots) & myself.slot_mask or config_epoch <= myself.config_epoch:
+    if not _takes_slots_from(myself, config_epoch, slots):
         return False
     if claimer.node_id not in unconfirmed:
         unconfirmed[claimer.node_id] = turn.now
+        if claimer.outbound_link is not None:
+            claimer.outbound_link.mark_pings_stale()
         turn.emit(events.ClaimUnconfirmed(claimer.node_id))
     elif turn.now - unconfirmed[claimer.node_id] > turn.config.node_timeout_ms:
         del unconfirmed[claimer.node_id]
@@ -160,6 +166,21 @@ def must_confirm_claim(
     # If there's no link yet, the ping is sent once the link is established.
     send_ping(turn, claimer)
     return True
+
+
+def _takes_slots_from(owner: Node, config_epoch: int, slots: bytes) -> bool:
+    return config_epoch > owner.config_epoch and bool(bitmap_to_mask(slots) & owner.slot_mask)
+
+
+def _has_replied_since_claim(turn: GossipTurn, claimer: Node) -> bool:
+    """Return whether a node has answered a ping that was sent after its unconfirmed claim arrived.
+
+    The reply to an earlier ping can't refute the claim, because it may predate the election.
+    """
+    link = claimer.outbound_link
+    if link is not None and not link.unanswered_ping_count:
+        return True
+    return claimer.replied_to_us_at > turn.state.ownership.unconfirmed_claims[claimer.node_id]
 
 
 def on_tick(turn: GossipTurn) -> None:

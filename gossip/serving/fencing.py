@@ -24,9 +24,10 @@ the claim (see `claims.must_confirm_claim`), and while one of its replicas stand
 
 Writes are delayed rather than rejected, because an overloaded machine causes the same silence. They
 run once contact is restored, are redirected if there's a successor, or fail with CLUSTERDOWN after
-the node timeout (see `availability`). Reads only wait once a host check could have led to a
-successor. A stall counts as lost contact, because a paused virtual machine looks dead to the other
-nodes. Durable shards use a lease instead.
+the node timeout (see `availability`). Reads only wait once a successor has been reported, or a host
+check could have led to one. From then on, only replies to new pings restore contact, because a
+delayed reply may predate the election. A stall counts as lost contact, because a paused virtual
+machine looks dead to the other nodes. Durable shards use a lease instead.
 """
 
 import heapq
@@ -101,9 +102,13 @@ def on_stall_ended(turn: GossipTurn) -> None:
     fence.role_unconfirmed_since = turn.now - _FAST_FAILOVER_REPLY_TIMEOUT_MS
     _update_fencing(turn)
     if _is_fenced(turn):
-        for link in state.links.values():
-            link.stale_ping_count = link.unanswered_ping_count
+        _require_new_replies(state)
         _ping_silent_nodes(turn, turn.now)
+
+
+def _require_new_replies(state: ClusterState) -> None:
+    for link in state.links.values():
+        link.mark_pings_stale()
 
 
 def on_vote_request(turn: GossipTurn, candidate: Node, header: Header) -> None:
@@ -294,10 +299,21 @@ def _is_fenced(turn: GossipTurn) -> bool:
     return turn.state.availability.phase is Phase.FENCED
 
 
+def _may_successor_be_serving(turn: GossipTurn) -> bool:
+    """Return whether a successor was reported, or a host check could have led to its election."""
+    state, fence = turn.state, turn.state.fencing
+    is_silent = turn.now - fence.last_contact_at >= _READ_SILENCE_LIMIT_MS
+    claimers = filter(None, map(state.find_member, state.ownership.unconfirmed_claims))
+    is_reported = any(_is_failover_candidate(state, node) for node in claimers)
+    return (is_silent or is_reported) and _may_be_replaced_early(turn)
+
+
 def _set_fenced(turn: GossipTurn, *, is_fenced: bool) -> None:
     fence = turn.state.fencing
-    is_silent = turn.now - fence.last_contact_at >= _READ_SILENCE_LIMIT_MS
-    fence.holds_reads = is_fenced and is_silent and _may_be_replaced_early(turn)
+    holds_reads = is_fenced and _may_successor_be_serving(turn)
+    if holds_reads and not fence.holds_reads:
+        _require_new_replies(turn.state)
+    fence.holds_reads = holds_reads
     if is_fenced != _is_fenced(turn):
         event = PhaseEvent.ROLE_IN_DOUBT if is_fenced else PhaseEvent.ROLE_SETTLED
         availability.report_event(turn, event)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from clustrio.gossip.model.failover_state import Phase
 from clustrio.slots.hashing import key_slot
 
 from .conftest import SimulatedClusterFactory
@@ -135,3 +136,45 @@ def test_forgotten_primary_that_returns_with_its_disk_rejects_writes(
     while cluster.run(0.5) or primary.gossip_state.myself.is_primary:
         assert isinstance(primary.call("APPEND", KEY, "x"), Exception)
         assert cluster.now < 120
+
+
+def test_reply_from_before_a_takeover_does_not_refute_the_report_of_it(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_fast_failover="no", repl_diskless_sync_delay=0)
+    primary, _, _, replica = cluster.nodes
+    cluster.hold_packets(replica, primary, 4, is_bus=True)
+    cluster.run(1.2)
+    # Only the replies that are already on their way will arrive.
+    cluster.hold_packets(replica, primary, 10, is_bus=True)
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    availability = primary.gossip_state.availability
+    assert cluster.run_until(lambda: availability.phase is Phase.FENCED, 2)
+    assert not cluster.run_until(lambda: availability.phase is Phase.SERVING, 3)
+
+
+def test_reply_from_before_an_election_does_not_release_held_writes(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0)
+    primary, voter, _, replica = cluster.nodes
+    for node in cluster.nodes[1:]:
+        cluster.hold_packets(node, primary, 3 if node is voter else 10, is_bus=True)
+    assert cluster.run_until_logged("Holding back writes", 2)
+    cluster.hold_packets(voter, primary, 10, is_bus=True)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert cluster.run_until(lambda: replica.is_primary, 1)
+    availability = primary.gossip_state.availability
+    assert not cluster.run_until(lambda: availability.phase is Phase.SERVING, 3)
+
+
+def test_primary_holds_reads_after_secondhand_report_of_takeover(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0)
+    primary, _, _, replica = cluster.nodes
+    cluster.cut([primary], [replica])
+    cluster.cut([replica], [primary])
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster.run(2)
+    assert isinstance(primary.call("GET", KEY), Exception)
