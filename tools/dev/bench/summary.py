@@ -27,8 +27,6 @@ class _Metric:
     def cell(self, results: SectionResults, case: str, server: str) -> str:
         """Format a server's median for one case."""
         case = server if case == _OWN_CASE else case
-        if server != CLUSTRIO and not results.values(case, server, self.name):
-            return "not measured"
         return self.format_value(results.median(case, server, self.name))
 
 
@@ -61,13 +59,13 @@ _METRICS: Final = (
         "production",
         "quiet_cpu_us",
         "{:.0f} µs".format,
-        {"Production run: CPU of all nodes per request": _OWN_CASE},
+        {"Production run: CPU per request in steady state": _OWN_CASE},
     ),
     _Metric(
         "production",
         "quiet_p99_ms",
         "{:.1f} ms".format,
-        {"Production run: p99 latency between events": _OWN_CASE},
+        {"Production run: p99 latency in steady state": _OWN_CASE},
     ),
     _Metric(
         "production",
@@ -87,12 +85,6 @@ _METRICS: Final = (
         "bytes_per_element",
         "{:.0f} bytes".format,
         {"Memory per key with a 64-byte value": "memory: String of 64 bytes"},
-    ),
-    _Metric(
-        "scale",
-        "resident_mb",
-        "{:.0f} MB".format,
-        {"Memory of an idle node, in a cluster of 100": "real nodes"},
     ),
     _Metric(
         "failover",

@@ -79,6 +79,7 @@ def format_entries() -> Iterator[Entry]:
             f"version {opcodes.DEFAULT_RDB_VERSION}",
             writer.NODE_ID_AUX_FIELD,
             writer.HISTORY_AUX_FIELD,
+            writer.SLOT_RECORD_AUX_FIELD,
             metadata.METADATA_AUX_FIELD,
         ],
         "AOF": [
