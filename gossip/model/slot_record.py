@@ -9,10 +9,12 @@ gives it, minus the released ones.** `node/migration/README.md` describes the pr
 """
 
 import re
+from functools import lru_cache
 from typing import Final, TypeAlias
 
 from attrs import evolve, field, frozen
 
+from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
 from ..protocol.messages import NodeId
 
@@ -20,11 +22,15 @@ from ..protocol.messages import NodeId
 RECEIPTS_MAX: Final = 16
 _ID_PATTERN: Final = re.compile(r"(?:[0-9a-z]{40})?")
 _NUMBER_PATTERN: Final = re.compile(r"[0-9]{1,20}")
+#: Converting fragmented slots takes milliseconds, and every reply to a poll lists the same ones.
+_SLOTS_CACHE_SIZE: Final = 128
+_SLOTS_TEXT_LENGTH_MAX: Final = SLOT_COUNT * len("16383,")
 
 #: Open slots in ascending order, each with the node on the other side.
 SlotMarks: TypeAlias = tuple[tuple[int, NodeId], ...]
 
 
+@lru_cache(_SLOTS_CACHE_SIZE)
 def encode_slots(mask: int) -> str:
     """Encode a slot mask as in `0-99,200`."""
     return SlotSet(mask).text().replace(" ", ",")
@@ -167,8 +173,11 @@ def marked_slots(marks: SlotMarks) -> int:
     return sum(1 << slot for slot, _ in marks)
 
 
+@lru_cache(_SLOTS_CACHE_SIZE)
 def parse_slots(text: str) -> int:
     """Decode untrusted text from `encode_slots`, or raise ValueError."""
+    if len(text) > _SLOTS_TEXT_LENGTH_MAX:
+        raise ValueError("the list of slots is too long")
     return SlotSet.of_text(text.replace(",", " ")).mask
 
 

@@ -10,7 +10,9 @@ from clustrio.gossip.model.slot_record import (
     Gain,
     Release,
     SlotRecord,
+    encode_slots,
     parse_slot_record,
+    parse_slots,
 )
 
 from ...support.gossip_world import World, id_of
@@ -74,3 +76,17 @@ def test_corrupt_slot_record_is_rejected_or_can_be_saved_and_loaded(noise: str) 
 
 def test_partly_canceled_gain_loses_its_migration_id() -> None:
     assert RECORD.without_slots(1 << 30 | 1 << 40).gains == (Gain("", 1 << 31, 5, 60),)
+
+
+def test_fragmented_slots_are_only_converted_once() -> None:
+    """Otherwise, handling the replies to a poll takes longer than the wait before its repeat."""
+    mask = sum(1 << slot for slot in range(16384) if slot % 3)
+    text = encode_slots(mask)
+    assert parse_slots(text) == mask
+    assert encode_slots(mask) is text
+    assert parse_slots(text) is parse_slots(text)
+
+
+def test_slot_list_that_is_longer_than_any_real_one_is_rejected() -> None:
+    with pytest.raises(ValueError, match="too long"):
+        parse_slots("0," * 50_000)
