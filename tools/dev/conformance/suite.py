@@ -114,6 +114,8 @@ _TIMING_PATCH_BY_TEST_FILE: Final = {
         r"sunsubscribe (\$subscribeclient)(?=\s+set channel_list)",
         r"\g<0>; \1 read",
     ),
+    # The test stops the primary without waiting for the snapshot that it should then load.
+    "tests/sentinel/tests/12-master-reboot.tcl": (r"(R \$master_id) bgsave", r"\1 save"),
 }
 #: Give the first primary 100 slots instead of 3,277, because the test moves them one by one.
 _FEWER_SLOTS_PATCH: Final = (
