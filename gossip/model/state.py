@@ -456,14 +456,23 @@ class ElectionState:
 
 
 @define(eq=False)
+class UnconfirmedClaim:
+    """A report that another node has won some of our slots; see `claims.must_confirm_claim`."""
+
+    #: When this node first asked the claimer for a confirmation.
+    asked_at: int
+    #: The mask of the lost slots that this node wasn't migrating to the claimer.
+    unexpected_slots: int = 0
+
+
+@define(eq=False)
 class OwnershipState:
     """The fields that the `ownership` package maintains."""
 
     #: Slots that this node owns, but does not claim at the moment; see `open_slots`.
     unadvertised_slots: set[int] = Factory(set)
-    #: The nodes that are said to have won our slots, and when we first asked each to confirm that.
-    #: See `claims.must_confirm_claim`.
-    unconfirmed_claims: dict[NodeId, int] = Factory(dict)
+    #: By claimer.
+    unconfirmed_claims: dict[NodeId, UnconfirmedClaim] = Factory(dict)
     epoch_reservation: EpochReservation = Factory(EpochReservation)
     epoch_collision: Collision | None = None
     poll: Poll = Factory(Poll)

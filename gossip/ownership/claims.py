@@ -33,7 +33,7 @@ from ..actions.roles import become_replica, record_role, resolve_chained_replica
 from ..elections.manual_failover import PRIMARY_EXTRA_PAUSE_MS
 from ..model import events, outputs, reasons
 from ..model.slot_record import EMPTY_RECORD
-from ..model.state import Link, Node, bitmap_to_mask, mask_to_bitmap, slots_in
+from ..model.state import Link, Node, UnconfirmedClaim, bitmap_to_mask, mask_to_bitmap, slots_in
 from ..model.storage import new_node_id
 from ..model.turn import GossipTurn
 from ..protocol.messages import Update
@@ -156,13 +156,16 @@ def must_confirm_claim(
     if not _takes_slots_from(myself, config_epoch, slots):
         return False
     if claimer.node_id not in unconfirmed:
-        unconfirmed[claimer.node_id] = turn.now
+        unconfirmed[claimer.node_id] = UnconfirmedClaim(turn.now)
         if claimer.outbound_link is not None:
             claimer.outbound_link.mark_pings_stale()
         turn.emit(events.ClaimUnconfirmed(claimer.node_id))
-    elif turn.now - unconfirmed[claimer.node_id] > turn.config.node_timeout_ms:
+    elif turn.now - unconfirmed[claimer.node_id].asked_at > turn.config.node_timeout_ms:
         del unconfirmed[claimer.node_id]
         return False
+    lost = bitmap_to_mask(slots) & myself.slot_mask
+    expected = _slots_migrating_to_claimer(turn, claimer)
+    unconfirmed[claimer.node_id].unexpected_slots |= lost & ~expected
     # If there's no link yet, the ping is sent once the link is established.
     send_ping(turn, claimer)
     return True
@@ -180,7 +183,8 @@ def _has_replied_since_claim(turn: GossipTurn, claimer: Node) -> bool:
     link = claimer.outbound_link
     if link is not None and not link.unanswered_ping_count:
         return True
-    return claimer.replied_to_us_at > turn.state.ownership.unconfirmed_claims[claimer.node_id]
+    claim = turn.state.ownership.unconfirmed_claims[claimer.node_id]
+    return claimer.replied_to_us_at > claim.asked_at
 
 
 def on_tick(turn: GossipTurn) -> None:
@@ -192,8 +196,11 @@ def on_tick(turn: GossipTurn) -> None:
         successor = _find_successor(turn, primary)
         if successor is not None:
             _follow_successor(turn, successor)
-    for claimer_id, since in list(state.ownership.unconfirmed_claims.items()):
-        if not state.myself.slot_mask or turn.now - since > 2 * turn.config.node_timeout_ms:
+    for claimer_id, claim in list(state.ownership.unconfirmed_claims.items()):
+        if (
+            not state.myself.slot_mask
+            or turn.now - claim.asked_at > 2 * turn.config.node_timeout_ms
+        ):
             del state.ownership.unconfirmed_claims[claimer_id]
 
 

@@ -101,7 +101,7 @@ def mark_importing(turn: GossipTurn, request: commands.SetSlotImporting) -> comm
     refusal = _check_can_migrate_or_import(turn, request.node_id, ownership_error)
     if refusal is not None:
         return refusal
-    if state.ownership.unconfirmed_claims:
+    if _may_have_been_replaced(turn):
         return _MAYBE_REPLACED_ERROR
     state.importing_from[slot] = request.node_id
     return _finish_setslot(turn)
@@ -169,7 +169,7 @@ def assign_owner(turn: GossipTurn, request: commands.SetSlotNode) -> commands.Co
 def _finish_import(turn: GossipTurn, request: commands.SetSlotNode) -> commands.CommandResult:
     """Take an importing slot. The other nodes only accept that from a greater config epoch."""
     state, myself, mask = turn.state, turn.state.myself, 1 << request.slot
-    if state.ownership.unconfirmed_claims:
+    if _may_have_been_replaced(turn):
         return _MAYBE_REPLACED_ERROR
     if request.is_override:
         epochs.bump_config_epoch(turn)
@@ -185,6 +185,10 @@ def _finish_import(turn: GossipTurn, request: commands.SetSlotNode) -> commands.
     turn.assign_slots(mask, myself)
     broadcast_pong(turn)
     return _finish_setslot(turn)
+
+
+def _may_have_been_replaced(turn: GossipTurn) -> bool:
+    return any(claim.unexpected_slots for claim in turn.state.ownership.unconfirmed_claims.values())
 
 
 def _check_setslot_allowed(turn: GossipTurn) -> commands.Refused | None:

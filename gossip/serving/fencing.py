@@ -203,7 +203,8 @@ def _update_fencing(turn: GossipTurn) -> None:
         turn, replicas, fence.role_unconfirmed_since
     ):
         fence.role_unconfirmed_since = None
-    unconfirmed_times = fence.role_unconfirmed_since, *state.ownership.unconfirmed_claims.values()
+    claims = state.ownership.unconfirmed_claims.values()
+    unconfirmed_times = fence.role_unconfirmed_since, *(claim.asked_at for claim in claims)
     is_overdue = any(
         since is not None and now - since >= _FAST_FAILOVER_REPLY_TIMEOUT_MS
         for since in unconfirmed_times

@@ -3,10 +3,11 @@
 import pytest
 
 from clustrio.gossip.model import commands
+from clustrio.gossip.model.inputs import MessageReceived
 from clustrio.gossip.model.outputs import DeleteKeysInSlots, SlotOwnerChanged
 from clustrio.gossip.model.state import bitmap_to_mask, mask_to_bitmap
 from clustrio.gossip.ownership.claims import on_claim
-from clustrio.gossip.protocol.messages import Ping, Update
+from clustrio.gossip.protocol.messages import Ping, Pong, Update
 
 from ...support.gossip_world import SimNode, World, header, id_of
 
@@ -145,3 +146,23 @@ def test_update_message_about_replica_marks_it_as_primary() -> None:
     sim.receive_from("B", update)
     assert sim.view_of("D").is_primary
     assert world.sims["C"].core.state.owner_of(0) is sim.view_of("D")
+
+
+@pytest.mark.parametrize("migrating_slots", [(), (0,), (0, 1)])
+def test_unconfirmed_claim_only_prevents_imports_if_no_migration_explains_it(
+    migrating_slots: tuple[int, ...],
+) -> None:
+    """`redis-cli --cluster fix` makes a node the target right after it was a source."""
+    world = World().cluster(3)
+    node = world.sims["A"]
+    for slot in migrating_slots:
+        node.run_command_ok(commands.SetSlotMigrating(slot, id_of("B")))
+    link = node.view_of("B").inbound_link
+    assert link is not None
+    for claimed in (0b01, 0b11):
+        slots = mask_to_bitmap(node.view_of("B").slot_mask | claimed)
+        claim = world.sims["B"].header(slots=slots, config_epoch=9, current_epoch=9)
+        node.receive(MessageReceived(link.link_id, Pong(claim)))
+    assert node.core.state.ownership.unconfirmed_claims
+    answer, _ = node.core.run_command(commands.SetSlotImporting(16383, id_of("C")), world.now)
+    assert (answer == commands.OK) == (migrating_slots == (0, 1))
