@@ -7,7 +7,10 @@ import pytest
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
+from clustrio.tools.laboratory.sim.nodes.election_episodes import ElectionEpisodes
 from clustrio.tools.laboratory.sim.nodes.episodes import _is_healthy
+from clustrio.tools.laboratory.sim.nodes.faults import FaultInjector
+from clustrio.tools.laboratory.sim.nodes.load import ClientLoad
 from clustrio.tools.laboratory.sim.nodes.operators import _is_migration_complete
 from clustrio.tools.laboratory.sim.nodes.run import Run
 from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
@@ -142,3 +145,16 @@ def test_operator_does_not_inspect_a_target_that_is_restarting(
     assert _is_migration_complete("{a}", target)
     target.restart()
     assert not _is_migration_complete("{a}", target)
+
+
+def test_shapes_are_declared_in_turn_although_an_earlier_declaration_was_overtaken(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(shards=1, replicas=2, cluster_node_timeout=500)
+    settings = settings_from_seed(2, (), (), ClusterKind.MANAGED)
+    faults = FaultInjector(cluster, settings, InvariantChecks(cluster, settings))
+    faults.shape = (2, 1)
+    episodes = ElectionEpisodes(cluster, settings, cast("ClientLoad", None), faults)
+    episodes._shapes_in_turn("{b}", cluster.owner_of_key("b"))
+    shapes = [line.split()[-1] for line in cluster.log_lines_containing("the shape is now")]
+    assert shapes == ["2x1.", "1x2.", "2x1."]

@@ -164,6 +164,9 @@ class ElectionEpisodes:
     def _shapes_in_turn(self, tag: str, primary: Node) -> None:
         """Two nodes declare shapes in turn, and the latest one must win each time."""
         cluster, first = self._cluster, self._rng.choice(primary.replicas)
+        # The last declaration may have been lost or overtaken. If the current shape were declared
+        # again, nothing would wait for that command, and it would race with the next one.
+        self._faults.shape = primary.shape
         for node in (first, primary, first):
             self._faults.reshape(node)
             if not cluster.run_until(
