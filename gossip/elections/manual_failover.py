@@ -62,7 +62,8 @@ def on_mfstart(turn: GossipTurn, replica: Node) -> None:
     if replica.replica_of != state.myself.node_id:
         turn.emit(events.MessageDropped(replica.node_id, reasons.DropReason.NOT_MY_REPLICA))
         return
-    if has_other_manual_failover(state, replica):
+    # After a restart, even an empty replica may have reached this node's offset.
+    if has_other_manual_failover(state, replica) or not state.availability.has_verified_data:
         turn.emit(events.ManualFailoverRefused(replica.node_id))
         return
     ends_at = turn.now + TIMEOUT_MS + PRIMARY_EXTRA_PAUSE_MS

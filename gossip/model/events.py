@@ -386,7 +386,7 @@ class ManualFailoverStarted:
 
 @frozen
 class ManualFailoverRefused:
-    """A replica requested a manual failover while another replica's was in progress."""
+    """A primary refused a manual failover during another one, or before verifying its data."""
 
     replica: NodeId
 

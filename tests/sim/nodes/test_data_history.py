@@ -392,3 +392,21 @@ def test_replica_records_a_new_branch_in_its_aof_before_the_writes_of_that_branc
     (aof,) = [data for path, data in former.disk.files.items() if path.endswith(".incr.aof")]
     branch = successor.server_state_machine.replication.lineage.branch_tips[-1].branch_id
     assert aof.index(branch.encode()) < aof.index(b"{b}new:0")
+
+
+def test_restarted_primary_refuses_manual_failover_while_another_replica_may_have_newer_data(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(2, 0, 0, appendonly="no", repl_diskless_sync_delay=0)
+    primary, _, _, empty, newest = cluster.nodes
+    keys = cluster.write_keys(2, "{b}")
+    cluster.run(0.1)
+    newest.pause()
+    primary.restart()
+    empty.restart()
+    cluster.run(0.5)
+    assert empty.call("CLUSTER", "FAILOVER") == b"OK"
+    assert not cluster.run_until(lambda: empty.is_primary, 0.5)
+    newest.resume()
+    assert cluster.run_until(lambda: empty.primary is newest, 10)
+    assert cluster.missing_keys(keys) == []
