@@ -26,8 +26,9 @@ Writes are delayed rather than rejected, because an overloaded machine causes th
 run once contact is restored, are redirected if there's a successor, or fail with CLUSTERDOWN after
 the node timeout (see `availability`). Reads only wait once a successor has been reported, or a host
 check could have led to one. From then on, only replies to new pings restore contact, because a
-delayed reply may predate the election. A stall counts as lost contact, because a paused virtual
-machine looks dead to the other nodes. Durable shards use a lease instead.
+delayed reply may predate the election. Without fast failover, reads never wait, and new replies are
+required as soon as writes do. A stall counts as lost contact, because a paused virtual machine
+looks dead to the other nodes. Durable shards use a lease instead.
 """
 
 import heapq
@@ -316,5 +317,7 @@ def _set_fenced(turn: GossipTurn, *, is_fenced: bool) -> None:
         _require_new_replies(turn.state)
     fence.holds_reads = holds_reads
     if is_fenced != _is_fenced(turn):
+        if is_fenced and not _may_be_replaced_early(turn):
+            _require_new_replies(turn.state)
         event = PhaseEvent.ROLE_IN_DOUBT if is_fenced else PhaseEvent.ROLE_SETTLED
         availability.report_event(turn, event)
