@@ -461,8 +461,8 @@ class UnconfirmedClaim:
 
     #: When this node first asked the claimer for a confirmation.
     asked_at: int
-    #: The mask of the lost slots that this node wasn't migrating to the claimer.
-    unexpected_slots: int = 0
+    #: The mask of the slots that this node is said to have lost.
+    lost_slots: int = 0
 
 
 @define(eq=False)

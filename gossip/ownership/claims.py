@@ -163,9 +163,7 @@ def must_confirm_claim(
     elif turn.now - unconfirmed[claimer.node_id].asked_at > turn.config.node_timeout_ms:
         del unconfirmed[claimer.node_id]
         return False
-    lost = bitmap_to_mask(slots) & myself.slot_mask
-    expected = _slots_migrating_to_claimer(turn, claimer)
-    unconfirmed[claimer.node_id].unexpected_slots |= lost & ~expected
+    unconfirmed[claimer.node_id].lost_slots |= bitmap_to_mask(slots) & myself.slot_mask
     # If there's no link yet, the ping is sent once the link is established.
     send_ping(turn, claimer)
     return True

@@ -188,7 +188,13 @@ def _finish_import(turn: GossipTurn, request: commands.SetSlotNode) -> commands.
 
 
 def _may_have_been_replaced(turn: GossipTurn) -> bool:
-    return any(claim.unexpected_slots for claim in turn.state.ownership.unconfirmed_claims.values())
+    """Return whether a node is said to have won a slot that this node isn't migrating to it."""
+    state = turn.state
+    return any(
+        state.migrating_to.get(slot) != claimer_id
+        for claimer_id, claim in state.ownership.unconfirmed_claims.items()
+        for slot in SlotSet(claim.lost_slots & state.myself.slot_mask)
+    )
 
 
 def _check_setslot_allowed(turn: GossipTurn) -> commands.Refused | None:

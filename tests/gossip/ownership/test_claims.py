@@ -166,3 +166,21 @@ def test_unconfirmed_claim_only_prevents_imports_if_no_migration_explains_it(
     assert node.core.state.ownership.unconfirmed_claims
     answer, _ = node.core.run_command(commands.SetSlotImporting(16383, id_of("C")), world.now)
     assert (answer == commands.OK) == (migrating_slots == (0, 1))
+
+
+def test_unconfirmed_claim_prevents_a_new_epoch_once_its_slot_is_no_longer_migrating() -> None:
+    """Only migrating slots are withheld, so the new epoch would win the slot back."""
+    world = World().cluster(3)
+    node = world.sims["A"]
+    node.run_command_ok(commands.SetSlotMigrating(0, id_of("B")))
+    node.run_command_ok(commands.SetSlotImporting(16383, id_of("C")))
+    link = node.view_of("B").inbound_link
+    assert link is not None
+    slots = mask_to_bitmap(node.view_of("B").slot_mask | 1)
+    claim = world.sims["B"].header(slots=slots, config_epoch=9, current_epoch=9)
+    node.receive(MessageReceived(link.link_id, Pong(claim)))
+    finish_import = commands.SetSlotNode(16383, id_of("A"))
+    node.core.run_command(commands.SetSlotStable(0), world.now)
+    assert isinstance(node.core.run_command(finish_import, world.now)[0], commands.Refused)
+    node.core.run_command(commands.SetSlotNode(0, id_of("B")), world.now)
+    assert node.core.run_command(finish_import, world.now)[0] == commands.OK
