@@ -195,10 +195,8 @@ def on_tick(turn: GossipTurn) -> None:
         if successor is not None:
             _follow_successor(turn, successor)
     for claimer_id, claim in list(state.ownership.unconfirmed_claims.items()):
-        if (
-            not state.myself.slot_mask
-            or turn.now - claim.asked_at > 2 * turn.config.node_timeout_ms
-        ):
+        has_expired = turn.now - claim.asked_at > 2 * turn.config.node_timeout_ms
+        if has_expired or not claim.lost_slots & myself.slot_mask:
             del state.ownership.unconfirmed_claims[claimer_id]
 
 

@@ -184,3 +184,18 @@ def test_unconfirmed_claim_prevents_a_new_epoch_once_its_slot_is_no_longer_migra
     assert isinstance(node.core.run_command(finish_import, world.now)[0], commands.Refused)
     node.core.run_command(commands.SetSlotNode(0, id_of("B")), world.now)
     assert node.core.run_command(finish_import, world.now)[0] == commands.OK
+
+
+def test_claim_needs_no_confirmation_once_its_slots_have_been_given_away() -> None:
+    """A target that stops responding would otherwise delay the writes to all of our slots."""
+    world = World().cluster(3)
+    node, target = world.sims["A"], world.sims["A"].view_of("B")
+    world.freeze("B")
+    slots = mask_to_bitmap(target.slot_mask | 1)
+    claim = Pong(world.sims["B"].header(slots=slots, config_epoch=9, current_epoch=9))
+    assert target.inbound_link is not None
+    node.receive(MessageReceived(target.inbound_link.link_id, claim))
+    world.run_until(lambda: node.is_write_fenced, 500)
+    node.run_command_ok(commands.SetSlotNode(0, id_of("B")))
+    world.run(300)
+    assert not node.is_write_fenced
