@@ -50,7 +50,6 @@ def test_lost_writes_are_violations_only_in_planned_events_and_durable_shards() 
     ]
 
 
-@pytest.mark.nightly
 @pytest.mark.slow
 def test_simulated_dead_machine_and_crash_take_less_than_node_timeout() -> None:
     steps = simulate(8, 1, is_cold_start=False)

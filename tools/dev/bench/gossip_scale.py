@@ -10,6 +10,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from typing import Final
 
+from ....gossip.elections.no_failover_promises import MAX_REJOIN_DELAY_MS
 from ....gossip.protocol.messages import Message
 from ....gossip.protocol.wire import encode
 from ...laboratory.sim.checkers.convergence import (
@@ -100,8 +101,9 @@ def simulate(node_count: int, fault_count: int, *, is_cold_start: bool) -> list[
     found.append(_measure_idle_traffic(world))
     for shard in range(2 * fault_count):
         found.append(_measure_failover(world, shard, is_machine_dead=shard >= fault_count))
-        # Otherwise, each fault would come at the same point between two ticks.
-        world.run(world.rng.randrange(1000))
+        # A new primary postpones its votes at first, which would delay the next failover. Without
+        # the random part, each fault would come at the same point between two ticks.
+        world.run(MAX_REJOIN_DELAY_MS + world.rng.randrange(1000))
     return found
 
 
