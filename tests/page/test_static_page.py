@@ -8,6 +8,7 @@ import pytest
 
 from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser, serve_directory
 from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
+from clustrio.tools.dev.docs.simulator.lessons import measure
 from clustrio.tools.local.errors import LocalServerError
 
 from .layout import VIEWPORTS, check_layout, select_node_with_keyboard
@@ -94,8 +95,9 @@ def check_lesson_measures_on_demand(browser: Browser) -> None:
     browser.click("#learn")
     browser.click("[data-lesson='3']")
     browser.click("[data-choice='0']")
+    seconds = int(measure("failover", 0))
     browser.wait_until_truthy(
-        "document.querySelector('#lessons .number').textContent.startsWith('6.')"
+        f"document.querySelector('#lessons .number').textContent.startsWith('{seconds}.')"
     )
     # This lesson runs the node's eviction code.
     browser.click("[data-lesson='']")
