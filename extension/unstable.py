@@ -11,14 +11,13 @@ from ..node.core import (
 )
 from ..node.data.module_types import PackedValue, size_of
 from ..node.extensions.budget import OverBudgetError
-from ..node.extensions.databases import delete_keys, filter_expired_keys, key_names, own_slot_count
+from ..node.extensions.coverage import coverage_error, encode_coverage
+from ..node.extensions.databases import covered_slots, delete_keys, filter_expired_keys, key_names
 from ..node.extensions.running import index_update_budget
 from ..node.values.glob import compile_glob
 from ..node.values.numbers import parse_unsigned
-from ..slots.hashing import SLOT_COUNT
 
 __all__ = [
-    "SLOT_COUNT",
     "HashValue",
     "OverBudgetError",
     "PackedValue",
@@ -26,14 +25,16 @@ __all__ = [
     "bloom_add",
     "bloom_contains",
     "compile_glob",
+    "coverage_error",
+    "covered_slots",
     "delete_keys",
     "dot_products_with_rows",
+    "encode_coverage",
     "filter_expired_keys",
     "hash32",
     "hash64",
     "index_update_budget",
     "key_names",
-    "own_slot_count",
     "parse_unsigned",
     "size_of",
 ]

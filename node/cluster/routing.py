@@ -76,7 +76,9 @@ class Routing:
         #: Slots that this primary must not serve, even if it owns them according to the bus.
         self.slots_not_to_serve: set[int] = set()
         self._allowed_slot_mask = _ALL_SLOTS
-        context.own_slot_count = lambda: len(view.table.slots_of(view.my_id))
+        context.served_slots = lambda: (
+            view.table.slots_of(view.my_id).mask & self._allowed_slot_mask
+        )
 
     def refresh_fast_path_slots(self, slots: Collection[int]) -> None:
         """Recompute `slot_permissions` for the given slots. Nothing else may write to it."""

@@ -5,8 +5,8 @@ from functools import partial
 from typing import Protocol
 
 from ...gossip.model.events import AssertionFailed
-from ...slots.hashing import SLOT_COUNT
 from ...slots.randomness import RandomGenerator
+from ...slots.slotset import SlotSet
 from ..config import Config
 from ..core import Subscriptions
 from ..data.chores import Chores
@@ -58,8 +58,8 @@ class NodeContext:
         is_clustered = config.cluster_enabled
         database_count = config.cluster_databases if is_clustered else config.databases
         self.keyspace = Keyspace(database_count, is_clustered, clock, rng, self.encoding_limits)
-        #: Returns the number of slots that the node owns. Replaced when the node joins a cluster.
-        self.own_slot_count: Callable[[], int] = lambda: SLOT_COUNT
+        #: Returns the bitmask of the slots that the node serves. Replaced when it joins a cluster.
+        self.served_slots: Callable[[], int] = lambda: SlotSet.full().mask
         #: Background work that runs between requests.
         self.chores = Chores(timer)
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)

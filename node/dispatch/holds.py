@@ -216,7 +216,9 @@ class RequestHolds:
         for each, request_args in effective_requests(session, command, args):
             is_keyless_write = each.key_finder is None and Flag.WRITE in each.flags
             may_use_any_key = is_keyless_write or Flag.TOUCHES_ARBITRARY_KEYS in each.flags
-            if may_use_any_key and (self._locked_keys or self._held_slots):
+            # A query over all shards would miss the locked keys if it waited until they are gone.
+            is_query = each.key_finder is None and Flag.READONLY in each.flags
+            if may_use_any_key and (self._held_slots or (self._locked_keys and not is_query)):
                 return True
             for key in () if each.key_finder is None else each.key_finder(request_args):
                 if key in self._locked_keys or (slot := key_slot(key)) in self._held_slots:

@@ -101,9 +101,10 @@ def config_get(directive: str) -> Any:
     return getattr(_session().context.config, directive.replace("-", "_"))
 
 
-def own_slot_count() -> int:
-    """Return how many of the 16,384 slots this node owns (all, outside cluster mode)."""
-    return _session().context.own_slot_count()
+def covered_slots() -> int:
+    """Return the bitmask of the slots that this node serves and doesn't hide from queries."""
+    context = _session().context
+    return context.served_slots() & ~context.keyspace.hidden_slots
 
 
 def scratch() -> dict[Any, Any]:

@@ -27,7 +27,7 @@ from ....extension import (
     require_access_to_all_keys,
     set_metadata,
 )
-from ....extension.unstable import SLOT_COUNT, own_slot_count
+from ....extension.unstable import coverage_error, covered_slots, encode_coverage
 from .index import ALIAS_METADATA_PREFIX, INDEX_METADATA_PREFIX, Index, find_index
 from .pacing import Suspendable
 from .schema import parse_schema
@@ -59,7 +59,7 @@ class _ShardResult(NamedTuple):
 
     #: A checksum of the index's definition.
     index_definition_checksum: bytes
-    owned_slot_count: int
+    slot_coverage: bytes
     payload: Any
 
 
@@ -122,21 +122,24 @@ def _run_local_read_handler(
     """
     while (index := find_index(name)) is not None and local_index_id(index.name) == identity:
         yield from index.finish_initial_scan()
-        slot_count = own_slot_count()
+        slots_at_start = covered_slots()
         answer = yield from index.run_query_keeping_up_to_date(
             SHARD_READ_HANDLERS[subcommand](index, args)
         )
         # The index may have been dropped or replaced in the meantime.
         if find_index(name) is index:
-            slot_count = min(slot_count, own_slot_count())
+            coverage = encode_coverage(slots_at_start & covered_slots())
             version = crc32(
                 b" ".join(metadata()[INDEX_METADATA_PREFIX + index.name].recreate_command)
             )
-            return _ShardResult(b"%d" % version, slot_count, answer)
+            return _ShardResult(b"%d" % version, coverage, answer)
     return None
 
 
-@command("_FT.READ part:string index [argument...]", "readonly -@read -@search @admin @dangerous")
+@command(
+    "_FT.READ part:string index [argument...]",
+    "readonly touches_arbitrary_keys -@read -@search @admin @dangerous",
+)
 def ft_internal_read(verb: bytes, name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Search only this node's keys, on behalf of another node."""
     require_access_to_all_keys()
@@ -345,21 +348,18 @@ def _read_until_all_slots_covered(
 ) -> Suspendable[list[Any]]:
     """Return every node's result. Raise Error if no node has the index.
 
-    If B answers, a slot migrates from A to B, and then A answers, the slot's keys are in neither
-    result. Nodes report their slot counts so that this can be detected. In the opposite order, the
-    keys appear in both results.
+    The keys of a slot that migrates in the meantime may appear in two results.
     """
     for _ in range(_FANOUT_ATTEMPTS_MAX):
         results = yield from _query_shards(shards, subcommand, name, args)
         if not results:
             raise Error(missing_error.format(decode_for_display(name)), "")
-        missing_slot_count = SLOT_COUNT - sum(each.owned_slot_count for each in results)
-        if missing_slot_count <= 0 or shards.shard_errors:
+        error = coverage_error(each.slot_coverage for each in results)
+        if error is None or shards.shard_errors:
             break
     else:
-        shards.shard_errors = [
-            Error(f"no primary has answered for {missing_slot_count} of the slots", "TRYAGAIN")
-        ]
+        assert error is not None
+        shards.shard_errors = [error]
         if not shards.allows_partial_results:
             raise shards.shard_errors[0]
     return [each.payload for each in results]

@@ -20,7 +20,12 @@ from ....extension import (
     scratch,
     watches,
 )
-from ....extension.unstable import filter_expired_keys
+from ....extension.unstable import (
+    coverage_error,
+    covered_slots,
+    encode_coverage,
+    filter_expired_keys,
+)
 from .aggregations import Samples, aggregate_across_series
 from .options import (
     LabelFilter,
@@ -41,6 +46,8 @@ from .reading import (
 )
 from .series import Series
 
+#: The number of attempts to make while slots are migrating.
+_FANOUT_ATTEMPTS_MAX: Final = 5
 _NO_PERMISSION_ERROR: Final = (
     "TSDB: current user doesn't have read permission to one or more keys that match the specified "
     "filter"
@@ -176,14 +183,15 @@ def _check_read_permissions(keys: Iterable[bytes]) -> None:
 
 @command(
     "_TS.READ part:string [argument...]",
-    "readonly -@read -@timeseries @admin @dangerous",
+    "readonly touches_arbitrary_keys -@read -@timeseries @admin @dangerous",
     complexity="O(N), N samples",
 )
 def ts_internal_read(part: bytes, *args: bytes) -> list[Any]:
     """Returns only this node's matching series, on behalf of another node."""
     require_access_to_all_keys()
+    coverage = encode_coverage(covered_slots())
     if part == _KEYS_ONLY_SUBCOMMAND_PREFIX and args:
-        return _local_matching_keys(_parse_request(args[0], args[1:])[0])
+        return [coverage, _local_matching_keys(_parse_request(args[0], args[1:])[0])]
     if part not in (
         _QUERYINDEX_SUBCOMMAND,
         _LAST_SAMPLE_SUBCOMMAND,
@@ -191,10 +199,21 @@ def ts_internal_read(part: bytes, *args: bytes) -> list[Any]:
         _REVRANGE_SUBCOMMAND,
     ):
         raise Error("this command is only for internal use between nodes")
-    return [
+    rows = [
         [key, [*labels], [*labels.values()], times.tobytes(), values.tobytes()]
         for key, labels, (times, values) in _read_local_series(part, *_parse_request(part, args))
     ]
+    return [coverage, rows]
+
+
+def _read_until_all_slots_covered(*args: bytes) -> Generator[Any, Any, list[Any]]:
+    """Return the items of all shards' replies to `_TS.READ`. Raise Error if slots stay missing."""
+    for _ in range(_FANOUT_ATTEMPTS_MAX):
+        answers = yield call_all_shards("_TS.READ", *args)
+        if (error := coverage_error(coverage for coverage, _ in answers)) is None:
+            return [*chain.from_iterable(items for _, items in answers)]
+    assert error is not None
+    raise error
 
 
 def _read_all_shards(
@@ -204,27 +223,21 @@ def _read_all_shards(
     if subcommand != _QUERYINDEX_SUBCOMMAND and not can_access_prefix(b""):
         # Other nodes can't check the client's permissions, and their errors could leak samples.
         if is_clustered():
-            _check_read_permissions(
-                chain(
-                    *(
-                        yield call_all_shards(
-                            "_TS.READ", _KEYS_ONLY_SUBCOMMAND_PREFIX, subcommand, *args
-                        )
-                    )
-                )
-            )
+            request = (_KEYS_ONLY_SUBCOMMAND_PREFIX, subcommand, *args)
+            _check_read_permissions((yield from _read_until_all_slots_covered(*request)))
         else:
             _check_read_permissions(_local_matching_keys(selection))
     if is_clustered():
-        answers = yield call_all_shards("_TS.READ", subcommand, *args)
+        rows = yield from _read_until_all_slots_covered(subcommand, *args)
+        # A key that is being migrated may be on two nodes.
+        rows_by_key = {row[0]: row for row in rows}
         found = [
             SeriesResult(
                 key,
                 dict(zip(labels, label_values, strict=True)),
                 Samples(array("q", times), array("d", values)),
             )
-            for answer in answers
-            for key, labels, label_values, times, values in answer
+            for key, labels, label_values, times, values in rows_by_key.values()
         ]
     else:
         found = [*_read_local_series(subcommand, selection, range_query)]

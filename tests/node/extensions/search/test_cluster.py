@@ -6,6 +6,7 @@ import pytest
 
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.modules.search import fanout
+from clustrio.slots.slotset import SlotSet
 
 from ....support.job_runners import InMemoryShard
 from ....support.memory_node import CommandArg, Failure
@@ -225,16 +226,26 @@ def test_ft_search_deduplicates_key_present_on_two_shards(shards: list[InMemoryS
     assert shards[2].call_and_wait("FT.AGGREGATE", "i", "word", *count) == [1, [b"n", b"30"]]
 
 
+def test_ts_queryindex_deduplicates_key_present_on_two_shards(shards: list[InMemoryShard]) -> None:
+    for shard in shards[:2]:
+        shard.call("TS.CREATE", "series", "LABELS", "kind", "x")
+    assert shards[2].call_and_wait("TS.QUERYINDEX", "kind=x") == [b"series"]
+
+
 def test_ft_search_retries_when_replies_do_not_cover_all_slots(shards: list[InMemoryShard]) -> None:
-    counts = iter([5999] * 12 + [6000] * 2)
-    for shard, count in zip(shards, (lambda: 10_000, lambda: 384, counts.__next__), strict=True):
-        shard.machine.parts[NodeContext].own_slot_count = count
+    # Slot 7000 is reported twice, which must not make up for slot 0.
+    first, second, *third = (
+        SlotSet.of_text(text).mask for text in ("7000-16383", "6000-7000", "1-5999", "0-5999")
+    )
+    masks = iter([third[0]] * 12 + [third[1]] * 2)
+    for shard, served in zip(shards, (lambda: first, lambda: second, masks.__next__), strict=True):
+        shard.machine.parts[NodeContext].served_slots = served
     search = ("FT.SEARCH", "i", "word", "LIMIT", 0, 0)
     assert shards[0].call_and_wait(*search) == Failure(
         "TRYAGAIN no primary has answered for 1 of the slots"
     )
     assert shards[0].call_and_wait(*search) == [30]
-    shards[2].machine.parts[NodeContext].own_slot_count = lambda: 0
+    shards[2].machine.parts[NodeContext].served_slots = lambda: 0
     shards[0].call("CONFIG", "SET", "search-partial-results", "yes")
     shards[0].call("HELLO", 3)
     warning = b"Partial results: TRYAGAIN no primary has answered for 6000 of the slots"
