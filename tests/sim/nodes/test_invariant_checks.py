@@ -5,7 +5,9 @@ from typing import cast
 import pytest
 
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
+from clustrio.tools.laboratory.sim.nodes.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
+from clustrio.tools.laboratory.sim.nodes.checks.report import ViolationReporter
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.election_episodes import ElectionEpisodes
 from clustrio.tools.laboratory.sim.nodes.episodes import _is_healthy
@@ -17,6 +19,7 @@ from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from
 
 from .conftest import SimulatedClusterFactory
 from .durable import durable
+from .test_corrupt_files import edit_aof, start_pair, stop
 from .test_failover_after_migration import migrate
 
 
@@ -158,3 +161,30 @@ def test_shapes_are_declared_in_turn_although_an_earlier_declaration_was_overtak
     episodes._shapes_in_turn("{b}", cluster.owner_of_key("b"))
     shapes = [line.split()[-1] for line in cluster.log_lines_containing("the shape is now")]
     assert shapes == ["2x1.", "1x2.", "2x1."]
+
+
+@pytest.mark.parametrize("is_corrupt", [True, False])
+def test_give_up_never_only_protects_the_writes_of_intact_copies(
+    simulate: SimulatedClusterFactory, is_corrupt: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "managed", cluster_give_up="never")
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    checks = InvariantChecks(cluster, settings)
+    reporter = ViolationReporter(cluster)
+    rollback_checks = GiveUpNeverChecks(cluster, settings, checks.ledger, reporter)
+    cluster.write_keys(1)
+    stop(cluster, replica)
+    assert cluster.call("SET", "{b}key", "<00001> intact") == b"OK"
+    checks.ledger.add(b"<00001>", "{b}key", primary, None)
+    rollback_checks.record_serving_shard(primary, "{b}")
+    stop(cluster, primary)
+    checks.ledger.record_writes_before_damage(primary.disk)
+    if is_corrupt:
+        edit_aof(primary, b"intact", b"edited")
+    cluster.isolate(primary)
+    primary.start()
+    replica.start()
+    cluster.run(0.5)
+    rollback_checks.check_no_avoidable_rollback(replica, "{b}", {b"<00001>"})
+    is_accepted = not cluster.log_lines_containing(f"{replica} serves without")
+    assert is_accepted == is_corrupt

@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 from ......gossip.model.failover_state import Phase
+from ......slots.history import NO_TERM, NO_TIP
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process
@@ -57,11 +58,22 @@ class GiveUpNeverChecks:
             missing = {
                 each for each in missing if self._ledger.writes[each].acknowledged_at_s < since_s
             }
+        has_data = node.cluster_part.history_tip() != NO_TIP
         for member_id in last.member_ids:
+            if has_data and self._has_corrupt_copy(member_id):
+                continue
             if kept := missing & self._writes_of(member_id, tag):
                 oldest_write = self._ledger.describe_oldest_write(kept)
                 text = f"{node} serves without {oldest_write}, which a member has"
                 self._reporter.fail_job("give-up never", text)
+
+    def _has_corrupt_copy(self, node_id: str) -> bool:
+        """Return whether a member has lost its rank to a corrupt AOF, and not yet regained one."""
+        node = self._cluster.node_with_id(node_id)
+        if node is None or not node.is_loaded or not self._ledger.was_damaged(node.disk):
+            return False
+        tip = node.cluster_part.history_tip()
+        return tip is not None and (tip.epoch, tip.primary_start_count) == NO_TERM
 
     def _writes_of(self, node_id: str, tag: str) -> set[bytes]:
         node, disk = self._cluster.node_with_id(node_id), self._ledger.disk_by_node_id.get(node_id)

@@ -267,6 +267,10 @@ class WriteLedger:
             tokens = stored_writes.tokens_in_aof(disk, is_synced=is_synced)
             self._writes_before_damage[disk, is_synced] = tokens
 
+    def was_damaged(self, disk: Disk) -> bool:
+        """Return whether a fault has ever changed the files on a disk."""
+        return (disk, False) in self._writes_before_damage
+
     def was_written_to_aof(self, disk: Disk, token: bytes, *, is_synced: bool) -> bool:
         """Return whether an AOF has a write, or had it until a fault changed the files."""
         return token in self._writes_before_damage.get((disk, is_synced), ()) or (
