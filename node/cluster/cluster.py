@@ -188,7 +188,7 @@ class Cluster:
         self.is_giving_up_slots = False
         #: Other nodes' slots in which this node has outdated keys that it hasn't set aside yet.
         self._outdated_slots: set[int] = set()
-        #: Unassigned slots with loaded keys, which are outdated if another node claims the slot.
+        #: Unassigned slots with loaded or migrated keys, which another node's claim makes outdated.
         self._slots_awaiting_owner: set[int] = set()
         #: The outdated slots that their target took while this node still had keys to migrate.
         self._half_moved_slots: set[int] = set()
@@ -555,6 +555,9 @@ class Cluster:
             self._discard_outdated_keys("their migration has ended", slots)
         if state.myself.is_replica:
             self._replica_leftovers.update(ended, needed=owned | record.arriving_slots)
+        elif unassigned := ended & ~state.assigned_slots:
+            filled_slots = self._context.keyspace.slots_with_keys(SlotSet(unassigned))
+            self._slots_awaiting_owner |= filled_slots.difference(state.importing_from)
         self._context.keyspace.hide_slots(self, moving & ~owned | closed)
         for listener in self.slot_record_listeners:
             listener()
@@ -619,7 +622,9 @@ class Cluster:
                 table.unassign(slot)
         else:
             table.assign_all(slots, owner_id)
-            self._outdated_slots |= self._slots_awaiting_owner.intersection(slots)
+            if owner_id not in shard and (taken := self._slots_awaiting_owner.intersection(slots)):
+                self._outdated_slots |= taken
+                self._schedule_foreign_key_check()
             self._slots_awaiting_owner.difference_update(slots)
         self.routing.refresh_fast_path_slots(slots)
         if not self.is_giving_up_slots:

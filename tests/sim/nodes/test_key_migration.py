@@ -387,3 +387,25 @@ def test_planner_does_not_reassign_withheld_slot_of_a_source_that_lost_its_disk(
     assert successor.call("CLUSTER", "SHAPE", 3, 1) == b"OK"
     assert cluster.run_until_healthy(20), cluster.unsettled_reason()
     assert cluster.missing_keys([unmoved_key]) == []
+
+
+def test_copy_of_interrupted_import_is_deleted_once_its_unassigned_slot_has_an_owner_again(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 0, 0, appendfsync="always", cluster_node_timeout=1000)
+    source, target, _ = cluster.nodes
+    keys = cluster.write_keys(2, "{b}")
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.node_id
+    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
+    assert cluster.run(2, target.string_values)
+    source.kill()
+    target.restart()
+    source.start()
+    assert cluster.run(1, lambda: source.is_loaded and target.is_loaded)
+    for node in cluster.nodes:
+        assert node.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
+    assert cluster.run_until(lambda: not target.has_unfinished_migration, 5)
+    assert target.string_values()
+    assert source.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
+    assert cluster.run_until(lambda: not target.string_values(), 5)
+    assert cluster.missing_keys(keys) == []
