@@ -267,7 +267,7 @@ class WriteLedger:
             tokens = stored_writes.tokens_in_aof(disk, is_synced=is_synced)
             self._writes_before_damage[disk, is_synced] = tokens
 
-    def was_damaged(self, disk: Disk) -> bool:
+    def was_corrupted(self, disk: Disk) -> bool:
         """Return whether a fault has ever changed the files on a disk."""
         return (disk, False) in self._writes_before_damage
 
