@@ -25,7 +25,13 @@ from ...slots.planner.shape import (
 from ..actions.epochs import MAX_EPOCH_INCREASE
 from ..model.inputs import LinkId
 from ..protocol.messages import NodeId
-from .consent import ConsentPromise, ConsentRound, has_consent, may_proceed_without_consent
+from .consent import (
+    ConsentPromise,
+    ConsentRound,
+    has_consent,
+    may_consent,
+    may_proceed_without_consent,
+)
 from .discovery import FAST_PROBE_INTERVAL_MS, IDLE_PROBE_INTERVAL_MS, Discovery
 from .host import LocalStatus, Peer, PlannerHost, Settings
 from .messages import (
@@ -488,9 +494,10 @@ class Planner:
         if self._consent_round is not None and self._consent_round.step != step:
             self._end_consent_round()
         for sender, (received_at, proposal) in list(self._received_proposals.items()):
+            agrees = may_consent(proposal.step, step, now - self._step_planned_at, timeout_ms)
             if now - received_at > timeout_ms // 2:
                 del self._received_proposals[sender]
-            elif proposal.step == step and self._consent_promise.try_grant(sender, now, timeout_ms):
+            elif agrees and self._consent_promise.try_grant(sender, now, timeout_ms):
                 del self._received_proposals[sender]
                 self._send(sender, Consent(proposal.sent_at))
 

@@ -280,3 +280,20 @@ def test_manual_cluster_converges_after_cluster_shape_on_both_partitions(
         assert node.call("CLUSTER", "SHAPE", 2, 0) == b"OK"
     cluster.heal()
     assert cluster.run_until_healthy(10)
+
+
+@pytest.mark.parametrize("unaware", [0, 1], ids=["actor", "other"])
+def test_lost_node_is_forgotten_although_one_node_does_not_count_it_as_a_voter(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, unaware: int
+) -> None:
+    """A node that only knows the lost node from gossip has no record of its shard."""
+    cluster = simulate(shards=1, replicas=2, cluster_node_timeout=1000, cluster_replace_after=2)
+    lost, core = cluster.nodes[2], cluster.nodes[unaware].cluster_part.core
+    voter_ids = type(core).recent_voter_ids
+    monkeypatch.setattr(
+        type(core),
+        "recent_voter_ids",
+        lambda each: voter_ids(each) - ({lost.node_id} if each is core else set()),
+    )
+    lost.power_off()
+    assert cluster.run_until(lambda: lost.node_id not in core.view.nodes, 12)
