@@ -70,7 +70,7 @@ class GiveUpNeverChecks:
     def _has_corrupt_copy(self, node_id: str) -> bool:
         """Return whether a member has lost its rank to a corrupt AOF, and not yet regained one."""
         node = self._cluster.node_with_id(node_id)
-        if node is None or not node.is_loaded or not self._ledger.was_damaged(node.disk):
+        if node is None or not node.is_loaded or not self._ledger.was_corrupted(node.disk):
             return False
         tip = node.cluster_part.history_tip()
         return tip is not None and (tip.epoch, tip.primary_start_count) == NO_TERM
