@@ -78,6 +78,9 @@ def test_queries_of_indexes_skip_hidden_keys() -> None:
     node.call("HSET", "{h}new", "n", 1)
     node.call("TS.CREATE", "{h}series", "LABELS", "a", "b")
     node.tick()
+    # No other shard answers for the hidden slot.
+    assert "TRYAGAIN" in str(node.call("FT.SEARCH", "index", "*"))
+    node.call("CONFIG", "SET", "search-partial-results", "yes")
     for mask, count in ((_HIDDEN, 0), (0, 1), (_HIDDEN, 0)):
         node.machine.keyspace.hide_slots("test", mask)
         assert node.call("FT.SEARCH", "index", "*", "LIMIT", 0, 0) == [2 * count]
