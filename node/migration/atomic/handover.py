@@ -214,13 +214,16 @@ class HandoverSource(_Side):
 
     def _reclaim(self, release: Release, progress: ReleaseProgress) -> HandoverEvent | str:
         state = self._state
-        taken = sum(
-            node.slot_mask
+        rivals = [
+            node
             for node in state.slot_owners.values()
             if node.shard_id != state.myself.shard_id and node.config_epoch > release.epoch
-        )
+        ]
+        taken = sum(node.slot_mask for node in rivals)
         if not release.slots & ~taken:
-            self._write(state.slot_record.without_slots(release.slots))
+            # The owner may not have this node's keys, so they don't count as exported.
+            owner = next(node for node in rivals if node.slot_mask & release.slots)
+            self._cluster.run_command(commands.GiveSlots(release.slots, owner.node_id))
             return HandoverEvent.OVERTAKEN
         if awaited := self._claim(release.slots & ~taken, progress.above_epoch):
             return awaited

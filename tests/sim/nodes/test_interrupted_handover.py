@@ -65,3 +65,32 @@ def test_writes_after_unconfirmed_handover_survive_targets_late_slot_claim(
     cluster.heal()
     assert cluster.run_until(lambda: source.owns_key("b") != target.owns_key("b"), 60)
     assert cluster.missing_keys([*keys, "{b}new"]) == []
+
+
+def test_source_without_slots_follows_the_node_that_overtook_its_handover(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0)
+    source, target, other, successor = cluster.nodes
+    keys = cluster.write_keys(3, "{b}")
+    migrate = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"
+
+    def isolate_source(node: Node, event: ProtocolEvent) -> None:
+        is_granted = isinstance(event, MigrationStepped) and event.state == "failover-granted"
+        if is_granted and node is source:
+            cluster.isolate(source)
+
+    cluster.event_observers.append(isolate_source)
+    assert source.call(*migrate, SLOT, SLOT, "NODE", target.node_id) == b"OK"
+    assert cluster.run_until(lambda: successor.owns_key("b"), 15)
+    cluster.run(1)
+    # The source will lose its last slot to another shard, while its release is unfinished.
+    last_slot = source.gossip_state.myself.slot_mask.bit_length() - 1
+    assert successor.call(*migrate, 0, last_slot, "NODE", other.node_id) == b"OK"
+    assert cluster.run_until(lambda: successor.primary is other, 15)
+    assert source.gossip_state.slot_record.release is not None
+    cluster.heal()
+    assert cluster.run_until_healthy(20), cluster.unsettled_reason()
+    assert source.primary is other
+    assert sorted(source.string_values()) == keys
+    assert cluster.log_lines_containing("They were set aside")
