@@ -11,6 +11,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -462,3 +463,18 @@ def test_local_cluster_works_from_asyncio(mode: str) -> None:
         check=False,
     )
     assert done.stdout == "well\n", done.stderr
+
+
+@pytest.mark.slow
+def test_node_in_thread_sets_keys_aside_in_its_own_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with LocalCluster(2, 0, mode="threads", node_timeout_ms=LONG_NODE_TIMEOUT_MS) as cluster:
+        other, owner = cluster.nodes
+        owner.call("SET", "foo", "bar")
+        other.call("CLUSTER", "SETSLOT", key_slot(b"foo"), "IMPORTING", owner.node_id)
+        other.call("CLUSTER", "SETSLOT", key_slot(b"foo"), "NODE", other.node_id)
+        wait_for(lambda: owner.info("cluster")["cluster_set_aside_files"] == "1")
+        assert not list(tmp_path.iterdir())
+        assert other.info("cluster")["cluster_set_aside_files"] == "0"

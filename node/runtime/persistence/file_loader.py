@@ -329,7 +329,7 @@ class _AofReplayer:
         end = self._transaction_start_offset if self._command_replayer.in_transaction else offset
         try:
             self._file.seek(end)
-            path = yield from set_aside_tail(self._disk, self._file, self._machine.clock.now_ms)
+            path = yield from set_aside_tail(self._machine, self._disk, self._file)
         except OSError as failure:
             self._machine.log.warning(f"Cannot set aside the end of the AOF: {failure.strerror}")
             self._truncate_corrupt_tail(offset)

@@ -32,15 +32,16 @@ _CHUNK_BYTES: Final = 64 * 1024
 _NAME_PATTERN: Final = re.compile(r"[0-9T.-]{1,32}Z-[0-9a-z-]{1,40}(\.rdb)?")
 _RETRY_DELAY_S: Final = 0.1
 #: A partial file left by a crash is overwritten by the next attempt.
-_TEMPORARY_FILE_PATH: Final = os.path.join(_DIRECTORY, "partial.tmp")
+_TEMPORARY_FILE_NAME: Final = "partial.tmp"
 
 
 class SetAsideFiles:
-    """The files that one node has set aside. Paths are relative to `dir`."""
+    """The files that one node has set aside."""
 
     def __init__(self, machine: Machine, aof: AofFiles, saver: BackgroundSaver) -> None:
         self._machine, self._aof, self._disk = machine, aof, aof.disk
         self._saver = saver
+        self._directory = _set_aside_directory(machine)
         self._files_may_exist = True
 
     def save_in_background(self, selection: KeySelection, on_end: SetAsideCallback) -> None:
@@ -65,13 +66,13 @@ class SetAsideFiles:
 
         self._saver.start_run(BackgroundSaveKind.SET_ASIDE, finish)
         try:
-            self._disk.make_directory(_DIRECTORY)
+            self._disk.make_directory(self._directory)
         except OSError as failure:
             self._saver.finish(failure)
         else:
             self._saver.write_snapshot_file(
                 rdb_layout(self._machine, is_partial=True),
-                _TEMPORARY_FILE_PATH,
+                os.path.join(self._directory, _TEMPORARY_FILE_NAME),
                 install,
                 incremental_fsync=True,
                 selection=selection,
@@ -94,7 +95,10 @@ class SetAsideFiles:
 
     def _install(self, temporary: str, key_count: int) -> str:
         """Give a synced file an unused name, and return its path. Raises OSError."""
-        paths = (_set_aside_path(ms, key_count) for ms in count(self._machine.clock.now_ms))
+        paths = (
+            _set_aside_path(self._directory, ms, key_count)
+            for ms in count(self._machine.clock.now_ms)
+        )
         path = next(each for each in paths if not files.exists(each))
         install_snapshot(self._disk, path, temporary)
         return path
@@ -128,18 +132,18 @@ class SetAsideFiles:
         """Move a corrupt file or directory, and return its new path. Raises OSError."""
         new_path = snapshot.removesuffix(".rdb") + "-corrupt"
         self._disk.rename(path, new_path)
-        self._disk.sync_directory(_DIRECTORY)
+        self._disk.sync_directory(self._directory)
         self._disk.sync_directory(os.path.dirname(path))
         return new_path
 
     def link_aof(self, label: str) -> None:
         """Preserve the AOF's files before a rewrite deletes them, and log the result."""
         aof, log, manifest = self._aof, self._machine.log, self._aof.manifest
-        directory = f"{_path_prefix(self._machine.clock.now_ms)}-{label}"
+        directory = f"{_path_prefix(self._directory, self._machine.clock.now_ms)}-{label}"
         names = [each.name for each in (*manifest.files(), *manifest.history_files)]
         self._files_may_exist = True
         try:
-            self._disk.make_directory(_DIRECTORY)
+            self._disk.make_directory(self._directory)
             self._disk.make_directory(directory)
             for name in (manifest.file_name, *names):
                 if files.exists(path := aof.path_in_aof_directory(name)):
@@ -151,11 +155,11 @@ class SetAsideFiles:
             log.warning(f"The {label} AOF was set aside in {directory}.")
 
     def paths(self) -> list[str]:
-        """Return the paths of the files and directories that still exist, oldest first."""
+        """Return the files and directories that still exist, oldest first and relative to `dir`."""
         if not self._files_may_exist:
             return []
         try:
-            names = sorted(filter(_NAME_PATTERN.fullmatch, files.list_directory(_DIRECTORY)))
+            names = sorted(filter(_NAME_PATTERN.fullmatch, files.list_directory(self._directory)))
         except OSError as failure:
             # After another error, such as too many open files, the next call tries again.
             self._files_may_exist = not isinstance(failure, FileNotFoundError)
@@ -165,13 +169,20 @@ class SetAsideFiles:
 
     def file_sizes(self) -> list[int]:
         """Return the size in bytes of each file and directory that still exists."""
-        return [_total_bytes(path) for path in self.paths()]
+        parent = os.path.dirname(self._directory)
+        return [_total_bytes(os.path.join(parent, path)) for path in self.paths()]
 
 
-def set_aside_tail(disk: Disk, source: IO[bytes], unix_ms: int) -> Generator[None, None, str]:
+def _set_aside_directory(machine: Machine) -> str:
+    """Return the path next to the AOF, since a node in a thread has no working directory."""
+    return os.path.join(os.path.dirname(machine.config.appenddirname), _DIRECTORY)
+
+
+def set_aside_tail(machine: Machine, disk: Disk, source: IO[bytes]) -> Generator[None, None, str]:
     """Copy the rest of a file, yielding after each chunk. Return the path, or raise OSError."""
-    disk.make_directory(_DIRECTORY)
-    path = f"{_path_prefix(unix_ms)}-corrupt-tail"
+    directory = _set_aside_directory(machine)
+    disk.make_directory(directory)
+    path = f"{_path_prefix(directory, machine.clock.now_ms)}-corrupt-tail"
     file = FileWriter(disk, path, incremental_fsync=True)
     try:
         while chunk := source.read(_CHUNK_BYTES):
@@ -183,7 +194,7 @@ def set_aside_tail(disk: Disk, source: IO[bytes], unix_ms: int) -> Generator[Non
         raise
     finally:
         files.close(file.descriptor)
-    disk.sync_directory(_DIRECTORY)
+    disk.sync_directory(directory)
     return path
 
 
@@ -195,11 +206,13 @@ def _total_bytes(path: str) -> int:
     return sum(file_size_or_zero(os.path.join(path, name)) for name in names)
 
 
-def _set_aside_path(unix_ms: int, key_count: int) -> str:
-    return f"{_path_prefix(unix_ms)}-{key_count}-{'key' if key_count == 1 else 'keys'}.rdb"
+def _set_aside_path(directory: str, unix_ms: int, key_count: int) -> str:
+    return (
+        f"{_path_prefix(directory, unix_ms)}-{key_count}-{'key' if key_count == 1 else 'keys'}.rdb"
+    )
 
 
-def _path_prefix(unix_ms: int) -> str:
+def _path_prefix(directory: str, unix_ms: int) -> str:
     seconds, milliseconds = divmod(unix_ms, 1000)
     time = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H-%M-%S}.{milliseconds:03}Z"
-    return os.path.join(_DIRECTORY, time)
+    return os.path.join(directory, time)
