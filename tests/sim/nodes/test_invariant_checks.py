@@ -7,6 +7,7 @@ import pytest
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
+from clustrio.tools.laboratory.sim.nodes.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.laboratory.sim.nodes.checks.report import ViolationReporter
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.election_episodes import ElectionEpisodes
@@ -188,3 +189,36 @@ def test_give_up_never_only_protects_the_writes_of_intact_copies(
     rollback_checks.check_no_avoidable_rollback(replica, "{b}", {b"<00001>"})
     is_accepted = not cluster.log_lines_containing(f"{replica} serves without")
     assert is_accepted == is_corrupt
+
+
+@pytest.mark.parametrize(
+    ("save", "restarts", "is_protected"),
+    [('""', True, False), ('""', False, True), ("3600 1", True, True)],
+)
+def test_promotion_may_only_ignore_a_snapshot_that_a_replica_loaded_without_persistence(
+    simulate: SimulatedClusterFactory, save: str, restarts: bool, is_protected: bool
+) -> None:
+    cluster = simulate(shards=1, replicas=2, appendonly="no", save=save)
+    primary = cluster.owner_of_key("b")
+    empty, holder = primary.replicas
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    ledger = InvariantChecks(cluster, settings).ledger
+    checks = PromotionChecks(cluster, settings, ledger, ViolationReporter(cluster))
+    empty.kill()
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    assert cluster.run_until(lambda: "{b}key" in holder.string_values(), 1)
+    assert holder.call("SAVE") == b"OK"
+    assert holder.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    primary.kill()
+    if restarts:
+        holder.restart()
+    empty.start()
+    cluster.run(0.4)
+    assert "{b}key" in holder.string_values()
+    ledger.add(b"<00001>", "{b}key", primary, None)
+    checks.record_fault_free()
+    takeover = Promotion(
+        primary.node_id, is_takeover=True, is_forced=False, is_planned=False, started_at_s=0
+    )
+    checks.check_promoted_replica(empty, "{b}", {b"<00001>"}, takeover, is_disk_gone=True)
+    assert bool(cluster.log_lines_containing(f"although {holder} has")) == is_protected

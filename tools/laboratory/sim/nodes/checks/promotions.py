@@ -190,12 +190,22 @@ class PromotionChecks:
             return LossCause.LOST_DISK if is_empty else LossCause.TAKEOVER
         return LossCause.FAILOVER
 
+    def _has_synced(self, node: Node) -> bool:
+        return (node.process, node.gossip_state.myself.shard_id) in self._synced_process_shard_pairs
+
     def _has_shard_data(self, node: Node) -> bool:
-        has_synced = (
-            node.process,
-            node.gossip_state.myself.shard_id,
-        ) in self._synced_process_shard_pairs
-        return has_synced or node.server_state_machine.keyspace.key_count() > 0
+        return self._has_synced(node) or node.server_state_machine.keyspace.key_count() > 0
+
+    def _promotable_writes(self, replica: Node, tag: str) -> set[bytes]:
+        """Return a replica's writes, unless it has loaded them although it has no persistence.
+
+        Such a snapshot may be of any age, so the replica sets it aside instead of serving it.
+        """
+        config = replica.server_state_machine.config
+        must_be_ranked = config.appendonly or config.save or self._has_synced(replica)
+        if not must_be_ranked and replica.cluster_part.history_tip() == NO_TIP:
+            return set()
+        return stored_writes.tokens_in_memory(replica, tag)
 
     def _check_takeover(
         self, node: Node, tag: str, missing: set[bytes], is_disk_gone: bool
@@ -212,7 +222,7 @@ class PromotionChecks:
                 is_available
                 and other.gossip_state.myself.shard_id == node.gossip_state.myself.shard_id
             )
-            if is_member and missing & stored_writes.tokens_in_memory(other, tag) and other.primary:
+            if is_member and missing & self._promotable_writes(other, tag) and other.primary:
                 self._reporter.fail_job("promotion", f"{text}, although {other} has a copy")
 
     def _check_siblings(
@@ -222,7 +232,7 @@ class PromotionChecks:
         others = [each for each in self._cluster.nodes if each.has_opened_ports]
         others = [each for each in others if each.node_id != promotion.former_primary_id]
         for sibling in self._replicas_of(promotion.former_primary_id):
-            newer = missing & stored_writes.tokens_in_memory(sibling, tag)
+            newer = missing & self._promotable_writes(sibling, tag)
             if not promotion.is_takeover:
                 newer &= earlier.get((sibling, tag), set())
             if not newer or not self._is_reachable(sibling, node):
@@ -242,7 +252,7 @@ class PromotionChecks:
     def check_restart_missing_writes(self, node: Node, tag: str, missing: set[bytes]) -> None:
         """Check a primary that serves again after a restart, but is missing writes."""
         for replica in self._replicas_of(node.node_id) if missing else ():
-            newer = missing & stored_writes.tokens_in_memory(replica, tag)
+            newer = missing & self._promotable_writes(replica, tag)
             if not newer or not self._is_reachable(replica, node):
                 continue
             oldest_write = self._ledger.describe_oldest_write(newer)
