@@ -66,6 +66,8 @@ class Keyspace:
         #: Called with the slots whose keys are about to be deleted together.
         self.slot_deletion_listeners: list[Callable[[Collection[int]], None]] = []
         self.is_replica = False
+        #: How often this node has gone from primary to replica.
+        self.demotion_count = 0
         #: Whether this replica's data may differ from its primary's at the same offset, because of
         #: a client's write, an eviction or a failed command. A full sync or a promotion ends that.
         self.has_local_changes = False
@@ -209,6 +211,8 @@ class Keyspace:
 
     def set_is_replica(self, is_replica: bool) -> None:
         """Set whether this node is a replica, which leaves expiration to its primary."""
+        if is_replica and not self.is_replica:
+            self.demotion_count += 1
         self.is_replica = is_replica
         self.has_local_changes &= is_replica
         for database in self._databases.values():

@@ -64,6 +64,8 @@ class KeyTransfer:
     is_in_open_slot: bool = False
     #: Whether to wait for the target's replicas as well.
     settles_on_target: bool = False
+    #: The keyspace's `demotion_count` when the transfer started.
+    demotion_count: int = 0
     #: Keys that the target has confirmed.
     confirmed_keys: list[bytes] = field(factory=list)
     #: The error for the client.
@@ -211,6 +213,7 @@ class KeyTransfers:
         """Start a MIGRATE. Return its reply, or b"" if the client is now blocked."""
         if self._transport is None:
             raise CommandError(CONNECT_ERROR.encode())
+        transfer.demotion_count = self._context.keyspace.demotion_count
         if not session.may_block:
             self._transport.run_blocking(transfer)
             return self._delete_confirmed_and_reply(transfer)
@@ -220,6 +223,10 @@ class KeyTransfers:
         self._clients.park(session, wait)
         self._transport.start_transfer(transfer)
         return b""
+
+    def was_demoted_during(self, transfer: KeyTransfer) -> bool:
+        """Return whether another primary may have changed or moved the keys despite their locks."""
+        return transfer.demotion_count != self._context.keyspace.demotion_count
 
     def _detach_client(self, transfer: KeyTransfer) -> None:
         """Drop a client that has disconnected. Its transfer continues."""
@@ -254,8 +261,8 @@ class KeyTransfers:
         """Delete the confirmed keys and return the reply for the client."""
         database = transfer.source_db
         if not transfer.is_copy and transfer.confirmed_keys:
-            if database.is_replica:
-                # The keys belong to the new primary now, which still has them.
+            if database.is_replica or self.was_demoted_during(transfer):
+                # Another primary has served the keys, so the target's copies may be outdated.
                 return _BECAME_REPLICA_REPLY
             self._context.observers.notify(KeysMigrated(len(transfer.confirmed_keys)))
             deleted = [key for key in transfer.confirmed_keys if self._delete_key(database, key)]

@@ -251,6 +251,9 @@ class KeySender:
     ) -> None:
         timeout_s = transfer.timeout_ms / 1000 + self._grace_s(transfer)
         for chunk in conversation.next_chunks(compress=self._machine.config.rdbcompression):
+            if self._machine.parts[KeyTransfers].was_demoted_during(transfer):
+                # The request could overwrite or discard a key that a successor has moved.
+                raise _TransferError(WRITE_ERROR, may_retry=False)
             try:
                 with trio.fail_after(timeout_s):
                     await stream.send_all(chunk)

@@ -50,6 +50,45 @@ def test_planned_failover_waits_for_running_migrate_command(
     assert task.result == b"OK"
 
 
+def test_migrate_from_before_a_demotion_does_not_delete_newer_value_after_promotion(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = cluster_with_open_slot(simulate, cluster_node_timeout=3000)
+    source, target, _, replica = cluster.nodes
+    cluster.hold_packets(target, source, 3, is_bus=False)
+    cluster.spawn(cluster.new_client().call_node(source.ip, *migrate_command(target, KEY)))
+    assert cluster.run_until(lambda: KEY in target.string_values(), 0.2)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    cluster.run(1)
+    assert source.primary is replica
+    assert replica.call("SET", KEY, "newer") == b"OK"
+    assert source.call("CLUSTER", "FAILOVER") == b"OK"
+    assert cluster.run_until(lambda: source.is_primary, 1)
+    cluster.run(3)
+    assert source.call("GET", KEY) == b"newer"
+
+
+def test_demoted_source_does_not_retry_migrate_over_newer_value_on_target(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = cluster_with_open_slot(simulate, cluster_node_timeout=3000)
+    source, target, _, replica = cluster.nodes
+    assert source.call(*migrate_command(target, "{b}:1")) == b"OK"  # The connection stays open.
+    cluster.hold_packets(source, target, 2, is_bus=False)
+    cluster.spawn(cluster.new_client().call_node(source.ip, *migrate_command(target, KEY)))
+    cluster.run(0.2)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    cluster.run(1)
+    assert source.primary is replica
+    cluster.hold_packets(replica, source, 3, is_bus=False)
+    assert replica.call("SET", KEY, "newer") == b"OK"
+    cluster.spawn(cluster.new_client().call_node(replica.ip, *migrate_command(target, KEY)))
+    assert cluster.run_until(lambda: KEY not in replica.string_values(), 0.5)
+    assert target.call("CLIENT", "KILL", "TYPE", "NORMAL")
+    cluster.run(3)
+    assert target.string_values()[KEY] == b"newer"
+
+
 @pytest.mark.parametrize("ending", ["timeout", "kill"])
 def test_failed_migrate_does_not_overwrite_key_on_target_later(
     simulate: SimulatedClusterFactory, ending: str
