@@ -216,6 +216,7 @@ def on_ping(turn: GossipTurn, link: Link, sender: Node, message: messages.Heartb
     discover_own_address(turn, link, is_meet=isinstance(message, messages.Meet))
     update_address(turn, sender, link, message.header)
     _process_heartbeat(turn, link, sender, message)
+    polls.report_vote(turn, sender)
     promised = no_failover_promises.on_promise_request(turn, sender, message.header)
     endorses = epoch_reservations.should_endorse(turn, sender, message.header)
     reply_to_ping(

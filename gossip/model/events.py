@@ -368,6 +368,14 @@ class VoteRefused:
 
 
 @frozen
+class ElectionCanceled:
+    """This primary is taking a new epoch, because a silent replica may have been elected."""
+
+    candidate_id: NodeId
+    epoch: int
+
+
+@frozen
 class PromiseGiven:
     """This node promised a primary not to vote for its replacement for a limited time."""
 
@@ -467,6 +475,7 @@ Event: TypeAlias = (
     | ElectionEnded
     | VoteGranted
     | VoteRefused
+    | ElectionCanceled
     | PromiseGiven
     | ManualFailoverStarted
     | ManualFailoverRefused

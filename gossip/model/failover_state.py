@@ -152,6 +152,13 @@ class Collision:
     wanted_epoch: int
 
 
+class ReportedVote(NamedTuple):
+    """Another node's vote to replace this primary; see `unannounced_winners`."""
+
+    epoch: int
+    reported_at: int
+
+
 @define(eq=False)
 class Election:
     """This node's candidacy."""

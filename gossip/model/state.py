@@ -44,6 +44,7 @@ from .failover_state import (
     OffsetAnnouncements,
     Poll,
     PromiseRequest,
+    ReportedVote,
     ShardNodeDataReport,
 )
 from .inputs import LinkId
@@ -476,6 +477,8 @@ class OwnershipState:
     epoch_reservation: EpochReservation = Factory(EpochReservation)
     epoch_collision: Collision | None = None
     poll: Poll = Factory(Poll)
+    #: By candidate.
+    reported_votes: dict[NodeId, ReportedVote] = Factory(dict)
 
 
 @define(eq=False)

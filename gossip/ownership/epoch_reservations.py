@@ -23,7 +23,7 @@ Any two majorities share a voter, which voted either:
   one, so V > E and the winner prevails; or
 * before its endorsement, and therefore more than W before it. In that time, the winner's claim has
   reached none of the endorsing voters, so the winner is in a minority and hasn't been able to
-  announce itself. REJOINING makes the same assumption (see `availability`).
+  announce itself. See `unannounced_winners`, which cancels such an election on purpose.
 
 A voter that restarts doesn't know when it last voted, so it assumes that it has just done so. Like
 elections, the proof assumes that all nodes have the same set of voters.
@@ -65,9 +65,14 @@ def check_is_serving(state: ClusterView) -> Refused | None:
 
 def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
     """Ask the voters for an epoch. Call this repeatedly, until it returns the grant."""
-    state = turn.state
-    if (refusal := check_is_serving(state)) is not None:
+    if (refusal := check_is_serving(turn.state)) is not None:
         return refusal
+    return try_collect_endorsements(turn, epoch)
+
+
+def try_collect_endorsements(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
+    """Like `try_reserve_epoch`, in any phase."""
+    state = turn.state
     if not state.myself.config_epoch < epoch < state.actions.epoch_limit:
         return EPOCH_IN_USE_ERROR
     if recently_voted_to_replace(turn, state.myself):
@@ -93,13 +98,18 @@ def try_reserve_epoch(turn: GossipTurn, epoch: int) -> EpochGrant | Refused:
 
 def try_reserve_greatest_epoch(turn: GossipTurn, above_epoch: int = 0) -> EpochGrant | Refused:
     """Like `try_reserve_epoch`, for an epoch greater than `above_epoch` and all config epochs."""
-    state = turn.state
-    if state.myself.is_replica:
+    if turn.state.myself.is_replica:
         return Refused("The node is no longer a primary")
+    return try_reserve_epoch(turn, epoch_to_reserve(turn, above_epoch))
+
+
+def epoch_to_reserve(turn: GossipTurn, above_epoch: int) -> int:
+    """Return an epoch above `above_epoch` and all config epochs, preferably the pending one."""
+    state = turn.state
     epoch = state.ownership.epoch_reservation.epoch
     if epoch <= max(above_epoch, *(node.config_epoch for node in state.nodes.values())):
         epoch = max(above_epoch, epochs.greatest_epoch(turn)) + 1
-    return try_reserve_epoch(turn, epoch)
+    return epoch
 
 
 def has_greatest_config_epoch(state: ClusterView) -> bool:

@@ -21,7 +21,7 @@ from ..model.slot_record import encode_slots, parse_number, parse_slots
 from ..model.state import ClusterState, Node, bitmap_to_mask
 from ..model.turn import GossipTurn
 from ..protocol.messages import Header, ShardMessage
-from . import epoch_reservations
+from . import epoch_reservations, unannounced_winners
 from .slot_ownership import record_reported_claim
 
 MESSAGE_PREFIX: Final = b"poll "
@@ -84,6 +84,13 @@ def try_ask_target_for_epoch(turn: GossipTurn, node: Node) -> bool:
     return True
 
 
+def report_vote(turn: GossipTurn, primary: Node) -> None:
+    """Tell a primary about a vote that may have replaced it; see `unannounced_winners`."""
+    candidate = unannounced_winners.possible_winner(turn, primary)
+    if candidate is not None and primary.supports_data_history:
+        _send(turn, primary, f"voted {candidate.node_id} {primary.we_voted_to_replace_in_epoch}")
+
+
 def on_pong_without_polls(turn: GossipTurn, voter: Node) -> None:
     """Count the reply of a Redis or Valkey node, if the ping was sent during the last poll."""
     if (
@@ -110,6 +117,9 @@ def on_message(turn: GossipTurn, sender: Node, message: ShardMessage) -> None:
         case ["recorded", epoch]:
             if parse_number(epoch) >= turn.state.myself.config_epoch:
                 open_slots.resume_claiming_withheld_slots(turn, sender, message.header)
+        case ["voted", candidate_id, epoch]:
+            if (candidate := turn.state.find_member(candidate_id)) is not None:
+                unannounced_winners.on_reported_vote(turn, candidate, parse_number(epoch))
         case _:
             raise ValueError("not a poll")
 

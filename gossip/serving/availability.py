@@ -20,7 +20,8 @@ In REJOINING, a primary waits to find out whether another node has taken its slo
 startup, and clamp(timeout, 0.5 s, 5 s) after being in a minority. It skips the wait once a majority
 promises that it hasn't been and won't be replaced (see `no_failover_promises`). It never leaves
 that phase while a claim to its slots is unconfirmed (see `claims.must_confirm_claim`), or during a
-manual failover. The wait also continues for as long as no majority is answering its pings.
+manual failover. The wait also continues for as long as no majority is answering its pings, or
+the result of an election is unknown (see `unannounced_winners`).
 """
 
 from collections.abc import Mapping
@@ -34,6 +35,7 @@ from ..model.failover_state import Phase, PhaseEvent, ReplyWait
 from ..model.reasons import UnhealthyReason
 from ..model.state import ALL_SLOTS, ClusterState, Node
 from ..model.turn import GossipTurn
+from ..ownership import unannounced_winners
 
 STARTUP_WRITABLE_DELAY_MS: Final = 2_000
 #: A voter whose reply takes longer counts as silent at the end of the rejoin wait.
@@ -151,6 +153,8 @@ def _try_end_rejoin_wait(turn: GossipTurn) -> bool:
     """Return whether this node may serve. If only a delay remains, request promises to skip it."""
     state = turn.state
     if state.ownership.unconfirmed_claims:
+        return False
+    if unannounced_winners.unresolved_votes(turn):
         return False
     if turn.now < state.fencing.own_replica_stands_until:
         return False

@@ -20,7 +20,8 @@ accepting writes or waiting for a replica's reply, and replicas acknowledge the 
 often enough to satisfy it. If they don't, the primary pings them, and then the voters.
 
 A primary also holds back writes while other nodes report a successor that it can't reach to confirm
-the claim (see `claims.must_confirm_claim`), and while one of its replicas stands for election.
+the claim (see `claims.must_confirm_claim`), and while one of its replicas stands for election. It
+doesn't release them while the result of an election is unknown (see `unannounced_winners`).
 
 Writes are delayed rather than rejected, because an overloaded machine causes the same silence. They
 run once contact is restored, are redirected if there's a successor, or fail with CLUSTERDOWN after
@@ -43,7 +44,7 @@ from ..model.config import TICK_MS
 from ..model.failover_state import Phase, PhaseEvent
 from ..model.state import ClusterState, Node
 from ..model.turn import GossipTurn
-from ..ownership import polls
+from ..ownership import polls, unannounced_winners
 from ..protocol.messages import Header
 from . import availability
 
@@ -211,6 +212,7 @@ def _update_fencing(turn: GossipTurn) -> None:
         for since in unconfirmed_times
     )
     is_overdue |= now < fence.own_replica_stands_until
+    is_overdue |= _is_fenced(turn) and bool(unannounced_winners.unresolved_votes(turn))
     _set_fenced(turn, is_fenced=is_overdue or now - fence.last_contact_at >= silence_limit_ms(turn))
 
 

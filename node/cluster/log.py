@@ -35,6 +35,7 @@ _NOTICE_LEVEL_EVENTS: Final = (
     events.DataMissed,
     events.AwaitingData,
     events.WaitExpired,
+    events.ElectionCanceled,
     events.ElectionEnded,
     events.ElectionScheduled,
     events.ElectionWon,

@@ -86,6 +86,8 @@ class SlotOwnerChecks:
         self._last_claims_by_node: dict[Node, tuple[object, ...]] = {}
         #: The promotion that explains a node's next claim.
         self._promotions: dict[Node, Promotion] = {}
+        #: The elections that a primary has canceled, as the primary, the candidate and the epoch.
+        self._canceled_elections: set[tuple[Node, str, int]] = set()
 
     def _shares_of(self, slot: int) -> dict[str, set[bytes]]:
         """Return the required writes for which the owner of a slot is responsible, by tag."""
@@ -105,6 +107,8 @@ class SlotOwnerChecks:
         match event:
             case events.BecamePrimary(RoleChangeReason.ELECTED | RoleChangeReason.TAKEOVER):
                 self._promotions[node] = self.promotion_checks.classify_promotion(node, event)
+            case events.ElectionCanceled(candidate_id, epoch):
+                self._canceled_elections.add((node, candidate_id, epoch))
             case KeysMigrated():
                 self._cluster.call_at(self._cluster.now, self.follow_open_slots)
 
@@ -398,6 +402,9 @@ class SlotOwnerChecks:
             )
         elif self._is_disk_gone(old):
             cause = LossCause.LOST_DISK
+        elif (node, old.node_id, old.epoch) in self._canceled_elections:
+            if self._has_lost_voter_majority(old.node, TRACKED_SLOTS[tag]):
+                cause = LossCause.FENCING_WINDOW
         elif (
             promotion is not None
             or node.gossip_state.slot_record.gained_slots >> TRACKED_SLOTS[tag] & 1

@@ -1,0 +1,99 @@
+"""Cancel an election whose winner has disappeared before announcing its claim.
+
+For example, A is partitioned, and its replica A1 wins epoch 5, but crashes before any node hears of
+that. When A returns, the others still regard it as the owner. If it simply resumed, A1 could return
+at any time with the greater epoch, and roll back every write that A has acknowledged since.
+
+A voter therefore reports its vote ahead of its replies to the primary, for as long as the candidate
+may have won. If the candidate answers the primary, the usual rules for claims apply. Until then,
+the primary doesn't resume serving. After W (`rejoin_delay_ms`), it reserves a greater config epoch,
+which cancels the election.
+
+A winner votes in place of the old primary, so both could reach a majority at the same time. The
+reservation therefore needs so many endorsements that the winner can't have one. `fencing` has then
+stopped the winner's writes, and only those from before that moment are rolled back.
+
+This doesn't apply to a primary that has restarted since it last heard from the candidate, because
+the candidate may have the only copy of the data (see `succession`). Redis and Valkey don't report
+votes, and neither does a voter that has restarted.
+"""
+
+from ..actions import epochs
+from ..actions.failover_attempts import election_node_timeout_ms
+from ..actions.packets import broadcast_pong, send_ping
+from ..elections import no_failover_promises
+from ..model import events
+from ..model.commands import Refused
+from ..model.failover_state import Phase, ReportedVote
+from ..model.state import ClusterState, Node
+from ..model.turn import GossipTurn
+from . import epoch_reservations
+
+
+def possible_winner(turn: GossipTurn, primary: Node) -> Node | None:
+    """Return the replica that this node has voted for, if it may have won without announcing it."""
+    voted_at = primary.we_voted_for_its_replica_at
+    if voted_at is None or not no_failover_promises.may_have_voted_to_replace(primary):
+        return None
+    candidate = turn.state.find_member(primary.replica_id_we_voted_for or "")
+    if candidate is None or candidate.replica_of != primary.node_id:
+        return None
+    has_given_up = candidate.replied_to_us_at > voted_at + 2 * election_node_timeout_ms(turn)
+    return None if has_given_up else candidate
+
+
+def on_reported_vote(turn: GossipTurn, candidate: Node, epoch: int) -> None:
+    """Record a vote to replace this node, and ask the candidate for the result."""
+    state = turn.state
+    known = state.ownership.reported_votes.get(candidate.node_id)
+    is_new = known is None or known.epoch < epoch
+    if is_new and epoch <= state.current_epoch and candidate.data_received_at is not None:
+        state.ownership.reported_votes[candidate.node_id] = ReportedVote(epoch, turn.now)
+        send_ping(turn, candidate)
+
+
+def unresolved_votes(turn: GossipTurn) -> dict[Node, ReportedVote]:
+    """Return the reported votes whose candidates may have replaced this node, and are silent."""
+    state = turn.state
+    if not (state.ownership.reported_votes and state.myself.slot_mask):
+        return {}
+    can_report = all(v.supports_data_history or v is state.myself for v in state.voters.values())
+    if not (can_report and turn.config.fences_writes):
+        return {}
+    return {
+        candidate: vote
+        for node_id, vote in state.ownership.reported_votes.items()
+        if vote.epoch > state.myself.config_epoch
+        and (candidate := state.find_member(node_id)) is not None
+        and candidate.replied_to_us_at <= vote.reported_at
+        and candidate.config_epoch < vote.epoch
+    }
+
+
+def on_tick(turn: GossipTurn) -> None:
+    """Cancel the elections whose candidates have stayed silent."""
+    state = turn.state
+    for node_id in [each for each in state.ownership.reported_votes if each not in state.nodes]:
+        del state.ownership.reported_votes[node_id]
+    votes = unresolved_votes(turn)
+    if not votes or state.ownership.unconfirmed_claims or state.manual_failover is not None:
+        return
+    if not (state.availability.serves_clients or state.availability.phase is Phase.REJOINING):
+        return
+    waited_ms = turn.now - max(vote.reported_at for vote in votes.values())
+    if waited_ms < no_failover_promises.rejoin_delay_ms(turn.config):
+        return
+    epoch = epoch_reservations.epoch_to_reserve(turn, max(vote.epoch for vote in votes.values()))
+    grant = epoch_reservations.try_collect_endorsements(turn, epoch)
+    if isinstance(grant, Refused) or any(_may_have_majority(state, node, epoch) for node in votes):
+        return
+    for candidate, vote in votes.items():
+        turn.emit(events.ElectionCanceled(candidate.node_id, vote.epoch))
+    epochs.take_config_epoch(turn, grant)
+    broadcast_pong(turn)
+
+
+def _may_have_majority(state: ClusterState, winner: Node, reserved_epoch: int) -> bool:
+    """Return whether a winner and the voters that haven't endorsed this node are a majority."""
+    voters = {v for v in state.voters.values() if v.endorsed_us_in_epoch <= reserved_epoch}
+    return len((voters - {state.myself}) | {winner}) >= state.quorum

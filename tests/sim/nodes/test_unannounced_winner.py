@@ -1,0 +1,80 @@
+"""A replica that wins an election unnoticed doesn't roll back its primary's later writes."""
+
+import pytest
+
+from clustrio.gossip.model import events
+from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
+
+from .conftest import SimulatedClusterFactory
+
+#: A key of the first shard.
+KEY = "b"
+
+
+def elect_unnoticed(cluster: Cluster, primary: Node, winner: Node, unaware: list[Node]) -> None:
+    """Partition a primary until its replica wins, then separate the winner from some nodes."""
+
+    def drop_claim(node: Node, event: object) -> None:
+        if isinstance(event, events.VoteGranted) and node in unaware:
+            cluster.cut([winner], [node])
+
+    assert primary.call("SET", KEY, "old") == b"OK"
+    cluster.run(6)
+    cluster.event_observers.append(drop_claim)
+    cluster.isolate(primary)
+    assert cluster.run_until(lambda: winner.is_primary, 30)
+    cluster.event_observers.remove(drop_claim)
+    cluster.heal()
+    aware = [node for node in cluster.nodes if node not in unaware]
+    cluster.isolate(*aware)
+
+
+@pytest.mark.parametrize("timeout_ms", [1000, 15000], ids=["rejoining", "fenced"])
+@pytest.mark.parametrize("replicas", [(1, 0, 0), (2,)], ids=["three-shards", "one-shard"])
+@pytest.mark.parametrize("crashes", [False, True], ids=["partitioned", "crashed"])
+def test_primary_keeps_its_later_writes_when_the_winner_returns(
+    simulate: SimulatedClusterFactory, timeout_ms: int, replicas: tuple[int, ...], crashes: bool
+) -> None:
+    cluster = simulate.classic(
+        *replicas,
+        cluster_node_timeout=timeout_ms,
+        repl_diskless_sync_delay=0,
+        appendonly="yes",
+        cluster_replicas_vote="yes",
+    )
+    primary, *others, winner = cluster.nodes
+    for node in others:
+        assert node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    elect_unnoticed(cluster, primary, winner, [primary, *others])
+    assert winner.call("SET", KEY, "in a minority") == b"OK"
+    if crashes:
+        winner.kill()
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+    cluster.heal()
+    if crashes:
+        winner.start()
+    cluster.run(5)
+    assert cluster.run_until_healthy()
+    assert cluster.call("GET", KEY) == b"new"
+    assert winner.string_values() == primary.string_values()
+
+
+def test_election_stands_if_the_winner_reaches_a_majority(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1,
+        0,
+        0,
+        cluster_node_timeout=1000,
+        repl_diskless_sync_delay=0,
+        cluster_require_full_coverage="no",
+    )
+    primary, unaware, _, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, unaware])
+    cluster.run(10)
+    assert winner.call("SET", KEY, "new") == b"OK"
+    assert isinstance(primary.call("SET", KEY, "lost"), Exception)
+    cluster.heal()
+    assert cluster.run_until(lambda: primary.primary is winner, 15)
+    assert winner.call("GET", KEY) == b"new"
