@@ -136,6 +136,7 @@ def reset_epochs(state: ClusterState) -> None:
     state.current_epoch = state.elections.last_vote_epoch = state.myself.config_epoch = 0
     state.ownership.epoch_collision = None
     state.ownership.epoch_reservation.epoch = 0
+    state.availability.data_verified_in_epoch = 0
 
 
 def mark_vote_used(turn: GossipTurn, epoch: int) -> None:

@@ -266,6 +266,7 @@ def compare_data(turn: GossipTurn) -> PhaseEvent:
 def end_data_comparison(state: ClusterState) -> None:
     """Record that this node either continues with its own data, or follows another primary."""
     state.availability.data_state = DataState.VERIFIED
+    state.availability.data_verified_in_epoch = state.current_epoch
     state.myself.requests_replacement = False
 
 

@@ -74,6 +74,8 @@ class Availability:
     phase: Phase = Phase.STARTING
     #: Only `succession.end_data_comparison` changes it.
     data_state: DataState = DataState.VERIFIED
+    #: The current epoch when the data was verified. Earlier candidates may have newer data.
+    data_verified_in_epoch: int = 0
     started_at: int | None = None
     reply_wait: ReplyWait | None = None
     #: The last time at which this node was in a minority, unless it may skip the rejoin delay.

@@ -13,9 +13,9 @@ A winner votes in place of the old primary, so both could reach a majority at th
 reservation therefore needs so many endorsements that the winner can't have one. `fencing` has then
 stopped the winner's writes, and only those from before that moment are rolled back.
 
-This doesn't apply to a primary that has restarted since it last heard from the candidate, because
-the candidate may have the only copy of the data (see `succession`). Redis and Valkey don't report
-votes, and neither does a voter that has restarted.
+A restarted primary only cancels elections that began after it compared its data, and only if it has
+heard from the candidate. Otherwise, the candidate may have the only copy (see `succession`). Redis
+and Valkey don't report votes, and neither does a voter that has restarted.
 """
 
 from ..actions import epochs
@@ -64,6 +64,7 @@ def unresolved_votes(turn: GossipTurn) -> dict[Node, ReportedVote]:
         candidate: vote
         for node_id, vote in state.ownership.reported_votes.items()
         if vote.epoch > state.myself.config_epoch
+        and vote.epoch > state.availability.data_verified_in_epoch
         and (candidate := state.find_member(node_id)) is not None
         and candidate.replied_to_us_at <= vote.reported_at
         and candidate.config_epoch < vote.epoch

@@ -78,3 +78,50 @@ def test_election_stands_if_the_winner_reaches_a_majority(
     cluster.heal()
     assert cluster.run_until(lambda: primary.primary is winner, 15)
     assert winner.call("GET", KEY) == b"new"
+
+
+def test_restarted_primary_does_not_cancel_the_election_of_the_only_copy(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0, save="", appendonly="no"
+    )
+    primary, _, _, winner = cluster.nodes
+
+    def drop_claim(node: Node, event: object) -> None:
+        if isinstance(event, events.VoteGranted):
+            cluster.cut([winner], [node])
+
+    assert primary.call("SET", KEY, "old") == b"OK"
+    cluster.run(6)
+    cluster.event_observers.append(drop_claim)
+    primary.restart()
+    assert cluster.run_until(lambda: winner.is_primary, 30)
+    cluster.isolate(winner)
+    assert cluster.run_until(lambda: primary.call("GET", KEY) is None, 30)
+    cluster.run(3)
+    cluster.heal()
+    assert cluster.run_until(lambda: primary.primary or winner.primary, 15)
+    assert cluster.call("GET", KEY) == b"old"
+
+
+@pytest.mark.parametrize("timeout_ms", [1000, 15000], ids=["rejoining", "fenced"])
+def test_bumpepoch_ends_the_wait_if_too_few_voters_are_left_to_cancel(
+    simulate: SimulatedClusterFactory, timeout_ms: int
+) -> None:
+    cluster = simulate.classic(
+        1,
+        0,
+        0,
+        cluster_node_timeout=timeout_ms,
+        repl_diskless_sync_delay=0,
+        cluster_require_full_coverage="no",
+    )
+    primary, survivor, voter, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, survivor, voter])
+    winner.kill()
+    voter.kill()
+    cluster.run(10)
+    assert isinstance(primary.call("SET", KEY, "waiting"), Exception)
+    assert primary.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
