@@ -43,7 +43,7 @@ class BecomePrimary:
 
 @frozen
 class StartHistoryBranch:
-    """This restarted primary has the newest data, so its writes get a new term in the history."""
+    """This primary has verified its data or canceled an election, so its writes get a new term."""
 
 
 @frozen

@@ -22,7 +22,7 @@ from ..actions import epochs
 from ..actions.failover_attempts import election_node_timeout_ms
 from ..actions.packets import broadcast_pong, send_ping
 from ..elections import no_failover_promises
-from ..model import events
+from ..model import events, outputs
 from ..model.commands import Refused
 from ..model.failover_state import Phase, ReportedVote
 from ..model.state import ClusterState, Node
@@ -91,6 +91,8 @@ def on_tick(turn: GossipTurn) -> None:
     for candidate, vote in votes.items():
         turn.emit(events.ElectionCanceled(candidate.node_id, vote.epoch))
     epochs.take_config_epoch(turn, grant)
+    # Our next writes must outrank the winner's in later comparisons.
+    turn.request_local_action(outputs.StartHistoryBranch())
     broadcast_pong(turn)
 
 

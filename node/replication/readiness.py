@@ -69,7 +69,7 @@ def not_ready_reason(node: ReadinessInputs) -> str | None:
     if node.may_be_missing_data:
         return "the primary has restarted, and its replicas may have more data"
     if node.may_have_been_replaced:
-        return "the primary has not heard from a majority, so it may have been replaced"
+        return "the primary has not heard from enough nodes, so it may have been replaced"
     return link_not_ready_reason(node.link_state) or node.durable_not_ready_reason
 
 

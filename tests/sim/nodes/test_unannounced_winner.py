@@ -125,3 +125,22 @@ def test_bumpepoch_ends_the_wait_if_too_few_voters_are_left_to_cancel(
     assert isinstance(primary.call("SET", KEY, "waiting"), Exception)
     assert primary.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
     assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+
+
+def test_writes_after_a_canceled_election_outrank_those_of_its_winner(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0, appendonly="yes"
+    )
+    primary, *others, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, *others])
+    assert winner.call("SET", KEY, "in a minority") == b"OK"
+    winner.kill()
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+    primary.kill()
+    cluster.heal()
+    winner.start()
+    primary.start()
+    cluster.run(10)
+    assert cluster.call("GET", KEY) == b"new"
