@@ -252,7 +252,8 @@ class Cluster:
     def current_primary_silence_ms(self) -> int | None:
         """Return the time since the current primary last sent data, or None if not synced."""
         replication = self._replication
-        silence_ms = max(0, self._context.clock.unfrozen_now_ms - replication.last_primary_io_ms)
+        now_ms = self._context.clock.unfrozen_now_ms
+        silence_ms = max(0, now_ms - replication.last_primary_update_ms)
         return silence_ms if replication.is_synced else None
 
     def connected_replica_ids(self) -> list[NodeId]:

@@ -97,6 +97,8 @@ class Replication:
         self.link_state = LinkState.NONE
         self._sync_state = ReplicaDataState.NOT_RESUMABLE
         self.last_primary_io_ms = 0
+        #: Like `last_primary_io_ms`, but a snapshot counts from the start of its transfer.
+        self.last_primary_update_ms = 0
         self.link_down_since_ms = 0
         self.was_link_ever_up = False
         #: The database selected in the primary's stream, and the amount of input not yet applied.

@@ -103,6 +103,8 @@ class StreamApplier:
                 f"{self._machine.persistence.aof_write_error}"
             )
         replication.last_primary_io_ms = self._machine.clock.unfrozen_now_ms
+        if data:
+            replication.last_primary_update_ms = replication.last_primary_io_ms
         replication.stats.received_bytes += len(data)
         replication.unapplied_bytes += len(data)
         if self._is_waiting_for_snapshot or self._held_input:

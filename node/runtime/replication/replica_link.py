@@ -353,6 +353,7 @@ class ReplicaLink:
         # Resume paused clients, and notify replicas that have to resynchronize, without waiting for
         # the timer.
         self._plane.flush_woken_clients()
+        sync_started_ms = self._machine.clock.unfrozen_now_ms
         if isinstance(result, FullResync):
             name = result.replid.decode("latin-1")
             self._log.notice(f"Full resync from master: {name}:{result.offset}")
@@ -362,6 +363,8 @@ class ReplicaLink:
             await self._full_sync(connection, result)
             if self._primary_changed_event.is_set():
                 return
+        # A snapshot has none of the writes that were made while it was transferred and loaded.
+        replication.last_primary_update_ms = sync_started_ms
         replication.on_link_state(LinkState.CONNECTED)
         self._log.notice("MASTER <-> REPLICA sync: Finished with success")
         await self._apply_stream(connection)

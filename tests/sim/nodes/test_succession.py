@@ -91,6 +91,35 @@ def test_stale_replica_is_not_elected_after_its_silent_link_closes(
     assert cluster.missing_keys(keys) == []
 
 
+@pytest.mark.parametrize("missed_writes", [3, 0])
+def test_replica_that_has_only_loaded_an_old_snapshot_waits_if_it_missed_writes(
+    simulate: SimulatedClusterFactory, missed_writes: int
+) -> None:
+    cluster = simulate(
+        cluster_node_timeout=TIMEOUT_MS,
+        cluster_give_up="never",
+        repl_backlog_size="16kb",
+        repl_diskless_sync="yes",
+    )
+    primary = cluster.owner_of_key("{b}")
+    (replica,) = primary.replicas
+    assert replica.call("CONFIG", "SET", "key-load-delay", "1000000") == b"OK"
+    cluster.isolate(replica)
+    cluster.reset_non_bus_connections(primary, replica)
+    for index in range(7):
+        assert primary.call("SET", f"{{b}}old{index}", "x" * 50_000) == b"OK"
+    cluster.heal()
+    assert cluster.run_until(lambda: not replica.cluster_part.is_loaded(), 10)
+    keys = cluster.write_keys(missed_writes, "{b}")
+    cluster.run(6)
+    assert not replica.cluster_part.is_loaded()
+    primary.kill()
+    assert cluster.run_until(lambda: replica.is_primary, 8) == (not missed_writes)
+    primary.start()
+    assert cluster.run_until_healthy(30)
+    assert cluster.missing_keys(keys) == []
+
+
 def test_stale_replica_waits_for_newer_replica_after_primary_restarts(
     simulate: SimulatedClusterFactory,
 ) -> None:
