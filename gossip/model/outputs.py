@@ -83,7 +83,10 @@ class ClusterStateChanged:
 
 @frozen
 class PauseWrites:
-    """Pause client writes for a manual failover, until `until` at the latest."""
+    """Pause client writes for a manual failover.
+
+    `UnpauseWrites` always follows, at the latest on the first tick after `until`.
+    """
 
     until: int
 

@@ -58,9 +58,10 @@ class ClusterClients:
         if self._gate.slot_stats is not None:
             self._gate.slot_stats.reset_slots(slots)
 
-    def pause_writes(self, until_ms: int) -> None:
-        """Pause writes during a manual failover."""
-        self._request_holds.pause("failover", PauseMode.WRITE, until_ms)
+    def pause_writes(self) -> None:
+        """Pause writes until the gossip core ends the manual failover."""
+        # Pauses expire by the wall clock, which could jump ahead while the replica can still win.
+        self._request_holds.pause("failover", PauseMode.WRITE, FOREVER_MS)
 
     def resume_writes(self) -> None:
         """Resume writes after a manual failover."""

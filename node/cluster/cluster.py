@@ -484,11 +484,8 @@ class Cluster:
                 self._on_cluster_ok_changed(is_ok)
             case DeleteKeysInSlots(slots):
                 self._delete_keys_in_slots(slots)
-            case PauseWrites(until):
-                clock = self._context.clock
-                self._clients.pause_writes(
-                    clock.unfrozen_now_ms + max(0, until - clock.monotonic_ms)
-                )
+            case PauseWrites():
+                self._clients.pause_writes()
             case UnpauseWrites():
                 self._clients.resume_writes()
             case PhaseChanged(phase):

@@ -243,3 +243,35 @@ def test_restarted_replica_without_cluster_join_is_elected_instead_of_older_sibl
     assert cluster.run_until(lambda: stale.is_primary or newest.is_primary, 15)
     assert newest.is_primary
     assert set(keys) <= newest.string_values().keys()
+
+
+def test_manual_failover_loses_no_writes_if_wall_clock_of_primary_jumps_ahead(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, appendonly="no")
+    primary, *_, replica = cluster.nodes
+    keys = cluster.write_keys(1, "{b}old")
+    for peer in cluster.nodes[1:-1]:
+        cluster.hold_packets(peer, replica, 1, is_bus=True)
+    assert replica.call("CLUSTER", "FAILOVER") == b"OK"
+    cluster.run(0.2)
+    assert primary.gossip_state.manual_failover is not None
+    cluster.hold_packets(primary, replica, 2, is_bus=False)
+    primary.wall_clock_offset_s = 60
+    keys += cluster.write_keys(1, "{b}")
+    assert cluster.run_until(lambda: replica.is_primary and not primary.is_primary, 5)
+    assert cluster.missing_keys(keys) == []
+
+
+def test_primary_resumes_writes_after_manual_failover_times_out(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, appendonly="no")
+    primary, *_, replica = cluster.nodes
+    cluster.hold_packets(primary, replica, 10, is_bus=False)
+    cluster.write_keys(1, "{b}")
+    assert replica.call("CLUSTER", "FAILOVER") == b"OK"
+    cluster.run(5)
+    assert primary.gossip_state.manual_failover is not None
+    cluster.run(0.7)
+    assert primary.call("SET", "{b}", "value") == b"OK"
