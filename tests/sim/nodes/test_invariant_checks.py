@@ -222,3 +222,26 @@ def test_promotion_may_only_ignore_a_snapshot_that_a_replica_loaded_without_pers
     )
     checks.check_promoted_replica(empty, "{b}", {b"<00001>"}, takeover, is_disk_gone=True)
     assert bool(cluster.log_lines_containing(f"although {holder} has")) == is_protected
+
+
+@pytest.mark.parametrize("was_on_both_sides", [False, True])
+@pytest.mark.parametrize("is_redirected", [False, True])
+def test_running_migrate_may_only_overwrite_unredirected_write_to_key_on_both_sides(
+    simulate: SimulatedClusterFactory, *, was_on_both_sides: bool, is_redirected: bool
+) -> None:
+    cluster = simulate.classic(0, 0, 0)
+    source, target, _ = cluster.nodes
+    checks = start_owner_checks(cluster)
+    ledger, key, token = checks._ledger, "{b}log", b"<00001>"
+    assert source.call("SET", key, "older") == b"OK"
+    opened = checks.open_slot("{b}", source, target)
+    assert opened is not None
+    if was_on_both_sides:
+        ledger.keys_on_both_sides.add(key)
+    if not is_redirected:
+        ledger.unredirected_writes.add(token)
+    opened.on_migrate_sent(source, [key.encode()])
+    ledger.add(token, key, target, None)
+    checks.on_write(target, "{b}", token)
+    is_required = token in ledger.required_writes_by_hash_tag["{b}"]
+    assert is_required == (is_redirected or not was_on_both_sides)

@@ -47,10 +47,15 @@ class OpenSlot:
         is_target = anchor == self.target_anchor
         return required & self.writes_on_target if is_target else required - self.writes_on_target
 
-    def on_write_on_target(self, token: bytes) -> None:
+    def on_write_on_target(self, token: bytes, source: Node | None) -> None:
         """Record a write that the target has acknowledged."""
         self.writes_on_target.add(token)
         self._acknowledged_by_target.add(token)
+        key = self._ledger.writes[token].key
+        has_two_versions = key in self._ledger.keys_on_both_sides - self._keys_in_transit
+        if has_two_versions and source is not None and key in self._keys_on(source):
+            # A MIGRATE that is already running may replace the target's copy at any moment.
+            self.permit_hidden_writes(source, [key])
 
     def on_migrate_sent(self, source: Node, keys: Collection[bytes]) -> None:
         """Record that some keys may be on both sides, until MIGRATE has succeeded."""

@@ -280,7 +280,7 @@ class SlotOwnerChecks:
         """Record which side of an open slot has acknowledged a write."""
         opened = self._open_slots.get(tag)
         if opened is not None and self._slot_that_entitles(node, tag) == opened.target_anchor:
-            opened.on_write_on_target(token)
+            opened.on_write_on_target(token, self.current_owner(opened.source_anchor))
 
     def _has_lost_voter_majority(self, node: Node, slot: int) -> bool:
         """Return whether too few of a node's voters still regard it as the owner of a slot."""
