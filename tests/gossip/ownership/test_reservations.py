@@ -153,7 +153,8 @@ def test_failed_election_blocks_epoch_reservation_only_temporarily() -> None:
     assert "fenced" in str(reserve_epoch(world, "A"))
     # A has voted for its own replica, so it's fenced until that election has expired.
     world.run(6_000)
-    assert reserve_epoch(world, "A") == commands.Done(50)
+    assert world.events(events.ElectionCanceled)
+    assert reserve_epoch(world, "A", 60) == commands.Done(60)
 
 
 @pytest.mark.slow
