@@ -157,7 +157,7 @@ test-nightly: check-platforms test-compressed test-portable
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours
 
 test-shuffled: install ## run all tests with a new seed for their order
-	$(PYTEST) --shuffle $$(date +%s) $(PYTEST_ARGUMENTS)
+	$(PYTEST) --shuffle $(shell date +%s) $(PYTEST_ARGUMENTS)
 
 # This installs a pytest plugin that slows every later start of pytest by a second.
 test-langchain: install ## test the LangChain example
