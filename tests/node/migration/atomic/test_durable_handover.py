@@ -7,6 +7,7 @@ from clustrio.gossip.durable.wire import BusMessage, encode_message
 from clustrio.gossip.model.state import mask_to_bitmap
 from clustrio.node.migration.atomic.durable_handover import DurableHandovers
 from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection
+from clustrio.slots.hashing import key_slot
 
 from ....support.memory_node import DecodedReply
 from ....support.migration_pair import (
@@ -124,6 +125,15 @@ def test_requests_are_held_during_durable_handover_then_redirected(pair: Durable
     assert client.send(("GET", migrating_key(3))) == []
     pair.finish_handover()
     assert str(client.send()[0]).startswith("MOVED")
+
+
+def test_pause_before_handover_holds_writes_to_every_migrating_slot(pair: DurablePair) -> None:
+    keys = stored_items(pair.a)
+    assert len({key_slot(key) for key in keys}) > 1
+    assert pair.pause()
+    for key in keys:
+        assert pair.a.connect().send(("SET", key, "late")) == []
+    assert stored_items(pair.a) == keys
 
 
 def test_scripts_and_transactions_cannot_write_to_handed_over_slots(pair: DurablePair) -> None:
