@@ -67,7 +67,8 @@ def test_restarted_primary_does_not_start_serving_during_a_manual_failover() -> 
     world.kill("A")
     world.start("A")
     primary = world.sims["A"]
-    world.run(STARTUP_WRITABLE_DELAY_MS // 2)
+    # After an earlier partition, the unanswered pings alone would keep the primary from serving.
+    world.run(STARTUP_WRITABLE_DELAY_MS - 100)
     world.sims["D"].run_command_ok(Failover())
     world.run(1)
     assert primary.writes_paused_until is not None
