@@ -4,6 +4,7 @@ import contextlib
 import re
 import socket
 import ssl
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from clustrio.node.platforms import sockets
 from clustrio.node.runtime.system.tls import continue_handshake
 from clustrio.tools.local.ports import BUS_PORT_OFFSET, ReservedPort, reserve_port
 
+from ...support import servers
 from ...support.raw import RawClient
 from ...support.servers import ServerProcess, client_of, start_clustrio
 from ...support.waiting import wait_for
@@ -203,11 +205,26 @@ def log_in_concurrently(count: int, port: int, context: ssl.SSLContext) -> None:
             assert reply == b"+OK\r\n"
 
 
+_LONG_HANDSHAKE_TIMEOUT_SCRIPT = """
+from clustrio.node.__main__ import main
+from clustrio.node.runtime.clients import tls_handshakes
+
+tls_handshakes.HANDSHAKE_TIMEOUT_S *= 60
+raise SystemExit(main())
+"""
+
+
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
-def test_burst_of_5000_tls_clients_all_log_in_without_failover(options: list[str]) -> None:
+def test_burst_of_5000_tls_clients_all_log_in_without_failover(
+    options: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     if sockets.raise_descriptor_limit(5500) < 5500:
         pytest.skip("needs 5,500 descriptors")
+    # One thread runs all clients, so on a busy machine they would be dropped as slow peers.
+    # `test_tls.py` checks the timeout with a fake clock, including that queueing doesn't count.
+    command = (sys.executable, "-c", _LONG_HANDSHAKE_TIMEOUT_SCRIPT)
+    monkeypatch.setattr(servers, "CLUSTRIO_SERVER_COMMAND", command)
     settings = [*options, "--cluster-node-timeout", "2000", "--maxmemory", "4gb"]
     # The clients connect one by one, so each overflow of the backlog would stall all for a second.
     settings += ["--tcp-backlog", "4096", "--tls-replication", "yes"]
