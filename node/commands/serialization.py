@@ -193,7 +193,12 @@ def restore_asking(
 ) -> bytes:
     """Creates a key in a slot that is being imported; used by MIGRATE."""
     option, db = _migration_option(args), session.db
-    if option is None or not session.may_block or (waits := parts.get(OpenSlotWaits)) is None:
+    waits = parts.get(OpenSlotWaits) if session.may_block else None
+    if waits is not None and waits.may_be_replaced_source(session, args[1]):
+        # After an error reply, the current source would keep using its cached connection.
+        session.close(after_reply=False)
+        return b""
+    if option is None or waits is None:
         return restore(session, args, switches)
     if option == SETTLE_OPTION:
         return waits.reply_when_keys_are_settled(session)

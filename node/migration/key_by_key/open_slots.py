@@ -3,6 +3,8 @@
 * The source redirects no client with ASK, and migrates no key, until its MIGRATING mark is settled.
   A successor without the mark would create the key again, or serve an old value.
 * The target settles each batch of MIGRATE before the source deletes it (`transfers.py`).
+* Once the source has been replaced, the target accepts no batch on an older connection. A delayed
+  batch would overwrite the newer values that the successor has moved.
 * The target only takes the slot once a majority has endorsed it. A replaced primary would
   otherwise win back all of its slots with its new epoch.
 """
@@ -60,7 +62,12 @@ class OpenSlotWaits:
         #: Blocked clients, with functions that return their replies, or None to keep waiting.
         self._blocked: dict[Session, Callable[[], bytes | None]] = {}
         self._snapshot_due_ms: int | None = None
+        self._known_sources = dict(self._state.importing_from)
+        #: By slot, the ID of the newest client when the source was replaced. An entry outlives the
+        #: import, because a delayed batch may arrive after this node has taken the slot.
+        self._last_outdated_client_ids: dict[int, int] = {}
         cluster.slot_record_listeners.append(self._hold_unsettled_slots)
+        cluster.slot_record_listeners.append(self._detect_replaced_sources)
         cluster.migration_steps.add(self._advance)
 
     # --- the source -------------------------------------------------------------------------------
@@ -118,6 +125,17 @@ class OpenSlotWaits:
         self._cluster.migration_steps.advance()
 
     # --- the target -------------------------------------------------------------------------------
+
+    def _detect_replaced_sources(self) -> None:
+        known, sources = self._known_sources, dict(self._state.importing_from)
+        self._known_sources = sources
+        if slots := [slot for slot, source in sources.items() if known.get(slot, source) != source]:
+            newest_id = max(self._clients.sessions, default=0)
+            self._last_outdated_client_ids.update(dict.fromkeys(slots, newest_id))
+
+    def may_be_replaced_source(self, session: Session, key: bytes) -> bool:
+        """Return whether a client connected before the source of a key's slot was replaced."""
+        return 0 < session.id <= self._last_outdated_client_ids.get(key_slot(key), 0)
 
     def reply_when_keys_are_settled(self, session: Session) -> bytes:
         """Answer the request that ends a batch of MIGRATE."""

@@ -14,6 +14,7 @@ from typing import Final
 
 import trio
 
+from ....gossip.ownership.epoch_reservations import check_is_serving
 from ....slots.address import Address
 from ....slots.hashing import key_slot
 from ...cluster.authentication import LOGIN_AS_NEW_CLIENT, NodeAuthError, node_auth_if_required
@@ -173,6 +174,7 @@ class KeySender:
         connection = self._pop_cached_connection(transfer) or await self._connect(transfer)
         conversation = self._new_migrate_exchange(transfer, connection.selected_db)
         try:
+            self._check_is_serving(transfer)
             while not conversation.has_sent_all:
                 await self._send_requests(transfer, conversation, connection.stream)
                 await self._receive_replies(transfer, conversation, connection.stream)
@@ -194,6 +196,12 @@ class KeySender:
         self._cached_connections.setdefault(Address(transfer.host, transfer.port), []).append(
             connection
         )
+
+    def _check_is_serving(self, transfer: KeyTransfer) -> None:
+        """Fail if this node may be replaced, since the target trusts every new connection."""
+        cluster = self._machine.cluster
+        if cluster and transfer.is_in_open_slot and check_is_serving(cluster.core.view):
+            raise _TransferError(WRITE_ERROR, may_retry=False)
 
     def _new_migrate_exchange(
         self, transfer: KeyTransfer, selected_db: int | None

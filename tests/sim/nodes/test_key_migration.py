@@ -89,6 +89,42 @@ def test_demoted_source_does_not_retry_migrate_over_newer_value_on_target(
     assert target.string_values()[KEY] == b"newer"
 
 
+@pytest.mark.parametrize("source_state", ["demoted", "isolated"])
+def test_delayed_batch_of_replaced_source_does_not_overwrite_newer_value_on_target(
+    simulate: SimulatedClusterFactory, source_state: str
+) -> None:
+    cluster = cluster_with_open_slot(simulate, cluster_node_timeout=1000)
+    source, target, other, replica = cluster.nodes
+    assert source.call(*migrate_command(target, "{b}:1")) == b"OK"  # The connection stays open.
+    cluster.hold_packets(source, target, 4, is_bus=False)
+    cluster.spawn(cluster.new_client().call_node(source.ip, *migrate_command(target, KEY)))
+    cluster.run(0.2)
+    if source_state == "isolated":
+        for node in target, other, replica:
+            cluster.hold_packets(node, source, 10, is_bus=True)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    cluster.run(2.5)
+    assert replica.call("SET", KEY, "newer") == b"OK"
+    cluster.spawn(cluster.new_client().call_node(replica.ip, *migrate_command(target, KEY)))
+    assert cluster.run_until(lambda: KEY not in replica.string_values(), 0.5)
+    cluster.run(3)
+    assert source.is_primary == (source_state == "isolated")
+    assert target.string_values()[KEY] == b"newer"
+
+
+def test_source_that_is_promoted_again_replaces_its_cached_migrate_connection(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = cluster_with_open_slot(simulate)
+    source, target, _, replica = cluster.nodes
+    assert source.call(*migrate_command(target, "{b}:1")) == b"OK"
+    for successor in replica, source:
+        assert successor.call("CLUSTER", "FAILOVER") == b"OK"
+        cluster.run(1.5)
+    assert source.call(*migrate_command(target, KEY)) == b"OK"
+    assert KEY in target.string_values()
+
+
 @pytest.mark.parametrize("ending", ["timeout", "kill"])
 def test_failed_migrate_does_not_overwrite_key_on_target_later(
     simulate: SimulatedClusterFactory, ending: str
