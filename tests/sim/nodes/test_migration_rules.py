@@ -966,6 +966,25 @@ def test_lost_slot_only_returns_after_its_outdated_keys_are_set_aside(
     assert restorable_keys(source, tmp_path) == set(shards.keys)
 
 
+def test_successor_discards_outdated_keys_of_migrated_slot_whose_owner_is_failing(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    source, target, replica = shards.source, shards.target, shards.replica
+    source.disk.link("set-aside", source.disk.lookup_or_raise("nodes.conf"))
+    shards.open_slot()
+    assert setslot(source, "STABLE") == b"OK"
+    assert setslot(target, "NODE", target.node_id) == b"OK"
+    shards.wait(lambda: source.cluster_part.data_guard.disk_error)
+    shards.stall_bus(target, 3)
+    shards.wait(lambda: replica.gossip_state.nodes[target.node_id].is_failing)
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert setslot(replica, "IMPORTING", target.node_id) == b"OK"
+    shards.wait(lambda: all(node.gossip_state.is_ok for node in shards.cluster.nodes))
+    assert setslot(replica, "NODE", replica.node_id) == b"OK"
+    assert replica.call("MGET", *shards.keys) == [None, None]
+
+
 def test_successor_does_not_serve_outdated_keys_in_shard_that_never_migrated(
     simulate: SimulatedClusterFactory,
 ) -> None:

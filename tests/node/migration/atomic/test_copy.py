@@ -107,6 +107,20 @@ def test_target_and_its_replica_equal_source_after_random_writes(
     assert _contents(replica) == _contents(pair.a)
 
 
+def test_export_has_unsent_changes_until_its_last_slot_is_completely_read(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Each chunk ends after one run, which leaves the queue empty in the middle of a slot.
+    monkeypatch.setattr(exports, "_CHUNK_TIME_LIMIT_NS", -1)
+    monkeypatch.setattr(exports, "RUN_BYTES", 100)
+    pair = MigrationPair()
+    pair.a.send(*(("SET", f"{_TAG}{number}", "x" * 50) for number in range(100)))
+    pair.begin(last=0)
+    while pair.export.has_unsent_changes:
+        pair.send_chunk()
+    assert _contents(pair.b) == _contents(pair.a)
+
+
 @pytest.mark.parametrize("write", ["XACK @ g 1", "XREADGROUP GROUP g c STREAMS @ >"])
 def test_consumer_group_changes_reach_target(write: str) -> None:
     pair = MigrationPair()
