@@ -245,3 +245,23 @@ def test_running_migrate_may_only_overwrite_unredirected_write_to_key_on_both_si
     checks.on_write(target, "{b}", token)
     is_required = token in ledger.required_writes_by_hash_tag["{b}"]
     assert is_required == (is_redirected or not was_on_both_sides)
+
+
+def test_loss_in_fast_failover_is_measured_from_the_first_acknowledgment(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1)
+    primary, replica = cluster.nodes
+    checks = start_owner_checks(cluster).promotion_checks
+    delayed_write_sent_s = cluster.now
+    cluster.run(1.1)
+    checks._fast_candidates.add(replica)
+    claim = primary.process, primary.gossip_state.myself.config_epoch, "{b}"
+    checks.check_fast_failover_loss(replica, set(), 0, claim)
+    checks.check_reply_after_fast_failover(primary, "{b}", delayed_write_sent_s, is_write=True)
+    cluster.run(0.9)
+    checks.check_reply_after_fast_failover(primary, "{b}", cluster.now, is_write=True)
+    assert not cluster.log_lines_containing("in a fast failover")
+    cluster.run(0.2)
+    checks.check_reply_after_fast_failover(primary, "{b}", cluster.now, is_write=True)
+    assert cluster.log_lines_containing("has lost 1.10 s of writes")

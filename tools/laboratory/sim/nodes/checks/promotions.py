@@ -151,7 +151,9 @@ class PromotionChecks:
         if claim not in self._fast_failover_at:
             return
         if is_write:
-            lost_s = sent_s - self._first_lost_write_at.setdefault(claim, sent_s)
+            # The loss starts with an acknowledgment. The request may be much older, for example if
+            # it was sent while the machine was suspended.
+            lost_s = sent_s - self._first_lost_write_at.setdefault(claim, self._cluster.now)
             if lost_s > _FAST_FAILOVER_LOSS_S:
                 text = f"{node} has lost {lost_s:.2f} s of writes to {tag} in a fast failover"
                 self._reporter.fail_job("fencing", text)
