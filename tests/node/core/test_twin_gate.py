@@ -254,6 +254,7 @@ def test_generated_requests_cover_all_core_commands_with_keys() -> None:
 
 
 @pytest.mark.ci_cases("compiled-*", "python-cluster-*")
+@pytest.mark.timeout(1800)  # The long cases take minutes with the sanitizers.
 @pytest.mark.parametrize("rounds", [2500, pytest.param(25_000, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("mode", ["cluster", "standalone"])
 @pytest.mark.usefixtures("each_loop")
