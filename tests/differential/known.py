@@ -50,6 +50,11 @@ KNOWN_DIFFERENCES: Final = (
         r"ACL DRYRUN \S+ PFMERGE \S+$",
     ),
     KnownDifference(
+        "without sources, Valkey doesn't find the destination key",
+        [VALKEY_9_1],
+        r"COMMAND GETKEYS(ANDFLAGS)? PFMERGE \S+$",
+    ),
+    KnownDifference(
         "only Redis 8 takes options after the fields, and the same condition twice",
         [VALKEY_9_1],
         r"H(P?EXPIRE(AT)?|[GS]ETEX) .*"
@@ -59,6 +64,11 @@ KNOWN_DIFFERENCES: Final = (
         "Valkey lets a group have read more entries than were added, so its lag can be negative",
         [VALKEY_9_1],
         "XGROUP .* ENTRIESREAD",
+    ),
+    KnownDifference(
+        "Valkey may report an unknown lag for a stream whose entries were all deleted, not 0",
+        [VALKEY_9_1],
+        "XINFO GROUPS",
     ),
     KnownDifference(
         "Valkey validates the expiration time even if the key doesn't exist",
@@ -85,6 +95,11 @@ KNOWN_DIFFERENCES: Final = (
         "Redis 8 keeps the order of its first claim if a request names a stream twice",
         [REDIS_8_8],
         r"XREADGROUP .*CLAIM .*STREAMS (.* )?([ST]) (.* )?\2 ",
+    ),
+    KnownDifference(
+        "a small COUNT selects among equally idle entries by ID here, by delivery order in Redis",
+        [REDIS_8_8],
+        r"XREADGROUP(?=.* CLAIM ).* COUNT [1-9] ",
     ),
     KnownDifference(
         "Redis 8 checks the options of XADD in another order", [REDIS_8_8], "XADD .* IDMP"

@@ -14,6 +14,7 @@ from clustrio import LocalCluster
 from clustrio.node.version import REDIS_VERSION
 
 from ..support.engines import REDIS_8_8, VALKEY_9_1, Engine
+from ..support.generation.agreement import match_group_read
 from ..support.generation.grammars import COMMON_RULES, GRAMMARS
 from ..support.generation.requests import Step, documented_tokens, draw_steps, iter_command_docs
 from ..support.generation.vocabulary import STRING_VALUES
@@ -103,6 +104,9 @@ def test_stream_trimming_with_acked_and_delref_matches_redis(
         # With `~`, a server may keep extra entries. Redis doesn't with DELREF, but Clustrio does.
         if uppercase_args >= {b"~", b"DELREF"}:
             return True
+        # Redis skips a node with more entries than LIMIT, while Clustrio deletes up to LIMIT.
+        if uppercase_args >= {b"~", b"ACKED", b"LIMIT"}:
+            return True
         return not uppercase_args.isdisjoint({b"XINFO", b"XSETID", b"IDMP", b"IDMPAUTO"}) or (
             uppercase_args.isdisjoint({b"ACKED", b"DELREF"}) and is_known_difference(engine, args)
         )
@@ -110,6 +114,33 @@ def test_stream_trimming_with_acked_and_delref_matches_redis(
     compare_command_group(
         REDIS_8_8, pair, "stream", seed, pytestconfig.option.differential_steps, is_skipped
     )
+
+
+#: Histories that generated runs rarely reach. Valkey replies differently to the first two.
+RARE_HISTORIES = {
+    "keys of PFMERGE without sources": ["COMMAND GETKEYS PFMERGE b"],
+    "lag of an emptied stream": [
+        "XADD s 9 f v",
+        "XGROUP CREATE s g 646",
+        "XDEL s 9",
+        "XINFO GROUPS s",
+    ],
+    "claim of equally idle entries": [
+        "XADD s 1 f v",
+        "XADD s 2 f v",
+        "XGROUP CREATE s g $",
+        "XCLAIM s g alice 0 2 1 FORCE",
+        "XREADGROUP GROUP g bob CLAIM 0 STREAMS s >",
+    ],
+}
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("name", RARE_HISTORIES)
+def test_rare_history_matches_redis(name: str, protocol: int, pair: ServerPair) -> None:
+    steps = [Step(line.encode().split(), match_group_read) for line in RARE_HISTORIES[name]]
+    difference = pair.run_episode(steps, protocol)
+    assert difference is None, difference.describe()
 
 
 def test_durable_shard_matches_redis_and_its_members_converge(

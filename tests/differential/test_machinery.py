@@ -8,6 +8,7 @@ import pytest
 from ..support.generation.agreement import (
     match_approximate_ms,
     match_exactly,
+    match_group_read,
     match_scan_page,
     match_type,
     match_unordered,
@@ -96,6 +97,18 @@ def test_reply_comparators_accept_only_equivalent_replies(
     assert callable(agreement)
     assert agreement([b"SCAN", b"0"], ours, theirs) is expected
     assert agreement([b"SCAN", b"0"], theirs, ours) is expected
+
+
+def test_claimed_entries_may_only_be_reordered_if_equally_idle() -> None:
+    def claimed(*entries: tuple[str, int]) -> Reply:
+        rows = (array(bulk(name), ARRAY_AB, integer(idle), integer(1)) for name, idle in entries)
+        return array(array(bulk("s"), array(*rows)))
+
+    theirs = claimed(("12-0", 1), ("5-0", 0))
+    assert match_group_read([], claimed(("5-0", 0), ("12-0", 0)), theirs)
+    assert not match_group_read([], claimed(("5-0", 1), ("12-0", 0)), theirs)
+    assert not match_group_read([], claimed(("6-0", 0), ("12-0", 0)), theirs)
+    assert not match_group_read([], claimed(("12-0", 1)), theirs)
 
 
 @pytest.mark.parametrize("lost", [CLOSED, TIMED_OUT])

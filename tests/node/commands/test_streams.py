@@ -87,6 +87,12 @@ def test_xtrim_acked_deletes_only_acknowledged_entries(node: MemoryNode) -> None
     assert node.call("XTRIM", "s", "MINID", "~", "7", "LIMIT", "1", "ACKED") == 0
 
 
+def test_xtrim_acked_deletes_up_to_limit_within_a_node(node: MemoryNode) -> None:
+    fill_stream(node, 4)
+    assert node.call("XTRIM", "s", "MINID", "~", 4, "LIMIT", 2, "ACKED") == 2
+    assert all_entry_ids(node) == ["3-0", "4-0"]
+
+
 def test_xtrim_delref_removes_pending_entries_from_all_groups(node: MemoryNode) -> None:
     fill_stream(node, 6)
     create_group_and_read(node, "g", 4)

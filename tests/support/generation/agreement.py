@@ -6,6 +6,7 @@ for the newest commands.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import groupby
 from typing import Final
 
 from ..raw import Reply
@@ -115,6 +116,35 @@ def match_with_approximate_times(command: Sequence[bytes], ours: Reply, theirs: 
     if isinstance(ours.value, int) and ours.value > _EARLIEST_TIME_MS:
         return _is_within_tolerance(ours, theirs, CLOCK_TOLERANCE_MS)
     return ours == theirs
+
+
+def match_group_read(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
+    """Compare replies of XREADGROUP, ignoring the order of equally idle entries with CLAIM.
+
+    Entries that were delivered in the same millisecond are claimed in the order of their IDs here,
+    and in the order of delivery in Redis.
+    """
+    if not isinstance(ours.value, tuple) or not isinstance(theirs.value, tuple):
+        return ours == theirs
+    if ours.type_byte != theirs.type_byte or len(ours.items) != len(theirs.items):
+        return False
+    pairs = zip(ours.items, theirs.items, strict=True)
+    if not all(map(_has_idle_time, (*ours.items, *theirs.items))):
+        return all(match_group_read(command, our, their) for our, their in pairs)
+    for _, tied in groupby(pairs, key=lambda pair: pair[0].items[_PENDING_TIME_INDEX]):
+        our_entries, their_entries = (
+            Reply(b"*", tuple(sorted(entries, key=lambda entry: entry.items[0].text)))
+            for entries in zip(*tied, strict=True)
+        )
+        if not match_with_approximate_times(command, our_entries, their_entries):
+            return False
+    return True
+
+
+def _has_idle_time(reply: Reply) -> bool:
+    """Return whether this is an entry in the format of CLAIM: ID, fields, idle time, deliveries."""
+    items = reply.items if isinstance(reply.value, tuple) else ()
+    return [item.type_byte for item in items] == [b"$", b"*", b":", b":"]
 
 
 def match_scan_page(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:

@@ -125,8 +125,9 @@ _COMPARATORS: Final[dict[str, ReplyComparator]] = {
         (agreement.match_encoding, "object|encoding"),
         (
             agreement.match_with_approximate_times,
-            "xinfo|stream xinfo|groups xinfo|consumers xpending xreadgroup",
+            "xinfo|stream xinfo|groups xinfo|consumers xpending",
         ),
+        (agreement.match_group_read, "xreadgroup"),
         (agreement.match_sort_reply, "sort sort_ro"),
         (agreement.match_string_length, "acl|genpass"),
         (
