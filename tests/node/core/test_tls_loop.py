@@ -1,6 +1,7 @@
 """The request loop serves TLS clients, and shares their connections with the data plane."""
 
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -29,11 +30,16 @@ class TlsClient:
         self.session = self.plane.add_client(ours)
         self.encrypt = self.socket.codec.encrypt
 
-    def exchange(self, ciphertext: bytes) -> bytes:
-        """Send raw bytes, and return the plaintext of all replies."""
+    def exchange(self, ciphertext: bytes, min_length: int = 0) -> bytes:
+        """Send raw bytes, and return the plaintext of all replies.
+
+        On Windows, a socket pair uses TCP, so a full buffer only drains after a delay. Pass
+        `min_length` to wait for the rest of a long reply.
+        """
         assert socket.socket.send(self.socket, ciphertext) == len(ciphertext)
-        output = b""
-        while self.plane.serve_until(0):
+        output, deadline = b"", time.monotonic() + 60
+        while self.plane.serve_until(0) or len(output) < min_length:
+            assert time.monotonic() < deadline
             with suppress(BlockingIOError):
                 while data := self.socket.recv(1 << 20):
                     output += data
@@ -72,7 +78,7 @@ def test_tls_reply_that_exceeds_socket_buffer_arrives_intact(client: TlsClient, 
     client.database.set(b"key", value)
     client.session.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     for _ in range(2):
-        assert client.exchange(client.encrypt(_GET)) == bulk(value)
+        assert client.exchange(client.encrypt(_GET), len(bulk(value))) == bulk(value)
     assert client.session.sent_bytes == 2 * len(bulk(value))
 
 
