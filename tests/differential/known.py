@@ -10,6 +10,8 @@ from typing import Final
 from attrs import frozen
 
 from ..support.engines import NEWEST_ENGINES, REDIS_8_8, VALKEY_9_1, Engine
+from ..support.generation.requests import Step
+from ..support.raw import Reply, bulk, integer
 from .runner import format_command
 
 
@@ -64,11 +66,6 @@ KNOWN_DIFFERENCES: Final = (
         "Valkey lets a group have read more entries than were added, so its lag can be negative",
         [VALKEY_9_1],
         "XGROUP .* ENTRIESREAD",
-    ),
-    KnownDifference(
-        "Valkey may report an unknown lag for a stream whose entries were all deleted, not 0",
-        [VALKEY_9_1],
-        "XINFO GROUPS",
     ),
     KnownDifference(
         "Valkey validates the expiration time even if the key doesn't exist",
@@ -148,4 +145,24 @@ def is_known_difference(engine: Engine, args: Sequence[bytes]) -> bool:
     return any(
         engine in each.engines and re.match(each.pattern, shown) is not None
         for each in KNOWN_DIFFERENCES
+    )
+
+
+def adapt_comparison(engine: Engine, step: Step) -> Step:
+    """Return the step with a comparator that allows for this server's differences in one field."""
+    if engine == VALKEY_9_1 and format_command(step.command).upper().startswith("XINFO GROUPS"):
+        return Step(step.command, _match_valkey_groups)
+    return step
+
+
+def _match_valkey_groups(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
+    """Valkey may report an unknown lag, instead of 0, for a stream whose entries were deleted."""
+    if not isinstance(ours.value, tuple) or not isinstance(theirs.value, tuple):
+        return ours == theirs
+    if ours.type_byte != theirs.type_byte or len(ours.items) != len(theirs.items):
+        return False
+    return all(
+        (name == bulk("lag") and our == integer(0) and their.value is None)
+        or _match_valkey_groups(command, our, their)
+        for name, our, their in zip((None, *ours.items), ours.items, theirs.items, strict=False)
     )

@@ -14,13 +14,13 @@ from clustrio import LocalCluster
 from clustrio.node.version import REDIS_VERSION
 
 from ..support.engines import REDIS_8_8, VALKEY_9_1, Engine
-from ..support.generation.agreement import match_group_read
+from ..support.generation.agreement import match_exactly, match_group_read
 from ..support.generation.grammars import COMMON_RULES, GRAMMARS
 from ..support.generation.requests import Step, documented_tokens, draw_steps, iter_command_docs
 from ..support.generation.vocabulary import STRING_VALUES
 from ..support.servers import client_of, start_clustrio
 from ..support.waiting import wait_for
-from .known import is_known_difference
+from .known import adapt_comparison, is_known_difference
 from .runner import ServerPair, find_differences
 
 pytestmark = [pytest.mark.redis_model, pytest.mark.slow]
@@ -70,7 +70,9 @@ def compare_command_group(
 
     def draw(count: int) -> list[Step]:
         steps = draw_steps(rules, random, count)
-        return [step for step in steps if not is_skipped(engine, step.command)]
+        return [
+            adapt_comparison(engine, step) for step in steps if not is_skipped(engine, step.command)
+        ]
 
     differences = find_differences(pair, draw, count)
     if differences:
@@ -141,6 +143,18 @@ def test_rare_history_matches_redis(name: str, protocol: int, pair: ServerPair) 
     steps = [Step(line.encode().split(), match_group_read) for line in RARE_HISTORIES[name]]
     difference = pair.run_episode(steps, protocol)
     assert difference is None, difference.describe()
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_groups_of_emptied_stream_match_valkey_except_for_lag(
+    protocol: int, valkey: ServerPair
+) -> None:
+    lines = RARE_HISTORIES["lag of an emptied stream"]
+    steps = [Step(line.encode().split(), match_exactly) for line in lines]
+    assert valkey.run_episode(steps, protocol) is not None
+    adapted = [adapt_comparison(VALKEY_9_1, step) for step in steps]
+    assert valkey.run_episode(adapted, protocol) is None
 
 
 def test_durable_shard_matches_redis_and_its_members_converge(
