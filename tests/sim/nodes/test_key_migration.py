@@ -112,6 +112,32 @@ def test_delayed_batch_of_replaced_source_does_not_overwrite_newer_value_on_targ
     assert target.string_values()[KEY] == b"newer"
 
 
+@pytest.mark.xfail(
+    reason="a known limitation, as in Redis", raises=pytest.fail.Exception, strict=True
+)
+def test_delayed_batch_does_not_overwrite_newer_value_if_target_missed_the_failover(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = cluster_with_open_slot(
+        simulate, cluster_node_timeout=15000, cluster_fast_failover="no"
+    )
+    source, target, other, replica = cluster.nodes
+    assert source.call(*migrate_command(target, "{b}:1")) == b"OK"  # The connection stays open.
+    cluster.hold_packets(source, target, 4, is_bus=False)
+    cluster.spawn(cluster.new_client().call_node(source.ip, *migrate_command(target, KEY)))
+    cluster.run(0.2)
+    for node in source, other, replica:
+        cluster.hold_packets(node, target, 6, is_bus=True)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    cluster.run(2.5)
+    assert replica.call("SET", KEY, "newer") == b"OK"
+    cluster.spawn(cluster.new_client().call_node(replica.ip, *migrate_command(target, KEY)))
+    assert cluster.run_until(lambda: KEY not in replica.string_values(), 0.5)
+    cluster.run(3)
+    if target.string_values()[KEY] != b"newer":
+        pytest.fail("the delayed batch overwrote an acknowledged write")
+
+
 def test_source_that_is_promoted_again_replaces_its_cached_migrate_connection(
     simulate: SimulatedClusterFactory,
 ) -> None:

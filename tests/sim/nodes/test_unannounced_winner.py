@@ -144,3 +144,24 @@ def test_writes_after_a_canceled_election_outrank_those_of_its_winner(
     primary.start()
     cluster.run(10)
     assert cluster.call("GET", KEY) == b"new"
+
+
+@pytest.mark.xfail(
+    reason="a known limitation, as in Redis", raises=pytest.fail.Exception, strict=True
+)
+@pytest.mark.parametrize("restarted", ["primary", "voters"])
+def test_later_writes_survive_if_nodes_restart_after_the_election(
+    simulate: SimulatedClusterFactory, restarted: str
+) -> None:
+    cluster = simulate.classic(
+        1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0, appendonly="yes"
+    )
+    primary, *voters, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, *voters])
+    for node in [primary] if restarted == "primary" else voters:
+        node.restart()
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 30)
+    cluster.heal()
+    cluster.run(8)
+    if cluster.call("GET", KEY) != b"new":
+        pytest.fail("the winner rolled back an acknowledged write")
