@@ -156,13 +156,12 @@ def adapt_comparison(engine: Engine, step: Step) -> Step:
 
 
 def _match_valkey_groups(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
-    """Valkey may report an unknown lag, instead of 0, for a stream whose entries were deleted."""
+    """Don't compare a lag of 0. Unlike Redis, Valkey doesn't always report it for empty streams."""
     if not isinstance(ours.value, tuple) or not isinstance(theirs.value, tuple):
         return ours == theirs
     if ours.type_byte != theirs.type_byte or len(ours.items) != len(theirs.items):
         return False
     return all(
-        (name == bulk("lag") and our == integer(0) and their.value is None)
-        or _match_valkey_groups(command, our, their)
+        (name == bulk("lag") and our == integer(0)) or _match_valkey_groups(command, our, their)
         for name, our, their in zip((None, *ours.items), ours.items, theirs.items, strict=False)
     )
