@@ -273,15 +273,18 @@ class DataPlane(DataPlaneBase):
             await self.poller.wait()
             scheduler.start_time_slice()
             while self.serve_until(scheduler.slice_deadline_ns):
-                if clocks.monotonic_ns() < scheduler.slice_deadline_ns:
+                now_ns = clocks.monotonic_ns()
+                if now_ns < scheduler.slice_deadline_ns:
                     continue
-                if not scheduler.waiting_chores:
+                missed_turns = scheduler.missed_task_turns(now_ns)
+                if not scheduler.waiting_chores and not missed_turns:
                     # Yield to trio. If its tasks are all waiting, `serve_while_trio_idle` takes
                     # over.
                     break
-                # A chore is waiting, so yield without waiting for the poller. The wakeup event
-                # needed to resume would look like a request and hide a gap in the traffic.
-                await trio.lowlevel.checkpoint()
+                # Yield without waiting for the poller. For a waiting chore, the wakeup event needed
+                # to resume would look like a request and hide a gap in the traffic.
+                for _ in range(1 + missed_turns):
+                    await trio.lowlevel.checkpoint()
                 scheduler.start_time_slice()
 
     def serve_while_trio_idle(

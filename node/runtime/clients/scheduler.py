@@ -11,6 +11,10 @@ Work that can't wait for the end of the slice has three options:
   due its share of the time.
 * `prioritize_trio_tasks` shortens each slice to one pass, so that a task with many steps finishes
   quickly.
+
+A pass can't be interrupted, so it may overrun its slice by far. The tasks then get several turns in
+a row. Opening a bus link takes dozens of turns, and would always time out if each of them had to
+wait for a long pass.
 """
 
 from collections import deque
@@ -27,6 +31,9 @@ from ...platforms import clocks
 _TRAFFIC_GAP_MIN_S: Final = 0.0001
 #: With fewer reads than this since the last gap, no client is that busy, so chores needn't wait.
 _BUSY_TRAFFIC_MIN_READS: Final = 4
+#: Trio's tasks get one turn for each such period by which the clients overrun their slice.
+_OVERRUN_PER_TASK_TURN_NS: Final = 5 * CLIENT_TIME_SLICE_NS
+_TASK_TURNS_MAX: Final = 16
 
 
 class Scheduler:
@@ -45,7 +52,7 @@ class Scheduler:
         #: The chores that are waiting for a gap in client traffic.
         self.waiting_chores = chores.awake_chores
         self.urgent_task_count = 0
-        self.slice_deadline_ns = 0
+        self.slice_deadline_ns = self._slice_started_ns = 0
 
     # --- scheduling work --------------------------------------------------------------------------
 
@@ -67,9 +74,15 @@ class Scheduler:
 
     def start_time_slice(self) -> None:
         """Start a new time slice after trio's tasks have run."""
-        self.slice_deadline_ns = clocks.monotonic_ns() + (
+        self._slice_started_ns = clocks.monotonic_ns()
+        self.slice_deadline_ns = self._slice_started_ns + (
             0 if self.urgent_task_count else CLIENT_TIME_SLICE_NS
         )
+
+    def missed_task_turns(self, now_ns: int) -> int:
+        """Return how many turns trio's tasks have missed, which is 0 after a normal slice."""
+        overrun_ns = max(0, now_ns - self._slice_started_ns - CLIENT_TIME_SLICE_NS)
+        return min(overrun_ns // _OVERRUN_PER_TASK_TURN_NS, _TASK_TURNS_MAX)
 
     def min_traffic_gap_s(self) -> float:
         """Return how long the clients must be silent before that counts as a gap."""

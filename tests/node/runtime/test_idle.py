@@ -9,7 +9,7 @@ from time import monotonic_ns
 import pytest
 import trio
 
-from clustrio.node.platforms import sockets
+from clustrio.node.platforms import clocks, sockets
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.clients.idle import ServeWhileIdleClock
 
@@ -85,6 +85,32 @@ def test_busy_client_does_not_starve_trio_tasks(plane: DataPlane) -> None:
         is_over.set()
 
     serve_client_with_task(plane, ask, TaskStepCounter(), work)
+
+
+def test_task_with_many_steps_does_not_wait_for_a_long_pass_at_each_step(
+    plane: DataPlane, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pass_count = 0
+    monkeypatch.setattr(clocks, "monotonic_ns", lambda: monotonic_ns() + pass_count * 10**9)
+
+    def take_a_second() -> None:
+        nonlocal pass_count
+        pass_count += 1
+
+    async def run(always_readable: int) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(plane.run)
+            plane.add_reader(always_readable, take_a_second)
+            for _ in range(40):
+                await trio.lowlevel.checkpoint()
+            plane.remove_reader(always_readable)
+            nursery.cancel_scope.cancel()
+
+    ours, theirs = sockets.open_pair()
+    with ours, theirs:
+        theirs.sendall(b"x")
+        trio.run(run, ours.fileno(), clock=ServeWhileIdleClock(plane))
+    assert 0 < pass_count <= 4
 
 
 def test_long_command_delays_trio_timers_only_until_it_finishes(plane: DataPlane) -> None:
