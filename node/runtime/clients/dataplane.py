@@ -283,8 +283,9 @@ class DataPlane(DataPlaneBase):
                     break
                 # Yield without waiting for the poller. For a waiting chore, the wakeup event needed
                 # to resume would look like a request and hide a gap in the traffic.
-                for _ in range(1 + missed_turns):
-                    await trio.lowlevel.checkpoint()
+                await trio.lowlevel.checkpoint()
+                if missed_turns:
+                    await scheduler.make_up_task_turns(missed_turns, now_ns)
                 scheduler.start_time_slice()
 
     def serve_while_trio_idle(

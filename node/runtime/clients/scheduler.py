@@ -22,6 +22,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
+import trio
+
 from ...callbacks import do_nothing
 from ...core import CLIENT_TIME_SLICE_NS
 from ...data.chores import Chores
@@ -83,6 +85,14 @@ class Scheduler:
         """Return how many turns trio's tasks have missed, which is 0 after a normal slice."""
         overrun_ns = max(0, now_ns - self._slice_started_ns - CLIENT_TIME_SLICE_NS)
         return min(overrun_ns // _OVERRUN_PER_TASK_TURN_NS, _TASK_TURNS_MAX)
+
+    async def make_up_task_turns(self, count: int, slice_end_ns: int) -> None:
+        """Yield to trio up to `count` times, but for no longer than the slice has lasted."""
+        deadline_ns = slice_end_ns + (slice_end_ns - self._slice_started_ns)
+        for _ in range(count):
+            if clocks.monotonic_ns() >= deadline_ns:
+                return
+            await trio.lowlevel.checkpoint()
 
     def min_traffic_gap_s(self) -> float:
         """Return how long the clients must be silent before that counts as a gap."""

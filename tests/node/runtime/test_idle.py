@@ -87,21 +87,26 @@ def test_busy_client_does_not_starve_trio_tasks(plane: DataPlane) -> None:
     serve_client_with_task(plane, ask, TaskStepCounter(), work)
 
 
-def test_task_with_many_steps_does_not_wait_for_a_long_pass_at_each_step(
-    plane: DataPlane, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("step_s", "expected_passes"), [(0, range(2, 5)), (10, range(18, 42))])
+def test_long_passes_and_a_task_with_many_steps_do_not_starve_each_other(
+    plane: DataPlane, monkeypatch: pytest.MonkeyPatch, step_s: int, expected_passes: range
 ) -> None:
-    pass_count = 0
-    monkeypatch.setattr(clocks, "monotonic_ns", lambda: monotonic_ns() + pass_count * 10**9)
+    pass_count = task_s = 0
+    monkeypatch.setattr(
+        clocks, "monotonic_ns", lambda: monotonic_ns() + (pass_count + task_s) * 10**9
+    )
 
     def take_a_second() -> None:
         nonlocal pass_count
         pass_count += 1
 
     async def run(always_readable: int) -> None:
+        nonlocal task_s
         async with trio.open_nursery() as nursery:
             nursery.start_soon(plane.run)
             plane.add_reader(always_readable, take_a_second)
             for _ in range(40):
+                task_s += step_s
                 await trio.lowlevel.checkpoint()
             plane.remove_reader(always_readable)
             nursery.cancel_scope.cancel()
@@ -110,7 +115,7 @@ def test_task_with_many_steps_does_not_wait_for_a_long_pass_at_each_step(
     with ours, theirs:
         theirs.sendall(b"x")
         trio.run(run, ours.fileno(), clock=ServeWhileIdleClock(plane))
-    assert 0 < pass_count <= 4
+    assert pass_count in expected_passes
 
 
 def test_long_command_delays_trio_timers_only_until_it_finishes(plane: DataPlane) -> None:
