@@ -86,7 +86,7 @@ _NODE_GROUPS: Final = {"long_lived_": "Never restarted", "": "All"}
 
 
 def _soak_cluster(name: str, directory: Path, *, is_quick: bool) -> list[Sample]:
-    duration_s, round_s = (0, 8) if is_quick else (3600, 60)
+    duration_s, round_s = (0, 8) if is_quick else (7200, 60)
     samples = []
     with ExitStack() as stack:
         cluster = SoakedCluster(stack, name, directory, _NODE_TIMEOUT_MS)
