@@ -1,6 +1,8 @@
 """Tests for overlapping faults. Ending one fault must not undo the effects of another."""
 
+import threading
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 from attrs import Factory, define
@@ -10,12 +12,13 @@ from clustrio.tools.laboratory.chaos.history import History
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
 from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
 from clustrio.tools.local.cluster import LocalCluster, NodeLike
+from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX, LinkFaults
 from clustrio.tools.local.node import Node
 
 from ..support.node_plans import make_node_plans
-from ..support.waiting import wait_for
+from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
 
 
 @define
@@ -166,3 +169,32 @@ def test_migrate_fault_from_paused_node_is_recorded_as_abandoned(cluster: FakeCl
     runner.start_fault(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
     wait_for(lambda: recorder.history.faults)
     assert recorder.history.faults[0].note.startswith("given up: ")
+
+
+@pytest.mark.parametrize("first_migration", ["running", "abandoned"])
+def test_migrate_fault_skips_slot_of_unfinished_migration(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, first_migration: str
+) -> None:
+    recorder = HistoryRecorder(History(Plan("x")), [])
+    runner = FaultRunner(Plan("x"), cluster, recorder, list)
+    moves, may_fail = list[tuple[int, int]](), threading.Event()
+
+    def migrate(slot: int, target: Node) -> int:
+        moves.append((slot, target.number))
+        if target.number == 2:
+            may_fail.wait(GENEROUS_TIMEOUT_S)
+            raise LocalServerError("interrupted")
+        return 0
+
+    monkeypatch.setattr(cluster, "migrate", migrate)
+    monkeypatch.setattr(cluster.nodes[0], "myself", lambda: SimpleNamespace(slots=[7, 8]))
+    runner.start_fault(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
+    wait_for(lambda: moves)
+    if first_migration == "abandoned":
+        may_fail.set()
+        wait_for(lambda: recorder.history.faults)
+    runner.start_fault(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:3",), {}))
+    wait_for(lambda: (8, 3) in moves)
+    may_fail.set()
+    wait_for(lambda: len(recorder.history.faults) == 2)
+    assert moves == [(7, 2), (8, 3)]

@@ -100,6 +100,10 @@ class FaultRunner:
         self._threads: list[threading.Thread] = []
         self._should_stop = threading.Event()
         self._active_faults = ActiveFaultCounts()
+        #: The slots of running and abandoned migrations. Moving one of them to a second target
+        #: would be an operator's mistake, which can split its keys or leave it without an owner.
+        self._reserved_slots: set[int] = set()
+        self._reserved_slots_lock = threading.Lock()
 
     def start_fault(self, fault: FaultPlan) -> Undo:
         """Start a fault, and return a function that ends it."""
@@ -318,12 +322,18 @@ class FaultRunner:
             hot = [slot for slot in used if slot in owned]
             chosen[:] = [*hot, *(slot for slot in owned if slot not in hot)]
             del chosen[int(settings["slots"]) :]
-            keys = 0
+            slot_count = keys = 0
             for slot in chosen:
                 if self._should_stop.is_set():
                     return "stopped"
+                with self._reserved_slots_lock:
+                    if slot in self._reserved_slots:
+                        continue
+                    self._reserved_slots.add(slot)
                 keys += self._cluster.migrate(slot, target)
-            return f"{len(chosen)} slots, {keys} keys"
+                self._reserved_slots.remove(slot)
+                slot_count += 1
+            return f"{slot_count} slots, {keys} keys"
 
         return self._run_in_background("migrate", nodes, move, peers, chosen)
 
