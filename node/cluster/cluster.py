@@ -149,11 +149,14 @@ class Cluster:
         #: None without `cluster-join`.
         self.planning: Planning | None = None
         self.data_guard = DataGuard(context, gate, persistence, replication, self.core.view)
-        self.routing = Routing(context, self.core, self.routing_state)
+        self.routing = Routing(context, self.core, self.routing_state, lambda: replication.offset)
         #: Called after this node has taken over the slots of a lost shard, without its data.
         self.on_lost_shard_taken_over: Callable[[], None] | None = None
         slots = ShardSlots(
-            context.keyspace, self.routing.restrict_to_slots, self.slot_trimmer.delete_slot_keys
+            context.keyspace,
+            self.routing.restrict_to_slots,
+            self.routing.replica_reads.set_recorded_slots,
+            self.slot_trimmer.delete_slot_keys,
         )
         self.durable_shard = Shard(context, process, persistence, replication, slots, self)
         self.shard_members = ShardMembers(context, persistence, self.durable_shard, self)
@@ -624,6 +627,10 @@ class Cluster:
                 self._outdated_slots |= taken
                 self._schedule_foreign_key_check()
             self._slots_awaiting_owner.difference_update(slots)
+            if owner_id == self.routing_state.primary_id:
+                self.routing.replica_reads.on_primary_gained_slots(
+                    slots, self._context.clock.monotonic_ms
+                )
         self.routing.refresh_fast_path_slots(slots)
         if not self.is_giving_up_slots:
             self.data_guard.invalidate_copies(slots)

@@ -1,6 +1,6 @@
 """Decides whether this node serves a request, and where to redirect it otherwise."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import repeat
 from math import inf
 from typing import Final
@@ -37,6 +37,7 @@ from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
 from ..errors import CROSS_SLOT, REQUEST_SPANS_ALL_NODES, CommandError, RedirectError
 from ..features.maintenance import NodeAddresses
 from ..features.watching import remote_watched_keys
+from .replica_reads import ReplicaReads
 
 _ALL_SLOTS: Final = (1 << SLOT_COUNT) - 1
 #: From this many slots on, recomputing their whole range is faster than visiting each one.
@@ -64,7 +65,13 @@ _CLUSTERDOWN_ERRORS: Final = {
 class Routing:
     """Routes the requests of one node, based on the slot map in `view`."""
 
-    def __init__(self, context: NodeContext, core: GossipCore, view: router.RoutingState) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        core: GossipCore,
+        view: router.RoutingState,
+        get_replication_offset: Callable[[], int],
+    ) -> None:
         self._context = context
         self._core = core
         self._routing_state = view
@@ -76,6 +83,9 @@ class Routing:
         #: Slots that this primary must not serve, even if it owns them according to the bus.
         self.slots_not_to_serve: set[int] = set()
         self._allowed_slot_mask = _ALL_SLOTS
+        self.replica_reads = ReplicaReads(
+            core.view, get_replication_offset, self.refresh_fast_path_slots
+        )
         context.served_slots = lambda: (
             view.table.slots_of(view.my_id).mask & self._allowed_slot_mask
         )
@@ -104,6 +114,11 @@ class Routing:
             if permitted & _SERVES_AS_PRIMARY and slot in self.slots_not_to_serve:
                 permitted = 0
             permissions[slot] = permitted
+        if self.replica_reads.closed_mask and view.primary_id is not None:
+            for slot in slots_in(
+                self.replica_reads.closed_mask & table.slots_of(view.primary_id).mask
+            ):
+                permissions[slot] = 0
 
     def _open_slot_permissions(self, slot: int) -> int:
         view = self._routing_state
@@ -239,7 +254,20 @@ class Routing:
         )
         if may_be_barred and not self.slots_not_to_serve.isdisjoint(map(key_slot, request.keys)):
             return ClusterDown(DownReason.SLOT_UNASSIGNED)
+        if is_readonly and isinstance(decision, ServeLocally) and not request.is_sharded_pubsub:
+            return self._maybe_redirect_replica_read(request) or decision
         return decision
+
+    def _maybe_redirect_replica_read(self, request: router.RoutingRequest) -> Moved | None:
+        """Return a redirect to the primary if this replica lacks the data of a requested slot."""
+        view, reads = self._routing_state, self.replica_reads
+        if view.primary_id is None or not reads.closed_mask:
+            return None
+        reads.open_arrived_slots()
+        for slot in map(key_slot, request.keys):
+            if reads.closed_mask >> slot & 1 and view.table.owner(slot) == view.primary_id:
+                return Moved(slot, view.primary_id)
+        return None
 
     def ask_redirect_to_primary(self, session: Session, key: bytes) -> CommandError | None:
         """Return an ASK redirect to the primary that owns a key, or None if it has no owner."""

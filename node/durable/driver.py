@@ -160,6 +160,7 @@ class MemberDriver:
     def begin_full_sync(self, history: ConfigHistory, end: int) -> None:
         """Prepare to replace the AOF with the result of a full sync, which is already in memory."""
         self.unwritten_full_sync_records = history
+        self._slots.set_recorded_slots(history[-1].config.slots if history else None)
         self._records_not_passed_to_member.clear()
         self.member.on_data_reload_started()
         term = history[-1].config.version.term if history else 0

@@ -151,6 +151,7 @@ class Shard:
         self.is_durable_mode_on, self._driver, self.shard_id = False, None, ""
         self.records_not_passed_to_member.clear()
         self.slots.set_served_slots(None)
+        self.slots.set_recorded_slots(None)
         self._storage.clear_membership()
         self._cluster.save_extra_vars()
         self._persistence.must_fsync_always, self._replication.durable_hooks = False, None
@@ -213,6 +214,7 @@ class Shard:
         if not self.is_durable_mode_on:
             return
         end, history = self._loaded_log_end_and_records()
+        self.slots.set_recorded_slots(history[-1].config.slots if history else None)
         # Write a position that covers the entire AOF first. Once nodes.conf marks this node as a
         # member, only data that is covered by a position counts.
         self._replication.ensure_backlog()
@@ -523,6 +525,7 @@ class Shard:
     def add_shard_record(self, entry: ConfigEntry) -> None:
         """Remember a shard record that was added to the stream, and write it to the AOF."""
         self.records_not_passed_to_member.append(entry)
+        self.slots.set_recorded_slots(entry.config.slots)
         self.runtime.aof.write_annotation(serialize_shard_record(entry))
 
     def mark_log_incomplete(self) -> None:

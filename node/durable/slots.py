@@ -48,11 +48,14 @@ class ShardSlots:
         self,
         keyspace: Keyspace,
         set_served_slots: Callable[[int | None], None],
+        set_recorded_slots: Callable[[int | None], None],
         drop_keys: Callable[[Iterable[int]], int],
     ) -> None:
         self._keyspace = keyspace
         #: Restricts serving to the slots in a bitmask, or lifts the restriction if passed None.
         self.set_served_slots = set_served_slots
+        #: Restricts the reads of a replica in the same way.
+        self.set_recorded_slots = set_recorded_slots
         self._drop_keys = drop_keys
 
     def set_migration_handler(self, migrations: SlotMigrations) -> None:

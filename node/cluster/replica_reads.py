@@ -1,0 +1,62 @@
+"""Tracks which slots of its primary a replica has no data for.
+
+Ownership travels on the bus and keys travel in the replication stream, and either can be ahead. If
+a replica relied on the bus alone, it would report the keys of a moved slot as missing. It redirects
+such reads to its primary instead.
+"""
+
+from collections.abc import Callable, Collection
+
+from ...gossip.model.state import ClusterState, slots_in
+from ...slots.slotset import SlotSet
+
+
+class ReplicaReads:
+    """The slots for which a replica doesn't serve READONLY clients."""
+
+    def __init__(
+        self,
+        state: ClusterState,
+        get_offset: Callable[[], int],
+        on_change: Callable[[Collection[int]], None],
+    ) -> None:
+        self._state, self._get_offset, self._on_change = state, get_offset, on_change
+        #: The slots that the primary has gained, possibly ahead of the stream, and the last time.
+        self._arriving_mask = self._gained_at_ms = 0
+        #: An offset that the primary has reported since then. The news may come from another node.
+        self._needed_offset: int | None = None
+        #: The slots that aren't in the latest record of a durable shard.
+        self._unrecorded_mask = 0
+        #: Both kinds of slots.
+        self.closed_mask = 0
+
+    def set_recorded_slots(self, mask: int | None) -> None:
+        """Set the slots of a durable shard's latest record, or None if there is no record."""
+        self._unrecorded_mask = 0 if mask is None else SlotSet.full().mask & ~mask
+        self._update()
+
+    def on_primary_gained_slots(self, slots: Collection[int], now_ms: int) -> None:
+        """Close the slots until this replica has caught up."""
+        self._arriving_mask |= SlotSet.of(slots).mask
+        self._gained_at_ms, self._needed_offset = now_ms, None
+        self.open_arrived_slots()
+
+    def open_arrived_slots(self) -> None:
+        """Open the gained slots if the stream has reached an offset that follows their keys."""
+        primary = self._state.primary_of(self._state.myself)
+        if (
+            primary is not None
+            and (primary.data_received_at or 0) >= self._gained_at_ms
+            and not self._arriving_mask & primary.slot_mask & self._state.unclaimed_slots
+        ):
+            # After a failover, the new primary may be behind the needed offset.
+            if self._needed_offset is None or 0 < primary.replication_offset < self._needed_offset:
+                self._needed_offset = primary.replication_offset
+            if self._get_offset() >= self._needed_offset:
+                self._arriving_mask = 0
+        self._update()
+
+    def _update(self) -> None:
+        before, self.closed_mask = self.closed_mask, self._arriving_mask | self._unrecorded_mask
+        if before != self.closed_mask:
+            self._on_change([*slots_in(before ^ self.closed_mask)])

@@ -1,0 +1,68 @@
+"""A replica may return an old value, but doesn't report a key as missing because its slot moved."""
+
+import pytest
+
+from clustrio.tools.laboratory.sim.nodes.cluster import Node
+
+from .conftest import SimulatedClusterFactory
+from .durable import durable
+
+pytestmark = pytest.mark.slow
+
+#: A key in slot 0, and a key of the last shard.
+KEY, TARGET_KEY = "{06S}", "list"
+
+
+def read(replica: Node) -> object:
+    assert replica.call("READONLY") == b"OK"
+    return replica.call("GET", KEY)
+
+
+@pytest.mark.parametrize("kind", ["ordinary", "durable"])
+@pytest.mark.parametrize("delayed", ["stream of target", "bus of source"])
+def test_lagging_replica_does_not_report_migrated_key_as_missing(
+    simulate: SimulatedClusterFactory, kind: str, delayed: str
+) -> None:
+    cluster = (
+        durable(simulate, 2, 2, cluster_node_timeout=5000)
+        if kind == "durable"
+        else simulate.classic(2, 2, cluster_node_timeout=5000, repl_diskless_sync_delay=0)
+    )
+    assert cluster.call("SET", KEY, "value") == b"OK"
+    source, target = cluster.owner_of_key(KEY), cluster.owner_of_key(TARGET_KEY)
+    assert cluster.run_until(lambda: all(read(node) == b"value" for node in source.replicas), 10)
+    if delayed == "stream of target":
+        replica = target.replicas[0]
+        cluster.hold_packets(target, replica, 3, is_bus=False)
+    else:
+        replica = source.replicas[0]
+        for node in cluster.nodes:
+            cluster.hold_packets(node, replica, 3, is_bus=True)
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 0, "NODE", target.node_id
+    assert source.call(*command) == b"OK"
+    for _ in range(10):
+        cluster.run(0.3)
+        assert read(replica) is not None
+    assert cluster.run_until(lambda: all(read(node) == b"value" for node in target.replicas), 10)
+
+
+def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 1, cluster_node_timeout=1000, repl_diskless_sync_delay=0)
+    source, target, replica = cluster.nodes
+    assert cluster.call("SET", KEY, "value") == b"OK"
+    assert target.call("SET", TARGET_KEY, "value") == b"OK"
+    assert cluster.run_until(lambda: TARGET_KEY in replica.string_values(), 10)
+    cluster.hold_packets(target, replica, 12, is_bus=False)
+    cluster.isolate(replica)
+    cluster.run(3)
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 0, "NODE", target.node_id
+    assert source.call(*command) == b"OK"
+    assert cluster.run_until(lambda: target.owns_key(KEY), 3)
+    cluster.heal()
+    cluster.hold_packets(target, replica, 6, is_bus=False)
+    for _ in range(10):
+        cluster.run(0.5)
+        assert read(replica) is not None
+    assert cluster.run_until(lambda: read(replica) == b"value", 15)
