@@ -384,6 +384,7 @@ def record_header_epoch_and_offset(turn: GossipTurn, sender: Node, header: messa
     replica_lag.record_offset(sender, header)
     if header.replica_of == sender.replica_of:
         sender.replication_offset = header.replication_offset
+        sender.offset_received_at = turn.now
     if header.cluster_ok:
         sender.requests_replacement = False
     manual_failover.record_paused_offset(turn, sender, header)

@@ -67,6 +67,7 @@ def on_heartbeat(turn: GossipTurn, sender: Node, message: Heartbeat) -> None:
     if header.replica_of != sender.replica_of or not is_in_own_shard(turn.state, sender):
         return
     sender.replication_offset = header.replication_offset
+    sender.offset_received_at = turn.now
     found = next(
         (each for each in message.extensions if isinstance(each, HistoryTipExtension)), None
     )

@@ -183,6 +183,7 @@ class Node(NodeHeartbeatFields):
     allows_fast_failover: bool = False
     prefers_restart_to_failover: bool = False
     replication_offset: int = 0
+    offset_received_at: int = 0
     #: On a primary, the offset that a replica needs for a fast failover; see `replica_lag`.
     announced_offset: int = 0
     #: What a node of our shard last reported about its data, in its current role.

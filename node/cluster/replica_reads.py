@@ -25,6 +25,7 @@ class ReplicaReads:
         self._arriving_mask = self._gained_at_ms = 0
         #: An offset that the primary has reported since then. The news may come from another node.
         self._needed_offset: int | None = None
+        self._unconfirmed_mask = 0
         #: The slots that aren't in the latest record of a durable shard.
         self._unrecorded_mask = 0
         #: Both kinds of slots.
@@ -44,16 +45,16 @@ class ReplicaReads:
     def open_arrived_slots(self) -> None:
         """Open the gained slots if the stream has reached an offset that follows their keys."""
         primary = self._state.primary_of(self._state.myself)
-        if (
-            primary is not None
-            and (primary.data_received_at or 0) >= self._gained_at_ms
-            and not self._arriving_mask & primary.slot_mask & self._state.unclaimed_slots
-        ):
+        if primary is not None and primary.offset_received_at >= self._gained_at_ms:
+            if self._needed_offset is None:
+                # An offset says nothing about the slots that the primary didn't claim with it.
+                self._unconfirmed_mask = self._state.unclaimed_slots
             # After a failover, the new primary may be behind the needed offset.
             if self._needed_offset is None or 0 < primary.replication_offset < self._needed_offset:
                 self._needed_offset = primary.replication_offset
             if self._get_offset() >= self._needed_offset:
-                self._arriving_mask = 0
+                self._arriving_mask &= self._unconfirmed_mask
+                self._needed_offset = None
         self._update()
 
     def _update(self) -> None:

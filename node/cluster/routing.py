@@ -99,12 +99,16 @@ class Routing:
             return
         by_owner = {view.primary_id: SERVES_REPLICA_READS | REDIRECTS_OTHERS}
         by_owner |= {view.my_id: SERVES_ALL, None: 0}
+        closed = 0 if view.primary_id is None else self.replica_reads.closed_mask
         if len(slots) >= _BULK_REFRESH_SLOTS_MIN:
             start, stop = min(slots), max(slots) + 1
             owners = map(table.owner, range(start, stop))
             permissions[start:stop] = map(by_owner.get, owners, repeat(REDIRECTS_OTHERS))
             for slot in self.slots_not_to_serve:
                 if permissions[slot] & _SERVES_AS_PRIMARY:
+                    permissions[slot] = 0
+            for slot in slots_in(closed):
+                if permissions[slot] & SERVES_REPLICA_READS:
                     permissions[slot] = 0
             slots = [*table.migrating, *table.importing]
         for slot in slots:
@@ -113,12 +117,9 @@ class Routing:
                 permitted = self._open_slot_permissions(slot)
             if permitted & _SERVES_AS_PRIMARY and slot in self.slots_not_to_serve:
                 permitted = 0
+            if permitted & SERVES_REPLICA_READS and closed >> slot & 1:
+                permitted = 0
             permissions[slot] = permitted
-        if self.replica_reads.closed_mask and view.primary_id is not None:
-            for slot in slots_in(
-                self.replica_reads.closed_mask & table.slots_of(view.primary_id).mask
-            ):
-                permissions[slot] = 0
 
     def _open_slot_permissions(self, slot: int) -> int:
         view = self._routing_state

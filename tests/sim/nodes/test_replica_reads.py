@@ -38,7 +38,7 @@ def test_lagging_replica_does_not_report_migrated_key_as_missing(
         replica = source.replicas[0]
         for node in cluster.nodes:
             cluster.hold_packets(node, replica, 3, is_bus=True)
-    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 0, "NODE", target.node_id
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 1, "NODE", target.node_id
     assert source.call(*command) == b"OK"
     for _ in range(10):
         cluster.run(0.3)
@@ -49,7 +49,13 @@ def test_lagging_replica_does_not_report_migrated_key_as_missing(
 def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulate.classic(0, 1, cluster_node_timeout=1000, repl_diskless_sync_delay=0)
+    cluster = simulate.classic(
+        0,
+        1,
+        cluster_require_full_coverage="no",
+        cluster_node_timeout=1000,
+        repl_diskless_sync_delay=0,
+    )
     source, target, replica = cluster.nodes
     assert cluster.call("SET", KEY, "value") == b"OK"
     assert target.call("SET", TARGET_KEY, "value") == b"OK"
@@ -57,7 +63,7 @@ def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
     cluster.hold_packets(target, replica, 12, is_bus=False)
     cluster.isolate(replica)
     cluster.run(3)
-    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 0, "NODE", target.node_id
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 1, "NODE", target.node_id
     assert source.call(*command) == b"OK"
     assert cluster.run_until(lambda: target.owns_key(KEY), 3)
     cluster.heal()
@@ -65,4 +71,7 @@ def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
     for _ in range(10):
         cluster.run(0.5)
         assert read(replica) is not None
+    # Giving up one of the slots doesn't keep the other one closed.
+    assert target.call("CLUSTER", "DELSLOTS", 1) == b"OK"
+    cluster.run(2)
     assert cluster.run_until(lambda: read(replica) == b"value", 15)
