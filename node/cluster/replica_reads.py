@@ -7,7 +7,7 @@ such reads to its primary instead.
 
 from collections.abc import Callable, Collection
 
-from ...gossip.model.state import ClusterState, slots_in
+from ...gossip.model.state import ClusterView, slots_in
 from ...slots.slotset import SlotSet
 
 
@@ -16,7 +16,7 @@ class ReplicaReads:
 
     def __init__(
         self,
-        state: ClusterState,
+        state: ClusterView,
         get_offset: Callable[[], int],
         on_change: Callable[[Collection[int]], None],
     ) -> None:
