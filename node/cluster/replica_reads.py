@@ -21,14 +21,15 @@ class ReplicaReads:
         on_change: Callable[[Collection[int]], None],
     ) -> None:
         self._state, self._get_offset, self._on_change = state, get_offset, on_change
-        #: The slots that the primary has gained, possibly ahead of the stream, and the last time.
+        #: The slots that the primary has gained, possibly ahead of the stream, and when.
         self._arriving_mask = self._gained_at_ms = 0
         #: An offset that the primary has reported since then. The news may come from another node.
         self._needed_offset: int | None = None
+        #: The slots that were unclaimed at that offset, and so have to wait for a later one.
         self._unconfirmed_mask = 0
         #: The slots that aren't in the latest record of a durable shard.
         self._unrecorded_mask = 0
-        #: Both kinds of slots.
+        #: The arriving and the unrecorded slots.
         self.closed_mask = 0
 
     def set_recorded_slots(self, mask: int | None) -> None:
