@@ -303,6 +303,7 @@ class Cluster:
         """
         self.record_stream.on_data_loaded()
         if self.core.view.myself.is_replica:
+            self.routing.replica_reads.open_loaded_slots(self._context.keyspace.non_empty_slots())
             return
         my_id = self.routing_state.my_id
         is_ours = (

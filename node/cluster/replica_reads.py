@@ -43,6 +43,16 @@ class ReplicaReads:
         self._gained_at_ms, self._needed_offset = now_ms, None
         self.open_arrived_slots()
 
+    def open_loaded_slots(self, slots: Collection[int]) -> None:
+        """Open the slots whose keys were loaded at startup, unless they were still being imported.
+
+        All slots of the primary count as gained at startup. The empty ones stay closed, because
+        this replica may have missed their migration.
+        """
+        complete = SlotSet.of(slots).mask & ~self._state.slot_record.arriving_slots
+        self._arriving_mask &= ~complete
+        self._update()
+
     def open_arrived_slots(self) -> None:
         """Open the gained slots if the stream has reached an offset that follows their keys."""
         primary = self._state.primary_of(self._state.myself)

@@ -75,3 +75,53 @@ def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
     assert target.call("CLUSTER", "DELSLOTS", 1) == b"OK"
     cluster.run(2)
     assert cluster.run_until(lambda: read(replica) == b"value", 15)
+
+
+def test_restarted_durable_replica_does_not_serve_slot_whose_keys_it_lacks(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 2, 2, cluster_node_timeout=5000)
+    assert cluster.call("SET", KEY, "value") == b"OK"
+    source, target = cluster.owner_of_key(KEY), cluster.owner_of_key(TARGET_KEY)
+    replica = target.replicas[0]
+    cluster.hold_packets(target, replica, 12, is_bus=False)
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 1, "NODE", target.node_id
+    assert source.call(*command) == b"OK"
+    assert cluster.run_until(lambda: target.owns_key(KEY), 5)
+    cluster.run(2)
+    replica.restart()
+    for _ in range(10):
+        cluster.run(0.5)
+        assert read(replica) is not None
+    assert KEY not in replica.string_values()
+    assert cluster.run_until(lambda: read(replica) == b"value", 15)
+
+
+def test_restarted_replica_serves_only_slots_that_it_has_completely_loaded(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        0, 1, cluster_node_timeout=1000, repl_diskless_sync_delay=0, appendonly="yes"
+    )
+    source, target, replica = cluster.nodes
+    early_key = f"{KEY}:early"
+    for key in KEY, early_key, TARGET_KEY:
+        assert cluster.call("SET", key, "value") == b"OK"
+    assert target.call("CLUSTER", "SETSLOT", 0, "IMPORTING", source.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", target.node_id) == b"OK"
+    assert source.call("MIGRATE", target.ip, 6379, early_key, 0, 5000) == b"OK"
+    cluster.run(2)
+    assert replica.call("CLUSTER", "COUNTKEYSINSLOT", 0) == 1
+    replica.kill()
+    cluster.run(3)
+    assert source.call("MIGRATE", target.ip, 6379, KEY, 0, 5000) == b"OK"
+    for node in target, source:
+        assert node.call("CLUSTER", "SETSLOT", 0, "NODE", target.node_id) == b"OK"
+    cluster.hold_packets(target, replica, 10, is_bus=False)
+    # The replica learns of the new owner from the bus, and the second time from nodes.conf.
+    for start in replica.start, replica.restart:
+        start()
+        cluster.run(3)
+        assert str(read(replica)) == f"MOVED 0 {target.ip}:6379"
+        assert replica.call("GET", TARGET_KEY) == b"value"
+    assert cluster.run_until(lambda: read(replica) == b"value", 15)
