@@ -303,7 +303,10 @@ class Cluster:
         """
         self.record_stream.on_data_loaded()
         if self.core.view.myself.is_replica:
-            self.routing.replica_reads.open_loaded_slots(self._context.keyspace.non_empty_slots())
+            # Older data may be from the middle of a migration that the record no longer lists.
+            if not self.record_stream.is_ahead_of_data:
+                loaded_slots = self._context.keyspace.non_empty_slots()
+                self.routing.replica_reads.open_loaded_slots(loaded_slots)
             return
         my_id = self.routing_state.my_id
         is_ours = (

@@ -47,7 +47,8 @@ class RecordStream:
         self._state = core.view
         self._run_command = run_command
         self._last_sent = core.view.slot_record
-        self._is_ahead_of_data = False
+        #: Whether the record in nodes.conf is newer than the data that was loaded at startup.
+        self.is_ahead_of_data = False
         #: The nodes that have taken slots from this one, with the config epochs that they used.
         self._new_owner_epochs: dict[str, int] = {}
         replication.replica_online_listeners.append(self._on_replica_online)
@@ -57,7 +58,7 @@ class RecordStream:
         """Compare the record with the data that was loaded at startup."""
         record, loaded = self._state.slot_record, self._persistence.loaded_history_reader.record
         offset = loaded.last_write_offset if loaded.shard_id == self._state.myself.shard_id else 0
-        self._is_ahead_of_data = record != EMPTY_RECORD and offset <= record.offset
+        self.is_ahead_of_data = record != EMPTY_RECORD and offset <= record.offset
         gains = tuple(gain for gain in record.gains if gain.offset <= offset)
         if gains != record.gains:
             kept = evolve(record, gains=gains)
@@ -94,7 +95,7 @@ class RecordStream:
         if arrived := self._last_sent.arriving_slots & ~record.arriving_slots & myself.slot_mask:
             # A replica that has missed the claim on the bus would take the keys for leftovers.
             self.send_owner(arrived, myself.node_id, myself.config_epoch)
-        self._last_sent, self._is_ahead_of_data = record, False
+        self._last_sent, self.is_ahead_of_data = record, False
         if record == EMPTY_RECORD and len(self._state.nodes) == 1:
             return  # The node has been reset, and has no history.
         command = encode_command((*RECORD_COMMAND, record.encode().encode()))
@@ -129,7 +130,7 @@ class RecordStream:
         for owner_id, epoch in () if self._replication.is_replica else new_owner_epochs.items():
             if (owner := self._state.slot_owners.get(owner_id)) is not None:
                 self.send_owner(owner.slot_mask, owner_id, epoch)
-        if self._is_ahead_of_data or self._state.slot_record.is_unfinished:
+        if self.is_ahead_of_data or self._state.slot_record.is_unfinished:
             self.send()
 
     # --- a replica --------------------------------------------------------------------------------
@@ -138,7 +139,7 @@ class RecordStream:
         """Save the primary's record. Raise ValueError if it is malformed."""
         record = parse_slot_record(text.decode("ascii"))
         if self._state.myself.is_replica:
-            self._is_ahead_of_data = False
+            self.is_ahead_of_data = False
             self._run_command(SetSlotRecord(record))
 
     def _on_full_sync_loaded(self) -> None:
@@ -152,5 +153,5 @@ class RecordStream:
     def on_tick(self) -> None:
         """Drop a rolled-back record, which the stream has passed without repeating it."""
         has_passed = self._replication.offset > self._state.slot_record.offset
-        if self._is_ahead_of_data and has_passed and self._replication.is_link_up:
+        if self.is_ahead_of_data and has_passed and self._replication.is_link_up:
             self.receive(EMPTY_RECORD.encode().encode())

@@ -44,12 +44,13 @@ class ReplicaReads:
         self.open_arrived_slots()
 
     def open_loaded_slots(self, slots: Collection[int]) -> None:
-        """Open the slots whose keys were loaded at startup, unless they were still being imported.
+        """Open the slots whose keys were loaded at startup, unless they were being migrated.
 
         All slots of the primary count as gained at startup. The empty ones stay closed, because
         this replica may have missed their migration.
         """
-        complete = SlotSet.of(slots).mask & ~self._state.slot_record.arriving_slots
+        record = self._state.slot_record
+        complete = SlotSet.of(slots).mask & ~(record.arriving_slots | record.leaving_slots)
         self._arriving_mask &= ~complete
         self._update()
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.tools.laboratory.sim.nodes.cluster import Node
+from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
 from .durable import durable
@@ -16,6 +16,25 @@ KEY, TARGET_KEY = "{06S}", "list"
 def read(replica: Node) -> object:
     assert replica.call("READONLY") == b"OK"
     return replica.call("GET", KEY)
+
+
+def migrate_first_key(cluster: Cluster) -> None:
+    """Start a key-by-key migration of slot 0, and move every key except `KEY`."""
+    source, target, replica = cluster.nodes
+    early_key = f"{KEY}:early"
+    for key in KEY, early_key, TARGET_KEY:
+        assert cluster.call("SET", key, "value") == b"OK"
+    assert target.call("CLUSTER", "SETSLOT", 0, "IMPORTING", source.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", target.node_id) == b"OK"
+    assert source.call("MIGRATE", target.ip, 6379, early_key, 0, 5000) == b"OK"
+    cluster.run(2)
+    assert replica.call("CLUSTER", "COUNTKEYSINSLOT", 0) == 1
+
+
+def finish_migration(source: Node, target: Node) -> None:
+    assert source.call("MIGRATE", target.ip, 6379, KEY, 0, 5000) == b"OK"
+    for node in target, source:
+        assert node.call("CLUSTER", "SETSLOT", 0, "NODE", target.node_id) == b"OK"
 
 
 @pytest.mark.parametrize("kind", ["ordinary", "durable"])
@@ -104,19 +123,10 @@ def test_restarted_replica_serves_only_slots_that_it_has_completely_loaded(
         0, 1, cluster_node_timeout=1000, repl_diskless_sync_delay=0, appendonly="yes"
     )
     source, target, replica = cluster.nodes
-    early_key = f"{KEY}:early"
-    for key in KEY, early_key, TARGET_KEY:
-        assert cluster.call("SET", key, "value") == b"OK"
-    assert target.call("CLUSTER", "SETSLOT", 0, "IMPORTING", source.node_id) == b"OK"
-    assert source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", target.node_id) == b"OK"
-    assert source.call("MIGRATE", target.ip, 6379, early_key, 0, 5000) == b"OK"
-    cluster.run(2)
-    assert replica.call("CLUSTER", "COUNTKEYSINSLOT", 0) == 1
+    migrate_first_key(cluster)
     replica.kill()
     cluster.run(3)
-    assert source.call("MIGRATE", target.ip, 6379, KEY, 0, 5000) == b"OK"
-    for node in target, source:
-        assert node.call("CLUSTER", "SETSLOT", 0, "NODE", target.node_id) == b"OK"
+    finish_migration(source, target)
     cluster.hold_packets(target, replica, 10, is_bus=False)
     # The replica learns of the new owner from the bus, and the second time from nodes.conf.
     for start in replica.start, replica.restart:
@@ -124,4 +134,21 @@ def test_restarted_replica_serves_only_slots_that_it_has_completely_loaded(
         cluster.run(3)
         assert str(read(replica)) == f"MOVED 0 {target.ip}:6379"
         assert replica.call("GET", TARGET_KEY) == b"value"
+    assert cluster.run_until(lambda: read(replica) == b"value", 15)
+
+
+def test_restarted_replica_does_not_serve_snapshot_of_unfinished_import(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 1, repl_diskless_sync_delay=0, appendonly="no")
+    source, target, replica = cluster.nodes
+    migrate_first_key(cluster)
+    assert replica.call("SAVE") == b"OK"
+    finish_migration(source, target)
+    cluster.run(3)
+    assert read(replica) == b"value"
+    cluster.hold_packets(target, replica, 5, is_bus=False)
+    replica.restart()
+    cluster.run(3)
+    assert str(read(replica)) == f"MOVED 0 {target.ip}:6379"
     assert cluster.run_until(lambda: read(replica) == b"value", 15)
