@@ -96,7 +96,7 @@ def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
     assert cluster.run_until(lambda: read(replica) == b"value", 15)
 
 
-def test_restarted_durable_replica_does_not_serve_slot_whose_keys_it_lacks(
+def test_restarted_durable_replica_does_not_serve_slot_without_its_keys(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 2, cluster_node_timeout=5000)
