@@ -61,6 +61,9 @@ class _ClaimBatch:
         #: Whether replicas don't have the consumer yet. They create it implicitly when an entry is
         #: assigned to it.
         self._is_consumer_unreplicated = False
+        #: Whether a consumer's entry has changed. Otherwise, as in Redis, a new last ID is a
+        #: separate change.
+        self._has_changed_owned_entry = False
         #: If no consumer name is given, the entries are released to the group.
         self.consumer: Consumer = group.xnack_placeholder
         if name is not None:
@@ -73,6 +76,7 @@ class _ClaimBatch:
     ) -> None:
         effects = self._db.effects
         effects.dirty += 1
+        self._has_changed_owned_entry |= owner is not self._group.xnack_placeholder
         if effects.has_consumers:
             claim = build_xclaim_command(
                 *(self._key, self._group, entry_id),
@@ -106,7 +110,7 @@ class _ClaimBatch:
         """Propagate the changes. `last_id_changed` indicates that the group's last ID changed."""
         db = self._db
         commands = self._commands_to_propagate
-        if last_id_changed and not commands:
+        if last_id_changed and not self._has_changed_owned_entry:
             db.effects.dirty += 1
             commands.append(build_xgroup_setid_command(self._key, self._group))
         if self._is_consumer_unreplicated:

@@ -118,13 +118,28 @@ def test_stream_trimming_with_acked_and_delref_matches_redis(
     )
 
 
-#: Histories that generated runs rarely reach. Valkey replies differently to the first two.
+#: Histories that generated runs rarely reach. Valkey replies differently to most of them.
 RARE_HISTORIES = {
     "keys of PFMERGE without sources": ["COMMAND GETKEYS PFMERGE b"],
     "lag of an emptied stream": [
         "XADD s 9 f v",
         "XGROUP CREATE s g 646",
         "XDEL s 9",
+        "XINFO GROUPS s",
+    ],
+    "claim of a released and deleted entry": [
+        "XADD s 20 f v",
+        "XGROUP CREATE s g 0",
+        "XREADGROUP GROUP g bob STREAMS s >",
+        "XDEL s 20",
+        "XNACK s g FATAL IDS 1 20",
+        "XCLAIM s g bob 0 20 LASTID 794",
+    ],
+    "lag after deleting the first entry": [
+        "XADD s 8 f v",
+        "XADD s 9 f v",
+        "XGROUP CREATE s g 5",
+        "XDEL s 8",
         "XINFO GROUPS s",
     ],
     "claim of equally idle entries": [
