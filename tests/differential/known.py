@@ -52,6 +52,16 @@ KNOWN_DIFFERENCES: Final = (
         r"ACL DRYRUN \S+ PFMERGE \S+$",
     ),
     KnownDifference(
+        "a comparison reveals the value, but other servers don't require read permission for it",
+        NEWEST_ENGINES,
+        r"ACL DRYRUN \S+ SET .* IFD?(EQ|NE)\b",
+    ),
+    KnownDifference(
+        "Redis copies a line break from an unknown option into its error, which corrupts the reply",
+        [REDIS_8_8],
+        r"FUNCTION (LIST|LOAD) .*\\X0D\\X0A",
+    ),
+    KnownDifference(
         "without sources, Valkey doesn't find the destination key",
         [VALKEY_9_1],
         r"COMMAND GETKEYS(ANDFLAGS)? PFMERGE \S+$",
@@ -156,12 +166,13 @@ def adapt_comparison(engine: Engine, step: Step) -> Step:
 
 
 def _match_valkey_groups(command: Sequence[bytes], ours: Reply, theirs: Reply) -> bool:
-    """Don't compare a lag of 0. Unlike Redis, Valkey doesn't always report it for empty streams."""
+    """Don't compare a lag that is 0 or unknown to Valkey. After deletions, only Redis has it."""
     if not isinstance(ours.value, tuple) or not isinstance(theirs.value, tuple):
         return ours == theirs
     if ours.type_byte != theirs.type_byte or len(ours.items) != len(theirs.items):
         return False
     return all(
-        (name == bulk("lag") and our == integer(0)) or _match_valkey_groups(command, our, their)
+        (name == bulk("lag") and (our == integer(0) or their.value is None))
+        or _match_valkey_groups(command, our, their)
         for name, our, their in zip((None, *ours.items), ours.items, theirs.items, strict=False)
     )

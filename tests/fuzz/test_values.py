@@ -164,6 +164,9 @@ def test_accounted_memory_of_extension_value_matches_allocation(
             if number % 5 and _keys_with_extension_type(node):
                 break  # A new value shows what its objects cost.
         node.send_undecoded(*draw_reads(family, random, 5))
+        # A copy in another database would keep the value's strings alive.
+        for database in node.machine.keyspace.existing_databases()[1:]:
+            database.clear()
         for key in _keys_with_extension_type(node):
             if family == "tdigest":
                 # A read can shrink a digest, but only a write updates its count.
