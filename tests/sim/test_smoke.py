@@ -106,3 +106,9 @@ def test_simulator_detects_injected_double_vote_in_single_shard_cluster() -> Non
         Run(options_from_seed(seed, {**fixed, "bug": "vote_twice"})).run() for seed in range(40)
     )
     assert any(outcome.verdict is Verdict.UNSAFE for outcome in outcomes)
+
+
+@pytest.mark.slow
+def test_operator_epoch_bump_may_roll_back_successor_that_is_down() -> None:
+    outcome = Run(options_from_seed(425068, {})).run()
+    assert outcome.verdict is Verdict.OK, outcome.summary_line

@@ -60,9 +60,12 @@ class LostWriteChecker(Checker):
                 self.record_unelected_owner_window(process.myself.slot_mask, self.now)
             self.on_promotion(process, event.former)
         elif isinstance(event, ConfigEpochTaken):
+            own_at = self.promoted_at.get(process.index, -1)
             for other in self.world.processes:
                 both = process.myself.slot_mask & other.myself.slot_mask
-                if other is not process and other.is_up and both:
+                # A successor that is down is overridden as soon as it returns.
+                is_successor = self.promoted_at.get(other.index, -1) > own_at
+                if other is not process and (other.is_up or is_successor) and both:
                     promoted_at = self.promoted_at.get(other.index, self.now)
                     self.record_unelected_owner_window(both, promoted_at)
         elif process.index in self.caught_up_failover_replicas:
