@@ -17,6 +17,11 @@ duration_s = 1.5
 primaries = 1
 replicas = 0
 
+# The load may write before the node is killed, and there is no replica to keep those writes.
+[options]
+appendonly = true
+appendfsync = "always"
+
 [[fault]]
 kind = "kill"
 at_s = {at_s}
@@ -60,7 +65,8 @@ def test_chaos_run_passes_only_if_user_program_exits_with_0(tmp_path: Path, code
         redirect_stdout(out),
         redirect_stderr(err),
     ):
-        assert run_chaos_with_program(tmp_path, sys.executable, "-c", program) == min(code, 1)
+        run_code = run_chaos_with_program(tmp_path, sys.executable, "-c", program)
+    assert run_code == min(code, 1), log.read_text("utf-8")
     failed = "the run failed: " if code else ""
     last_line = log.read_text("utf-8").splitlines()[-1]
     assert last_line == f"{failed}{sys.executable} exited with code {code}"
