@@ -36,6 +36,8 @@ class Operators:
         if isinstance(request, commands.SetSlotNode):
             ordered = self.world.manually_assigned_slots
             ordered[request.node_id] = ordered.get(request.node_id, 0) | 1 << request.slot
+        elif isinstance(request, commands.BumpEpoch):
+            self.world.manually_bumped_at[process.node_id] = self.world.queue.now
         return process.is_responsive and isinstance(process.run_command(request), commands.Done)
 
     def _pick_random_process(self, candidates: list[Process]) -> Process | None:

@@ -72,6 +72,8 @@ class World:
         self.interrupted_migration_slots: set[int] = set()
         #: Slots that operators assigned to each node with SETSLOT, as opposed to via gossip.
         self.manually_assigned_slots: dict[NodeId, int] = {}
+        #: When an operator last sent CLUSTER BUMPEPOCH to each node.
+        self.manually_bumped_at: dict[NodeId, int] = {}
         #: Election winners that `faults` hasn't processed yet.
         self.unprocessed_election_winners: list[Process] = []
         self.processes: list[Process] = []

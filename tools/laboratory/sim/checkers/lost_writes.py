@@ -61,11 +61,12 @@ class LostWriteChecker(Checker):
             self.on_promotion(process, event.former)
         elif isinstance(event, ConfigEpochTaken):
             own_at = self.promoted_at.get(process.index, -1)
+            is_manual = self.world.manually_bumped_at.get(process.node_id) == self.now
             for other in self.world.processes:
                 both = process.myself.slot_mask & other.myself.slot_mask
-                # A successor that is down is overridden as soon as it returns.
-                is_successor = self.promoted_at.get(other.index, -1) > own_at
-                if other is not process and (other.is_up or is_successor) and both:
+                # Only an operator may override a successor that is down.
+                is_overridden = is_manual and self.promoted_at.get(other.index, -1) > own_at
+                if other is not process and (other.is_up or is_overridden) and both:
                     promoted_at = self.promoted_at.get(other.index, self.now)
                     self.record_unelected_owner_window(both, promoted_at)
         elif process.index in self.caught_up_failover_replicas:
