@@ -36,7 +36,7 @@ from .membership.members import BAN_DURATION_MS, add_node_from_gossip, forget_no
 from .model import events, reasons
 from .model.config import TICK_MS
 from .model.liveness import UNHEALTHY_NODE_FLAGS, parse_gossip_section
-from .model.state import ClusterState, Link, Node
+from .model.state import ClusterState, Link, Node, bitmap_to_mask
 from .model.turn import GossipTurn
 from .ownership import collisions, epoch_reservations, polls
 from .ownership.claims import must_confirm_claim, on_claim
@@ -282,6 +282,23 @@ def _predates_reported_claim(turn: GossipTurn, sender: Node, header: messages.He
     return is_recent and not header.replica_of and header.config_epoch < sender.config_epoch
 
 
+def _predates_promotion(turn: GossipTurn, sender: Node, header: messages.Header) -> bool:
+    """Return whether a heartbeat is from before its sender took over from its primary.
+
+    Winning doesn't raise the current epoch, so a heartbeat that was sent during the election can
+    only be recognized by its outdated claim. That ends after a timeout, because an operator can
+    also give the slots to a node with a smaller config epoch.
+    """
+    seen_at = sender.promotion_seen_at
+    return (
+        seen_at is not None
+        and turn.now - seen_at < turn.config.node_timeout_ms
+        and bool(header.replica_of)
+        and header.config_epoch < sender.config_epoch
+        and bool(bitmap_to_mask(header.slots) & sender.slot_mask)
+    )
+
+
 def has_unchanged_slots(state: ClusterState, owner: Node, header: messages.Header) -> bool:
     """Return whether a heartbeat contains nothing new about an owner's slots.
 
@@ -295,7 +312,11 @@ def process_role_and_slots(
     turn: GossipTurn, link: Link, sender: Node, header: messages.Header
 ) -> None:
     """Process the sender's role and its claim."""
-    late = is_stale_heartbeat(sender, header) or _predates_reported_claim(turn, sender, header)
+    late = (
+        is_stale_heartbeat(sender, header)
+        or _predates_reported_claim(turn, sender, header)
+        or _predates_promotion(turn, sender, header)
+    )
     sender.highest_reported_current_epoch = max(
         header.current_epoch, sender.highest_reported_current_epoch
     )

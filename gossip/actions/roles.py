@@ -71,6 +71,7 @@ def set_replica_of(turn: GossipTurn, node: Node, primary_id: NodeId | None) -> N
         node.flags = node.flags & ~NodeFlag.REPLICA | NodeFlag.PRIMARY
         if was_replica and node is not state.myself:
             node.flags |= NodeFlag.MIGRATE_TO
+            node.promotion_seen_at = turn.now
     else:
         node.flags = node.flags & ~(NodeFlag.PRIMARY | NodeFlag.MIGRATE_TO) | NodeFlag.REPLICA
         primary = state.nodes.get(primary_id)

@@ -203,6 +203,8 @@ class Node(NodeHeartbeatFields):
     endorsed_poll: int = 0
     #: When a third node last reported a claim of this node; see `slot_ownership`.
     claim_reported_at: int | None = None
+    #: When we last saw the node change from a replica to a primary.
+    promotion_seen_at: int | None = None
     #: When we last promised not to vote for a new owner of the node's slots.
     we_promised_no_failover_at: int | None = None
     #: The number of our last question that the node answered with a promise.
