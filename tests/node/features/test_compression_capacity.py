@@ -198,9 +198,12 @@ class RequestProbe(MemoryNode):
             # A null reply may mean that the command would block.
             return None if reply is None else 0 if isinstance(reply, Failure) else 1
         growth_bytes = self._data_bytes() - self._size_bytes
+        # Random bytes take more space than a longer, compressible string that they replace.
+        random_bytes = sum(len(arg) for arg in request if not arg.isascii())
         # The first field TTL of a hash adds an entry to an index.
         has_new_index = keyspace.field_ttl_index_bytes and not self._has_field_index
-        adds_data = growth_bytes > _GROWTH_MAX_BYTES or keyspace.key_count() > 1 or has_new_index
+        has_grown = max(growth_bytes, random_bytes) > _GROWTH_MAX_BYTES
+        adds_data = has_grown or keyspace.key_count() > 1 or has_new_index
         self._reset()
         if adds_data:
             return None
