@@ -152,3 +152,23 @@ def test_restarted_replica_does_not_serve_snapshot_of_unfinished_import(
     cluster.run(3)
     assert str(read(replica)) == f"MOVED 0 {target.ip}:6379"
     assert cluster.run_until(lambda: read(replica) == b"value", 15)
+
+
+def test_restarted_replica_does_not_serve_slot_that_it_saw_leave_but_not_return(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, repl_diskless_sync_delay=0, appendonly="yes")
+    source, target, replica = cluster.nodes
+    migrate_first_key(cluster)
+    replica.kill()
+    cluster.run(3)
+    finish_migration(source, target)
+    cluster.run(3)
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 0, "NODE", source.node_id
+    assert target.call(*command) == b"OK"
+    assert cluster.run_until(lambda: source.owns_key(KEY), 15)
+    cluster.hold_packets(source, replica, 5, is_bus=False)
+    replica.start()
+    cluster.run(3)
+    assert str(read(replica)) == f"MOVED 0 {source.ip}:6379"
+    assert cluster.run_until(lambda: read(replica) == b"value", 15)
