@@ -61,6 +61,11 @@ def test_sim_seed_accepts_number_or_commit_hash() -> None:
     assert parse_seed("6112c76") == parse_seed("6112c76")
 
 
+def test_printed_seed_replays_the_run_of_a_commit_hash() -> None:
+    seeds = [parse_seed(f"6112c7{digit}") for digit in range(10)]
+    assert [parse_seed(str(seed)) for seed in seeds] == seeds
+
+
 @pytest.mark.slow
 def test_sim_gossip_trace_prints_parameters_and_is_reproducible(
     capsys: pytest.CaptureFixture[str],

@@ -17,7 +17,8 @@ from .verdict import SimulationOutcome, Verdict
 T = TypeVar("T", bound=SimulationOutcome)
 
 #: Seeds that are longer than this or contain letters, such as commit hashes, are hashed.
-MAX_SEED_DIGITS: Final = 9
+#: A hash has up to ten digits, and must stay the same when it's passed back for a replay.
+MAX_SEED_DIGITS: Final = 18
 PROGRESS_INTERVAL_SECONDS: Final = 2.0
 
 
