@@ -304,11 +304,12 @@ def _is_fenced(turn: GossipTurn) -> bool:
 
 
 def _may_successor_be_serving(turn: GossipTurn) -> bool:
-    """Return whether a successor was reported, or a host check could have led to its election."""
+    """Return whether a successor or a vote was reported, or a host check could have led to one."""
     state, fence = turn.state, turn.state.fencing
     is_silent = turn.now - fence.last_contact_at >= _READ_SILENCE_LIMIT_MS
     claimers = filter(None, map(state.find_member, state.ownership.unconfirmed_claims))
     is_reported = any(_is_failover_candidate(state, node) for node in claimers)
+    is_reported |= bool(unannounced_winners.unresolved_votes(turn))
     return (is_silent or is_reported) and _may_be_replaced_early(turn)
 
 

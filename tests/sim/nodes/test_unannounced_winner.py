@@ -80,6 +80,17 @@ def test_election_stands_if_the_winner_reaches_a_majority(
     assert winner.call("GET", KEY) == b"new"
 
 
+def test_primary_serves_no_reads_while_the_winner_may_be_serving(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=15000, repl_diskless_sync_delay=0)
+    primary, unaware, _, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, unaware])
+    cluster.run(8)
+    assert winner.call("SET", KEY, "new") == b"OK"
+    assert isinstance(primary.call("GET", KEY), Exception)
+
+
 def test_restarted_primary_does_not_cancel_the_election_of_the_only_copy(
     simulate: SimulatedClusterFactory,
 ) -> None:
