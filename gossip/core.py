@@ -205,6 +205,9 @@ class GossipCore:
         return turn
 
     def _finish_turn(self, turn: GossipTurn, *, may_save_later: bool = False) -> outputs.Outputs:
+        if (turn.must_check_health or turn.must_check_election) and self.state.myself.is_replica:
+            # Don't wait for a tick, because there is no failover until a change is confirmed.
+            former_voters.update(turn)
         if turn.must_check_election:
             election.on_tick(turn)
         if turn.must_check_health:
@@ -259,7 +262,7 @@ TICK_HANDLERS: Final[tuple[Callable[[GossipTurn], None], ...]] = (
     heartbeat.on_tick,
     failure.on_tick,
     host_checks.on_tick,
-    former_voters.on_tick,
+    former_voters.update,
     claims.on_tick,
     open_slots.on_tick,
     polls.on_tick,
@@ -387,7 +390,6 @@ def record_header_epoch_and_offset(turn: GossipTurn, sender: Node, header: messa
         sender.offset_received_at = turn.now
     if header.cluster_ok:
         sender.requests_replacement = False
-    manual_failover.record_paused_offset(turn, sender, header)
 
 
 def _on_member_message(
@@ -397,6 +399,7 @@ def _on_member_message(
         case messages.Ping() | messages.Meet():
             heartbeat.on_ping(turn, link, sender, message)
         case messages.Pong():
+            manual_failover.record_paused_offset(turn, link, sender, message.header)
             heartbeat.on_pong(turn, link, sender, message)
         case messages.ShardMessage():
             _on_shard_message(turn, link, sender, message)
@@ -411,6 +414,9 @@ def _on_member_message(
         case messages.FailoverAuthAck():
             election.on_vote(turn, sender, message)
         case messages.MfStart():
+            if sender.is_primary and not sender.slot_mask:
+                # A delayed heartbeat may have hidden that our predecessor is now our replica.
+                heartbeat.process_role_and_slots(turn, link, sender, message.header)
             manual_failover.on_mfstart(turn, sender)
         case messages.Update():
             claims.on_update_packet(turn, sender, message)

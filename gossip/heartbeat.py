@@ -331,6 +331,9 @@ def process_role_and_slots(
         # A shard has one vote per epoch, and our predecessor may have used it.
         epochs.mark_vote_used(turn, header.current_epoch)
         turn.schedule_save(sync=True)
+    if had_slots and header.replica_of and header.replica_of not in state.nodes:
+        # Until this node has heard of the successor, the sender can redirect clients to it.
+        return
     record_role(turn, sender, header.replica_of)
     primary = state.shard_primary(sender)
     # The header of a new replica contains the slots of its primary. Treat it as an UPDATE about

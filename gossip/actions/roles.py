@@ -24,6 +24,8 @@ def become_primary(turn: GossipTurn, reason: reasons.RoleChangeReason) -> None:
     if reason is not reasons.RoleChangeReason.ELECTED:
         end_election(turn, reasons.ElectionEndReason.ROLE_CHANGED)
     turn.state.elections.candidacy = None
+    # A forced promotion overrides the voters that this replica was waiting for.
+    turn.state.elections.former_voters.clear()
     turn.request_local_action(outputs.BecomePrimary())
     turn.emit(events.BecamePrimary(reason, former))
     turn.schedule_save_and_health_check(sync=True)
@@ -71,7 +73,6 @@ def set_replica_of(turn: GossipTurn, node: Node, primary_id: NodeId | None) -> N
         node.flags = node.flags & ~NodeFlag.REPLICA | NodeFlag.PRIMARY
         if was_replica and node is not state.myself:
             node.flags |= NodeFlag.MIGRATE_TO
-            node.promotion_seen_at = turn.now
     else:
         node.flags = node.flags & ~(NodeFlag.PRIMARY | NodeFlag.MIGRATE_TO) | NodeFlag.REPLICA
         primary = state.nodes.get(primary_id)

@@ -147,7 +147,7 @@ def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionRe
         return reasons.NoElectionReason.BEHIND
     if succession.must_wait_for_newer_data(turn):
         return reasons.NoElectionReason.AWAITING_MEMBER
-    if not state.has_quorum:
+    if not state.has_quorum or state.elections.former_voters:
         return reasons.NoElectionReason.NO_MAJORITY
     if (
         state.elections.candidacy is None

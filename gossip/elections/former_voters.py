@@ -13,6 +13,10 @@ After such a change, a slot owner therefore needs both majorities, in `availabil
 `fencing`, until a majority of the former voters has replied to it. Nodes broadcast new slots and
 roles immediately, so any node that is reachable after the change has seen it.
 
+It may also be the primary that misses a change. If two spares form a shard while A is partitioned,
+they and A1 are three of four voters, but A still regards itself as the only one. A replica
+therefore waits for the same replies before it stands for election, unless an operator forces it.
+
 This isn't consensus on the set of voters. It doesn't cover a former voter that can reach this node
 but not the node that changed, or a restart of this node during the partition.
 """
@@ -24,16 +28,17 @@ from ..model.turn import GossipTurn
 from ..protocol.messages import NodeId
 
 
-def on_tick(turn: GossipTurn) -> None:
+def update(turn: GossipTurn) -> None:
     """Record any change of voters, and drop former voter sets that have since replied."""
     state = turn.state
     if not state.replicas_vote:
         return
     _record_voter_change(turn)
+    needs_replies = state.myself.slot_mask or state.myself.is_replica
     for voter_ids, changed_at in list(state.elections.former_voters.items()):
         voters = _known_voters(state, voter_ids)
-        silent = [v for v in voters if v is not state.myself and v.replied_to_us_at <= changed_at]
-        if not state.myself.slot_mask or not silent or 2 * len(silent) < len(voters):
+        silent = [v for v in voters if v is not state.myself and v.replied_to_us_at < changed_at]
+        if not needs_replies or not silent or 2 * len(silent) < len(voters):
             del state.elections.former_voters[voter_ids]
             continue
         for voter in silent:
@@ -43,16 +48,16 @@ def on_tick(turn: GossipTurn) -> None:
 
 def _record_voter_change(turn: GossipTurn) -> None:
     state = turn.state
-    before, had_replicas = state.elections.voters_at_last_tick
+    before, had_replicas = state.elections.voters_at_last_check
     if len(state.slot_owners) > MIN_VOTERS and not had_replicas:
         # Large clusters are not affected, and shouldn't pay for the comparison.
-        state.elections.voters_at_last_tick = (), False
+        state.elections.voters_at_last_check = (), False
         return
     voter_ids = tuple(sorted(state.voters))
     has_replicas = len(voter_ids) > len(state.slot_owners)
     if before and before != voter_ids and (had_replicas or has_replicas):
         state.elections.former_voters[before] = turn.now
-    state.elections.voters_at_last_tick = voter_ids, has_replicas
+    state.elections.voters_at_last_check = voter_ids, has_replicas
 
 
 def former_voter_sets(state: ClusterState) -> list[list[Node]]:

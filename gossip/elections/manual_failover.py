@@ -4,6 +4,10 @@ The replica sends MFSTART. The primary pauses its clients, and then sends its of
 only, in packets marked PAUSED. Once the replica has reached that offset, it runs an election with
 FORCEACK. Only one replica can do this at a time.
 
+A delayed PAUSED packet may belong to an earlier attempt, after which the primary accepted more
+writes. The replica therefore only takes the offset from the reply to a ping that followed its
+MFSTART. The primary also sends pings of its own, because Redis and Valkey replicas wait for them.
+
 The attempt times out after 5 s on the replica, and slightly later on the primary, which resumes its
 clients as soon as it sees the new owner. FORCE skips the request to the primary; TAKEOVER also
 skips the election.
@@ -17,10 +21,10 @@ from typing import Final
 from ..actions import succession
 from ..actions.epochs import EpochGrantReason, take_next_epoch
 from ..actions.failover_attempts import end_election, end_manual_failover
-from ..actions.packets import send_ping, send_pong
+from ..actions.packets import send_ping
 from ..model import events, outputs, reasons
 from ..model.failover_state import ManualFailover
-from ..model.state import ClusterState, Node
+from ..model.state import ClusterState, Link, Node
 from ..model.turn import GossipTurn
 from ..protocol.messages import Header, MessageFlag, MfStart
 from .election import on_tick as elect
@@ -47,6 +51,9 @@ def start(turn: GossipTurn, *, force: bool) -> None:
         # In a durable shard, always send MFSTART, so that a live primary releases its lease
         # immediately.
         turn.send_to(primary, MfStart(turn.build_header()))
+        if primary.outbound_link is not None:
+            primary.outbound_link.mark_pings_stale()
+        send_ping(turn, primary)
 
 
 def take_over_now(turn: GossipTurn) -> None:
@@ -70,7 +77,7 @@ def on_mfstart(turn: GossipTurn, replica: Node) -> None:
     state.manual_failover = ManualFailover(ends_at, replica_id=replica.node_id)
     turn.emit(events.ManualFailoverStarted(replica.node_id))
     turn.request_local_action(outputs.PauseWrites(ends_at))
-    _send_paused_offset(turn, replica)
+    send_ping(turn, replica)
 
 
 def has_other_manual_failover(state: ClusterState, replica: Node) -> bool:
@@ -78,10 +85,12 @@ def has_other_manual_failover(state: ClusterState, replica: Node) -> bool:
     return state.manual_failover is not None and state.manual_failover.replica_id != replica.node_id
 
 
-def record_paused_offset(turn: GossipTurn, sender: Node, header: Header) -> None:
-    """Record the offset at which our primary has paused."""
+def record_paused_offset(turn: GossipTurn, link: Link, sender: Node, header: Header) -> None:
+    """Record the offset at which our primary has paused, given the header of a PONG."""
     state, manual = turn.state, turn.state.manual_failover
     if manual is None or not header.message_flags & MessageFlag.PAUSED:
+        return
+    if link is not sender.outbound_link or link.stale_ping_count:
         return
     if manual.primary_offset is None and sender.node_id == state.myself.replica_of:
         manual.primary_offset = header.replication_offset
@@ -109,7 +118,7 @@ def _has_caught_up(turn: GossipTurn, primary_offset: int) -> bool:
 
 
 def on_tick(turn: GossipTurn) -> None:
-    """End an attempt that has timed out. Until then, the primary resends its offset."""
+    """End an attempt that has timed out. Until then, keep exchanging the offset."""
     state, manual = turn.state, turn.state.manual_failover
     if manual is None:
         return
@@ -118,14 +127,11 @@ def on_tick(turn: GossipTurn) -> None:
         return
     if manual.replica_id is None:
         on_replication_progress(turn)
+        primary = state.primary_of(state.myself)
+        needs_offset = manual.primary_offset is None and not manual.can_start_election
+        if needs_offset and primary is not None and primary.ping_sent_at is None:
+            send_ping(turn, primary)
     else:
         replica = state.nodes.get(manual.replica_id)
         if replica is not None:
-            _send_paused_offset(turn, replica)
-
-
-def _send_paused_offset(turn: GossipTurn, replica: Node) -> None:
-    if replica.is_linked:
-        send_ping(turn, replica)
-    else:
-        send_pong(turn, replica)
+            send_ping(turn, replica)

@@ -113,7 +113,7 @@ class Link:
     node: "Node | None" = None
     meet_sent_at: int | None = None  # When this node last sent a MEET.
     unanswered_ping_count: int = 0
-    #: How many of those pings may have been answered before this node was replaced.
+    #: How many of those pings may have been answered before a failover began.
     stale_ping_count: int = 0
     #: The probe request, if this is a probe link; see `planner_transport`.
     probe_request: ProbeAddress | None = None
@@ -121,7 +121,7 @@ class Link:
     peer_accepts_light_publish: bool = False  # See `Header.accepts_light_publish`.
 
     def mark_pings_stale(self) -> None:
-        """Don't count the outstanding replies as proof that this node still has its role."""
+        """Don't count the outstanding replies as proof of the peer's current state."""
         self.stale_ping_count = self.unanswered_ping_count
 
 
@@ -203,7 +203,7 @@ class Node(NodeHeartbeatFields):
     endorsed_poll: int = 0
     #: When a third node last reported a claim of this node; see `slot_ownership`.
     claim_reported_at: int | None = None
-    #: When we last saw the node change from a replica to a primary.
+    #: When we last saw the node win a claim while it had no slots.
     promotion_seen_at: int | None = None
     #: When we last promised not to vote for a new owner of the node's slots.
     we_promised_no_failover_at: int | None = None
@@ -444,8 +444,8 @@ class ElectionState:
     #: Vote requests that were denied only because of a promise, with their arrival times; see
     #: `voting`.
     deferred_vote_requests: dict[NodeId, tuple[int, FailoverAuthRequest]] = Factory(dict)
-    #: The voters at the last tick, and whether they included nodes without slots.
-    voters_at_last_tick: tuple[tuple[NodeId, ...], bool] = ((), False)
+    #: The voters at the last check, and whether they included nodes without slots.
+    voters_at_last_check: tuple[tuple[NodeId, ...], bool] = ((), False)
     #: Former voter sets that still count, and when they were replaced; see `former_voters`.
     former_voters: dict[tuple[NodeId, ...], int] = Factory(dict)
     candidacy: Election | None = None

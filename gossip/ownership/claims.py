@@ -52,6 +52,8 @@ def on_claim(turn: GossipTurn, claimer: Node, config_epoch: int, slots: bytes) -
     # The keys of released slots are only deleted when their handover ends.
     dirty = _slots_with_keys(turn, taken_from_me & ~state.slot_record.released_slots)
     if taken:
+        if not claimer.slot_mask:
+            claimer.promotion_seen_at = turn.now
         for former_id in turn.assign_slots(taken, claimer):
             former = state.nodes[former_id]
             if not former.slot_mask and former.shard_id == claimer.shard_id:

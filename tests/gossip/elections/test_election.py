@@ -41,7 +41,7 @@ def test_running_election_needs_same_votes_after_voter_becomes_replica() -> None
     candidate.run_command_ok(Failover(force=True))
     world.run(50)
     epoch = candidate.core.state.current_epoch
-    message = Ping(header("D", current_epoch=epoch, replica_of=id_of("Z")))
+    message = Ping(header("D", current_epoch=epoch, replica_of=id_of("C")))
     candidate.receive_from("D", message)
     assert candidate.core.state.quorum == 2
     world.run(200)

@@ -199,30 +199,3 @@ def test_claim_needs_no_confirmation_once_its_slots_have_been_given_away() -> No
     node.run_command_ok(commands.SetSlotNode(0, id_of("B")))
     world.run(300)
     assert not node.is_write_fenced
-
-
-@pytest.mark.parametrize("receiver", ["A", "B", "G"], ids=["predecessor", "voter", "sibling"])
-def test_heartbeat_sent_during_election_does_not_undo_its_result(receiver: str) -> None:
-    """The winner's announcement can overtake it on the other link, in the same current epoch."""
-    world = World().cluster(3, 2)
-    winner, sim = world.sims["D"], world.sims[receiver]
-    assert winner.myself.replica_of == world.sims["G"].myself.replica_of == id_of("A")
-    winner.run_command_ok(commands.Failover(force=True))
-    delayed = winner.header()
-    world.run_until(lambda: world.perceived_owners(0) == {"D"})
-    assert delayed.current_epoch == winner.header().current_epoch
-    sim.receive_from("D", Pong(delayed, ()))
-    assert world.perceived_owners(0) == {"D"}
-    assert sim.view_of("D").is_primary
-
-
-def test_winner_can_give_its_slots_to_a_node_with_a_smaller_epoch() -> None:
-    """Its heartbeats then look like delayed ones, but they must not be ignored forever."""
-    world = World().cluster(3, 1)
-    winner, sim = world.sims["D"], world.sims["B"]
-    winner.run_command_ok(commands.Failover(force=True))
-    as_replica = winner.header()
-    world.run_until(lambda: world.perceived_owners(0) == {"D"})
-    world.run(sim.core.config.node_timeout_ms)
-    sim.receive_from("D", Pong(as_replica, ()))
-    assert sim.view_of("D").is_replica

@@ -227,6 +227,30 @@ def test_partition_during_scale_out_to_third_shard_leaves_one_side_serving(
     assert replica.call("SET", key, "kept") == b"OK"
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_new_voters_do_not_replace_a_primary_that_has_a_majority_of_the_old_ones(
+    simulate: SimulatedClusterFactory, replicas: int
+) -> None:
+    cluster = simulate.classic(replicas, cluster_node_timeout=1000, cluster_replicas_vote="yes")
+    primary, *same_side, replica = cluster.nodes
+    new_primary, *new_replicas = spares = [cluster.add_node() for _ in range(replicas + 1)]
+    cluster.run(1)
+    for spare in spares:
+        assert spare.call("CLUSTER", "MEET", primary.ip, 6379) == b"OK"
+    cluster.run(4)
+    cluster.isolate(primary, *same_side)
+    for spare in new_replicas:
+        cluster.replicate(spare, new_primary)
+    cluster.run(8)
+    assert primary.call("SET", "key", "kept") == b"OK"
+    assert not replica.is_primary
+    cluster.heal()
+    cluster.run(5)
+    primary.kill()
+    assert cluster.run_until(lambda: any(node.owns_key("key") for node in (*same_side, replica)))
+    assert cluster.call("GET", "key") == b"kept"
+
+
 def test_shard_recreated_after_losing_all_disks_receives_function_libraries(
     simulate: SimulatedClusterFactory,
 ) -> None:
