@@ -15,7 +15,8 @@ roles immediately, so any node that is reachable after the change has seen it.
 
 It may also be the primary that misses a change. If two spares form a shard while A is partitioned,
 they and A1 are three of four voters, but A still regards itself as the only one. A replica
-therefore waits for the same replies before it stands for election, unless an operator forces it.
+therefore waits for the same replies, or for one from its serving primary, before it stands for
+election. An operator can still force a failover.
 
 This isn't consensus on the set of voters. It doesn't cover a former voter that can reach this node
 but not the node that changed, or a restart of this node during the partition.
@@ -34,16 +35,25 @@ def update(turn: GossipTurn) -> None:
     if not state.replicas_vote:
         return
     _record_voter_change(turn)
-    needs_replies = state.myself.slot_mask or state.myself.is_replica
     for voter_ids, changed_at in list(state.elections.former_voters.items()):
         voters = _known_voters(state, voter_ids)
         silent = [v for v in voters if v is not state.myself and v.replied_to_us_at < changed_at]
-        if not needs_replies or not silent or 2 * len(silent) < len(voters):
+        if not _needs_replies(state, changed_at) or not silent or 2 * len(silent) < len(voters):
             del state.elections.former_voters[voter_ids]
             continue
         for voter in silent:
             if voter.ping_sent_at is None:
                 send_ping(turn, voter)
+
+
+def _needs_replies(state: ClusterState, changed_at: int) -> bool:
+    """Return whether this node has slots, or a primary that may have missed a change of voters."""
+    primary = state.primary_of(state.myself)
+    if primary is None:
+        return bool(state.myself.slot_mask)
+    # The former voters may be long gone, for example if this replica was down during the change.
+    is_serving = primary.slot_mask and primary.reports_cluster_ok
+    return not (is_serving and primary.replied_to_us_at > changed_at)
 
 
 def _record_voter_change(turn: GossipTurn) -> None:

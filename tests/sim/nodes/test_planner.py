@@ -251,6 +251,35 @@ def test_new_voters_do_not_replace_a_primary_that_has_a_majority_of_the_old_ones
     assert cluster.call("GET", "key") == b"kept"
 
 
+def test_replica_that_missed_a_change_of_voters_can_replace_a_later_primary(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1, cluster_node_timeout=1000, cluster_replicas_vote="yes", repl_diskless_sync_delay=0
+    )
+    old, replica = cluster.nodes
+    new, *other_primaries = spares = [cluster.add_node() for _ in range(3)]
+    cluster.run(1)
+    for spare in spares:
+        assert spare.call("CLUSTER", "MEET", old.ip, 6379) == b"OK"
+    cluster.write_keys(5)
+    cluster.run(3)
+    replica.kill()
+    cluster.replicate(new, old)
+    for slot, target in enumerate(other_primaries):
+        assert target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", old.node_id) == b"OK"
+        for node in target, old:
+            assert node.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id) == b"OK"
+        cluster.run(2)
+    old.power_off()
+    assert cluster.run_until(lambda: new.owns_key("key"), 10)
+    replica.start()
+    cluster.run(15)
+    assert b"cluster_state:ok" in replica.call("CLUSTER", "INFO")
+    new.kill()
+    assert cluster.run_until(lambda: replica.owns_key("key"), 30)
+
+
 def test_shard_recreated_after_losing_all_disks_receives_function_libraries(
     simulate: SimulatedClusterFactory,
 ) -> None:
