@@ -87,13 +87,10 @@ class NodePlannerHost:
         key_count, members = self._cluster.total_key_count(), self._cluster.shard_members
         set_aside = self._persistence.set_aside_files.paths()
         # A handover needs a majority, which may only return once the planner replaces a lost voter.
-        can_finish_handover = state.slot_record.has_handover and state.has_quorum
+        has_handover = state.myself.is_primary and state.slot_record.has_handover
+        can_finish_migration = state.has_quorum if has_handover else self._migration.is_migrating
         # Replicas must receive the deletions of moved keys before they leave an emptied shard.
-        is_moving = (
-            self._migration.is_migrating
-            or (state.myself.is_primary and can_finish_handover)
-            or self._cluster.slot_trimmer.pending_slot_count > 0
-        )
+        is_moving = can_finish_migration or self._cluster.slot_trimmer.pending_slot_count > 0
         withheld = self._cluster.core.unadvertised_slot_mask & state.myself.slot_mask
         report = NodeReport(
             Location(_to_printable_text(config.availability_zone), _to_printable_text(machine)),

@@ -407,9 +407,18 @@ def test_replacement_node_stays_free_for_lost_slots_until_the_loss_is_accepted(
     assert cluster.missing_keys(kept) == []
 
 
-@pytest.mark.parametrize("field", ["incoming_slots", "release", "gains"])
+@pytest.mark.parametrize(
+    ("field", "restarts"),
+    [
+        ("incoming_slots", True),
+        ("release", True),
+        ("release", False),
+        ("gains", True),
+        ("gains", False),
+    ],
+)
 def test_handover_that_has_lost_its_majority_does_not_block_the_replacement_of_its_peer(
-    simulate: SimulatedClusterFactory, tmp_path: Path, field: str
+    simulate: SimulatedClusterFactory, tmp_path: Path, field: str, restarts: bool
 ) -> None:
     cluster = simulate(shards=2, replicas=0, cluster_node_timeout=TIMEOUT_MS, appendfsync="always")
     source, target = cluster.owner_of_key("b"), cluster.owner_of_key("a")
@@ -420,7 +429,8 @@ def test_handover_that_has_lost_its_majority_does_not_block_the_replacement_of_i
     state = survivor.gossip_state
     assert cluster.run(2, lambda: getattr(state.slot_record, field) and target.string_values())
     lost.swap_disk()
-    survivor.restart()
+    if restarts:
+        survivor.restart()
     assert cluster.run_until(lambda: lost.is_loaded and lost.gossip_state.myself.slot_mask, 30)
     assert cluster.run_until(lambda: not survivor.has_unfinished_migration, 30)
     cluster.run(2)
