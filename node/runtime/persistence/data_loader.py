@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from ....gossip.model.state import ALL_SLOTS
 from ....gossip.protocol.messages import NodeFlag
 from ...cluster.cluster import Cluster
 from ...dispatch.context import NodeContext
@@ -113,7 +114,8 @@ class DataLoader:
         if _has_other_copy(cluster):
             return True
         state = cluster.core.view
-        if state.myself.is_primary and not state.replicas_of(state.myself):
+        # Even a primary without known replicas may have a successor, which it has forgotten.
+        if len(state.nodes) == 1:
             return False
         # Clients and replicas must not see the incomplete data.
         machine.loading.begin(0, "corrupt files")
@@ -255,11 +257,22 @@ class DataLoader:
 def _has_other_copy(cluster: Cluster) -> bool:
     """Return whether this node could sync with another one if it started empty."""
     if cluster.my_primary_id is None:
-        return _would_yield_if_empty(cluster)
+        return _would_yield_if_empty(cluster) or _do_others_serve_all_slots(cluster)
     if cluster.durable_shard.is_durable_mode_on:
         return True  # A member that has lost its log can't be elected.
     primary = cluster.core.view.find_member(cluster.my_primary_id)
     return bool(primary and primary.data_report and primary.data_report.is_current)
+
+
+def _do_others_serve_all_slots(cluster: Cluster) -> bool:
+    """Return whether this node is a spare in a healthy cluster, for example a replaced primary."""
+    state = cluster.core.view
+    if cluster.owns_slots() or state.slot_record.is_unfinished:
+        return False
+    return state.assigned_slots == ALL_SLOTS and all(
+        owner.is_linked and owner.data_received_at is not None and owner.reports_cluster_ok
+        for owner in state.slot_owners.values()
+    )
 
 
 def _would_yield_if_empty(cluster: Cluster) -> bool:
