@@ -172,7 +172,8 @@ def test_give_up_never_only_protects_the_writes_of_intact_copies(
     settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
     checks = InvariantChecks(cluster, settings)
     reporter = ViolationReporter(cluster)
-    rollback_checks = GiveUpNeverChecks(cluster, settings, checks.ledger, reporter)
+    promotions = PromotionChecks(cluster, settings, checks.ledger, reporter)
+    rollback_checks = GiveUpNeverChecks(cluster, settings, checks.ledger, reporter, promotions)
     cluster.write_keys(1)
     stop(cluster, replica)
     assert cluster.call("SET", "{b}key", "<00001> intact") == b"OK"

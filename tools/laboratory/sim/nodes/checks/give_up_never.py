@@ -9,6 +9,7 @@ from ..swarm import Settings
 from ..system.world import Process
 from . import stored_writes
 from .ledger import WriteLedger
+from .promotions import PromotionChecks
 from .report import ViolationReporter
 
 #: A replica counts as connected if it lags by less than three node timeouts and this long.
@@ -27,10 +28,16 @@ class GiveUpNeverChecks:
     """Rejects a rollback of writes that a member of the shard still has."""
 
     def __init__(
-        self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
+        self,
+        cluster: Cluster,
+        settings: Settings,
+        ledger: WriteLedger,
+        report: ViolationReporter,
+        promotions: PromotionChecks,
     ) -> None:
         self._cluster, self._settings = cluster, settings
         self._ledger, self._reporter = ledger, report
+        self._promotions = promotions
         self._last_serving_states: dict[str, _LastServingState] = {}
 
     def record_serving_shard(self, node: Node, tag: str) -> None:
@@ -78,5 +85,5 @@ class GiveUpNeverChecks:
     def _writes_of(self, node_id: str, tag: str) -> set[bytes]:
         node, disk = self._cluster.node_with_id(node_id), self._ledger.disk_by_node_id.get(node_id)
         if node is not None and node.is_loaded:
-            return stored_writes.tokens_in_memory(node, tag)
+            return self._promotions.promotable_writes(node, tag)
         return set() if disk is None else stored_writes.tokens_in_aof(disk, is_synced=False)

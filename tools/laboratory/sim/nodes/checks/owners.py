@@ -73,7 +73,9 @@ class SlotOwnerChecks:
         self._cluster, self._settings = cluster, settings
         self._ledger, self._reporter = ledger, report
         self.promotion_checks = PromotionChecks(cluster, settings, ledger, report)
-        self._give_up_never_checks = GiveUpNeverChecks(cluster, settings, ledger, report)
+        self._give_up_never_checks = GiveUpNeverChecks(
+            cluster, settings, ledger, report, self.promotion_checks
+        )
         self.migration_checks = MigrationChecks(cluster, settings, ledger, report)
         self._owners = {
             slot: _owner_record_for(cluster.owner_of_key(tag))

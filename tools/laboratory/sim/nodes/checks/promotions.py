@@ -198,7 +198,7 @@ class PromotionChecks:
     def _has_shard_data(self, node: Node) -> bool:
         return self._has_synced(node) or node.server_state_machine.keyspace.key_count() > 0
 
-    def _promotable_writes(self, replica: Node, tag: str) -> set[bytes]:
+    def promotable_writes(self, replica: Node, tag: str) -> set[bytes]:
         """Return a replica's writes, unless it has loaded them although it has no persistence.
 
         Such a snapshot may be of any age, so the replica sets it aside instead of serving it.
@@ -224,7 +224,7 @@ class PromotionChecks:
                 is_available
                 and other.gossip_state.myself.shard_id == node.gossip_state.myself.shard_id
             )
-            if is_member and missing & self._promotable_writes(other, tag) and other.primary:
+            if is_member and missing & self.promotable_writes(other, tag) and other.primary:
                 self._reporter.fail_job("promotion", f"{text}, although {other} has a copy")
 
     def _check_siblings(
@@ -234,7 +234,7 @@ class PromotionChecks:
         others = [each for each in self._cluster.nodes if each.has_opened_ports]
         others = [each for each in others if each.node_id != promotion.former_primary_id]
         for sibling in self._replicas_of(promotion.former_primary_id):
-            newer = missing & self._promotable_writes(sibling, tag)
+            newer = missing & self.promotable_writes(sibling, tag)
             if not promotion.is_takeover:
                 newer &= earlier.get((sibling, tag), set())
             if not newer or not self._is_reachable(sibling, node):
@@ -254,7 +254,7 @@ class PromotionChecks:
     def check_restart_missing_writes(self, node: Node, tag: str, missing: set[bytes]) -> None:
         """Check a primary that serves again after a restart, but is missing writes."""
         for replica in self._replicas_of(node.node_id) if missing else ():
-            newer = missing & self._promotable_writes(replica, tag)
+            newer = missing & self.promotable_writes(replica, tag)
             if not newer or not self._is_reachable(replica, node):
                 continue
             oldest_write = self._ledger.describe_oldest_write(newer)
