@@ -78,10 +78,11 @@ def _replicate(turn: GossipTurn, request: commands.Replicate) -> commands.Comman
 
 
 def _replicate_no_one(turn: GossipTurn) -> commands.CommandResult:
-    """Turn a replica into an empty primary in a new shard."""
-    if turn.state.myself.is_replica:
+    """Make a replica, or a durable primary without slots, an empty primary in a new shard."""
+    myself = turn.state.myself
+    if myself.is_replica or (turn.config.is_durable and not myself.slot_mask):
         _stop_following_primary(turn)
-        turn.state.myself.shard_id = new_node_id(turn.rng)
+        myself.shard_id = new_node_id(turn.rng)
         turn.schedule_save_and_health_check(sync=True)
         # The node may be stopped before its next heartbeats, since it no longer holds any data.
         turn.must_broadcast_pong = True

@@ -230,13 +230,16 @@ class MemberDriver:
             case BecamePrimary(term):
                 config = append or self.member.state.config
                 assert config is not None, "a term begins with a shard record"
-                if not self._shard.shard_id:
+                is_new = not self._shard.shard_id
+                if is_new:
                     self.join_shard(new_node_id(self._context.rng))
                 log.notice(f"Durable shard: this node is the primary of term {term}.")
                 # Reset the held replies, because an earlier term may have reached higher offsets.
                 self._runtime.held_replies.set_reply_hold_guard(self._shard)
                 self._replication.become_primary()
-                self._cluster.run_command(BecomeShardPrimary(config.slots))
+                # With the ID of its founder's old shard, an empty shard would take over its slots.
+                needs_new_id = is_new and not config.slots and self._does_bus_shard_have_slots()
+                self._cluster.run_command(BecomeShardPrimary(config.slots, needs_new_id))
             case SteppedDown(term):
                 log.warning(f"Durable shard: this node is no longer the primary of term {term}.")
                 self._runtime.held_replies.close_clients_with_held_replies()
@@ -262,6 +265,10 @@ class MemberDriver:
             case Unfit(reason):
                 log.warning(f"Durable shard: this primary is stepping down because {reason}.")
         self._cluster.update_health_if_changed()
+
+    def _does_bus_shard_have_slots(self) -> bool:
+        state = self._cluster.core.view
+        return any(node.shard_id == state.myself.shard_id for node in state.slot_owners.values())
 
     def join_shard(self, shard_id: str) -> None:
         """Join a shard: either a new one, or the shard of the primary that this node syncs from."""

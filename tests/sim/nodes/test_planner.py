@@ -158,6 +158,24 @@ def test_drained_primary_dissolves_its_empty_durable_shard(
     assert cluster.log_lines_containing("dissolves its empty durable shard")
 
 
+def test_new_durable_shard_does_not_take_the_slots_of_its_founders_old_shard(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(
+        shards=1, replicas=1, spares=2, cluster_node_timeout=1000, cluster_durable="yes"
+    )
+    keys = cluster.write_keys(10)
+    owner = cluster.owner_of_key(keys[0])
+    for node in cluster.nodes:
+        # A former primary is in this state if it lost its slots without following its successor.
+        node.gossip_state.myself.shard_id = owner.gossip_state.myself.shard_id
+    cluster.run(2)
+    owner.call("CLUSTER", "SHAPE", 2, 1)
+    assert not cluster.run_until_logged("another node took the last slot of this node", 3)
+    assert cluster.run_until_healthy(20), cluster.unsettled_reason()
+    assert cluster.missing_keys(keys) == []
+
+
 def test_replica_that_becomes_spare_immediately_announces_leaving_its_shard(
     simulate: SimulatedClusterFactory,
 ) -> None:
