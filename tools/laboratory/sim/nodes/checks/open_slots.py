@@ -80,9 +80,13 @@ class OpenSlot:
             self._checks.record_move(self._batch, target, self._tag, gone)
         return gone
 
+    def on_source_serving(self, source: Node) -> None:
+        """Record that a node sends ASK for the keys that it lacks, even if it has been replaced."""
+        self._source_lacks_record |= self._checks.may_lack_record(source.node_id, self._migration)
+
     def on_new_source(self, source: Node, target: Node) -> None:
         """Take back the keys whose deletion a promoted or restarted source doesn't have."""
-        self._source_lacks_record |= self._checks.may_lack_record(source.node_id, self._migration)
+        self.on_source_serving(source)
         keys = self._keys_on(source)
         self._is_overridden |= self.is_closing and (bool(keys) or self._source_lacks_record)
         self._ledger.keys_on_both_sides |= self._sent_keys

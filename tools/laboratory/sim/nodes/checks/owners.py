@@ -134,6 +134,11 @@ class SlotOwnerChecks:
                 if claims[-1] and last and not last[-1]:
                     self._check_replaced_primary_not_serving(node, slot)
                 self._on_claim(node, slot, promotion)
+            for opened in self._open_slots.values():
+                rival = self._owners[opened.source_anchor].rivals.get(node.node_id)
+                has_restarted = rival is not None and rival.process is not node.process
+                if has_restarted and _is_serving(node, opened.source_anchor):
+                    opened.on_source_serving(node)
 
     def _check_replaced_primary_not_serving(self, node: Node, slot: int) -> None:
         """Check that a primary doesn't serve again after a majority has heard of its successor."""
@@ -261,6 +266,8 @@ class SlotOwnerChecks:
         if (
             rival.rejected_by_majority_at is not None
             and sent_s > rival.rejected_by_majority_at + window_s
+            # The majority may only have been missing while a voter restarted.
+            and self._has_lost_voter_majority(node, slot)
         ):
             delay_s = sent_s - rival.rejected_by_majority_at
             text = f"{node} served a {kind} in {tag} {delay_s:.2f} s after"
