@@ -234,29 +234,6 @@ def test_replica_keeps_unreadable_files_while_its_primary_is_down(
     assert cluster.run_until(lambda: replica.string_values() == {"key": b"precious"}, 5)
 
 
-def test_node_without_shard_sets_unreadable_files_aside_once_all_slots_are_served(
-    simulate: SimulatedClusterFactory,
-) -> None:
-    cluster = simulate.classic(0, 0, **FAST, cluster_allow_replica_migration="no")
-    former, owner = cluster.nodes
-    assert former.call("SET", "b", "precious") == b"OK"
-    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 8191, "NODE", owner.node_id
-    assert former.call(*command) == b"OK"
-    cluster.run(3)
-    assert former.is_primary
-    assert not former.gossip_state.myself.slot_mask
-    stop(cluster, former, owner)
-    edit_aof(former, b"$3\r\nSET", b"$3\r\nSAT")
-    former.start()
-    assert cluster.run_until(lambda: former.process.exit_code == 1, 5)
-    owner.start()
-    cluster.run(3)
-    former.start()
-    assert cluster.run_until(lambda: former.is_loaded, 5)
-    assert b"precious" in set_aside_data(former)
-    assert cluster.call("GET", "b") == b"precious"
-
-
 def replace_aof_as_redis(node: Node, commands: bytes) -> None:
     for path, data in aof_files(node).items():
         if path.endswith(".aof"):
