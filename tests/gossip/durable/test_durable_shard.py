@@ -48,6 +48,19 @@ def test_new_shard_leader_takes_slots_and_other_members_replicate_it() -> None:
     assert world.sims["C"].myself.config_epoch > epoch
 
 
+def test_durable_primary_only_leaves_its_shard_once_it_has_no_slots() -> None:
+    world = World().cluster(2, is_durable=True)
+    sim = world.sims["A"]
+    shard_id = sim.myself.shard_id
+    sim.run_command_ok(commands.Replicate(None))
+    assert sim.myself.shard_id == shard_id
+    world.sims["B"].run_command_ok(commands.BecomeShardPrimary(ALL_SLOTS_MASK))
+    world.run(2_000)
+    assert (sim.myself.is_primary, sim.myself.shard_id) == (True, shard_id)
+    sim.run_command_ok(commands.Replicate(None))
+    assert sim.myself.shard_id != shard_id
+
+
 @pytest.mark.slow
 def test_durable_shard_replica_is_not_promoted_by_gossip_failover() -> None:
     world = World().cluster(3, 1, is_durable=True)
