@@ -270,3 +270,9 @@ class Plan(NamedTuple):
     is_degraded: bool = False
     #: Failures that the finished cluster would not survive.
     warnings: tuple[str, ...] = ()
+
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether a step is running, or more may follow without a node having to return first."""
+        is_between_steps = self.state is PlanState.WAITING and not self.down_node_ids
+        return self.state is PlanState.WORKING or is_between_steps

@@ -35,20 +35,3 @@ def test_shape_wait_fails_if_nodes_are_still_missing_at_timeout(
     parser = make_subcommand_parser("shape")
     options = parser.parse_args(["127.0.0.1:1", "--wait", "--timeout=0.01"])
     assert not shape.run(options, CommandOutput(is_json=True)).is_ok
-
-
-@pytest.mark.parametrize(
-    ("state", "reason", "is_removable"),
-    [
-        ("working", "c becomes a replica of a, so that another replica can move", False),
-        ("waiting", "slots or roles are changing on c", False),
-        ("waiting", "waiting for the full sync of b to finish", False),
-        ("waiting", "waiting for b to come up", True),
-        ("done", "the cluster has 1 shard with 1 replica", True),
-    ],
-)
-def test_empty_node_is_not_removable_between_two_steps(
-    state: str, reason: str, is_removable: bool
-) -> None:
-    plan = ClusterPlanReply(state, reason, 1, 1, unremovable_node_names=("a", "b"))
-    assert shape._can_remove_all_other_nodes(["a", "b"], plan) == is_removable

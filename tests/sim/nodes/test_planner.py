@@ -8,6 +8,7 @@ from clustrio.node.migration.atomic.coordinator import SlotMigrationCoordinator
 from clustrio.node.migration.atomic.jobs import MigrationDirection, SlotMigrationJob
 from clustrio.tools.laboratory.sim.nodes.cluster import Node
 from clustrio.tools.laboratory.sim.nodes.history import Workload
+from clustrio.tools.observe.plans import parse_plan
 
 from .conftest import SimulatedClusterFactory
 
@@ -174,6 +175,39 @@ def test_new_durable_shard_does_not_take_the_slots_of_its_founders_old_shard(
     assert not cluster.run_until_logged("another node took the last slot of this node", 3)
     assert cluster.run_until_healthy(20), cluster.unsettled_reason()
     assert cluster.missing_keys(keys) == []
+
+
+def count_needed_nodes(node: Node) -> int | None:
+    reply = node.call("CLUSTER", "PLAN")
+    assert isinstance(reply, list)
+    names = parse_plan(reply).unremovable_node_names
+    return None if names is None else len(names)
+
+
+def test_spare_is_only_reported_as_removable_once_no_step_can_borrow_it(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(shards=2, replicas=1, spares=1, cluster_node_timeout=1000)
+    cluster.write_keys(10)
+    primary = cluster.owner_of_key("a")
+    (replica,) = primary.replicas
+    replica.pause()
+    assert cluster.run_until(lambda: "to come up" in primary.plan_state_and_reason[1], 5)
+    # A rollback must be able to remove the spare although another node is failing.
+    assert count_needed_nodes(primary) == 4
+    replica.resume()
+    for zone in "ab":
+        owner = cluster.owner_of_key(zone)
+        for node in (owner, *owner.replicas):
+            node.call("CONFIG", "SET", "availability-zone", zone)
+    assert cluster.run_until(lambda: "to come up" not in primary.plan_state_and_reason[1], 5)
+    for _ in range(600):
+        if count_needed_nodes(primary) == 4:
+            break
+        cluster.run(0.05)
+    assert cluster.log_lines_containing("so that another replica can move")
+    assert primary.plan_state_and_reason[0] == "done"
+    assert count_needed_nodes(primary) == 4
 
 
 def test_replica_that_becomes_spare_immediately_announces_leaving_its_shard(

@@ -37,8 +37,6 @@ _POLL_INTERVAL_S: Final = 0.2
 #: How long a stuck state must last before waiting is abandoned. A node may briefly report "blocked"
 #: or "needs-nodes" until gossip from its peers arrives.
 _STUCK_TIMEOUT_S: Final = 5.0
-#: Other waits, such as for a node that is down, don't delay the removal of empty nodes.
-_WAITS_BETWEEN_STEPS: Final = ("slots or roles are changing", "waiting for the full sync")
 #: How long to retry an unavailable address. It may resolve to several nodes, some of which are
 #: starting or stopping.
 UNAVAILABLE_TIMEOUT_S: Final = 20.0
@@ -168,9 +166,6 @@ def _is_done(plan: ClusterPlanReply) -> bool:
 
 
 def _can_remove_all_other_nodes(names: list[str], plan: ClusterPlanReply) -> bool:
-    if plan.state == "working" or plan.reason.startswith(_WAITS_BETWEEN_STEPS):
-        # A later step may fill an empty node again, so that two shards can exchange replicas.
-        return False
     return plan.unremovable_node_names is not None and set(plan.unremovable_node_names) <= set(
         names
     )
