@@ -192,6 +192,27 @@ def test_give_up_never_only_protects_the_writes_of_intact_copies(
     assert is_accepted == is_corrupt
 
 
+@pytest.mark.parametrize("is_successor_known", [True, False])
+def test_late_reply_of_replaced_primary_is_only_a_split_brain_if_its_voters_know_the_successor(
+    simulate: SimulatedClusterFactory, is_successor_known: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0)
+    primary, *voters, replica = cluster.nodes
+    checks = start_owner_checks(cluster)
+    cluster.isolate(primary if is_successor_known else replica)
+    assert replica.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    checks.on_step(replica)
+    cluster.run(1)
+    for voter in voters:
+        voter.kill()
+    checks.check_owners_and_rivals()
+    for voter in voters:
+        voter.start()
+    cluster.run(30)
+    checks.reply_loss_cause(primary, "{b}key", cluster.now, is_write=False)
+    assert bool(cluster.log_lines_containing("had heard of its successor")) == is_successor_known
+
+
 @pytest.mark.parametrize(
     ("save", "restarts", "is_protected"),
     [('""', True, False), ('""', False, True), ("3600 1", True, True)],
@@ -223,6 +244,8 @@ def test_promotion_may_only_ignore_a_snapshot_that_a_replica_loaded_without_pers
     )
     checks.check_promoted_replica(empty, "{b}", {b"<00001>"}, takeover, is_disk_gone=True)
     assert bool(cluster.log_lines_containing(f"although {holder} has")) == is_protected
+    never = GiveUpNeverChecks(cluster, settings, ledger, ViolationReporter(cluster), checks)
+    assert bool(never._writes_of(holder.node_id, "{b}")) == is_protected
 
 
 @pytest.mark.parametrize("was_on_both_sides", [False, True])
