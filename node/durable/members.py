@@ -158,7 +158,10 @@ class ShardMembers:
                 each for each in state.slot_owners.values() if each.slot_mask & served & ~my_slots
             ]:
                 shard.driver.check_for_disputed_slots(owner.node_id)
-            self._cluster.run_command(BecomeShardPrimary(served))
+            # If an empty shard's primary is demoted on the bus, a former member has founded a shard
+            # with the same ID. The two primaries would keep replacing each other.
+            needs_new_id = not config.owned_and_handover_slots
+            self._cluster.run_command(BecomeShardPrimary(served, needs_new_id))
             return
         self._pending_added_slots &= my_slots & ~config.owned_and_handover_slots
         if self._pending_added_slots:

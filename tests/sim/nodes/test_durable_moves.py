@@ -63,3 +63,26 @@ def test_durable_slot_migration_loses_nothing_when_either_primary_dies(
     traffic.assert_no_anomalies()
     # No node keeps a partial copy, or keys that its shard has given away.
     assert cluster.run_until(lambda: sum(key_counts(cluster)) == 3 * 8, 10)
+
+
+@pytest.mark.ci_cases("0")
+@pytest.mark.parametrize("delay_s", [0, 0.9])
+def test_empty_shard_does_not_keep_claiming_the_slots_that_its_former_primary_imports(
+    simulate: SimulatedClusterFactory, delay_s: float
+) -> None:
+    cluster = durable(simulate, 2, 2)
+    keys = cluster.write_keys(5, FIRST_SHARD_KEY)
+    first, second = cluster.owner_of_key(FIRST_SHARD_KEY), cluster.owner_of_key(SECOND_SHARD_KEY)
+    start_slot_migration(first, second, 8191)
+    cluster.run(3)
+    # Its replicas stay in the old shard, and elect a primary of their own.
+    assert first.call("CLUSTER", "REPLICATE", "NO", "ONE") == b"OK"
+    cluster.run(delay_s)
+    start_slot_migration(second, first, 10)
+    cluster.run(5)
+    epoch = second.gossip_state.current_epoch
+    cluster.run(2)
+    assert second.gossip_state.current_epoch == epoch
+    second.call("CLUSTER", "SHAPE", 2, 2)
+    assert cluster.run_until_healthy(30), cluster.unsettled_reason()
+    assert cluster.missing_keys(keys) == []
