@@ -269,6 +269,9 @@ def _do_others_serve_all_slots(cluster: Cluster) -> bool:
     state = cluster.core.view
     if cluster.owns_slots() or state.slot_record.is_unfinished:
         return False
+    if cluster.durable_shard.shard_id:
+        # A durable shard records its handovers in the log that this node can't read.
+        return False
     return state.assigned_slots == ALL_SLOTS and all(
         owner.is_linked and owner.data_received_at is not None and owner.reports_cluster_ok
         for owner in state.slot_owners.values()

@@ -1,7 +1,8 @@
 """A node that has left its shard recovers from corrupt files without an operator."""
 
 from .conftest import SimulatedClusterFactory
-from .test_corrupt_files import FAST, edit_aof, set_aside_data, stop
+from .durable import durable
+from .test_corrupt_files import FAST, aof_files, edit_aof, set_aside_data, stop
 
 
 def test_node_without_shard_sets_unreadable_files_aside_once_all_slots_are_served(
@@ -24,4 +25,24 @@ def test_node_without_shard_sets_unreadable_files_aside_once_all_slots_are_serve
     former.start()
     assert cluster.run_until(lambda: former.is_loaded, 5)
     assert b"precious" in set_aside_data(former)
+    assert cluster.call("GET", "b") == b"precious"
+
+
+def test_durable_target_of_a_handover_keeps_its_unreadable_log(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 1, 0, spares=1)
+    source, target = cluster.nodes
+    assert source.call("SET", "b", "precious") == b"OK"
+    command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 8191, "NODE", target.node_id
+    cluster.spawn(cluster.new_client().call_node(source.ip, *command))
+    assert cluster.run(5, target.string_values)
+    target.kill()
+    (log,) = (data for path, data in aof_files(target).items() if path.endswith(".aof"))
+    first_byte, log[0] = log[0], ord("?")
+    target.start()
+    assert cluster.run_until(lambda: target.process.exit_code == 1, 5)
+    log[0] = first_byte
+    target.start()
+    cluster.run(10)
     assert cluster.call("GET", "b") == b"precious"
