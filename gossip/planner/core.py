@@ -183,8 +183,7 @@ class Planner:
             if node.is_up and node.node_id in self._statuses
         )
         needed_ids = self.plan.voter_ids
-        # Any later step may borrow a spare, so that two shards can swap replicas.
-        if is_changing or self.plan.is_in_progress:
+        if is_changing or self.plan.may_borrow_spare:
             needed_ids |= self.plan.idle_spare_ids
         return sorted({node.name for node in members if node.node_id in needed_ids})
 

@@ -98,11 +98,22 @@ def next_step(view: PlannerInput) -> Plan:
         voter_ids=frozenset(node.node_id for node in needed),
         quorum=len({node.display_name for node in voters}) // 2 + 1,
         idle_spare_ids=spare_ids,
+        may_borrow_spare=bool(spare_ids) and _may_borrow_spare(layout, chosen, needed),
         is_missing_replica=layout.is_missing_replica(),
         is_degraded=layout.is_degraded(),
         down_node_ids=frozenset(node.node_id for node in needed if not node.is_up),
         warnings=(*chosen.warnings, *_set_aside_warnings(layout)),
     )
+
+
+def _may_borrow_spare(layout: Layout, plan: Plan, needed: list[Member]) -> bool:
+    """Return whether this step or one that follows soon may use a spare, as replica swaps do."""
+    if plan.state is not PlanState.WAITING:
+        return plan.state is PlanState.WORKING
+    if not all(node.is_up for node in needed):
+        # A rollback that removes the spares may be the only way to fix that node.
+        return False
+    return not _do_all_shards_match_shape(layout) or any(plan_replica_swaps(layout))
 
 
 def _shard_rules(view: PlannerInput) -> ShardRules:

@@ -262,6 +262,8 @@ class Plan(NamedTuple):
     quorum: int = 0
     #: Idle spares: nodes that the shape doesn't need and that hold no data, so they can be removed.
     idle_spare_ids: frozenset[str] = frozenset()
+    #: Whether an upcoming step may fill an idle spare, so that it shouldn't be removed yet.
+    may_borrow_spare: bool = False
     #: The nodes that aren't up, excluding idle spares and nodes that are gone.
     down_node_ids: frozenset[str] = frozenset()
     #: Whether a shard has no replica, although all active nodes are up and belong to shards.
@@ -270,9 +272,3 @@ class Plan(NamedTuple):
     is_degraded: bool = False
     #: Failures that the finished cluster would not survive.
     warnings: tuple[str, ...] = ()
-
-    @property
-    def is_in_progress(self) -> bool:
-        """Whether a step is running, or more may follow without a node having to return first."""
-        is_between_steps = self.state is PlanState.WAITING and not self.down_node_ids
-        return self.state is PlanState.WORKING or is_between_steps

@@ -210,6 +210,18 @@ def test_spare_is_only_reported_as_removable_once_no_step_can_borrow_it(
     assert count_needed_nodes(primary) == 4
 
 
+def test_stalled_sync_does_not_delay_the_removal_of_a_spare_that_no_swap_needs(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(shards=1, replicas=2, spares=1, cluster_node_timeout=1000)
+    primary = cluster.owner_of_key("a")
+    assert primary.call("CONFIG", "SET", "cluster-announce-port", 1) == b"OK"
+    primary.replicas[-1].restart()
+    cluster.run(5)
+    assert "full sync" in primary.plan_state_and_reason[1]
+    assert count_needed_nodes(primary) == 3
+
+
 def test_replica_that_becomes_spare_immediately_announces_leaving_its_shard(
     simulate: SimulatedClusterFactory,
 ) -> None:
