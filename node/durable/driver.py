@@ -230,15 +230,16 @@ class MemberDriver:
             case BecamePrimary(term):
                 config = append or self.member.state.config
                 assert config is not None, "a term begins with a shard record"
-                is_new = not self._shard.shard_id
-                if is_new:
+                if not self._shard.shard_id:
                     self.join_shard(new_node_id(self._context.rng))
                 log.notice(f"Durable shard: this node is the primary of term {term}.")
                 # Reset the held replies, because an earlier term may have reached higher offsets.
                 self._runtime.held_replies.set_reply_hold_guard(self._shard)
                 self._replication.become_primary()
-                # With the ID of its founder's old shard, an empty shard would take over its slots.
-                needs_new_id = is_new and not config.slots and self._does_bus_shard_have_slots()
+                # A node that leaves a shard can found another with the same ID on the bus. If one
+                # of the two is empty, it would take over the other's slots.
+                is_empty = not config.owned_and_handover_slots
+                needs_new_id = is_empty and self._does_bus_shard_have_slots()
                 self._cluster.run_command(BecomeShardPrimary(config.slots, needs_new_id))
             case SteppedDown(term):
                 log.warning(f"Durable shard: this node is no longer the primary of term {term}.")

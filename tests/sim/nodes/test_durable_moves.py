@@ -86,3 +86,21 @@ def test_empty_shard_does_not_keep_claiming_the_slots_that_its_former_primary_im
     second.call("CLUSTER", "SHAPE", 2, 2)
     assert cluster.run_until_healthy(30), cluster.unsettled_reason()
     assert cluster.missing_keys(keys) == []
+
+
+def test_empty_shard_does_not_claim_the_slots_of_a_former_member_that_is_down(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 2, 2)
+    first, second = cluster.owner_of_key(FIRST_SHARD_KEY), cluster.owner_of_key(SECOND_SHARD_KEY)
+    former_replicas = first.replicas
+    start_slot_migration(first, second, 8191)
+    cluster.run(3)
+    assert first.call("CLUSTER", "REPLICATE", "NO", "ONE") == b"OK"
+    start_slot_migration(second, first, 10)
+    assert cluster.run(5, lambda: first.owns_key(FIRST_SHARD_KEY))
+    cluster.write_keys(2, FIRST_SHARD_KEY)
+    first.kill()
+    assert cluster.run_until(lambda: any(node.is_primary for node in former_replicas), 5)
+    # Otherwise, the planner would eventually forget the node that has the only copy.
+    assert not any(node.gossip_state.myself.slot_mask for node in former_replicas)
