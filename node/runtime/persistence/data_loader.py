@@ -269,12 +269,24 @@ def _do_others_serve_all_slots(cluster: Cluster) -> bool:
     state = cluster.core.view
     if cluster.owns_slots() or state.slot_record.is_unfinished:
         return False
-    if cluster.durable_shard.shard_id:
+    if cluster.durable_shard.shard_id and not _has_successor(cluster):
         # A durable shard records its handovers in the log that this node can't read.
         return False
     return state.assigned_slots == ALL_SLOTS and all(
         owner.is_linked and owner.data_received_at is not None and owner.reports_cluster_ok
         for owner in state.slot_owners.values()
+    )
+
+
+def _has_successor(cluster: Cluster) -> bool:
+    """Return whether this node's shard has elected another primary, which is reachable."""
+    state = cluster.core.view
+    return any(
+        node.is_primary
+        and node.shard_id == state.myself.shard_id
+        and node.config_epoch > state.myself.config_epoch
+        and cluster.has_received_message_since(node.node_id, 0)
+        for node in state.other_members()
     )
 
 

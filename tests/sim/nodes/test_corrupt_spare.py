@@ -3,6 +3,7 @@
 from .conftest import SimulatedClusterFactory
 from .durable import durable
 from .test_corrupt_files import FAST, aof_files, edit_aof, set_aside_data, stop
+from .test_durable_moves import start_slot_migration
 
 
 def test_node_without_shard_sets_unreadable_files_aside_once_all_slots_are_served(
@@ -46,3 +47,19 @@ def test_durable_target_of_a_handover_keeps_its_unreadable_log(
     target.start()
     cluster.run(10)
     assert cluster.call("GET", "b") == b"precious"
+
+
+def test_replaced_primary_of_an_empty_durable_shard_sets_its_unreadable_log_aside(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 2, 2)
+    former = cluster.owner_of_key("b")
+    assert former.call("SET", "b", "precious") == b"OK"
+    start_slot_migration(former, cluster.owner_of_key("a"), 8191)
+    cluster.run(3)
+    former.kill()
+    edit_aof(former, b"$3\r\nSET", b"$3\r\nSAT")
+    cluster.run(4)
+    former.start()
+    assert cluster.run_until(lambda: former.is_loaded and former.primary, 10)
+    assert b"precious" in set_aside_data(former)
