@@ -17,6 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from clustrio.node.core import IS_COMPILED
+from clustrio.node.extensions.running import THREAD_STATE, RunningCommand
 from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, fast_launchers
 
@@ -243,6 +244,9 @@ def _compress_values(pytestconfig: pytest.Config) -> Iterator[None]:
 
 
 def pytest_runtest_setup() -> None:
+    # An earlier test's extension watchdog must not see this test's commands. It interrupts them
+    # with SIGALRM, which pytest-timeout would report as a timeout.
+    THREAD_STATE.running_command = RunningCommand()
     # The simulators and the server disable the garbage collector for the rest of their process.
     # Later tests must not inherit that from a test that calls their entry points directly.
     gc.enable()

@@ -8,21 +8,16 @@ import pytest
 
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigFileError
-from clustrio.node.extensions.running import THREAD_STATE
 from clustrio.node.runtime.extensions.files import load_extensions
 
 _MODULE = "clustrio_extension_mine"
 
 
 @pytest.fixture
-def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def file(tmp_path: Path) -> Iterator[Path]:
     """Return an extension file that prints a line each time it runs. Its effects on this process
     are undone afterward.
     """
-    for name in ("watchdog", "is_run_time_monitored"):
-        monkeypatch.setattr(
-            THREAD_STATE.running_command, name, getattr(THREAD_STATE.running_command, name)
-        )
     path = tmp_path / "mine.py"
     path.write_text("print('running')\n")
     path.chmod(0o644)
