@@ -42,6 +42,7 @@ def test_sim_cluster_passes_for_sample_of_seeds(first: int, seed: int) -> None:
 
 
 @pytest.mark.nightly
+@pytest.mark.timeout(900)
 def test_sim_cluster_seed_gives_same_trace_in_separate_processes() -> None:
     first, second = (run_clustrio("sim", "cluster", "--trace", "--seed=1").stdout for _ in range(2))
     assert "== no more faults" in first
