@@ -119,6 +119,8 @@ class _ScenarioRunner:
         self._deployment.uninstall()
 
     def summarize(self) -> int:
+        if not self._worst:
+            sys.exit("No scenario ran. SUITES in tests/deploy/scenarios.py lists them by setup.")
         rows = [("case", "figure", "worst", "limit", "")]
         for (case, name), (measurement, times) in self._worst.items():
             rows.append(
