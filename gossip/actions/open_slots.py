@@ -20,7 +20,7 @@ from ..protocol.messages import Header, NodeId
 
 def stop_claiming_migrating_slots(turn: GossipTurn) -> None:
     """After taking a new epoch, stop claiming slots that their target may already own."""
-    turn.state.ownership.unadvertised_slots.update(turn.state.migrating_to)
+    turn.state.ownership.withheld_slots.update(turn.state.migrating_to)
 
 
 def resume_claiming_withheld_slots(turn: GossipTurn, sender: Node, header: Header) -> None:
@@ -30,9 +30,9 @@ def resume_claiming_withheld_slots(turn: GossipTurn, sender: Node, header: Heade
         return
     claimed = bitmap_to_mask(header.slots)
     # Any slots that the target does claim have already been reassigned, and their marks removed.
-    for slot in [slot for slot in state.ownership.unadvertised_slots if not claimed >> slot & 1]:
+    for slot in [slot for slot in state.ownership.withheld_slots if not claimed >> slot & 1]:
         if state.migrating_to.get(slot, sender.node_id) == sender.node_id:
-            state.ownership.unadvertised_slots.discard(slot)
+            state.ownership.withheld_slots.discard(slot)
             turn.must_broadcast_pong = True
 
 

@@ -150,7 +150,7 @@ def load_state(
             s: n for s, n in stored.importing_from if not myself.slot_mask >> s & 1
         }
         # The targets may have taken these slots while this node was down.
-        state.ownership.unadvertised_slots = set(state.migrating_to)
+        state.ownership.withheld_slots = set(state.migrating_to)
         if state.is_responsible_for_keys(myself):
             state.availability = Availability(data_state=DataState.UNVERIFIED)
     apply_config(state, config)

@@ -77,7 +77,7 @@ def try_ask_target_for_epoch(turn: GossipTurn, node: Node) -> bool:
     Its heartbeats don't show that, and it takes the slot with any epoch that beats the recorded
     ones. Return False for other nodes, and for Redis and Valkey, which use their current epoch.
     """
-    targets = map(turn.state.migrating_to.get, turn.state.ownership.unadvertised_slots)
+    targets = map(turn.state.migrating_to.get, turn.state.ownership.withheld_slots)
     if not node.supports_data_history or node.node_id not in targets:
         return False
     _send(turn, node, "epoch")

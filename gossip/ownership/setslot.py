@@ -87,7 +87,7 @@ def mark_migrating(turn: GossipTurn, request: commands.SetSlotMigrating) -> comm
     if refusal is not None:
         return refusal
     if slot not in state.migrating_to:
-        state.ownership.unadvertised_slots.discard(slot)
+        state.ownership.withheld_slots.discard(slot)
     state.migrating_to[slot] = request.node_id
     # A successor has to inherit the slot, or it would drop this mark.
     turn.set_slot_record(state.slot_record.without_gained_slots(1 << slot))

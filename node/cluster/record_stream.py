@@ -107,7 +107,7 @@ class RecordStream:
         # An epoch only makes sense together with the owner's whole claim.
         withheld = state.unclaimed_slots
         if owner_id == state.myself.node_id:
-            withheld = self._core.unadvertised_slot_mask
+            withheld = self._core.withheld_slot_mask
         else:
             self._new_owner_epochs[owner_id] = epoch
         slots = (slots | state.nodes[owner_id].slot_mask) & ~withheld

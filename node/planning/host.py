@@ -91,7 +91,7 @@ class NodePlannerHost:
         can_finish_migration = state.has_quorum if has_handover else self._migration.is_migrating
         # Replicas must receive the deletions of moved keys before they leave an emptied shard.
         is_moving = can_finish_migration or self._cluster.slot_trimmer.pending_slot_count > 0
-        withheld = self._cluster.core.unadvertised_slot_mask & state.myself.slot_mask
+        withheld = self._cluster.core.withheld_slot_mask & state.myself.slot_mask
         report = NodeReport(
             Location(_to_printable_text(config.availability_zone), _to_printable_text(machine)),
             is_in_sync=self._is_in_sync(),

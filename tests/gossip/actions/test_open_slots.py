@@ -173,9 +173,9 @@ def test_source_reclaims_migrating_slot_once_target_shows_no_claim() -> None:
     world, source, target, _, _ = make_migrating_cluster()
     source.run_command_ok(commands.BumpEpoch())
     epoch = source.myself.config_epoch
-    assert source.core.state.ownership.unadvertised_slots == {SLOT}
+    assert source.core.state.ownership.withheld_slots == {SLOT}
     world.run(3_000)
-    assert not source.core.state.ownership.unadvertised_slots
+    assert not source.core.state.ownership.withheld_slots
     assert world.perceived_owners(SLOT) == {"A"}
     # The target now claims the slot with a greater epoch.
     target.run_command_ok(commands.SetSlotNode(SLOT, id_of("B")))
@@ -189,7 +189,7 @@ def test_source_keeps_migrating_slot_but_withholds_claim_while_target_is_down() 
     world.kill("B")
     source.run_command_ok(commands.BumpEpoch())
     world.run(500)
-    assert source.core.state.ownership.unadvertised_slots == {SLOT}
+    assert source.core.state.ownership.withheld_slots == {SLOT}
     assert source.core.state.owner_of(SLOT) is source.myself
     third = world.sims["C"]
     assert third.core.state.unclaimed_slots == 1 << SLOT

@@ -83,7 +83,7 @@ def test_losing_withheld_slot_syncs_to_disk(added: int) -> None:
     sim = world.sims["A"]
     sim.run_command_ok(commands.SetSlotMigrating(0, id_of("B")))
     sim.run_command_ok(commands.BumpEpoch())
-    assert sim.core.state.ownership.unadvertised_slots == {0}
+    assert sim.core.state.ownership.withheld_slots == {0}
     turn = sim.core._start_turn(world.now)
     epoch = sim.myself.config_epoch + added
     mask = sim.view_of("B").slot_mask | 1

@@ -122,7 +122,7 @@ class SlotOwnerChecks:
             node.process,
             myself.slot_mask,
             myself.config_epoch,
-            len(state.ownership.unadvertised_slots),
+            len(state.ownership.withheld_slots),
             state.slot_record.released_slots,
             is_healthy,
             is_healthy and state.availability.phase is Phase.SERVING,
@@ -316,7 +316,7 @@ class SlotOwnerChecks:
             return
         is_in_shard = state.myself.shard_id == owner.shard_id or _succeeds(promotion, owner)
         is_released = state.slot_record.released_slots >> slot & 1
-        is_claimed = not is_released and (wins or slot not in state.ownership.unadvertised_slots)
+        is_claimed = not is_released and (wins or slot not in state.ownership.withheld_slots)
         # The source's successor may have a greater epoch, but doesn't claim a released slot.
         wins |= epoch > owner.epoch or any(
             self.migration_checks.handover_between(owner.node_id, node, tag)
