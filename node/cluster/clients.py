@@ -2,12 +2,14 @@
 
 from collections.abc import Collection
 
+from ...gossip.protocol.messages import NodeId
 from ...slots.router import RoutingState, route_blocked_client
 from ..dispatch.clients import Clients
 from ..dispatch.gate import Gate
 from ..dispatch.holds import FOREVER_MS, PauseMode, RequestHolds
 from ..features.blocking import BlockedClients
 from ..features.leases import Leases
+from ..features.maintenance import MaintenanceNotifier
 from ..features.pubsub import PubSub
 from ..features.watching import WatchedKeys
 from .routing import Routing
@@ -25,6 +27,7 @@ class ClusterClients:
         pubsub: PubSub,
         leases: Leases,
         watched_keys: WatchedKeys,
+        maintenance: MaintenanceNotifier,
     ) -> None:
         self._clients = clients
         self._gate = gate
@@ -32,6 +35,8 @@ class ClusterClients:
         self._blocked_clients = blocked
         self._leases = leases
         self._watched_keys = watched_keys
+        self._maintenance = maintenance
+        self.announce_migrating = maintenance.announce_migrating
         #: Delivers a message that another node has published: (channel, message, sharded).
         self.deliver_published_message = pubsub.deliver_from_cluster
         #: Cancels subscriptions to shard channels whose slots belong to another shard.
@@ -52,6 +57,14 @@ class ClusterClients:
         """Invalidate the watches and leases in slots that have moved to another shard."""
         self._watched_keys.on_slots_lost(set(slots))
         self._leases.on_slots_lost(slots)
+
+    def announce_migrated(
+        self, routing: Routing, slots: Collection[int], source_id: NodeId, target_id: NodeId
+    ) -> None:
+        """Send a maintenance notification about slots that have moved to another shard."""
+        if self._maintenance.has_subscribers:
+            source, target = map(routing.endpoints_of, (source_id, target_id))
+            self._maintenance.announce_migrated(source, target, slots)
 
     def reset_slot_stats(self, slots: Collection[int]) -> None:
         """Discard the load that was measured under the slots' previous owner."""

@@ -6,22 +6,14 @@ pauses), routes requests, and delegates the rest to the `ClusterRuntime`, in the
 `process_bus_input()`.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from attrs import evolve
 
 from ...gossip import views
 from ...gossip.core import GossipCore
-from ...gossip.model.commands import (
-    AddSlots,
-    CommandResult,
-    GiveSlots,
-    PublishToNodes,
-    Refused,
-    Request,
-    SetSlotImporting,
-)
+from ...gossip.model.commands import CommandResult, PublishToNodes, Refused, Request
 from ...gossip.model.events import AssertionFailed, WaitExpired
 from ...gossip.model.failover_state import Phase
 from ...gossip.model.inputs import ConfigChanged, Input, MessageReceived, WallClockChanged
@@ -45,55 +37,47 @@ from ...gossip.model.outputs import (
     StartHistoryBranch,
     UnpauseWrites,
 )
-from ...gossip.model.slot_record import EMPTY_RECORD, SlotRecord
-from ...gossip.model.state import ALL_SLOTS, bitmap_to_mask, slots_in
+from ...gossip.model.state import bitmap_to_mask, slots_in
 from ...gossip.protocol.messages import NodeId
 from ...gossip.serving.fencing import STALL_LIMIT_MS
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
 from ...slots.randomness import RandomGenerator
-from ...slots.slotset import SlotSet
 from ...slots.table import SlotTable
-from ..data.effects import PropagationTarget
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.gate import Gate
 from ..dispatch.process import Process
-from ..dispatch.session import Session
 from ..durable.members import ShardMembers
 from ..durable.shard import Shard
 from ..durable.slots import ShardSlots
-from ..features.maintenance import MaintenanceNotifier
 from ..formats.rdb.writer import NODE_ID_AUX_FIELD
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
-from ..persistence.stored_history import HistoryRecord
 from ..replication.replica import PrimaryAddress, ReplicaDataState
 from ..replication.state import Replication
 from . import log as cluster_log
 from .clients import ClusterClients
 from .guard import DataGuard
-from .history import SAVED_HISTORY_VAR, ShardHistory
+from .history import ShardHistory
 from .interfaces import ClusterListener, ClusterRuntime, Planning
 from .migration_steps import MigrationSteps
+from .moving_slots import HANDOVER_MESSAGE_PREFIX, MovingSlots
+from .nodes_conf import NodesConf
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
+from .outdated_keys import OutdatedKeys
 from .record_stream import RecordStream
-from .replicas import find_member_at, is_replication_link_of, nodes_of_replication_link
+from .replicas import is_replication_link_of, nodes_of_replication_link
+from .role import ReplicationRole
 from .routing import Routing
 from .settling import Settler
 from .topology_replies import TopologyReplies
-from .trimming import ReplicaLeftovers, SlotTrimmer
+from .trimming import SlotTrimmer
 
-#: How long slot ownership may take to settle after startup or a promotion.
-_OWNERSHIP_SETTLE_MS: Final = 2000
 #: How long a command may run before other nodes may consider this one failing.
 _HEARTBEATS_WHILE_BUSY_MAX_MS: Final = 10_000
 
-HANDOVER_MESSAGE_PREFIX: Final = b"handover "
-
-_BACKUP_TIME_KEY: Final = "backup-time"
-_BACKUP_TIME_DIGITS_MAX: Final = 19
 #: Smaller differences can result from reading the two clocks one after the other.
 _WALL_CLOCK_STEP_MIN_MS: Final = 100
 
@@ -107,7 +91,6 @@ class Cluster:
         gate: Gate,
         switches: DebugSwitches,
         clients: ClusterClients,
-        maintenance: MaintenanceNotifier,
         loading: LoadingState,
         process: Process,
         persistence: Persistence,
@@ -119,7 +102,6 @@ class Cluster:
         self._context = context
         self._switches = switches
         self._clients = clients
-        self._maintenance_notifications = maintenance
         self._loading = loading
         self._persistence = persistence
         self._replication = replication
@@ -136,14 +118,16 @@ class Cluster:
             stored=stored,
             wall_offset_ms=self._wall_offset_ms(),
         )
+        self.nodes_conf = NodesConf(self.core, runtime)
         self.history = ShardHistory(context, persistence, replication, self.core.view)
         self.topology_replies = TopologyReplies(self.core)
         self.routing_state = router.RoutingState(SlotTable(), self.core.node_id)
-        #: The shard that this node was in when it last started to follow a primary.
-        self._followed_shard_id = ""
-        self._replica_leftovers = ReplicaLeftovers(context.keyspace)
+        self.role = ReplicationRole(context, persistence, replication, self.core.view)
         self.slot_trimmer = SlotTrimmer(context, self.routing_state)
-        self._set_up_migrations()
+        shard_parts = context, persistence, replication, self.core
+        self.record_stream = RecordStream(*shard_parts, self.run_command)
+        self.settler = Settler(*shard_parts, self.record_stream, self.run_command)
+        self.migration_steps = MigrationSteps(context, persistence, replication)
         #: Notified when slots move or the node's role changes.
         self.listeners: list[ClusterListener] = []
         #: None without `cluster-join`.
@@ -160,43 +144,21 @@ class Cluster:
         )
         self.durable_shard = Shard(context, process, persistence, replication, slots, self)
         self.shard_members = ShardMembers(context, persistence, self.durable_shard, self)
+        key_parts = self.routing_state, self.data_guard, self.slot_trimmer, self.durable_shard
+        self.outdated_keys = OutdatedKeys(context, loading, self.core.view, *key_parts)
+        slot_parts = self.routing, self.record_stream, self.data_guard, self.outdated_keys
+        self.moving_slots = MovingSlots(context, self.core.view, *slot_parts, self.run_command)
         clock.set_cluster_tick_deadline(clock.monotonic_ms + context.config.cluster_node_timeout)
         self._heartbeat_due_ms = self._last_heartbeat_ms = 0
-        #: When to check for keys in other nodes' slots, or None if no check is scheduled.
-        self._foreign_key_check_due_ms: int | None = None
         self._apply_stored_state()
         if stored is not None and len(stored.nodes) > 1:
-            self._schedule_foreign_key_check()
+            self.outdated_keys.schedule_check()
         if stored is None:
-            runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=True)
+            self.nodes_conf.save()
         self._apply_outputs(self.core.start(clock.monotonic_ms))
         self._on_config_changed()
         for name in GOSSIP_DIRECTIVES:
             context.config.on_change(name, self._on_config_changed)
-        context.config.on_change("tls-replication", self._on_replication_transport_changed)
-
-    def _set_up_migrations(self) -> None:
-        shard_parts = self._context, self._persistence, self._replication, self.core
-        self.record_stream = RecordStream(*shard_parts, self.run_command)
-        self.settler = Settler(*shard_parts, self.record_stream, self.run_command)
-        #: Called when the slot record, this node's slots or `is_serving_primary` change.
-        self.slot_record_listeners: list[Callable[[], None]] = []
-        self.handover_message_listeners: list[Callable[[NodeId, str], None]] = []
-        self.migration_steps = MigrationSteps(self._context)
-        #: The connections whose batch of MIGRATE this node is settling.
-        self.unsettled_key_senders: set[Session] = set()
-        self._applied_slot_state: tuple[SlotRecord, int, bool, bool] | None = None
-        self._moving_slots = self._closed_slots = 0
-        #: Whether the current changes are caused by `give_up_exported_slots`.
-        self.is_giving_up_slots = False
-        #: Other nodes' slots in which this node has outdated keys that it hasn't set aside yet.
-        self._outdated_slots: set[int] = set()
-        #: Unassigned slots with loaded or migrated keys, which another node's claim makes outdated.
-        self._slots_awaiting_owner: set[int] = set()
-        #: The outdated slots that their target took while this node still had keys to migrate.
-        self._half_moved_slots: set[int] = set()
-        self._replication.ack_listeners.append(self.migration_steps.advance)
-        self._persistence.background_fsync_listeners.append(self.migration_steps.advance)
 
     def attach_planner(self, planning: Planning) -> None:
         """Set the planner of a node with `cluster-join`."""
@@ -272,7 +234,8 @@ class Cluster:
 
     def is_migrating_keys(self) -> bool:
         """Return whether a MIGRATE is running, to or from this node."""
-        return self._clients.has_keys_being_migrated or bool(self.unsettled_key_senders)
+        is_receiving = bool(self.moving_slots.unsettled_key_senders)
+        return is_receiving or self._clients.has_keys_being_migrated
 
     def is_loaded(self) -> bool:
         """Return whether the data is complete, which it isn't during loading or a full sync."""
@@ -289,18 +252,7 @@ class Cluster:
         return self._context.keyspace.key_count()
 
     def reconcile_loaded_keys(self, metadata: Mapping[bytes, bytes]) -> None:
-        """Reconcile slot ownership with the keys that were just loaded from a file.
-
-        Unassigned slots are claimed and other nodes' slots are marked as importing, so that no keys
-        are lost and they can be migrated to their owner. However, if a member of this shard wrote
-        the file, keys in other nodes' slots are normally left over from a handover, and
-        the owner has newer data. They are set aside once slot ownership has settled. If there are
-        other shards, that file's unassigned slots keep their keys, but aren't claimed.
-
-        `metadata` is the file's metadata. Not every file identifies its writer, so a node with
-        `cluster-join` always sets such keys aside instead of opening slots, which would block the
-        planner.
-        """
+        """Reconcile the slots with the keys that were just loaded from a file with `metadata`."""
         self.record_stream.on_data_loaded()
         if self.core.view.myself.is_replica:
             # Older data may be from the middle of a migration that the record no longer lists.
@@ -308,38 +260,13 @@ class Cluster:
                 loaded_slots = self._context.keyspace.non_empty_slots()
                 self.routing.replica_reads.open_loaded_slots(loaded_slots)
             return
-        my_id = self.routing_state.my_id
+        # Not every file identifies its writer, and open slots would block the planner.
         is_ours = (
             self.planning is not None
-            or metadata.get(NODE_ID_AUX_FIELD) == my_id.encode()
+            or metadata.get(NODE_ID_AUX_FIELD) == self.routing_state.my_id.encode()
             or self._persistence.loaded_history_reader.record.shard_id == self.history.shard_id()
         )
-        table, log = self.routing_state.table, self._context.log
-        moving = SlotSet(self._moving_slots).flags()
-        filled_slots = [s for s in self._context.keyspace.non_empty_slots() if not moving[s]]
-        if not filled_slots:
-            # Nothing is left over, so the check could only delete keys that arrive from now on.
-            self._foreign_key_check_due_ms = None
-            return
-        unassigned_slots = tuple(slot for slot in filled_slots if table.owner(slot) is None)
-        if is_ours and self.core.view.slot_owners.keys() - {my_id}:
-            # Another shard may serve these slots without claiming them (see `open_slots`).
-            self._slots_awaiting_owner = set(unassigned_slots).difference(table.importing)
-        elif unassigned_slots:
-            log.notice(
-                f"Found keys in {len(unassigned_slots)} unassigned slots. Taking responsibility "
-                "for them."
-            )
-            self.run_command(AddSlots(unassigned_slots))
-        if is_ours and self._foreign_key_check_due_ms is not None:
-            self._outdated_slots.update(self.unowned_slots_with_keys())
-            return
-        for slot in filled_slots:
-            owner = table.owner(slot)
-            if owner is None or owner == my_id or slot in table.importing:
-                continue
-            log.notice(f"Found keys in slot {slot} of another node. Setting it to importing state.")
-            self.run_command(SetSlotImporting(slot, owner))
+        self.outdated_keys.on_keys_loaded(self.run_command, is_ours=is_ours)
 
     # --- driving the gossip core -------------------------------------------------------------
 
@@ -358,10 +285,9 @@ class Cluster:
             self.process_bus_input(WallClockChanged(offset_ms))
         self._apply_outputs(self.core.tick(now_ms))
         self.record_stream.on_tick()
-        self._replica_leftovers.on_tick()
+        self.moving_slots.replica_leftovers.on_tick()
         self.migration_steps.advance()
-        if self._foreign_key_check_due_ms is not None:
-            self._drop_foreign_keys_if_due()
+        self.outdated_keys.on_tick()
         if self.planning is not None:
             self.planning.tick()
 
@@ -414,39 +340,9 @@ class Cluster:
             self._runtime.flush()
         return answer
 
-    def save_extra_vars(self) -> None:
-        """Write and fsync nodes.conf, to persist the durable shard state or the cluster shape."""
-        self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=True)
-
-    @property
-    def last_backup_unix_s(self) -> int | None:
-        """The Unix time of the last backup that this node was notified of, or None."""
-        text = self.core.view.extra_vars.get(_BACKUP_TIME_KEY, "")
-        return int(text) if text.isdigit() and len(text) <= _BACKUP_TIME_DIGITS_MAX else None
-
-    def record_backup(self, now_s: int) -> None:
-        """Record a backup.
-
-        Unlike `save_extra_vars`, this doesn't stop a node whose disk is full.
-        """
-        self.core.view.extra_vars[_BACKUP_TIME_KEY] = str(now_s)
-        self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=False)
-
-    def record_saved_history(self, record: HistoryRecord) -> None:
-        """Record the history in the data files, to detect at startup that they were replaced."""
-        self.core.view.extra_vars[SAVED_HISTORY_VAR] = record.encode().decode()
-        self._runtime.save_nodes_conf(self.core.to_stored_cluster(), must_sync=False)
-
     def publish(self, channel: bytes, message: bytes) -> None:
         """Publish a message on all other nodes."""
         self.run_command(PublishToNodes(channel, message))
-
-    def save_nodes_conf_on_request(self) -> str:
-        """Write nodes.conf at an operator's request. Return an error message or an empty string.
-
-        A failure is harmless, because all essential state is already on disk.
-        """
-        return self._runtime.try_save_nodes_conf(self.core.to_stored_cluster(), must_sync=True)
 
     def _apply_outputs(self, outputs: Outputs) -> None:
         """Apply the core's outputs. State must be saved to disk before any packet is sent."""
@@ -458,11 +354,11 @@ class Cluster:
         if changes := outputs.node_state_changes:
             for change in changes:
                 self._apply_change(change)
-            self._clients.suspend_expiry_and_eviction(not self.may_expire_and_evict)
+            self._clients.suspend_expiry_and_eviction(not self.core.view.may_expire_and_evict)
         if outputs.state_to_save is not None:
             self.history.update_shard_id(self.routing_state.primary_id)
         if changes or outputs.state_to_save is not None or self.core.has_unsaved_changes:
-            self._apply_slot_record()
+            self.moving_slots.apply_slot_record()
         self._hold_requests_if_needed()
         for event in outputs.events:
             if isinstance(event, AssertionFailed):
@@ -490,7 +386,7 @@ class Cluster:
             case ClusterStateChanged(is_ok):
                 self._on_cluster_ok_changed(is_ok)
             case DeleteKeysInSlots(slots):
-                self._delete_keys_in_slots(slots)
+                self.outdated_keys.on_slots_lost(list(slots_in(bitmap_to_mask(slots))))
             case PauseWrites():
                 self._clients.pause_writes()
             case UnpauseWrites():
@@ -498,113 +394,28 @@ class Cluster:
             case PhaseChanged(phase):
                 self._clients.set_writes_held(phase is Phase.FENCED)
             case BecomeReplica(primary_id, ip, port, other_port):
-                self._become_replica(primary_id, self._replication_address(ip, port, other_port))
+                self._become_replica(primary_id, self.role.address(ip, port, other_port))
             case BecomePrimary():
                 self._become_primary()
             case StartHistoryBranch():
                 self._replication.move_branch_to_current_term()
             case FlushData():
-                self._flush_data()
+                self.role.flush_data()
             case DeliverPublish(channel, message, sharded):
                 self.deliver_published_message(channel, message, sharded)
+            case DeliverShardMessage(sender, text) if text.startswith(HANDOVER_MESSAGE_PREFIX):
+                self.moving_slots.receive_handover_message(sender, text)
             case DeliverShardMessage(sender, text):
-                self._deliver_shard_message(sender, text)
+                self.durable_shard.bus.receive(sender, text)
             case DeliverPlanMessage() if self.planning is not None:
                 self.planning.receive(change)
             case NodeIdChanged(node_id):
                 self._on_node_id_changed(node_id)
 
-    def _deliver_shard_message(self, sender: NodeId, text: bytes) -> None:
-        if not text.startswith(HANDOVER_MESSAGE_PREFIX):
-            self.durable_shard.bus.receive(sender, text)
-            return
-        try:
-            for listener in self.handover_message_listeners:
-                listener(sender, text.removeprefix(HANDOVER_MESSAGE_PREFIX).decode("ascii"))
-        except ValueError as failure:
-            self._context.log.verbose(f"Unreadable message from node {sender}: {failure}")
-
-    # --- migrations -------------------------------------------------------------------------------
-
-    @property
-    def is_serving_primary(self) -> bool:
-        """Whether this node is a primary that answers clients."""
-        return self.core.view.myself.is_primary and self.core.view.availability.serves_clients
-
-    def migration_info_fields(self) -> list[tuple[str, str]]:
-        """Return the INFO fields of unfinished migrations, for which a successor has no jobs."""
-        fields = {
-            "cluster_migration_slots": SlotSet(self._moving_slots).text(),
-            "cluster_migration_closed_slots": SlotSet(self._closed_slots).text(),
-            "cluster_migration_wait": self.migration_steps.reported_wait,
-        }
-        return [(name, value) for name, value in fields.items() if value]
-
-    def _apply_slot_record(self) -> None:
-        """Replicate the slot record, close the released slots, and hide the keys in transit."""
-        state, record = self.core.view, self.core.view.slot_record
-        self.record_stream.send_if_changed()
-        owned = (state.shard_primary(state.myself) or state.myself).slot_mask
-        slot_state = record, owned, state.myself.is_primary, self.is_serving_primary
-        if slot_state == self._applied_slot_state:
-            return
-        self._applied_slot_state = slot_state
-        moving = record.atomically_moving_slots
-        ended, self._moving_slots = self._moving_slots & ~moving, moving
-        closed = record.released_slots & state.myself.slot_mask
-        if closed != self._closed_slots:
-            self._closed_slots = closed
-            self.routing.restrict_to_slots(ALL_SLOTS & ~closed)
-        if state.myself.is_primary and (left := ended & state.assigned_slots & ~owned):
-            slots = [slot for slot in slots_in(left) if slot not in state.importing_from]
-            self._discard_outdated_keys("their migration has ended", slots)
-        if state.myself.is_replica:
-            self._replica_leftovers.update(ended, needed=owned | record.arriving_slots)
-        elif unassigned := ended & ~state.assigned_slots:
-            filled_slots = self._context.keyspace.slots_with_keys(SlotSet(unassigned))
-            self._slots_awaiting_owner |= filled_slots.difference(state.importing_from)
-        self._context.keyspace.hide_slots(self, moving & ~owned | closed)
-        for listener in self.slot_record_listeners:
-            listener()
-
-    def give_up_exported_slots(self, slots: int, target_id: NodeId) -> None:
-        """Assign slots to the shard that has committed them, and delete their keys."""
-        self.data_guard.record_exported_slots(slots_in(slots))
-        self.is_giving_up_slots = True
-        try:
-            self.run_command(GiveSlots(slots, target_id))
-        finally:
-            self.is_giving_up_slots = False
-
-    def try_discard_outdated_keys(self, slots: Collection[int]) -> bool:
-        """Remove old keys from slots that are about to return. Return False if some are left."""
-        if outdated := sorted(self._outdated_slots.intersection(slots)):
-            self._discard_outdated_keys("their slots are about to return", outdated)
-        return self._outdated_slots.isdisjoint(outdated)
-
-    def _discard_outdated_keys(self, reason: str, slots: list[int]) -> None:
-        self._outdated_slots.update(slots)
-        self._discard_slot_keys(reason, slots)
-
     # --- applying changes -------------------------------------------------------------------------
 
-    def _flush_data(self) -> None:
-        """Delete all keys of a replica that has left its shard."""
-        keyspace = self._context.keyspace
-        for database in keyspace.existing_databases():
-            database.clear()
-        # The node may get new slots and restart before the rewrite below has finished. Replicas
-        # must not get the command, because it isn't a write in any shard's history.
-        keyspace.effects.propagate_before_current(0, (b"FLUSHALL",), PropagationTarget.AOF.value)
-        keyspace.effects.deliver()
-        self._replication.invalidate_history()
-        self._replication.begin_history_branch()
-        self._context.compression.discard_dictionary()
-        if self._context.config.appendonly:
-            self._persistence.rewrite_stats.schedule()
-
     def _on_slots_moved(self, slots: list[int], owner_id: NodeId | None) -> None:
-        self._update_half_moved_slots(slots, owner_id)
+        self.outdated_keys.on_slots_moving(slots, owner_id)
         table = self.routing_state.table
         shard = {self.routing_state.my_id, self.routing_state.primary_id} - {None}
         if owner_id not in shard:
@@ -613,63 +424,29 @@ class Cluster:
             self._clients.cancel_shard_subscriptions(set(slots))
             self._clients.on_slots_moved_away(lost_slots)
             if lost_slots and owner_id is not None:
-                self._propagate_new_owner(lost_slots, owner_id)
-            if (
-                owner_id is not None
-                and lost_slots
-                and self._maintenance_notifications.has_subscribers
-            ):
-                nodes = (self.routing_state.primary_id or self.routing_state.my_id, owner_id)
-                source, target = map(self.routing.endpoints_of, nodes)
-                self._maintenance_notifications.announce_migrated(source, target, lost_slots)
+                # The records of a durable shard already list its slots.
+                if not self.durable_shard.controls_slot_ownership:
+                    self.record_stream.on_slots_lost(lost_slots, owner_id)
+                source_id = self.routing_state.primary_id or self.routing_state.my_id
+                self._clients.announce_migrated(self.routing, lost_slots, source_id, owner_id)
         if owner_id is None:
             for slot in slots:
                 table.unassign(slot)
         else:
             table.assign_all(slots, owner_id)
-            if owner_id not in shard and (taken := self._slots_awaiting_owner.intersection(slots)):
-                self._outdated_slots |= taken
-                self._schedule_foreign_key_check()
-            self._slots_awaiting_owner.difference_update(slots)
             if owner_id == self.routing_state.primary_id:
                 self.routing.replica_reads.on_primary_gained_slots(
                     slots, self._context.clock.monotonic_ms
                 )
         self.routing.refresh_fast_path_slots(slots)
-        if not self.is_giving_up_slots:
+        if not self.moving_slots.is_giving_up_slots:
             self.data_guard.invalidate_copies(slots)
         self._clients.reset_slot_stats(slots)
         self._clients.redirect_blocked_clients(self.routing_state, self.routing)
         if owner_id == self.routing_state.my_id:
-            self._outdated_slots.difference_update(slots)
             self.slot_trimmer.propagate_pending(slots)
         for listener in self.listeners:
             listener.on_slots_moved(slots, owner_id)
-
-    def _update_half_moved_slots(self, slots: list[int], owner_id: NodeId | None) -> None:
-        """Let `redis-cli --cluster fix` move the keys of a slot that it has given to the target.
-
-        Its next command is DELSLOTS on the source, which keeps the keys. The target's claim may
-        arrive first, so they are only set aside if that command doesn't follow shortly.
-        """
-        self._half_moved_slots &= self._outdated_slots
-        if owner_id is None:
-            self._outdated_slots -= self._half_moved_slots.intersection(slots)
-        elif migrating := self.routing_state.table.migrating:
-            taken = (slot for slot in slots if migrating.get(slot) == owner_id)
-            self._half_moved_slots |= self._context.keyspace.slots_with_keys(taken)
-            self._outdated_slots |= self._half_moved_slots
-
-    def _propagate_new_owner(self, slots: Collection[int], owner_id: NodeId) -> None:
-        """Notify the replicas if this primary has lost slots to another shard."""
-        state = self.core.view
-        owner = state.find_member(owner_id)
-        # The records of a durable shard already list its slots.
-        has_stream = not (
-            self._replication.is_replica or self.durable_shard.controls_slot_ownership
-        )
-        if has_stream and owner is not None and owner.shard_id != state.myself.shard_id:
-            self.record_stream.send_owner(SlotSet.of(slots).mask, owner_id, owner.config_epoch)
 
     def _on_open_slots_changed(
         self, migrating: dict[int, NodeId], importing: dict[int, NodeId]
@@ -677,17 +454,14 @@ class Cluster:
         table = self.routing_state.table
         self.data_guard.invalidate_copies(importing)
         self.slot_trimmer.propagate_pending(importing.keys() - table.importing.keys())
-        self._maintenance_notifications.announce_migrating(
-            migrating.keys() - table.migrating.keys()
-        )
+        self._clients.announce_migrating(migrating.keys() - table.migrating.keys())
         touched = {*table.migrating, *migrating}
         imported = {*table.importing, *importing}
         # Requests for missing keys are redirected to the target, where clients may delete them.
         self._clients.revoke_leases(touched)
         table.migrating, table.importing = migrating, importing
         self.routing.refresh_fast_path_slots(touched | imported)
-        self._outdated_slots.difference_update(importing)
-        self._slots_awaiting_owner.difference_update(importing)
+        self.outdated_keys.on_importing(importing)
 
     def _on_cluster_ok_changed(self, is_ok: bool) -> None:
         self._is_ok = is_ok
@@ -734,66 +508,10 @@ class Cluster:
         self.durable_shard.on_node_id_changed(node_id)
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
 
-    def _delete_keys_in_slots(self, slots: bytes) -> None:
-        if self.durable_shard.controls_slot_ownership:
-            return
-        lost = list(slots_in(bitmap_to_mask(slots)))
-        if self._half_moved_slots.issuperset(lost):
-            self._schedule_foreign_key_check()
-            return
-        self._discard_outdated_keys("another node has taken their slots", lost)
-
-    def _discard_slot_keys(self, reason: str, slots: list[int]) -> int:
-        """Delete the keys in other nodes' slots and return their number, or postpone that."""
-        self._half_moved_slots.difference_update(slots)
-        guard = self.data_guard
-        # The guard can only save keys that are completely loaded.
-        if self._loading.is_active or not guard.prepare_to_discard_keys(reason, slots):
-            if guard.is_saving:
-                guard.call_after_saving(self._on_foreign_keys_saved)
-            self._schedule_foreign_key_check()
-            return 0
-        self._outdated_slots.difference_update(slots)
-        return self.slot_trimmer.delete_slot_keys(slots)
-
-    def _on_foreign_keys_saved(self) -> None:
-        if self.core.view.myself.is_primary and self.may_expire_and_evict:
-            self.drop_foreign_keys()
-
-    def _replication_address(self, ip: str, port: int, other_port: int) -> PrimaryAddress:
-        """Return the address to replicate from. `port` has the same transport as the bus."""
-        config = self._context.config
-        is_like_bus = config.replicates_over_tls == config.tls_cluster
-        return PrimaryAddress(ip, port if is_like_bus else other_port or port)
-
-    def _on_replication_transport_changed(self) -> None:
-        primary = self._replication.primary
-        if primary and (node := find_member_at(self.core.view, primary.host, primary.port)):
-            address = self._replication_address(node.ip, node.port, node.pport)
-            self._replication.replicate_from(address.host, address.port, is_same_node=True)
-
     def restore_replication_role(self) -> None:
         """Restore the replication role that the cluster state assigns to this node."""
-        self._followed_shard_id = self.core.view.myself.shard_id
-        primary_id = self.routing_state.primary_id
-        address = None if primary_id is None else self.replication_address_of(primary_id)
-        if primary_id is None:
-            self._replication.become_primary()
-        elif address is not None:
-            self._replication.replicate_from(address.host, address.port)
+        self.role.restore(self.routing_state.primary_id)
         self.update_health()
-
-    def has_received_message_since(self, node_id: NodeId, since_ms: int) -> bool:
-        """Return whether a node has a bus link and has sent a message after `since_ms`."""
-        node = self.core.view.find_member(node_id)
-        return node is not None and node.is_linked and (node.data_received_at or 0) > since_ms
-
-    def replication_address_of(self, node_id: NodeId) -> PrimaryAddress | None:
-        """Return a node's replication address, or None if it is unknown."""
-        node = self.core.view.find_member(node_id)
-        if node is None or not node.has_address:
-            return None
-        return self._replication_address(node.ip, node.port, node.pport)
 
     def _become_replica(self, primary_id: NodeId, address: PrimaryAddress) -> None:
         self.data_guard.record_followed_primary(self.routing_state.primary_id)
@@ -804,8 +522,7 @@ class Cluster:
         foreign = {slot for slot in range(SLOT_COUNT) if owner(slot) != primary_id}
         self._clients.cancel_shard_subscriptions(foreign)
         self.settler.on_demoted()
-        self._outdated_slots.clear()
-        self._slots_awaiting_owner.clear()
+        self.outdated_keys.on_demoted()
         for listener in self.listeners:
             listener.on_demoted()
         if self._replication.lineage.shard_id == self.core.view.myself.shard_id:
@@ -816,15 +533,10 @@ class Cluster:
         if self.durable_shard.controls_replication_role:
             self.update_health()
         else:
-            shard_id = self.core.view.myself.shard_id
-            if shard_id != self._followed_shard_id and not is_same_node:
-                # A link to another shard's primary must not qualify this node for an election.
-                self._replication.was_link_ever_up = False
-            self._followed_shard_id = shard_id
-            self._replication.replicate_from(address.host, address.port, is_same_node=is_same_node)
+            self.role.follow(address, is_same_node=is_same_node)
 
     def _become_primary(self) -> None:
-        self._replica_leftovers.reveal()
+        self.moving_slots.replica_leftovers.reveal()
         self.routing_state.primary_id = None
         self.routing.refresh_fast_path_slots(range(SLOT_COUNT))
         if self.durable_shard.controls_replication_role:
@@ -833,78 +545,18 @@ class Cluster:
             self._replication.become_primary()
             self._replication.move_branch_to_current_term()
             self.record_stream.on_promoted()
-        if self.core.view.slot_record != EMPTY_RECORD:
-            # The former primary may have left some. Its own slots are removed as they are assigned.
-            self._outdated_slots.update(self.unowned_slots_with_keys())
-        else:
-            self._outdated_slots.update(self._slots_with_keys_served_elsewhere())
-        self._schedule_foreign_key_check()
+        self.outdated_keys.on_promoted()
 
-    def _slots_with_keys_served_elsewhere(self) -> list[int]:
-        """Return the foreign slots with keys, except a failed owner's, which may be last copies."""
-        view = self.core.view
-        others = (node for node in view.slot_owners.values() if node is not view.myself)
-        is_served = SlotSet(sum(node.slot_mask for node in others if not node.is_failing)).flags()
-        if not any(is_served[slot] for slot in self._context.keyspace.non_empty_slots()):
-            return []  # This is the usual case, and the check below would delay the failover.
-        return [slot for slot in self.unowned_slots_with_keys() if is_served[slot]]
-
-    def _schedule_foreign_key_check(self) -> None:
-        """Schedule a check for keys in other nodes' slots, to run once ownership has settled."""
-        self._foreign_key_check_due_ms = self._context.clock.monotonic_ms + _OWNERSHIP_SETTLE_MS
-
-    def _drop_foreign_keys_if_due(self) -> None:
-        is_settled = self.routing_state.is_cluster_state_ok and not self._loading.is_active
-        if is_settled and self._context.clock.monotonic_ms >= (self._foreign_key_check_due_ms or 0):
-            self._foreign_key_check_due_ms = None
-            # Don't use `routing_state.primary_id`, which is also None on a replica whose primary
-            # has no address. That replica may have the last copy of its shard's keys.
-            if self.core.view.myself.is_primary:
-                self.drop_foreign_keys()
-
-    def unowned_slots_with_keys(self) -> list[int]:
-        """Return the slots of other nodes in which this node has keys that it should delete.
-
-        Unassigned slots and slots that are marked as importing don't count. In a durable shard, the
-        shard records decide instead.
-        """
-        if self.durable_shard.latest_shard_record is not None:
-            return []
-        table, my_id = self.routing_state.table, self.routing_state.my_id
-        return [
-            slot
-            for slot in self._context.keyspace.non_empty_slots()
-            if table.owner(slot) not in (None, my_id)
-            and slot not in table.importing
-            and not self._context.keyspace.hidden_slots >> slot & 1
-        ]
-
-    def drop_foreign_keys(self) -> None:
-        """Set aside and delete the keys in `unowned_slots_with_keys`, which clients can't see."""
-        if not (foreign := self.unowned_slots_with_keys()):
-            return
-        if count := self._discard_slot_keys("their slots belong to other nodes", foreign):
-            self._context.log.warning(
-                f"Removed {count} keys in {len(foreign)} slots that belong to other nodes"
-            )
-
-    # --- leaving -----------------------------------------------------------------------------
-
-    @property
-    def may_expire_and_evict(self) -> bool:
-        """Whether this node may expire and evict keys. A slot owner may only do so in SERVING.
-
-        Otherwise, the deletions of a stale primary would make its data look newer than a replica's.
-        """
-        state = self.core.view
-        has_keys = state.myself.slot_mask or state.importing_from
-        return not has_keys or state.availability.phase is Phase.SERVING
+    # --- queries from other parts ---------------------------------------------------------------
 
     def owns_slots(self) -> bool:
         """Return whether this node owns any slots."""
         return bool(self.core.view.myself.slot_mask)
 
-    # --- routing -----------------------------------------------------------------------------
+    def has_received_message_since(self, node_id: NodeId, since_ms: int) -> bool:
+        """Return whether a node has a bus link and has sent a message after `since_ms`."""
+        node = self.core.view.find_member(node_id)
+        return node is not None and node.is_linked and (node.data_received_at or 0) > since_ms
 
     @property
     def my_primary_id(self) -> NodeId | None:

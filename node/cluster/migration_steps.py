@@ -4,6 +4,8 @@ from collections.abc import Callable
 from typing import Final
 
 from ..dispatch.context import NodeContext
+from ..persistence.status import Persistence
+from ..replication.state import Replication
 
 #: Shorter waits are part of every migration, and aren't reported.
 _REPORT_WAIT_AFTER_MS: Final = 1000
@@ -12,7 +14,9 @@ _REPORT_WAIT_AFTER_MS: Final = 1000
 class MigrationSteps:
     """Calls the parts of `node/migration` that wait, and reports what they wait for."""
 
-    def __init__(self, context: NodeContext) -> None:
+    def __init__(
+        self, context: NodeContext, persistence: Persistence, replication: Replication
+    ) -> None:
         self._context = context
         self._steps: list[Callable[[], str | None]] = []
         self._is_advancing = False
@@ -20,6 +24,8 @@ class MigrationSteps:
         self._waiting_since_ms = 0
         #: The description of a long wait, or an empty string.
         self.reported_wait = ""
+        replication.ack_listeners.append(self.advance)
+        persistence.background_fsync_listeners.append(self.advance)
 
     def add(self, step: Callable[[], str | None]) -> None:
         """Add a function that does what it can, and returns a description of its wait, if any."""

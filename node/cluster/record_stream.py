@@ -9,7 +9,7 @@ gain without its keys is then an unfinished copy again, which another member may
 rest stays until the stream confirms or replaces it.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from attrs import evolve
@@ -100,6 +100,12 @@ class RecordStream:
             return  # The node has been reset, and has no history.
         command = encode_command((*RECORD_COMMAND, record.encode().encode()))
         self._replication.append_write(command if self._may_have_receivers() else PING)
+
+    def on_slots_lost(self, slots: Iterable[int], owner_id: str) -> None:
+        """Notify the replicas if this primary has lost slots to another shard."""
+        owner, my_shard_id = self._state.find_member(owner_id), self._state.myself.shard_id
+        if not self._replication.is_replica and owner and owner.shard_id != my_shard_id:
+            self.send_owner(SlotSet.of(slots).mask, owner_id, owner.config_epoch)
 
     def send_owner(self, slots: int, owner_id: str, epoch: int) -> None:
         """Send the new owner of some slots, ahead of the deletions or records that rely on it."""

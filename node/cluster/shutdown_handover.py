@@ -55,7 +55,7 @@ class ShutdownHandover:
             and now_ms - self._replica_last_seen_ms < _ELECTION_RESULT_WAIT_MS
         ):
             return True
-        if self._cluster.unsettled_key_senders:
+        if self._cluster.moving_slots.unsettled_key_senders:
             # The source of a MIGRATE needs its reply, or it would keep its copy of the keys.
             return True
         if self._replication.lineage.is_empty_since_restart:

@@ -145,7 +145,7 @@ def set_config_epoch(session: Session, args: list[bytes], cluster: Cluster) -> b
 @since("3.0.0")
 def save_config(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Saves nodes.conf."""
-    reason = cluster.save_nodes_conf_on_request()
+    reason = cluster.nodes_conf.try_save()
     if reason:
         session.context.log.warning(f"CLUSTER SAVECONFIG failed: {reason}")
         raise CommandError(b"ERR error saving the cluster node config: " + reason.encode())
@@ -156,7 +156,7 @@ def save_config(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
 @since("0.1.0")
 def mark_backup(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Records that a backup of the cluster has just finished. (Not available in Redis.)"""
-    cluster.record_backup(session.context.clock.now_ms // 1000)
+    cluster.nodes_conf.record_backup(session.context.clock.now_ms // 1000)
     return OK
 
 

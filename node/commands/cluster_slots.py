@@ -184,7 +184,7 @@ def _wait_for_outdated_keys(
 ) -> bool:
     """Return True if the request runs again once old keys in its slots have been set aside."""
     cluster = parts[Cluster]
-    if cluster.try_discard_outdated_keys(slots):
+    if cluster.outdated_keys.try_discard(slots):
         return False
     if not (cluster.data_guard.is_saving and ChoreWait.can_wait(session)):
         subject = b"slot %d" % slots[0] if len(slots) == 1 else b"these slots"

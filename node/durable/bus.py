@@ -154,7 +154,7 @@ class ShardBus:
         new, reply = handle_as_witness(witness_state, sender, message)
         if new != witness_state:
             self._storage.store_witness_state(shard_id, new)
-            self._cluster.save_extra_vars()
+            self._cluster.nodes_conf.save()
         if reply is not None:
             self.send(sender, reply, shard_id)
 

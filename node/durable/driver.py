@@ -219,7 +219,7 @@ class MemberDriver:
             self._persistence.files.flush_aof()
         is_synced = hard_state.requires_fsync or self._context.config.appendfsync == "always"
         self._storage.store_hard_state(hard_state, self._shard.shard_id, is_synced=is_synced)
-        self._cluster.save_extra_vars()
+        self._cluster.nodes_conf.save()
 
     def _on_event(self, event: Event, append: ShardConfig | None) -> None:
         log = self._context.log
@@ -287,7 +287,7 @@ class MemberDriver:
                 if self._replication.primary_link is not None:
                     self._replication.primary_link.send_request(encode_ack(message))
             case messages.AttachRequest():
-                address = self._cluster.replication_address_of(receiver)
+                address = self._cluster.role.address_of(receiver)
                 if address is not None:
                     self._replication.replicate_from(address.host, address.port)
                     if self._replication.primary_link is not None:

@@ -15,6 +15,20 @@ from ..persistence.aof_positions import DurableShardLog
 from ..replication.replica import PrimaryAddress
 
 
+class NodesConfPort(Protocol):
+    """The file that stores the shard's terms and votes."""
+
+    def save(self) -> None:
+        """Write nodes.conf, and sync it."""
+
+
+class RolePort(Protocol):
+    """The addresses that this node can replicate from."""
+
+    def address_of(self, node_id: NodeId) -> PrimaryAddress | None:
+        """Return a node's replication address, or None if it is unknown."""
+
+
 class ClusterPort(Protocol):
     """The cluster state of this node."""
 
@@ -22,17 +36,17 @@ class ClusterPort(Protocol):
     #: Whether the shard currently lets requests through, as of the last `update_health_if_changed`.
     may_serve: bool
 
+    @property
+    def nodes_conf(self) -> NodesConfPort: ...
+
+    @property
+    def role(self) -> RolePort: ...
+
     def run_command(self, request: Request) -> CommandResult:
         """Run a command in the gossip core."""
 
-    def save_extra_vars(self) -> None:
-        """Write nodes.conf, and sync it."""
-
     def update_health_if_changed(self) -> None:
         """Start or stop serving requests, if the state of the shard requires it."""
-
-    def replication_address_of(self, node_id: NodeId) -> PrimaryAddress | None:
-        """Return a node's replication address, or None if it is unknown."""
 
     def restore_replication_role(self) -> None:
         """Restore the replication role that the cluster state assigns to this node."""

@@ -153,7 +153,7 @@ class Shard:
         self.slots.set_served_slots(None)
         self.slots.set_recorded_slots(None)
         self._storage.clear_membership()
-        self._cluster.save_extra_vars()
+        self._cluster.nodes_conf.save()
         self._persistence.must_fsync_always, self._replication.durable_hooks = False, None
         self.runtime.held_replies.set_reply_hold_guard(None)
         self.runtime.aof.set_shard_stream(None)
@@ -207,7 +207,7 @@ class Shard:
         if (hard_state := self._storage.hard_state) is not None:
             self._storage.hard_state = evolve(hard_state, is_log_incomplete=True)
             self._storage.store_hard_state(self._storage.hard_state, self.shard_id, is_synced=False)
-            self._cluster.save_extra_vars()
+            self._cluster.nodes_conf.save()
 
     def start(self) -> None:
         """Start participating in the shard once the data is loaded."""
@@ -295,7 +295,7 @@ class Shard:
             self._storage.store_hard_state(
                 self.member.state.hard_state, self.shard_id, is_synced=True
             )
-            self._cluster.save_extra_vars()
+            self._cluster.nodes_conf.save()
         self.runtime.position_store.close()
 
     @property

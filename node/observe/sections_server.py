@@ -204,8 +204,9 @@ def cluster_mode_and_plan_info(context: NodeContext, parts: NodeParts) -> Sequen
     found = parts.get(Cluster)
     plan = [] if found is None or found.planning is None else found.planning.info_fields()
     set_aside = [] if found is None else found.data_guard.info_fields()
-    migration = [] if found is None else found.migration_info_fields()
-    backup_s = None if found is None else found.last_backup_unix_s
+    wait = "" if found is None else found.migration_steps.reported_wait
+    migration = [] if found is None else found.moving_slots.info_fields(wait)
+    backup_s = None if found is None else found.nodes_conf.last_backup_unix_s
     backup = [] if backup_s is None else [("cluster_last_backup_time", backup_s)]
     return [
         ("cluster_enabled", int(context.config.cluster_enabled)),

@@ -199,7 +199,7 @@ class NodePlannerHost:
 
     def save_declaration(self, declaration: Declaration | None) -> None:
         self._apply_declaration(declaration)
-        self._cluster.save_extra_vars()
+        self._cluster.nodes_conf.save()
 
     def _apply_declaration(self, declaration: Declaration | None) -> None:
         self._gossip_state.cluster_id_hash = (
@@ -289,7 +289,7 @@ class NodePlannerHost:
             case StepKind.LEAVE_LEADERLESS_SHARD:
                 self._cluster.durable_shard.leave_and_stay_durable()
                 self._leave_shard()
-                self._cluster.drop_foreign_keys()
+                self._cluster.outdated_keys.drop_foreign_keys()
             case StepKind.FORGET:
                 self._run_cluster_commands(*map(commands.ForgetNode, step.target_node_ids))
             case StepKind.FAILOVER:

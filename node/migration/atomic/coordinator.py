@@ -220,7 +220,9 @@ class SlotMigrationCoordinator:
     def on_demoted(self) -> None:
         """End all active jobs, because this node has become a replica."""
         for job in self.job_log.active_jobs():
-            if not (job.state is JobState.GRANTED and self._cluster.is_giving_up_slots):
+            if not (
+                job.state is JobState.GRANTED and self._cluster.moving_slots.is_giving_up_slots
+            ):
                 self.end_job(job, JobEvent.DEMOTED, DEMOTED_MESSAGE)
 
     def on_tick(self) -> None:

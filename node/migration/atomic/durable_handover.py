@@ -58,7 +58,7 @@ class DurableHandovers:
         if job is None or job.has_ended:
             return  # The previous primary started this job.
         if is_accepted:
-            self._cluster.give_up_exported_slots(job.slot_mask, job.target_id)
+            self._cluster.moving_slots.give_up_exported_slots(job.slot_mask, job.target_id)
             self._migration.end_job(job, JobEvent.COMMITTED)
         else:
             self._migration.end_job(job, JobEvent.HANDOVER_FAILED, TARGET_LOST_DATA_MESSAGE)

@@ -36,7 +36,8 @@ from ....gossip.model.slot_record import (
 from ....gossip.model.state import ClusterView
 from ....gossip.protocol.messages import NodeId
 from ....slots.slotset import SlotSet
-from ...cluster.cluster import HANDOVER_MESSAGE_PREFIX, Cluster
+from ...cluster.cluster import Cluster
+from ...cluster.moving_slots import HANDOVER_MESSAGE_PREFIX
 from ...cluster.settling import MAJORITY_WAIT, Settlement, Subject
 from ...dispatch.context import NodeContext
 from ...dispatch.holds import RequestHolds
@@ -176,7 +177,7 @@ class HandoverSource(_Side):
         owner = self._state.find_member(owner_id)
         if owner is None or not owner.is_primary:
             return False
-        self._cluster.give_up_exported_slots(release.slots, owner_id)
+        self._cluster.moving_slots.give_up_exported_slots(release.slots, owner_id)
         self._end_job(JobEvent.COMMITTED)
         return True
 
@@ -426,9 +427,9 @@ class Handovers:
         self._state = cluster.core.view
         self._migration = migration
         self._start_over()
-        cluster.handover_message_listeners.append(self._on_message)
+        cluster.moving_slots.handover_message_listeners.append(self._on_message)
         cluster.migration_steps.add(self._advance)
-        cluster.slot_record_listeners.append(self._start_over_unless_serving)
+        cluster.moving_slots.slot_record_listeners.append(self._start_over_unless_serving)
 
     def _start_over(self) -> None:
         parts = self._context, self._cluster, self._migration
@@ -437,7 +438,7 @@ class Handovers:
 
     def _start_over_unless_serving(self) -> None:
         """Discard all polls and answers, which may be outdated by the time this node serves."""
-        if not self._cluster.is_serving_primary:
+        if not self._cluster.core.view.is_serving_primary:
             self._start_over()
 
     def release_obstacle(self, job: SlotMigrationJob) -> str | None:
@@ -475,7 +476,7 @@ class Handovers:
                 offer = _Offer(parse_optional_id(name), parse_slots(slots), parse_number(epoch))
                 is_for_us = shard_id == self._state.myself.shard_id
                 is_plausible = offer.epoch <= self._state.current_epoch
-                if is_for_us and is_plausible and self._cluster.is_serving_primary:
+                if is_for_us and is_plausible and self._cluster.core.view.is_serving_primary:
                     self._target.offers[sender] = offer
             case ["accepted" | "declined" as answer, name]:
                 progress, release = self._source.progress, self._state.slot_record.release

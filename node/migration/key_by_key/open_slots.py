@@ -66,8 +66,8 @@ class OpenSlotWaits:
         #: By slot, the ID of the newest client when the source was replaced. An entry outlives the
         #: import, because a delayed batch may arrive after this node has taken the slot.
         self._last_outdated_client_ids: dict[int, int] = {}
-        cluster.slot_record_listeners.append(self._hold_unsettled_slots)
-        cluster.slot_record_listeners.append(self._detect_replaced_sources)
+        cluster.moving_slots.slot_record_listeners.append(self._hold_unsettled_slots)
+        cluster.moving_slots.slot_record_listeners.append(self._detect_replaced_sources)
         cluster.migration_steps.add(self._advance)
 
     # --- the source -------------------------------------------------------------------------------
@@ -80,7 +80,7 @@ class OpenSlotWaits:
             self._mark_settlement = None
         if self._state.myself.is_replica:
             self._has_inherited_marks = bool(self._state.slot_record.migrating_to)
-        is_serving = self._cluster.is_serving_primary
+        is_serving = self._state.is_serving_primary
         self._holds.hold_missing_keys(migrating - self._settled_slots if is_serving else ())
 
     def _settle_marks(self) -> str | None:
@@ -150,7 +150,7 @@ class OpenSlotWaits:
 
         reply = self._reply_when_ready(session, attempt)
         if not reply:
-            self._cluster.unsettled_key_senders.add(session)
+            self._cluster.moving_slots.unsettled_key_senders.add(session)
         return reply
 
     def may_discard(self, key: bytes) -> bool:
@@ -197,7 +197,7 @@ class OpenSlotWaits:
 
     def _unblock(self, session: Session) -> None:
         self._blocked.pop(session, None)
-        self._cluster.unsettled_key_senders.discard(session)
+        self._cluster.moving_slots.unsettled_key_senders.discard(session)
 
     def _advance(self) -> str | None:
         awaited = self._settle_marks()

@@ -167,7 +167,7 @@ class ServerPersistence:
         """Record the history of a synced file, if the next start is going to load that file."""
         cluster = self._machine.cluster
         if cluster and record and is_in_aof == self._machine.config.appendonly:
-            cluster.record_saved_history(record)
+            cluster.nodes_conf.record_saved_history(record)
 
     def start_background_save(self) -> bool:
         """Start a BGSAVE. Return False if a snapshot or rewrite is already running."""

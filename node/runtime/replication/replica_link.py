@@ -259,7 +259,7 @@ class ReplicaLink:
         ):
             return None
         primary_id = cluster.routing_state.primary_id
-        return primary_id if cluster.replication_address_of(primary_id) is None else None
+        return primary_id if cluster.role.address_of(primary_id) is None else None
 
     async def _connect_and_replicate(self, primary: PrimaryAddress) -> None:
         reported_id = self._address_taken_logged_for_id
@@ -428,7 +428,7 @@ class ReplicaLink:
             "The primary rejected CLUSTER MYID; waiting for a message from it on the cluster bus"
         )
         with trio.move_on_after(self._machine.config.repl_timeout):
-            while cluster.replication_address_of(primary_id) == self._replication.primary:
+            while cluster.role.address_of(primary_id) == self._replication.primary:
                 if cluster.has_received_message_since(primary_id, connected_ms):
                     return
                 await trio.sleep(_VERIFY_PRIMARY_POLL_INTERVAL_S)

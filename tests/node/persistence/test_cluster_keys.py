@@ -54,7 +54,7 @@ def test_loaded_keys_of_foreign_slots_are_kept_unless_node_wrote_the_rdb(
     cluster.routing_state.is_cluster_state_ok = True
     machine.clock.monotonic_ms += 10_000
     machine.config.set([("cluster-set-aside", "no")])
-    cluster.drop_foreign_keys()
+    cluster.outdated_keys.drop_foreign_keys()
     cluster.slot_trimmer.propagate_pending({key_slot(FOREIGN_SLOT_KEY)})
     assert machine.keyspace.database(0).exists(FOREIGN_SLOT_KEY) == is_kept
     assert machine.keyspace.database(0).exists(OWN_SLOT_KEY)

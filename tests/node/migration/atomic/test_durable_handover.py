@@ -4,7 +4,6 @@ import pytest
 
 from clustrio.gossip.durable.turn import SteppedDown
 from clustrio.gossip.durable.wire import BusMessage, encode_message
-from clustrio.gossip.model.state import mask_to_bitmap
 from clustrio.node.migration.atomic.durable_handover import DurableHandovers
 from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection
 from clustrio.slots.hashing import key_slot
@@ -184,7 +183,7 @@ def test_new_primary_keeps_keys_of_handover_that_target_may_decline(
 
 def test_gossip_neither_deletes_keys_nor_restores_slots_during_handover(pair: DurablePair) -> None:
     pair.give_slots()
-    pair.a.cluster._delete_keys_in_slots(mask_to_bitmap(0b111))
+    pair.a.cluster.outdated_keys.on_slots_lost([0, 1, 2])
     assert len(stored_items(pair.a)) == 10
     # The job is lost, as after a failover, while gossip still reports A as the owner of the slots.
     pair.a.migration.on_demoted()

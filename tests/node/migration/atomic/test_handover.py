@@ -5,7 +5,7 @@ import pytest
 from clustrio.gossip.model.commands import SendShardMessage, SetSlotRecord
 from clustrio.gossip.model.slot_record import SlotRecord
 from clustrio.gossip.protocol.messages import ShardMessage
-from clustrio.node.cluster.cluster import HANDOVER_MESSAGE_PREFIX
+from clustrio.node.cluster.moving_slots import HANDOVER_MESSAGE_PREFIX
 from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection
 
 from ....support.memory_node import info

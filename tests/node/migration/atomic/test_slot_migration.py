@@ -227,7 +227,7 @@ def test_drop_foreign_keys_deletes_only_keys_of_unowned_slots() -> None:
     database.set(b"{foo}", b"ours")
     assert pair.b.cluster.routing_state.table.owner(database.slot_of(b"{foo}")) == pair.b.id
     assert pair.b.call("CONFIG", "SET", "cluster-set-aside", "no") == "OK"
-    pair.b.cluster.drop_foreign_keys()
+    pair.b.cluster.outdated_keys.drop_foreign_keys()
     assert set(stored_items(pair.b)) == {b"{foo}"}
 
 

@@ -291,7 +291,7 @@ class Node(Host):
         if not (self.has_opened_ports and self.gossip_state.myself.is_primary):
             return False
         return bool(
-            self.cluster_part.unowned_slots_with_keys()
+            self.cluster_part.outdated_keys.unowned_slots_with_keys()
             or self.cluster_part.slot_trimmer.pending_slot_count
         )
 
