@@ -12,14 +12,9 @@ exist. The few calls from a lower to a higher layer are connected here as well.
 """
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from ..gossip.model.nodes_conf import StoredCluster
 from ..slots.randomness import RandomGenerator
-from .cluster.authentication import NodeAuthentication
-from .cluster.clients import ClusterClients
-from .cluster.cluster import Cluster
-from .cluster.interfaces import ClusterRuntime
-from .cluster.shutdown_handover import ShutdownHandover
 from .commands import load_families
 from .commands.client import format_client_info
 from .config import Config
@@ -38,7 +33,6 @@ from .dispatch.parts import NodeParts
 from .dispatch.process import Process, StubProcess
 from .dispatch.requests import RequestRunner
 from .dispatch.session import Session
-from .durable.links import ShardLinks
 from .extensions.databases import metadata_info_section
 from .extensions.declaring import modules_info_section
 from .extensions.watching import KeyChangeWatchers
@@ -59,11 +53,6 @@ from .features.pubsub import PubSub
 from .features.resident_memory import AutoMaxmemory, ResidentMemory
 from .features.tracking import ClientTracking
 from .features.watching import WatchedKeys
-from .migration.atomic.coordinator import SlotMigrationCoordinator
-from .migration.atomic.durable_handover import DurableHandovers
-from .migration.atomic.handover import Handovers
-from .migration.atomic.tasks import MigrationTasks
-from .migration.key_by_key.open_slots import OpenSlotWaits
 from .migration.key_by_key.transfers import KeyTransfers
 from .observe.data_size import measure_memory_usage
 from .observe.standard_sections import create_info_registry
@@ -84,6 +73,11 @@ from .sources.read_through import ReadThrough
 from .sources.write_behind import WriteBehindQueue, write_behind_info_fields
 from .sources.write_through import SaveConfirmations
 from .values.producers import ProducerExpiryCycle
+
+if TYPE_CHECKING:
+    from ..gossip.model.nodes_conf import StoredCluster
+    from .cluster.cluster import Cluster
+    from .cluster.interfaces import ClusterRuntime
 
 
 class Machine:
@@ -217,11 +211,23 @@ class Machine:
 
     def enable_cluster_mode(
         self,
-        runtime: ClusterRuntime,
-        stored: StoredCluster | None,
+        runtime: "ClusterRuntime",
+        stored: "StoredCluster | None",
         rng: RandomGenerator | None = None,
-    ) -> Cluster:
+    ) -> "Cluster":
         """Enable cluster mode. `rng` is the random number generator for the gossip core."""
+        # A standalone server never imports these modules; see `cluster_mode.py`.
+        from .cluster.authentication import NodeAuthentication
+        from .cluster.clients import ClusterClients
+        from .cluster.cluster import Cluster
+        from .cluster.shutdown_handover import ShutdownHandover
+        from .durable.links import ShardLinks
+        from .migration.atomic.coordinator import SlotMigrationCoordinator
+        from .migration.atomic.durable_handover import DurableHandovers
+        from .migration.atomic.handover import Handovers
+        from .migration.atomic.tasks import MigrationTasks
+        from .migration.key_by_key.open_slots import OpenSlotWaits
+
         add, make = self.parts.add, self.parts.construct
         add(make(ClusterClients))
         cluster = self.cluster = add(make(Cluster, runtime, stored, rng or self.rng))

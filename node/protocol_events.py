@@ -8,15 +8,16 @@ node.
 
 from collections.abc import Callable
 from enum import Enum
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from attrs import frozen
 
-from ..gossip.durable.records import ConfigEntry
-from ..gossip.durable.turn import Event as MemberEvent
-from ..gossip.durable.wire import BusMessage
-from ..gossip.model.events import Event as GossipEvent
-from ..gossip.protocol.messages import NodeId
+if TYPE_CHECKING:
+    from ..gossip.durable.records import ConfigEntry
+    from ..gossip.durable.turn import Event as MemberEvent
+    from ..gossip.durable.wire import BusMessage
+    from ..gossip.model.events import Event as GossipEvent
+    from ..gossip.protocol.messages import NodeId
 
 
 @frozen
@@ -24,15 +25,15 @@ class ShardMessageSent:
     """A member or the witness of a durable shard sent a message, such as a vote or an ACK."""
 
     shard_id: str
-    receiver: NodeId
-    message: BusMessage
+    receiver: "NodeId"
+    message: "BusMessage"
 
 
 @frozen
 class ShardRecordAppended:
     """The primary of a durable shard added a shard record to its log."""
 
-    entry: ConfigEntry
+    entry: "ConfigEntry"
 
 
 @frozen
@@ -76,15 +77,15 @@ class MigrationStepped:
     """An atomic slot migration entered a new state, as named by CLUSTER GETSLOTMIGRATIONS."""
 
     state: str
-    source_id: NodeId
-    target_id: NodeId
+    source_id: "NodeId"
+    target_id: "NodeId"
 
 
 @frozen
 class ReplicaSkipped:
     """A primary settled its stream up to an offset without a member of its shard."""
 
-    replica_id: NodeId
+    replica_id: "NodeId"
     offset: int
 
 
@@ -117,10 +118,8 @@ class PlanStepStarted:
     reason: str
 
 
-ProtocolEvent: TypeAlias = (
-    GossipEvent
-    | MemberEvent
-    | ShardMessageSent
+_NodeEvent: TypeAlias = (
+    ShardMessageSent
     | ShardRecordAppended
     | Committed
     | SyncStep
@@ -133,6 +132,7 @@ ProtocolEvent: TypeAlias = (
     | SlotKeysDeleted
     | PlanStepStarted
 )
+ProtocolEvent: TypeAlias = "GossipEvent | MemberEvent | _NodeEvent"
 Observer: TypeAlias = Callable[[ProtocolEvent], None]
 
 

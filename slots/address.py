@@ -1,6 +1,17 @@
-"""Network addresses of nodes."""
+"""Network addresses of nodes, and the limits on their names."""
 
-from typing import NamedTuple
+import string
+from typing import Final, NamedTuple
+
+#: Enough for the longest IPv6 address and a final NUL.
+IP_FIELD_BYTES: Final = 46
+#: Maximum length of hostnames and human-readable node names. This is the DNS limit.
+MAX_NAME_CHARS: Final = 255
+HOSTNAME_ALPHABET: Final = (string.digits + string.ascii_letters + "-.").encode()
+#: Allows IPv4 addresses, IPv6 addresses with a zone, and hostnames announced in place of an IP.
+IP_ALPHABET: Final = HOSTNAME_ALPHABET + b":_%"
+#: Characters allowed in auxiliary names and values, so that they can't corrupt a nodes.conf line.
+AUX_FIELD_ALPHABET: Final = HOSTNAME_ALPHABET + b"_/"
 
 
 class Address(NamedTuple):

@@ -7,13 +7,17 @@ The limits are specific to Clustrio; Redis trusts the 32-bit length field.
 import string
 from typing import Final
 
+from ...slots.address import AUX_FIELD_ALPHABET as AUX_FIELD_ALPHABET
+from ...slots.address import HOSTNAME_ALPHABET as HOSTNAME_ALPHABET
+from ...slots.address import IP_ALPHABET as IP_ALPHABET
+from ...slots.address import IP_FIELD_BYTES as IP_FIELD_BYTES
+from ...slots.address import MAX_NAME_CHARS as MAX_NAME_CHARS
+
 SLOT_COUNT: Final = 16_384
 #: One bit per slot. Slot `s` is bit `s % 8` (least significant first) of byte `s // 8`.
 SLOTS_BITMAP_BYTES: Final = SLOT_COUNT // 8
 
 NODE_ID_CHARS: Final = 40
-#: Enough for the longest IPv6 address and a final NUL.
-IP_FIELD_BYTES: Final = 46
 
 SIGNATURE: Final = b"RCmb"
 PROTOCOL_VERSION: Final = 1
@@ -37,8 +41,6 @@ MAX_EPOCH: Final = (1 << 63) - 1
 MAX_REPLICATION_OFFSET: Final = (1 << 63) - 1
 MAX_FORGOTTEN_NODE_TTL_S: Final = (1 << 63) - 1
 MAX_TIMESTAMP_MS: Final = (1 << 63) - 1
-#: Maximum length of hostnames and human-readable node names. This is the DNS limit.
-MAX_NAME_CHARS: Final = 255
 #: Enough for a new node to read its first PING from a large cluster.
 MIN_GOSSIP_ENTRIES_LIMIT: Final = 1_024
 #: Enough for a host name, a human-readable name, a shard id and about 200 forgotten nodes.
@@ -52,8 +54,3 @@ MAX_UNKNOWN_NODE_FRAME_BYTES: Final = (
 
 #: Redis generates hexadecimal IDs, but accepts any lowercase letter.
 NODE_ID_ALPHABET: Final = (string.digits + string.ascii_lowercase).encode()
-HOSTNAME_ALPHABET: Final = (string.digits + string.ascii_letters + "-.").encode()
-#: Allows IPv4 addresses, IPv6 addresses with a zone, and hostnames announced in place of an IP.
-IP_ALPHABET: Final = HOSTNAME_ALPHABET + b":_%"
-#: Characters allowed in auxiliary names and values, so that they can't corrupt a nodes.conf line.
-AUX_FIELD_ALPHABET: Final = HOSTNAME_ALPHABET + b"_/"

@@ -38,43 +38,28 @@ from ...gossip.protocol.signing import (
     should_sign_links,
 )
 from ...slots.address import Address
+from ..client.node_login import (
+    HANDSHAKE_LINE_BYTES_MAX,
+    LOGIN_AS_NEW_CLIENT,
+    LOGIN_AS_NODE,
+    USER_LOGIN_PREFIX,
+    NodeAuthError,
+    UnknownUserError,
+)
 from ..config import Config
 from ..data.propagation import encode_command
 from ..dispatch.acl.accounts import Accounts
 from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.context import NodeContext
-from ..dispatch.parts import NodeParts
 from ..dispatch.session import ClientFeature, Session
 from ..errors import SYNTAX_ERROR, CommandError
 from .cluster import Cluster
 from .replicas import find_member_at
 
 AUTH_KEYWORD: Final = b"CLUSTER-NODE"
-#: The limit for a greeting, and for each reply during the handshake.
-HANDSHAKE_LINE_BYTES_MAX: Final = 2048
-
-#: The logins that a link can request: all permissions, or those of a client that has just
-#: connected. See also `login_for_user`.
-LOGIN_AS_NODE: Final = b"node"
-LOGIN_AS_NEW_CLIENT: Final = b"new"
-_USER_LOGIN_PREFIX: Final = b"user:"
-
 _ACCEPTED_REPLY: Final = b"accepted"
 _NO_SUCH_USER: Final = b"no such user"
 _WARNING_INTERVAL_MS: Final = 60_000
-
-
-class NodeAuthError(ConnectionError):
-    """A peer didn't prove that it is the expected node, or it rejected this node's proof."""
-
-
-class UnknownUserError(NodeAuthError):
-    """The peer is the expected node, but the requested user is missing or disabled there."""
-
-
-def login_for_user(name: bytes) -> bytes:
-    """Return the login for a client whose password this node has verified."""
-    return _USER_LOGIN_PREFIX + name
 
 
 class Greeting(NamedTuple):
@@ -294,8 +279,8 @@ class NodeAuthentication:
         if login == LOGIN_AS_NEW_CLIENT:
             return True
         user = self._accounts.peer_node_user if login == LOGIN_AS_NODE else None
-        if login.startswith(_USER_LOGIN_PREFIX):
-            user = self._accounts.maybe_user(login.removeprefix(_USER_LOGIN_PREFIX))
+        if login.startswith(USER_LOGIN_PREFIX):
+            user = self._accounts.maybe_user(login.removeprefix(USER_LOGIN_PREFIX))
         if user is None or not user.is_enabled:
             return False
         session.acl_user, session.authenticated = user, True
@@ -311,12 +296,6 @@ class NodeAuthentication:
         allows_unsigned = accepts_link(self._config.cluster_secrets, is_signed=False)
         if not allows_unsigned and session.acl_user is not self._accounts.peer_node_user:
             raise CommandError(b"NOPERM Only a node that has the cluster-secret can do this")
-
-
-def node_auth_if_required(parts: NodeParts) -> NodeAuthentication | None:
-    """Return a node's `NodeAuthentication` if its links need the handshake, otherwise None."""
-    authentication = parts.get(NodeAuthentication)
-    return authentication if authentication is not None and authentication.is_required else None
 
 
 def _parse_nonce(text: bytes) -> bytes:

@@ -22,10 +22,9 @@ from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext
 from ..formats.rdb.writer import SLOT_RECORD_AUX_FIELD
 from ..persistence.status import Persistence
-from ..replication.cron import PING
+from ..replication.cron import PING, RECORD_COMMAND
 from ..replication.state import Replication
 
-RECORD_COMMAND: Final = [b"CLUSTER", b"SYNCSLOTS", b"RECORD"]
 _OWNER_COMMAND: Final = [b"CLUSTER", b"SYNCSLOTS", b"OWNER"]
 
 

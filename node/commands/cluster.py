@@ -3,9 +3,8 @@
 import re
 from typing import Final
 
-from ...gossip.model import commands as ask
 from ..callbacks import do_nothing
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, ask
 from ..config.syntax import decode_lossless
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.checks import ClusterAwareClient

@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from ...gossip.model.commands import Done, Refused, Request
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, ask
 from ..dispatch.session import ClientKind, Session
 from ..errors import CommandError
 from ..resp.encoder import OK, integer, simple_string
@@ -14,14 +13,14 @@ CLUSTER_TOPOLOGY_FLAGS: Final = "loading stale"
 CLUSTER_ADMIN_FLAGS: Final = "admin no_async_loading stale"
 
 
-def execute_cluster_request(session: Session, request: Request, cluster: Cluster) -> bytes:
+def execute_cluster_request(session: Session, request: "ask.Request", cluster: Cluster) -> bytes:
     """Run a request in the gossip core and return the encoded reply."""
     answer = cluster.run_command(request)
-    if isinstance(answer, Refused):
+    if isinstance(answer, ask.Refused):
         raise CommandError(b"ERR " + answer.error_message.encode())
     if cluster.planning is not None and session.kind is not ClientKind.MASTER:
         cluster.planning.on_manual_change(request)
-    value = answer.value if isinstance(answer, Done) else None
+    value = answer.value if isinstance(answer, ask.Done) else None
     if value is None:
         return OK
     return integer(value) if isinstance(value, int) else simple_string(value.encode())

@@ -1,7 +1,8 @@
 """The CLUSTER subcommands for self-managing clusters (`cluster-join`)."""
 
-from ..cluster.cluster import Cluster
-from ..cluster.interfaces import Planning
+from typing import TYPE_CHECKING
+
+from ..cluster_mode import Cluster
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import Session
@@ -9,10 +10,13 @@ from ..errors import SYNTAX_ERROR, CommandError
 from ..resp.encoder import OK
 from .cluster_requests import CLUSTER_TOPOLOGY_FLAGS
 
+if TYPE_CHECKING:
+    from ..cluster.interfaces import Planning
+
 command = command_group("cluster")
 
 
-def _require_planner(cluster: Cluster) -> Planning:
+def _require_planner(cluster: Cluster) -> "Planning":
     if cluster.planning is None:
         raise CommandError(b"ERR This node was started without cluster-join, so it has no plan")
     return cluster.planning

@@ -3,11 +3,10 @@
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
-from ...gossip.model import commands as ask
 from ...slots.hashing import SLOT_COUNT, key_slot
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, OpenSlotWaits, SlotMigrationCoordinator, ask
 from ..config.syntax import decode_lossless
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.chore_waits import ChoreWait
@@ -25,10 +24,6 @@ from ..errors import (
     wrong_arity,
 )
 from ..features.blocking import parse_milliseconds_timeout
-from ..migration.atomic.checks import check_can_open_slot
-from ..migration.atomic.coordinator import SlotMigrationCoordinator
-from ..migration.atomic.jobs import STEP_RETRY_TIMEOUT_MS
-from ..migration.key_by_key.open_slots import OpenSlotWaits
 from ..replication.state import Replication
 from ..resp.encoder import OK, bulk, bulk_array, integer
 from ..values.numbers import parse_integer
@@ -45,7 +40,9 @@ from .cluster_requests import (
 _REPLICA_ACK_TIMEOUT_MS: Final = 2000
 #: Returns the values of a metric for some slots, in the same order.
 _SlotMetricFunction = Callable[[Sequence[int]], Iterable[int]]
-_SetSlotRequest = ask.SetSlotStable | ask.SetSlotMigrating | ask.SetSlotImporting | ask.SetSlotNode
+_SetSlotRequest: TypeAlias = (
+    "ask.SetSlotStable | ask.SetSlotMigrating | ask.SetSlotImporting | ask.SetSlotNode"
+)
 
 
 @command("CLUSTER KEYSLOT key:string", CLUSTER_TOPOLOGY_FLAGS)
@@ -309,6 +306,9 @@ def cluster_setslot(
     session: Session, args: list[bytes], cluster: Cluster, parts: NodeParts
 ) -> bytes:
     """Marks a slot as migrating or importing, sets its owner, or clears the marks."""
+    from ..migration.atomic.checks import check_can_open_slot
+    from ..migration.atomic.jobs import STEP_RETRY_TIMEOUT_MS
+
     if cluster.my_primary_id is not None:
         raise CommandError(b"ERR Please use SETSLOT only with masters.")
     request, timeout_ms = _parse_setslot(session, args)

@@ -1,12 +1,9 @@
 """CLUSTER subcommands that report this node's view of the cluster."""
 
-from ...gossip import views
-from ...gossip.model import commands as ask
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, MigrationTasks, ask, views
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import CommandError
-from ..migration.atomic.tasks import MigrationTasks
 from ..resp.encoder import bulk, bulk_array
 from .cluster_requests import CLUSTER_TOPOLOGY_FLAGS, decode_node_id, execute_cluster_request
 

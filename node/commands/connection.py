@@ -1,6 +1,6 @@
 """Connection commands: authentication, protocol and database selection, PING and QUIT."""
 
-from ..cluster.authentication import NodeAuthentication
+from ..cluster_mode import NodeAuthentication
 from ..core import in_core
 from ..core.call.call import Call, parse_int_or_raise
 from ..dispatch.acl.accounts import Accounts

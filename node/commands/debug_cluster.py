@@ -2,9 +2,7 @@
 
 from typing import Final
 
-from ...gossip.model.commands import CloseLinkOnPacketDrop, DropPacketTypes, KillLinks
-from ...gossip.protocol.messages import MessageType
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, ask
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.parts import NodeParts
 from ..dispatch.session import Session
@@ -19,13 +17,15 @@ _LINK_DIRECTIONS: Final = (b"TO", b"FROM", b"ALL")
 
 def debug_drop_packet_filter(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
     """Handle DEBUG DROP-CLUSTER-PACKET-FILTER. -1 drops nothing; -2 drops all (Valkey)."""
+    from ...gossip.protocol.messages import MessageType
+
     number = parse_int_or_raise(args[2])
     types = set(MessageType) if number == _ALL_PACKET_TYPES else {number}
     cluster = parts.get(Cluster)
     if cluster is None:
         return OK
     return execute_cluster_request(
-        session, DropPacketTypes(frozenset(int(kind) for kind in types)), cluster
+        session, ask.DropPacketTypes(frozenset(int(kind) for kind in types)), cluster
     )
 
 
@@ -35,7 +35,7 @@ def debug_close_link_on_drop(session: Session, args: list[bytes], parts: NodePar
     if cluster is None:
         return OK
     return execute_cluster_request(
-        session, CloseLinkOnPacketDrop(bool(parse_integer(args[2]))), cluster
+        session, ask.CloseLinkOnPacketDrop(bool(parse_integer(args[2]))), cluster
     )
 
 
@@ -50,7 +50,7 @@ def debug_clusterlink_kill(session: Session, args: list[bytes], parts: NodeParts
     direction = args[3].upper()
     if args[2].upper() != b"KILL" or direction not in _LINK_DIRECTIONS:
         raise CommandError(b"ERR Unknown direction %b" % args[3])
-    request = KillLinks(
+    request = ask.KillLinks(
         node_id, kills_outbound=direction != b"FROM", kills_inbound=direction != b"TO"
     )
     return execute_cluster_request(session, request, cluster)

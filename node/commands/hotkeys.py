@@ -4,7 +4,7 @@ from typing import Final
 
 from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session

@@ -7,9 +7,8 @@ both are propagated to replicas like writes.
 
 from collections.abc import Sized
 
-from ...gossip.model.commands import PublishToNodes
 from ...slots.keyspec import key_range_spec, single_key_spec
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, ask
 from ..core import Subscriptions, in_core, publish_message
 from ..core.call.call import Call, slice_to_bytes
 from ..dispatch.clients import NoReply
@@ -154,7 +153,7 @@ def spublish(session: Session, args: list[bytes], parts: NodeParts, pubsub: PubS
     if cluster is None:
         session.db.effects.propagate_instead(session.db.index, args)
     else:
-        cluster.run_command(PublishToNodes(args[1], args[2], True))
+        cluster.run_command(ask.PublishToNodes(args[1], args[2], True))
     return integer(count)
 
 

@@ -2,14 +2,11 @@
 
 from typing import Final
 
-from ...gossip.model.nodes_conf import is_node_id
-from ..cluster.authentication import NodeAuthentication
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, NodeAuthentication, ShardLinks
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import ClientKind, Session
-from ..durable.links import ShardLinks
 from ..errors import LOADING, MUST_BE_POSITIVE, NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
 from ..features.blocking import parse_milliseconds_timeout
 from ..observe.replication_section import role_reply
@@ -216,6 +213,8 @@ def replconf(
             # Take the major version from a string such as 9.1.2. Other formats are ignored.
             peer.valkey_major_version = parse_integer(value.partition(b".")[0]) or 0
         elif name == b"set-cluster-node-id":
+            from ...gossip.model.nodes_conf import is_node_id
+
             node_id = decode_node_id(value)
             peer.cluster_node_id = node_id if is_node_id(node_id) else ""
         elif name == b"rdb-only":

@@ -3,6 +3,7 @@
 from typing import Final
 
 from ...slots.keyspec import single_key_spec
+from ..cluster_mode import OpenSlotWaits
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.parts import NodeParts
@@ -25,7 +26,6 @@ from ..formats.rdb import (
     is_readable_by_redis_7_0,
 )
 from ..formats.rewriting import commands_to_replace_key
-from ..migration.key_by_key.open_slots import OpenSlotWaits
 from ..migration.key_by_key.transfers import DISCARD_OPTION, SETTLE_OPTION
 from ..resp.encoder import OK, bulk
 from ..values.numbers import INTEGER_MAXIMUM

@@ -3,19 +3,13 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ...gossip.durable.encoding import parse_id
-from ...gossip.model.commands import RecordOwnerFromPrimary
 from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster, MigrationTasks, SlotMigrationCoordinator, ask
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import Command, Flag, command, since
 from ..dispatch.session import ClientKind, Session
 from ..errors import SYNTAX_ERROR, CommandError, wrong_arity
-from ..migration.atomic.checks import try_again_error
-from ..migration.atomic.coordinator import SlotMigrationCoordinator
-from ..migration.atomic.durable_handover import DURABILITY_MISMATCH_MESSAGE
-from ..migration.atomic.tasks import MigrationTasks
 from ..replication.state import Replication
 from ..replication.waiting import HEALTHY_REPLICA_IDLE_MAX_MS
 from ..resp.encoder import OK, bulk, integer
@@ -269,6 +263,8 @@ def _syncslots_export(
     session: Session, args: list[bytes], cluster: Cluster, tasks: MigrationTasks
 ) -> bytes:
     """Start the export that a target node requested for CLUSTER MIGRATION IMPORT."""
+    from ...gossip.durable.encoding import parse_id
+
     names, ranges = _parse_syncslots_args(args)
     try:
         # Validate the names now: they are written to a durable shard's log, and its members reject
@@ -287,6 +283,8 @@ def _syncslots_export(
 def _syncslots_establish(
     session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
+    from ..migration.atomic.durable_handover import DURABILITY_MISMATCH_MESSAGE
+
     names, ranges = _parse_syncslots_args(args)
     source_id = names.get(b"SOURCE")
     if source_id is None:
@@ -332,6 +330,9 @@ def _syncslots_prepare(
     session: Session, args: list[bytes], cluster: Cluster, slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     """Reply with this node's shard ID once the shard is ready for an offer."""
+    from ..migration.atomic.checks import try_again_error
+    from ..migration.atomic.durable_handover import DURABILITY_MISMATCH_MESSAGE
+
     if cluster.durable_shard.is_durable_mode_on:
         raise CommandError(f"ERR {DURABILITY_MISMATCH_MESSAGE}".encode())
     if (reason := slot_migration.prepare_import(session)) is not None:
@@ -371,7 +372,7 @@ def _syncslots_new_owner(session: Session, args: list[bytes], cluster: Cluster) 
         slots = SlotSet.of_text(args[5].decode("ascii"))
     except ValueError:
         raise SYNTAX_ERROR from None
-    request = RecordOwnerFromPrimary(slots.mask, args[3].decode("latin-1"), epoch)
+    request = ask.RecordOwnerFromPrimary(slots.mask, args[3].decode("latin-1"), epoch)
     return execute_cluster_request(session, request, cluster)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ...gossip.protocol import limits
+from ...slots.address import AUX_FIELD_ALPHABET, IP_ALPHABET, IP_FIELD_BYTES, MAX_NAME_CHARS
 from ...slots.hashing import REPLICAS_MAX, SHARDS_MAX
 from .directive import Directive, DirectiveSection, Trait
 from .kinds import (
@@ -29,10 +29,10 @@ _BACKLOG_MIN_BYTES: Final = 16 * 1024
 _PATH_SPACES_OR_QUOTES_ERROR: Final = "the path must not contain spaces or quotes"
 _HOSTNAME_LENGTH_MAX: Final = 256
 _HOSTNAME_PATTERN: Final = re.compile(r"[A-Za-z0-9.-]*")
-_NODE_NAME_PATTERN: Final = re.compile(f"[{re.escape(limits.AUX_FIELD_ALPHABET.decode())}]*")
-_ADDRESS_LENGTH_MAX: Final = limits.IP_FIELD_BYTES - 1
+_NODE_NAME_PATTERN: Final = re.compile(f"[{re.escape(AUX_FIELD_ALPHABET.decode())}]*")
+_ADDRESS_LENGTH_MAX: Final = IP_FIELD_BYTES - 1
 _ADDRESS_PATTERN: Final = re.compile(
-    f"[{re.escape(limits.IP_ALPHABET.decode())}]{{0,{_ADDRESS_LENGTH_MAX}}}"
+    f"[{re.escape(IP_ALPHABET.decode())}]{{0,{_ADDRESS_LENGTH_MAX}}}"
 )
 #: The defaults that `cluster-join` changes.
 DEFAULTS_CHANGED_BY_CLUSTER_JOIN: Final = {
@@ -64,8 +64,8 @@ def _validate_node_name(name: str | None) -> str | None:
     """
     if name is None:
         return None
-    if len(name) > limits.MAX_NAME_CHARS:
-        return f"Announced human node name must be at most {limits.MAX_NAME_CHARS} characters"
+    if len(name) > MAX_NAME_CHARS:
+        return f"Announced human node name must be at most {MAX_NAME_CHARS} characters"
     if _NODE_NAME_PATTERN.fullmatch(name) is None:
         return (
             "Announced human node name contained invalid character: it may only contain "

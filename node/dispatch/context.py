@@ -2,9 +2,8 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from ...gossip.model.events import AssertionFailed
 from ...slots.randomness import RandomGenerator
 from ...slots.slotset import SlotSet
 from ..config import Config
@@ -20,6 +19,9 @@ from ..data.load_compression import LoadCompressor
 from ..data.refresh import add_refresh_chore
 from ..protocol_events import Observers
 from .request_stats import RequestStats
+
+if TYPE_CHECKING:
+    from ...gossip.model.events import AssertionFailed
 
 
 class Log(Protocol):
@@ -78,7 +80,7 @@ class NodeContext:
         self.chores.record_latency = self.request_stats.latency.record_duration
         self.observers = Observers()
 
-    def report_failed_assertion(self, event: AssertionFailed) -> None:
+    def report_failed_assertion(self, event: "AssertionFailed") -> None:
         """Log and count an action that this node refused because it would break the protocol."""
         self.request_stats.failed_assertions += 1
         self.log.warning(

@@ -5,7 +5,8 @@ A command or an INFO section declares the parts that it needs as parameters:
     @command("PUBLISH", ...)
     def publish(session: Session, args: list[bytes], pubsub: PubSub) -> bytes: ...
 
-Parts are looked up by type, once, when the node is built.
+Parts are looked up once, when the node is built. Only the name of a type counts, so that a
+standalone server can use the stand-ins in `cluster_mode.py`.
 """
 
 from collections.abc import Callable
@@ -31,6 +32,11 @@ def _parameter_types(function: Callable[..., object], skip_count: int) -> dict[s
     return {name: function.__annotations__[name] for name in names}
 
 
+def _name_of(annotation: object) -> str:
+    """Return the name of a class, or an empty string for an annotation such as `int | None`."""
+    return getattr(annotation, "__name__", "")
+
+
 class HandlerFactoryUsingParts:
     """A placeholder for a function that `make` creates from a node's parts when it's bound."""
 
@@ -45,16 +51,18 @@ class NodeParts:
     """The parts of one node."""
 
     def __init__(self) -> None:
-        self._by_type: dict[type, object] = {NodeParts: self}
+        self._by_name: dict[str, object] = {NodeParts.__name__: self}
 
     def add(self, part: T, kind: type | None = None) -> T:
         """Register a part under its type, or under the Protocol `kind`."""
-        self._by_type[kind or type(part)] = part
+        name = (kind or type(part)).__name__
+        assert name not in self._by_name, f"two parts are named {name}"
+        self._by_name[name] = part
         return part
 
     def get(self, part_type: type[T]) -> T | None:
         """Return the part of the given type, or None if the node doesn't have one."""
-        return cast("T | None", self._by_type.get(part_type))
+        return cast("T | None", self._by_name.get(part_type.__name__))
 
     def __getitem__(self, part_type: type[T]) -> T:
         part = self.get(part_type)
@@ -66,10 +74,9 @@ class NodeParts:
         """Create an object whose constructor takes parts first, and then `rest`."""
         init = part_type.__init__
         names = init.__code__.co_varnames[1 : init.__code__.co_argcount]
-        part_types = takewhile(
-            self._by_type.__contains__, map(init.__annotations__.__getitem__, names)
-        )
-        return part_type(*map(self._by_type.__getitem__, part_types), *rest)
+        type_names = (_name_of(init.__annotations__[name]) for name in names)
+        part_names = takewhile(self._by_name.__contains__, type_names)
+        return part_type(*map(self._by_name.__getitem__, part_names), *rest)
 
     def call_with_parts(self, function: Callable[..., T]) -> T:
         """Call a function that takes only parts as parameters."""
@@ -84,9 +91,8 @@ class NodeParts:
         part_types = _parameter_types(function, skip_count)
         if not part_types:
             return function
-        by_type = self._by_type
-        parts = {name: by_type[kind] for name, kind in part_types.items() if kind in by_type}
-        if len(parts) == len(part_types):
+        parts = {name: self._by_name.get(_name_of(kind)) for name, kind in part_types.items()}
+        if all(part is not None for part in parts.values()):
             return partial(function, **parts)
 
         def call_in_cluster(*args: Any) -> T:

@@ -1,7 +1,6 @@
 """Health checks: whether a node can serve requests (`/health`) and is in sync (`/ready`)."""
 
-from ...gossip.model.failover_state import Phase
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
 from ..replication.readiness import CANNOT_SAVE_REASON, LOADING_REASON, ReadinessInputs
@@ -41,6 +40,8 @@ def collect_readiness_state(
     )
     if cluster is None:
         return found
+    from ...gossip.model.failover_state import Phase
+
     state, shard, planning = cluster.core.view, cluster.durable_shard, cluster.planning
     primary = state.primary_of(state.myself) or state.myself
     phase = state.availability.phase if primary is state.myself else Phase.SERVING

@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
+from ..cluster_mode import ShardLinks
 from ..config.kinds import AutoComputedSize
 from ..dispatch.context import NodeContext
 from ..dispatch.parts import NodeParts
-from ..durable.links import ShardLinks
 from ..replication.replica import LinkState
 from ..replication.state import Replication
 from ..resp.encoder import array, bulk, integer

@@ -8,7 +8,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster
 from ..config.kinds import AutoComputedSize
 from ..core import IS_COMPILED, TTL_OVERHEAD_BYTES, PageStats, page_stats
 from ..data.database import Database

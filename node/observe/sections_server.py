@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from ..cluster.cluster import Cluster
+from ..cluster_mode import Cluster
 from ..core import IS_COMPILED, Loop
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext

@@ -10,6 +10,8 @@ from .primary import ConnectedReplica, ReplicaState, ReplicationInterface
 from .sizing import StreamSizing
 
 PING: Final = encode_command((b"PING",))
+#: Carries a shard's slot record in the stream; see `cluster/record_stream.py`.
+RECORD_COMMAND: Final = [b"CLUSTER", b"SYNCSLOTS", b"RECORD"]
 _KEEPALIVE_INTERVAL_MS: Final = 1000
 #: Pauses during which pings are suspended, because the offset must not change while a replica
 #: catches up. CLIENT PAUSE isn't included: without pings, replicas would consider the primary lost.

@@ -12,7 +12,6 @@ from ..machine import Machine
 from ..platforms import polling, sockets
 from .clients.dataplane import DataPlane
 from .clients.listeners import HTTP_CONNECTIONS_MAX, CannotListenError, open_tcp_listeners
-from .cluster.bus import UNIDENTIFIED_LINKS_MAX
 from .system.config_files import DiskFiles, replace_file
 from .system.log import RedisLog
 
@@ -129,6 +128,8 @@ def reserved_descriptors(machine: Machine) -> int:
     )
     if machine.cluster is None:
         return reserved
+    from .cluster.bus import UNIDENTIFIED_LINKS_MAX
+
     members = len(machine.cluster.core.view.nodes)
     return reserved + UNIDENTIFIED_LINKS_MAX + _BUS_LINKS_PER_MEMBER * members
 
@@ -145,6 +146,8 @@ def fit_clients_to_descriptor_limit(requested: int, reserved: int) -> int:
 
 def max_unidentified_bus_links(machine: Machine) -> int:
     """Return how many unidentified bus links fit in the remaining descriptors."""
+    from .cluster.bus import UNIDENTIFIED_LINKS_MAX
+
     assert machine.cluster is not None
     requested = machine.config.maxclients + reserved_descriptors(machine)
     left = UNIDENTIFIED_LINKS_MAX - (requested - sockets.raise_descriptor_limit(requested))

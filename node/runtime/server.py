@@ -8,16 +8,12 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
-from ...gossip.model.config import TICK_MS
 from ...slots.randomness import RandomGenerator
 from ..client.topology import Topology
-from ..cluster.cluster import Cluster
-from ..cluster.options import bus_port
+from ..cluster_mode import Cluster, gossip_config
 from ..config import Config
 from ..core import IS_COMPILED
 from ..dispatch.context import NodeContext
-from ..durable.ports import ShardRuntime
-from ..durable.storage import DurableModeRequiredError
 from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
 from ..extensions.work import SuspendedCommands
@@ -38,7 +34,6 @@ from .clients.listeners import (
 )
 from .clients.login_queue import drop_stalled_login
 from .clients.tls_listener import TlsServer
-from .cluster.bus import Bus
 from .extensions.files import load_extensions
 from .extensions.imports import import_with_heartbeats
 from .extensions.source_process import SourceWorkerSupervisor
@@ -51,7 +46,6 @@ from .live_settings import (
     reserved_descriptors,
 )
 from .migration.key_transfer import KeySender
-from .migration.slot_transfer import SlotSender
 from .persistence.persistence import ServerPersistence
 from .persistence.snapshots import temporary_snapshot_path
 from .replication.full_sync_sender import FullSyncSender
@@ -62,18 +56,20 @@ from .system.disk import Disk
 from .system.garbage import YoungGenerationCollector
 from .system.log import RedisLog
 from .system.memory import MemoryMonitor
-from .system.nodes_file import NodesFile, NodesFileError
-from .system.position_file import AofPositionFile
 from .system.process_info import SystemProcess
 from .system.reloading import CredentialReloader
 from .system.threads import WorkerThreadPool
 
 if TYPE_CHECKING:
+    from .cluster.bus import Bus
     from .forwarding.forwarding import Forwarder
     from .http.port import HttpPort
+    from .migration.slot_transfer import SlotSender
 
 _PORT_MAX: Final = 65_535
 
+#: How often to check whether loading has finished, and the memory usage if it has a limit.
+_POLL_INTERVAL_S: Final = 0.1
 #: A shorter tick during shutdown, because writes are blocked while a primary hands over.
 _SHUTDOWN_TICK_S: Final = 0.01
 
@@ -217,6 +213,15 @@ class Server:
 
     def _set_up_cluster_bus(self) -> None:
         """Read nodes.conf, bind the bus port, start the gossip core; raises CannotListenError."""
+        # A standalone server never imports these modules; see `node/cluster_mode.py`.
+        from ..cluster.options import bus_port
+        from ..durable.ports import ShardRuntime
+        from ..durable.storage import DurableModeRequiredError
+        from .cluster.bus import Bus
+        from .migration.slot_transfer import SlotSender
+        from .system.nodes_file import NodesFile, NodesFileError
+        from .system.position_file import AofPositionFile
+
         port = bus_port(self.config)
         if port > _PORT_MAX:
             raise CannotListenError(
@@ -389,7 +394,7 @@ class Server:
     async def _run_replica_link(self) -> None:
         """Follow a primary, after the node's own data has been loaded."""
         while self.machine.loading.is_active:  # noqa: ASYNC110
-            await trio.sleep(TICK_MS / 1000)
+            await trio.sleep(_POLL_INTERVAL_S)
         replication, requested = self.machine.replication, self.config.replicaof
         if requested is not None:
             replication.replicate_from(requested.host, requested.port)
@@ -480,10 +485,10 @@ class Server:
         while True:
             machine_due_s = min(machine_due_s, next_tick_s(self._machine_tick_interval_s()))
             if machine.cluster is not None:
-                cluster_due_s = min(cluster_due_s, next_tick_s(TICK_MS / 1000))
+                cluster_due_s = min(cluster_due_s, next_tick_s(gossip_config.TICK_MS / 1000))
             # Without a limit, the memory monitor only returns free memory to the system.
             has_limit = machine.parts[MemoryLimit].maxmemory_bytes
-            memory_due_s = min(memory_due_s, next_tick_s(TICK_MS / 1000 if has_limit else 1))
+            memory_due_s = min(memory_due_s, next_tick_s(_POLL_INTERVAL_S if has_limit else 1))
             await trio.sleep_until(min(machine_due_s, cluster_due_s, memory_due_s))
             now_s = trio.current_time()
             if machine.cluster is not None and now_s >= cluster_due_s:
@@ -518,7 +523,9 @@ class Server:
         sleep = trio.CancelScope()
         cluster.durable_shard.set_tick_scheduler(lambda: sleep.cancel())
         while True:
-            interval_ms = min(TICK_MS, max(10, self.config.cluster_node_timeout // 16))
+            interval_ms = min(
+                gossip_config.TICK_MS, max(10, self.config.cluster_node_timeout // 16)
+            )
             is_on = cluster.durable_shard.is_durable_mode_on
             with sleep:
                 await trio.sleep_until(next_tick_s(interval_ms / 1000) if is_on else inf)

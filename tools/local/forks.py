@@ -4,18 +4,30 @@ python -m clustrio.tools.local.forks  (the fork server; see `node/platforms/laun
 """
 
 import gc
+from importlib import import_module
 from typing import Final
 
 from ...node.platforms import launching
 
 FORK_SERVER_MODULE: Final = "clustrio.tools.local.forks"
+#: The I/O code that a node would otherwise import when it enables cluster mode.
+_CLUSTER_MODULES: Final = (
+    "clustrio.node.runtime.cluster.bus",
+    "clustrio.node.runtime.migration.slot_transfer",
+    "clustrio.node.runtime.system.position_file",
+    "clustrio.tools.observe.reports",
+)
 #: The fork server of the current process.
 shared_fork_server: Final = launching.ForkServer(FORK_SERVER_MODULE)
 
 
 def main() -> None:
+    from ...node.cluster_mode import preload_cluster_code
     from .node_server import EmbeddableServer
 
+    preload_cluster_code()
+    for name in _CLUSTER_MODULES:
+        import_module(name)
     # The first Machine in a process builds the command tables.
     EmbeddableServer((), "", own_process=False).plane.close_all()
     gc.collect()

@@ -12,11 +12,10 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from operator import attrgetter
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ...gossip.serving.availability import skip_startup_delay
 from ...node.config import Config
 from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag
@@ -34,9 +33,11 @@ from ...node.runtime.system.config_files import DiskFiles
 from ...node.runtime.system.disk import Disk
 from ...node.runtime.system.log import RedisLog
 from ...node.scripting.running import RunningScript
-from ..observe.reports import EventReporter
 from .errors import LocalServerError
 from .interception import ScriptedReplies
+
+if TYPE_CHECKING:
+    from ..observe.reports import EventReporter
 
 _COMMANDS_RUN_ON_RESET: Final = (
     b"FLUSHALL SYNC",
@@ -205,8 +206,12 @@ class EmbeddableServer(Server):
         self.script = ScriptedReplies(self.machine, _disconnect)
         cluster = self.machine.cluster
         if is_fresh and cluster is not None:
+            from ...gossip.serving.availability import skip_startup_delay
+
             skip_startup_delay(cluster.core.state, int(monotonic() * 1000))
         if reports and cluster is not None:
+            from ..observe.reports import EventReporter
+
             self._event_reporter = EventReporter(reports, cluster.core.node_id)
             self.machine.observers.append(self._event_reporter.report)
 

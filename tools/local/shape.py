@@ -9,16 +9,17 @@ import random
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
 
-from ...gossip.model.nodes_conf import StoredCluster, StoredNode, encode_nodes_conf
-from ...gossip.protocol.messages import NodeFlag
 from .directories import LOG_FILE
 from .errors import LocalServerError
 from .ports import HOST as HOST
 from .ports import Ports as Ports
+
+if TYPE_CHECKING:
+    from ...gossip.model.nodes_conf import StoredNode
 
 SLOT_COUNT: Final = 16_384
 NODES_CONF_FILE: Final = "nodes.conf"
@@ -142,12 +143,18 @@ def write_nodes_conf(plans: Sequence[NodePlan], *, is_formed: bool) -> None:
 
 def initial_nodes_conf(plans: Sequence[NodePlan], own_index: int) -> bytes:
     """Return the contents of a node's initial nodes.conf."""
+    # `Server` also uses this module, and must not import the cluster code.
+    from ...gossip.model.nodes_conf import StoredCluster, encode_nodes_conf
+
     stored = tuple(_nodes_conf_entry(plan, plans, is_own=plan.index == own_index) for plan in plans)
     epoch = max(plan.config_epoch for plan in plans)
     return encode_nodes_conf(StoredCluster(stored, current_epoch=epoch, last_vote_epoch=0))
 
 
-def _nodes_conf_entry(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> StoredNode:
+def _nodes_conf_entry(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> "StoredNode":
+    from ...gossip.model.nodes_conf import StoredNode
+    from ...gossip.protocol.messages import NodeFlag
+
     flags = NodeFlag.REPLICA if plan.is_replica else NodeFlag.PRIMARY
     mask = ((1 << len(plan.slots)) - 1) << plan.slots.start
     primary = None if plan.primary_index is None else plans[plan.primary_index].node_id

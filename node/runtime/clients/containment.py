@@ -13,7 +13,6 @@ from typing import Final
 
 import trio
 
-from ....gossip.model.events import AssertionFailed
 from ...dispatch.context import Log
 from ...dispatch.session import Session
 from ...protocol_events import Observers, ProtocolEvent
@@ -60,6 +59,8 @@ def stop_on_failed_assertions(observers: Observers) -> None:
     """Make a failed assertion stop the node, if bugs are fatal."""
 
     def stop(event: ProtocolEvent) -> None:
+        from ....gossip.model.events import AssertionFailed
+
         if isinstance(event, AssertionFailed):
             raise FailedAssertionError(event.rule)
 

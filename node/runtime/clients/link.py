@@ -1,26 +1,25 @@
 """An outgoing client connection to another node."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING
 
 import trio
 
 from ....slots.address import Address
 from ...client.channel import Channel, Command, PipelineReplies, Reply
-from ...cluster.authentication import (
-    HANDSHAKE_LINE_BYTES_MAX,
-    LOGIN_AS_NEW_CLIENT,
-    OutboundHandshake,
-    login_for_user,
-    node_auth_if_required,
-)
+from ...client.node_login import HANDSHAKE_LINE_BYTES_MAX, LOGIN_AS_NEW_CLIENT, login_for_user
+from ...cluster_mode import node_auth_if_required
 from ...dispatch.acl.accounts import Accounts
 from ...dispatch.parts import NodeParts
 from ...platforms import sockets
 from ..system.tls import TlsContexts, wrap_outgoing
 
+if TYPE_CHECKING:
+    from ...cluster.authentication import OutboundHandshake
+
 
 async def authenticate_with_cluster_secret(
-    stream: trio.abc.Stream, introduction: OutboundHandshake
+    stream: trio.abc.Stream, introduction: "OutboundHandshake"
 ) -> None:
     """Perform the handshake for `cluster-secret` on a new connection, and close it on failure.
 
@@ -36,7 +35,7 @@ async def authenticate_with_cluster_secret(
 async def exchange_proofs(
     send: Callable[[bytes], Awaitable[None]],
     receive: Callable[[int], Awaitable[bytes | bytearray]],
-    introduction: OutboundHandshake,
+    introduction: "OutboundHandshake",
 ) -> None:
     """Like `authenticate_with_cluster_secret`, but for any kind of connection, which stays open."""
     request = introduction.first_request()
@@ -85,7 +84,7 @@ class Link:
     @classmethod
     async def connect_authenticated(
         cls,
-        introduction: OutboundHandshake,
+        introduction: "OutboundHandshake",
         contexts: TlsContexts | None,
         channel: Channel | None = None,
     ) -> "Link":

@@ -11,7 +11,8 @@ import trio
 
 from ....slots.address import Address
 from ...client.channel import Reply
-from ...cluster.authentication import LOGIN_AS_NODE, node_auth_if_required
+from ...client.node_login import LOGIN_AS_NODE
+from ...cluster_mode import node_auth_if_required
 from ...dispatch.acl.accounts import Accounts
 from ...dispatch.session import Session
 from ...errors import CommandError

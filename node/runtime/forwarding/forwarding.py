@@ -27,9 +27,9 @@ from ...client.cluster_request import (
     group_by_address,
     parse_redirect,
 )
+from ...client.node_login import UnknownUserError
 from ...client.raw import RawReader, encode_error
 from ...client.topology import Topology
-from ...cluster.authentication import UnknownUserError
 from ...dispatch import registry
 from ...dispatch.acl.accounts import Credentials
 from ...dispatch.checks import SCRIPT_ERROR_MARK_HELLO_FIELD, CheckStep

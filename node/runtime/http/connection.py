@@ -15,7 +15,7 @@ from attrs import evolve
 
 from ....slots.address import Address
 from ...client.channel import Command, Reply, encode
-from ...cluster.authentication import UnknownUserError
+from ...client.node_login import UnknownUserError
 from ...dispatch.parts import NodeParts
 from ...dispatch.session import Session
 from ...errors import NO_AUTH, WRONG_PASSWORD

@@ -10,16 +10,14 @@ transfer, which could overwrite newer values long after the migration has finish
 
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from ....gossip.ownership.epoch_reservations import check_is_serving
 from ....slots.address import Address
 from ....slots.hashing import key_slot
-from ...cluster.authentication import LOGIN_AS_NEW_CLIENT, NodeAuthError, node_auth_if_required
-from ...cluster.replicas import find_member_at
-from ...cluster.settling import copied_keys_timeout_ms
+from ...client.node_login import LOGIN_AS_NEW_CLIENT, NodeAuthError
+from ...cluster_mode import node_auth_if_required
 from ...errors import CommandError
 from ...machine import Machine
 from ...migration.key_by_key.transfers import (
@@ -36,6 +34,9 @@ from ..clients.dataplane import DataPlane
 from ..clients.link import authenticate_with_cluster_secret
 from ..system.clock import update_clock
 from ..system.tls import TlsContexts, dial
+
+if TYPE_CHECKING:
+    from ....gossip.model.state import Node
 
 _CONNECTION_CACHE_TTL_S: Final = 10.0
 _CACHED_CONNECTIONS_MAX: Final = 64
@@ -130,7 +131,7 @@ class KeySender:
         """Start a transfer."""
         cluster, slot = self._machine.cluster, key_slot(transfer.keys[0])
         if cluster and cluster.routing_state.table.is_migrating_or_importing(slot):
-            node = find_member_at(cluster.core.view, transfer.host, transfer.port)
+            node = self._member_at(transfer)
             is_other_server = node and node.replied_to_us_at and not node.supports_data_history
             transfer.is_in_open_slot = not transfer.is_copy
             transfer.settles_on_target = not (transfer.is_copy or is_other_server)
@@ -200,8 +201,19 @@ class KeySender:
     def _check_is_serving(self, transfer: KeyTransfer) -> None:
         """Fail if this node may be replaced, since the target trusts every new connection."""
         cluster = self._machine.cluster
-        if cluster and transfer.is_in_open_slot and check_is_serving(cluster.core.view):
-            raise _TransferError(WRITE_ERROR, may_retry=False)
+        if cluster and transfer.is_in_open_slot:
+            from ....gossip.ownership.epoch_reservations import check_is_serving
+
+            if check_is_serving(cluster.core.view):
+                raise _TransferError(WRITE_ERROR, may_retry=False)
+
+    def _member_at(self, transfer: KeyTransfer) -> "Node | None":
+        """Return the member of this node's cluster that is the target, if there is one."""
+        if self._machine.cluster is None:
+            return None
+        from ...cluster.replicas import find_member_at
+
+        return find_member_at(self._machine.cluster.core.view, transfer.host, transfer.port)
 
     def _new_migrate_exchange(
         self, transfer: KeyTransfer, selected_db: int | None
@@ -225,9 +237,8 @@ class KeySender:
 
         Tools pass the port from CLUSTER NODES, which depends on whether the tool itself uses TLS.
         """
-        cluster, host, port = self._machine.cluster, transfer.host, transfer.port
-        node = None if cluster is None else find_member_at(cluster.core.view, host, port)
-        return Address(host, port if node is None else node.port)
+        node = self._member_at(transfer)
+        return Address(transfer.host, transfer.port if node is None else node.port)
 
     async def _connect(self, transfer: KeyTransfer) -> _Connection:
         timeout_s = transfer.timeout_ms / 1000
@@ -272,8 +283,11 @@ class KeySender:
 
     def _grace_s(self, transfer: KeyTransfer) -> float:
         """Return how long to continue after a timeout, which would leave the keys on both nodes."""
-        is_open = transfer.is_in_open_slot
-        return copied_keys_timeout_ms(self._machine.config) / 1000 + 1 if is_open else 0
+        if transfer.is_in_open_slot:
+            from ...cluster.settling import copied_keys_timeout_ms
+
+            return copied_keys_timeout_ms(self._machine.config) / 1000 + 1
+        return 0
 
     async def _receive_some(self, transfer: KeyTransfer, stream: trio.abc.Stream) -> bytes:
         with trio.move_on_after(transfer.timeout_ms / 1000):

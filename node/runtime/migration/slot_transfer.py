@@ -16,8 +16,9 @@ import trio
 
 from ....gossip.durable.encoding import parse_id
 from ....slots.address import Address
-from ...cluster.authentication import LOGIN_AS_NODE, NodeAuthError, node_auth_if_required
+from ...client.node_login import LOGIN_AS_NODE, NodeAuthError
 from ...cluster.cluster import Cluster
+from ...cluster_mode import node_auth_if_required
 from ...formats.rdb import RdbDialect
 from ...machine import Machine
 from ...migration.atomic.checks import migration_unavailable_reason

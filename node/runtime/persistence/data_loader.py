@@ -6,9 +6,7 @@ from typing import Final
 
 import trio
 
-from ....gossip.model.state import ALL_SLOTS
-from ....gossip.protocol.messages import NodeFlag
-from ...cluster.cluster import Cluster
+from ...cluster_mode import Cluster
 from ...dispatch.context import NodeContext
 from ...formats.manifest import Manifest, ManifestError
 from ...formats.rdb.writer import SHARD_RECORDS_AUX_FIELD
@@ -266,6 +264,8 @@ def _has_other_copy(cluster: Cluster) -> bool:
 
 def _do_others_serve_all_slots(cluster: Cluster) -> bool:
     """Return whether this node is a spare in a healthy cluster, for example a replaced primary."""
+    from ....gossip.model.state import ALL_SLOTS
+
     state = cluster.core.view
     if cluster.owns_slots() or state.slot_record.is_unfinished:
         return False
@@ -295,6 +295,8 @@ def _would_yield_if_empty(cluster: Cluster) -> bool:
 
     A primary that keeps restarting answers pings, so it might never be replaced otherwise.
     """
+    from ....gossip.protocol.messages import NodeFlag
+
     state = cluster.core.view
     return cluster.core.config.compares_data_after_restart and any(
         node.data_report is not None

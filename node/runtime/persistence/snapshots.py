@@ -9,8 +9,7 @@ from typing import IO, Final
 
 from attrs import evolve
 
-from ....gossip.model.slot_record import EMPTY_RECORD
-from ...durable.links import ShardLinks
+from ...cluster_mode import Cluster, ShardLinks
 from ...formats.rdb import RdbDialect, RdbLayout, RdbMetadata
 from ...formats.rdb.layout import SnapshotLayout, encode_dataset
 from ...formats.rewriting import CommandLayout
@@ -30,6 +29,13 @@ def node_id_of(machine: Machine) -> bytes | None:
     return None if machine.cluster is None else machine.cluster.core.node_id.encode()
 
 
+def _encode_slot_record(cluster: Cluster) -> bytes | None:
+    from ....gossip.model.slot_record import EMPTY_RECORD
+
+    slot_record = cluster.core.view.slot_record
+    return None if slot_record == EMPTY_RECORD else slot_record.encode().encode()
+
+
 def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMetadata:
     """Return this node's metadata for a snapshot."""
     position, record = machine.replication.snapshot_position_and_history()
@@ -37,7 +43,6 @@ def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMeta
         position = None
     identity, offset, database = position or (None, 0, 0)
     cluster = machine.cluster
-    slot_record = EMPTY_RECORD if cluster is None else cluster.core.view.slot_record
     return RdbMetadata(
         created_s=machine.clock.now_ms // 1000,
         used_memory_bytes=machine.parts.call_with_parts(measure_memory_usage).total,
@@ -48,7 +53,7 @@ def snapshot_metadata(machine: Machine, *, is_aof_base: bool = False) -> RdbMeta
         node_id=node_id_of(machine),
         shard_records=None if cluster is None else machine.parts[ShardLinks].shard_records(),
         data_history=None if record is None else record.encode(),
-        slot_record=None if slot_record == EMPTY_RECORD else slot_record.encode().encode(),
+        slot_record=None if cluster is None else _encode_slot_record(cluster),
     )
 
 

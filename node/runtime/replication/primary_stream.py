@@ -22,13 +22,12 @@ from typing import Final
 
 import trio
 
-from ....gossip.serving.fencing import REPLICA_ACK_INTERVAL_MS
-from ...cluster.record_stream import RECORD_COMMAND
 from ...data.load_compression import StreamThrottle
 from ...dispatch.session import ClientKind, Session
 from ...formats.aof_reader import LargeCommandParser
 from ...machine import Machine
 from ...persistence.replay import CommandReplayer, ReplayError
+from ...replication.cron import RECORD_COMMAND
 from ...replication.replica import LinkError
 from ..clients.dataplane import DataPlane
 from ..persistence.compression_pacing import compress_loaded_values
@@ -296,6 +295,8 @@ class StreamApplier:
             or machine.replication.is_durable_member
         ):
             return False
+        from ....gossip.serving.fencing import REPLICA_ACK_INTERVAL_MS
+
         self._ack_due_ms = now_ms + REPLICA_ACK_INTERVAL_MS
         return True
 

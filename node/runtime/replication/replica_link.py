@@ -15,8 +15,8 @@ from typing import Final
 import trio
 
 from ....slots.address import Address
-from ...cluster.authentication import LOGIN_AS_NODE, NodeAuthError, node_auth_if_required
-from ...cluster.cluster import Cluster
+from ...client.node_login import LOGIN_AS_NODE, NodeAuthError
+from ...cluster_mode import Cluster, node_auth_if_required
 from ...core import TlsCodec
 from ...data.propagation import encode_command
 from ...dispatch.session import ClientKind

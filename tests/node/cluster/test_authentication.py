@@ -5,16 +5,15 @@ from collections.abc import Callable
 import pytest
 
 from clustrio.gossip.protocol.signing import Signer
-from clustrio.node.cluster.authentication import (
+from clustrio.node.client.node_login import (
     LOGIN_AS_NEW_CLIENT,
     LOGIN_AS_NODE,
-    NodeAuthentication,
     NodeAuthError,
-    OutboundHandshake,
     UnknownUserError,
     login_for_user,
-    node_auth_if_required,
 )
+from clustrio.node.cluster.authentication import NodeAuthentication, OutboundHandshake
+from clustrio.node.cluster_mode import node_auth_if_required
 from clustrio.slots.address import Address
 
 from ...support.clustered_node import SilentBus

@@ -4,9 +4,9 @@ import pytest
 
 from clustrio.gossip.model.slot_record import SlotRecord, parse_slot_record
 from clustrio.node.cluster.cluster import Cluster
-from clustrio.node.cluster.record_stream import RECORD_COMMAND
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
+from clustrio.node.replication.cron import RECORD_COMMAND
 
 from ...support.memory_node import Failure, MemoryClient, take_outbox_bytes
 from ...support.migration_pair import MigrationPair

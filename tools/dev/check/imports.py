@@ -42,7 +42,7 @@ _PATHS_BY_LAYER: Final = (
     ("node/durable",),
     ("node/cluster",),
     ("node/migration",),
-    ("node/planning",),
+    ("node/planning", "node/cluster_mode"),
     ("node/observe",),
     ("node/http", "node/extensions"),
     ("extension",),

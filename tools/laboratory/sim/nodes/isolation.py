@@ -16,6 +16,7 @@ from random import Random
 from typing import TypeVar
 
 from .....node import runtime
+from .....node.cluster_mode import preload_cluster_code
 from .....node.config import Config
 from .....node.core import IS_COMPILED
 from .....node.data.clock import Clock
@@ -44,6 +45,7 @@ def preload_server() -> None:
         public_callable_names(real)
     for module in pkgutil.walk_packages(runtime.__path__, f"{runtime.__name__}."):
         import_module(module.name)
+    preload_cluster_code()
     config = Config(DiskFiles(), directory=os.getcwd())
     Machine(config, RedisLog(level="nothing"), Random(0), int, Clock(0), SystemProcess())
 
