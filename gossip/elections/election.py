@@ -480,6 +480,8 @@ def _win_election(turn: GossipTurn, election: Election) -> None:
     epoch = election.epoch or state.current_epoch
     take_config_epoch(turn, EpochGrant(epoch, EpochGrantReason.ELECTION))
     turn.emit(events.ElectionWon(epoch))
+    # The votes may have been delayed for long enough for a sibling to win a later epoch.
+    state.lease.starts_at = election.votes_requested_at
     if not election.is_manual:
         succession.report_members_not_waited_for(turn)
     take_over_primary_slots(turn, reasons.RoleChangeReason.ELECTED)

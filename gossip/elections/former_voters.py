@@ -10,7 +10,7 @@ seen C's claim, so they also consider themselves a majority (four of six voters)
 replica.
 
 After such a change, a slot owner therefore needs both majorities, in `availability` and in
-`fencing`, until a majority of the former voters has replied to it. Nodes broadcast new slots and
+`lease`, until a majority of the former voters has replied to it. Nodes broadcast new slots and
 roles immediately, so any node that is reachable after the change has seen it.
 
 It may also be the primary that misses a change. If two spares form a shard while A is partitioned,

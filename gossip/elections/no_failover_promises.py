@@ -8,10 +8,9 @@ link can carry a promise (`Header.granted_promise_id`, the same number). Redis a
 leave both fields at 0, so they never promise and the primary waits as usual.
 
 **The promise.** The voter guarantees that it hasn't voted to give the primary's slots to another
-node in any epoch later than the primary's. (For votes cast before a restart, it only has the last
-epoch.) It won't cast such a vote until W has passed and it has also lost contact with the primary
-again, meaning that the primary was silent for a node timeout or refused connections (see
-`fast_failure`).
+node in any epoch later than the primary's. It won't cast such a vote until W has passed and it has
+also lost contact with the primary again, meaning that the primary was silent for a node timeout or
+refused connections (see `fast_failure`).
 
 A node that has been a voter for less than W, for example after a restart, behaves as if it had
 promised all primaries, because it or the previous owner of its slots may have done so. Promises

@@ -4,9 +4,9 @@ A crashed primary may restart within the node timeout, with all its data. Until 
 neither stands for election nor gets a vote unless it has reached the replication offset in the
 primary's last message.
 
-That offset has to be recent. A primary therefore pings its replicas every 300 ms, which also lets
-them notice its silence (see `host_checks`). If a replica doesn't reply, the primary sends any new
-offset to the voters instead. If it can't reach those either, `fencing` stops its writes.
+That offset has to be recent. A primary therefore pings its replicas every 300 ms, which also renews
+its `lease`, and lets them notice its silence (see `host_checks`). If a replica doesn't reply, the
+primary sends any new offset to the voters instead. If it can't reach those either, its lease ends.
 """
 
 from typing import Final

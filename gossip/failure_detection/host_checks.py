@@ -10,7 +10,7 @@ answers nothing at all is *unreachable*, just like a port that refuses connectio
    network therefore leaves no suspicions behind.
 3. A replica broadcasts its suspicion, and each voter then runs a check of its own.
 
-So no replica is elected until 1.1 s after its primary's last message. `fencing` relies on that.
+So no replica is elected until 1.1 s after its primary's last message, when its `lease` has ended.
 """
 
 import heapq

@@ -81,7 +81,7 @@ class Config:
 
     @property
     def fences_writes(self) -> bool:
-        """Whether a primary that is out of contact holds back writes, as it has no lease."""
+        """Whether a primary needs a lease from the bus, as it has none from a durable shard."""
         return not self.is_durable
 
     @property

@@ -168,6 +168,14 @@ class WritesHeld:
     is_held: bool
 
 
+@frozen
+class LeaseTooShort:
+    """This primary keeps losing its lease, because the replies to its pings take too long."""
+
+    duration_ms: int
+    has_fast_failover: bool
+
+
 # ---- epochs, slots, roles ------------------------------------------------------------------------
 
 
@@ -450,6 +458,7 @@ Event: TypeAlias = (
     | NodeRecovered
     | HealthChanged
     | WritesHeld
+    | LeaseTooShort
     | EpochLeap
     | EpochRaised
     | ConfigEpochTaken

@@ -43,9 +43,6 @@ class LocalData(Protocol):
     def connected_replica_ids(self) -> list[NodeId]:
         """Return the IDs of the known nodes that receive this node's replication stream."""
 
-    def replica_silence_ms(self, node_id: NodeId) -> int | None:
-        """Return how long a replica's replication link has been silent, or None without a link."""
-
     def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot."""
 

@@ -92,6 +92,16 @@ class StoredNode:
 
 
 @frozen
+class StoredVote:
+    """A node's last vote to replace a primary."""
+
+    primary_id: NodeId
+    epoch: int
+    #: The replica that got the vote, if it is known.
+    candidate_id: NodeId | None
+
+
+@frozen
 class StoredCluster:
     """The contents of nodes.conf."""
 
@@ -108,6 +118,8 @@ class StoredCluster:
     #: Key-value pairs used by durable shards and the planner.
     extra_vars: tuple[tuple[str, str], ...] = ()
     slot_record: SlotRecord = EMPTY_RECORD
+    #: The votes whose primaries may have been replaced. None in files that Redis has written.
+    votes: tuple[StoredVote, ...] | None = None
 
     @property
     def myself(self) -> StoredNode:
@@ -147,6 +159,7 @@ _SLOT_RANGE_PATTERN: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 #: Variables that only Clustrio uses; Redis skips them.
 _UNCLAIMED_SLOTS_VAR: Final = "not-claimed"
 _SLOT_RECORD_VAR: Final = "slot-record"
+_VOTES_VAR: Final = "votes"
 _EXTRA_VAR_NAME_PATTERN: Final = re.compile(r"(?:backup|durable|history|planner)-[!-~]{1,512}")
 _EXTRA_VAR_VALUE_PATTERN: Final = re.compile(r"[!-~]+")
 _SHARD_ID_AUX: Final = "shard-id"
@@ -174,6 +187,9 @@ def encode_nodes_conf(cluster: StoredCluster, *, tls_cluster: bool = False) -> b
         lines.append(f"vars {_UNCLAIMED_SLOTS_VAR} {slots}")
     if cluster.slot_record != EMPTY_RECORD:
         lines.append(f"vars {_SLOT_RECORD_VAR} {cluster.slot_record.encode()}")
+    if cluster.votes is not None:
+        votes = (f"{v.primary_id}:{v.epoch}:{v.candidate_id or '-'}" for v in cluster.votes)
+        lines.append(f"vars {_VOTES_VAR} {','.join(votes) or '-'}")
     lines += [
         f"vars {_require_match(_EXTRA_VAR_NAME_PATTERN, name)} "
         f"{_require_match(_EXTRA_VAR_VALUE_PATTERN, value)}"
@@ -282,6 +298,7 @@ class _NodesConfParser:
     importing_from: dict[int, NodeId] = Factory(dict)
     unclaimed_slots: int = 0
     slot_record: SlotRecord = EMPTY_RECORD
+    votes: tuple[StoredVote, ...] | None = None
 
     def make_error(self, reason: CorruptionReason) -> NodesConfError:
         return NodesConfError(self.line_number, reason)
@@ -306,8 +323,19 @@ class _NodesConfParser:
                 self.slot_record = parse_slot_record(value)
             except ValueError:
                 raise self.make_error(CorruptionReason.BAD_SLOTS) from None
+        elif name == _VOTES_VAR:
+            self.votes = () if value == "-" else tuple(map(self._parse_vote, value.split(",")))
         elif (aux := _parse_aux_variable(name)) is not None:
             self.node_with_aux_field(StoredNode(aux[1], "", 0, 0, NodeFlag.NONE), aux[0], value)
+
+    def _parse_vote(self, text: str) -> StoredVote:
+        primary, _, rest = text.partition(":")
+        epoch, _, candidate = rest.partition(":")
+        return StoredVote(
+            self._parse_node_id(primary),
+            self.parse_number(epoch, limits.MAX_EPOCH),
+            None if candidate == "-" else self._parse_node_id(candidate),
+        )
 
     def add_node(self, fields: list[str]) -> None:
         if len(fields) < 8:
@@ -368,6 +396,7 @@ class _NodesConfParser:
                 if _EXTRA_VAR_NAME_PATTERN.fullmatch(each[0])
             ),
             self.slot_record,
+            self.votes,
         )
 
     def node_with_aux_field(self, node: StoredNode, name: str, value: str) -> StoredNode:

@@ -15,7 +15,7 @@ from ...slots.randomness import RandomGenerator
 from ..protocol.messages import NodeFlag, NodeId
 from .config import Config
 from .failover_state import Availability, DataState
-from .nodes_conf import StoredCluster, StoredNode
+from .nodes_conf import StoredCluster, StoredNode, StoredVote
 from .state import FAILING_FLAGS, ClusterState, Node, bitmap_to_mask, mask_to_bitmap
 
 _PERSISTED_FLAGS = (
@@ -68,7 +68,27 @@ def to_stored_cluster(state: ClusterState) -> StoredCluster:
         unclaimed_slots=mask_to_bitmap(state.unclaimed_slots & ~state.myself.slot_mask),
         extra_vars=tuple(state.extra_vars.items()),
         slot_record=state.slot_record,
+        votes=_to_stored_votes(state) if state.elections.last_vote_epoch else None,
     )
+
+
+def _to_stored_votes(state: ClusterState) -> tuple[StoredVote, ...]:
+    return tuple(
+        StoredVote(node.node_id, node.we_voted_to_replace_in_epoch, node.replica_id_we_voted_for)
+        for node in state.nodes.values()
+        if node.we_voted_to_replace_in_epoch > node.config_epoch and node.is_primary
+    )
+
+
+def _load_votes(state: ClusterState, votes: tuple[StoredVote, ...] | None, now: int) -> None:
+    """Restore the votes as if they had just been cast. Redis may have voted against any node."""
+    last_epoch = state.elections.last_vote_epoch
+    if votes is None:
+        votes = tuple(StoredVote(node_id, last_epoch, None) for node_id in state.nodes)
+    for vote in votes:
+        if (primary := state.nodes.get(vote.primary_id)) is not None:
+            primary.we_voted_to_replace_in_epoch = min(vote.epoch, last_epoch)
+            primary.we_voted_to_replace_at, primary.replica_id_we_voted_for = now, vote.candidate_id
 
 
 def _to_stored_node(state: ClusterState, node: Node) -> StoredNode:
@@ -131,14 +151,10 @@ def load_state(
         mask = bitmap_to_mask(stored_node.slots)
         if mask and node.is_primary:
             state.assign_slots(mask, node)
-        # The file doesn't record which candidate this node voted for, or when.
-        node.we_voted_to_replace_in_epoch, node.we_voted_to_replace_at = (
-            state.elections.last_vote_epoch,
-            now,
-        )
         primary = state.primary_of(node)
         if primary is not None and primary.is_primary:
             primary.flags |= NodeFlag.MIGRATE_TO
+    _load_votes(state, stored.votes, now)
     state.extra_vars = dict(stored.extra_vars)
     # No UPDATE may mention slots that their owner has stopped claiming.
     state.unclaimed_slots = bitmap_to_mask(stored.unclaimed_slots) & state.assigned_slots

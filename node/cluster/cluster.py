@@ -39,7 +39,6 @@ from ...gossip.model.outputs import (
 )
 from ...gossip.model.state import bitmap_to_mask, slots_in
 from ...gossip.protocol.messages import NodeId
-from ...gossip.serving.fencing import STALL_LIMIT_MS
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
@@ -68,7 +67,7 @@ from .nodes_conf import NodesConf
 from .options import GOSSIP_DIRECTIVES, bus_port, gossip_config
 from .outdated_keys import OutdatedKeys
 from .record_stream import RecordStream
-from .replicas import is_replication_link_of, nodes_of_replication_link
+from .replicas import nodes_of_replication_link
 from .role import ReplicationRole
 from .routing import Routing
 from .settling import Settler
@@ -148,7 +147,6 @@ class Cluster:
         self.outdated_keys = OutdatedKeys(context, loading, self.core.view, *key_parts)
         slot_parts = self.routing, self.record_stream, self.data_guard, self.outdated_keys
         self.moving_slots = MovingSlots(context, self.core.view, *slot_parts, self.run_command)
-        clock.set_cluster_tick_deadline(clock.monotonic_ms + context.config.cluster_node_timeout)
         self._heartbeat_due_ms = self._last_heartbeat_ms = 0
         self._apply_stored_state()
         if stored is not None and len(stored.nodes) > 1:
@@ -226,12 +224,6 @@ class Cluster:
         view, peers = self.core.view, self._replication.replicas
         return [node.node_id for peer in peers for node in nodes_of_replication_link(view, peer)]
 
-    def replica_silence_ms(self, node_id: NodeId) -> int | None:
-        """Return how long a replica's replication link has been silent, or None without a link."""
-        node, now_ms = self.core.view.nodes[node_id], self._context.clock.unfrozen_now_ms
-        peers = [peer for peer in self._replication.replicas if is_replication_link_of(peer, node)]
-        return min((peer.idle_ms(now_ms) for peer in peers), default=None)
-
     def is_migrating_keys(self) -> bool:
         """Return whether a MIGRATE is running, to or from this node."""
         is_receiving = bool(self.moving_slots.unsettled_key_senders)
@@ -276,9 +268,9 @@ class Cluster:
         Call this every 100 ms, and after any pause during which this node may have been replaced.
         """
         now_ms, timeout_ms = self._now_ms(), self._context.config.cluster_node_timeout
-        self._context.clock.set_cluster_tick_deadline(now_ms + min(timeout_ms, STALL_LIMIT_MS))
         self._heartbeat_due_ms = now_ms + timeout_ms // 4
         if self._switches.cron_is_paused:
+            self._context.clock.set_cluster_tick_deadline(now_ms + timeout_ms)
             return
         offset_ms = self._wall_offset_ms()
         if abs(offset_ms - self.core.view.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
@@ -346,6 +338,7 @@ class Cluster:
 
     def _apply_outputs(self, outputs: Outputs) -> None:
         """Apply the core's outputs. State must be saved to disk before any packet is sent."""
+        self._context.clock.set_cluster_tick_deadline(self.core.may_serve_until)
         self.routing.invalidate_addresses()
         self._replication.gate_checks.set_role_on_bus(is_primary=self.core.view.myself.is_primary)
         runtime = self._runtime

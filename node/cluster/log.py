@@ -41,6 +41,7 @@ _NOTICE_LEVEL_EVENTS: Final = (
     events.ElectionWon,
     events.EpochCollision,
     events.FailoverNotStarted,
+    events.LeaseTooShort,
     events.ManualFailoverEnded,
     events.ManualFailoverStarted,
     events.NodeFailed,
@@ -140,6 +141,16 @@ def _format_failure_event(event: Event, core: GossipCore) -> str | None:
             )
         case events.WritesHeld(False):
             return "No longer holding back writes."
+        case events.LeaseTooShort(duration_ms, has_fast_failover):
+            return (
+                f"The network is too slow for this primary's lease of {duration_ms} ms, so "
+                "requests are being delayed. "
+            ) + (
+                "To tolerate slower replies, set cluster-fast-failover no on all nodes."
+                if has_fast_failover
+                else "The lease lasts 90% of cluster-node-timeout, except for three timeouts "
+                "after a restart or an outage. Raise that setting if the delays continue."
+            )
         case events.NodeRecovered(node_id):
             return f"Clear FAIL state for node {_format_node(core, node_id)}: it answers again."
     return None

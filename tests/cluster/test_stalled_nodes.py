@@ -3,10 +3,12 @@
 import socket
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
 
+from clustrio.gossip.serving.lease import SHORT_LEASE_MS
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
@@ -50,6 +52,42 @@ def test_primary_replaced_while_paused_rejects_writes_after_resuming() -> None:
         assert reply.startswith((b"-CLUSTERDOWN", b"-MOVED")), reply
         wait_until_ready(nodes)
         assert successor.call("GET", key) is None
+
+
+def count_writes_after(event: threading.Event, port: int, key: str) -> int:
+    """Write until the node refuses, and count the acknowledged writes sent after an event."""
+    count = 0
+    with socket.create_connection(("127.0.0.1", port), 60) as client:
+        while True:
+            is_late = event.is_set()
+            client.sendall(f"INCR {key}\r\n".encode())
+            if not read_first_reply(client).startswith(b":"):
+                return count
+            count += is_late
+
+
+def test_busy_primary_checks_its_lease_before_it_serves_after_a_stall() -> None:
+    """The node timeout plays no part, and clients are waiting when the primary resumes."""
+    options = {"cluster-fast-failover": "yes"}
+    with (
+        ThreadPoolExecutor() as pool,
+        running_node_processes(clustrio=6, replicas=1, timeout_ms=60_000, options=options) as nodes,
+    ):
+        victim, successor, is_replaced = nodes[0], nodes[3], threading.Event()
+        wait_until("in step", partial(out_of_sync_reason, successor, victim), nodes)
+        key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
+        counts = [pool.submit(count_writes_after, is_replaced, victim.port, key) for _ in range(4)]
+        wait_until("busy", lambda: "" if victim.call("GET", key) else "no writes", nodes)
+        victim.pause()
+        lease_ends_s = time.monotonic() + SHORT_LEASE_MS / 1000
+        try:
+            assert successor.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+            wait_until("replaced", partial(not_promoted_reason, successor), nodes)
+            wait_until("expired", lambda: "" if time.monotonic() > lease_ends_s else "no", nodes)
+            is_replaced.set()
+        finally:
+            victim.resume()
+        assert [count.result(60) for count in counts] == [0] * 4
 
 
 def run_endless_script(port: int, outcome: list[object]) -> None:

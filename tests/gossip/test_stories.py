@@ -43,7 +43,8 @@ def test_gossip_scenarios_cover_every_event_and_reason() -> None:
                 if isinstance(value, enum.Enum):
                     seen_reasons.add(value)
     # Only a bug makes an assertion fail. `sim/nodes/test_assertions.py` plants one.
-    assert set(get_args(events.Event)) - kinds == {events.AssertionFailed}
+    # The stories have no slow network, for which see `sim/nodes/test_late_replies.py`.
+    assert set(get_args(events.Event)) - kinds == {events.AssertionFailed, events.LeaseTooShort}
     # These need real data, and are covered by `sim/nodes/test_avoidable_losses.py`.
     assert set(REASONS) - seen_reasons == {
         reasons.LinkCloseReason.CLONE,

@@ -402,8 +402,8 @@ class DataPlane(DataPlaneBase):
         clock, cluster = self.machine.clock, self.machine.cluster
         update_clock(clock)
         if cluster is not None and clock.monotonic_ms > clock.cluster_tick_deadline_ms:
-            # The process was suspended, so other nodes may have taken over our slots. Let the
-            # cluster check before we serve any request.
+            # The lease has ended or the process was suspended, so other nodes may have taken over
+            # our slots. Let the cluster check before we serve any request.
             cluster.tick()
 
     def serve_during_long_command(self, session: Session) -> None:

@@ -72,7 +72,6 @@ class StreamApplier:
         self._unparsed_chunks: list[bytes] = []
         #: The next command, if it spans several reads.
         self._large_command: LargeCommandParser | None = None
-        self._ack_due_ms = 0
         #: The AOF positions that the primary is waiting for, with their replication offsets.
         self._disk_ack_requests = deque[tuple[int, int]](maxlen=_DISK_ACK_REQUESTS_MAX)
         self._on_disk_offset: int | None = None
@@ -247,7 +246,7 @@ class StreamApplier:
         if wants_disk_ack:
             aof_position = self._machine.persistence.files.request_fsync()
             self._disk_ack_requests.append((aof_position, replication.offset))
-        return wants_ack or self._is_ack_due()
+        return wants_ack
 
     def on_disk_offset(self) -> int | None:
         """Return the offset that answers `REPLCONF GETACK ONDISK`, or None if it never came."""
@@ -284,21 +283,6 @@ class StreamApplier:
             applied, self._parsed_input = self._parsed_input.getvalue(), BytesIO()
         self._parsed_input.write(data[end:position])
         return applied
-
-    def _is_ack_due(self) -> bool:
-        """Return whether to send an unsolicited ACK, so the primary can see it isn't isolated."""
-        machine = self._machine
-        now_ms = machine.clock.monotonic_ms
-        if (
-            now_ms < self._ack_due_ms
-            or machine.cluster is None
-            or machine.replication.is_durable_member
-        ):
-            return False
-        from ....gossip.serving.fencing import REPLICA_ACK_INTERVAL_MS
-
-        self._ack_due_ms = now_ms + REPLICA_ACK_INTERVAL_MS
-        return True
 
 
 class DirectStreamReader:

@@ -149,12 +149,13 @@ def test_voter_gives_primary_no_promise_after_voting_for_its_replica() -> None:
 
 @pytest.mark.slow
 def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
+    """A file from Redis only has the epoch of the last vote."""
     world, sim = isolate_primary()
     for name in "BC":
         stored = world.sims[name].disk.synced_nodes_conf
         world.kill(name)
         world.sims[name].disk.synced_nodes_conf = attrs.evolve(
-            stored, current_epoch=60, last_vote_epoch=60
+            stored, current_epoch=60, last_vote_epoch=60, votes=None
         )
         world.start(name)
     # An epoch newer than the partition would cause the delay by itself, so rule that out.
@@ -238,7 +239,7 @@ def test_voter_promises_do_not_delay_forced_failover() -> None:
     world.sims["D"].run_command_ok(Failover(force=True))
     world.run(200)
     assert world.sims["D"].myself.is_primary
-    assert world.sims["A"].myself.is_replica
+    world.run_until(lambda: world.sims["A"].myself.is_replica, NODE_TIMEOUT_MS // 2)
 
 
 @pytest.mark.parametrize("is_new", [False, True])

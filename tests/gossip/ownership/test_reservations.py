@@ -134,6 +134,9 @@ def test_replaced_primary_that_is_still_serving_cannot_reserve_epoch(voters: str
         world.kill(name)
         world.start(name)
     world.run(2 * NODE_TIMEOUT_MS if voters == "have seen the winner" else NODE_TIMEOUT_MS // 2)
+    # The reservation must be refused even if the lease hasn't ended yet.
+    world.sims["A"].core.state.lease.starts_at = world.now
+    world.run(100)
     assert reserve_epoch(world, "A") == epoch_reservations.NO_MAJORITY_ERROR
     # These PONGs have the new epoch, but aren't replies.
     for name in "BCDE":

@@ -32,9 +32,6 @@ class EmptyDataStub:
     def connected_replica_ids(self) -> list[str]:
         return []
 
-    def replica_silence_ms(self, node_id: str) -> None:
-        return None
-
     def count_keys_in_slot(self, slot: int) -> int:
         return 0
 

@@ -5,13 +5,14 @@ import pytest
 from clustrio.gossip.actions.packets import send_ping
 from clustrio.gossip.model import events
 from clustrio.gossip.model.commands import Failover
+from clustrio.gossip.model.failover_state import Phase
 from clustrio.gossip.model.outputs import BecomeReplica, PhaseChanged
 from clustrio.gossip.protocol import messages
+from clustrio.gossip.serving.lease import SHORT_LEASE_MS
 
 from ...support.gossip_world import World
 
 NODE_TIMEOUT_MS = 4_000
-WRITES_HELD_EVENT = events.WritesHeld(True)
 
 
 def make_cluster(primaries: int = 3, replicas: int = 1, **options: object) -> World:
@@ -41,13 +42,11 @@ def isolate_until_timed_out(world: World, name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("primaries", "replicas"), [(3, 1), (3, 2), (1, 2)])
-def test_partitioned_primary_stops_writes_within_half_a_second(
-    primaries: int, replicas: int
-) -> None:
+def test_partitioned_primary_stops_writes_within_one_lease(primaries: int, replicas: int) -> None:
     world = make_cluster(primaries, replicas, replicas_vote=True)
     assert measure_writable_ms(world, 1_000) == 1_000
     world.cut("A")
-    assert measure_writable_ms(world, 2_000) <= 550
+    assert measure_writable_ms(world, 2_000) <= SHORT_LEASE_MS
     assert world.sims["A"].core.state.is_ok
     world.heal()
     world.run_until(lambda: world.sims["A"].core.state.myself.is_replica, NODE_TIMEOUT_MS)
@@ -61,7 +60,7 @@ def test_primary_in_minority_stops_writes_even_if_it_reaches_a_replica(
     """A still reaches one of its replicas, which is also one of five voters in the second case."""
     world = make_cluster(primaries, replicas, replicas_vote=True)
     world.cut(*names)
-    assert measure_writable_ms(world, 1_500) <= 550
+    assert measure_writable_ms(world, 1_500) <= SHORT_LEASE_MS
 
 
 @pytest.mark.slow
@@ -109,12 +108,14 @@ def test_pongs_from_voters_do_not_release_writes_on_replaced_primary() -> None:
     world = make_cluster()
     primary = world.sims["A"]
     world.cut("A")
-    measure_writable_ms(world, 600)
+    measure_writable_ms(world, 900)
     world.sims["D"].run_command_ok(Failover(force=True))
     world.run_until(lambda: world.sims["D"].myself.is_primary, NODE_TIMEOUT_MS // 2)
     primary.changes.clear()
     # A receives messages from the voters, but none from or about its successor yet.
-    world.drop = lambda sender, _, message: sender == "D" or isinstance(message, messages.Update)
+    world.drop = lambda sender, _, message: (
+        sender == "D" or not isinstance(message, messages.Heartbeat)
+    )
     world.heal()
     healed_at = world.now
     world.run_until(lambda: primary.view_of("B").replied_to_us_at > healed_at, NODE_TIMEOUT_MS // 2)
@@ -125,8 +126,8 @@ def test_pongs_from_voters_do_not_release_writes_on_replaced_primary() -> None:
     assert kinds.index(BecomeReplica) < kinds.index(PhaseChanged)
 
 
-@pytest.mark.parametrize(("stall_ms", "is_held"), [(500, False), (1_000, True)])
-def test_primary_only_holds_writes_after_a_stall_in_which_it_could_have_been_replaced(
+@pytest.mark.parametrize(("stall_ms", "is_held"), [(300, False), (1_000, True)])
+def test_primary_only_holds_writes_after_a_stall_that_outlasts_its_lease(
     stall_ms: int, is_held: bool
 ) -> None:
     world = make_cluster()
@@ -135,7 +136,8 @@ def test_primary_only_holds_writes_after_a_stall_in_which_it_could_have_been_rep
     world.run(stall_ms)
     world.thaw("A")
     world.run(300)
-    assert world.events().count(WRITES_HELD_EVENT) == is_held
+    assert (PhaseChanged(Phase.FENCED) in world.sims["A"].changes) == is_held
+    assert not world.events(events.WritesHeld), "a hold of one round trip isn't logged"
     assert measure_writable_ms(world, 500) >= 500
 
 
@@ -157,7 +159,7 @@ def test_primary_holds_writes_when_its_last_live_replica_follows_a_failed_one() 
     world.sims[successor].run_command_ok(Failover(force=True, takeover=True))
     successor_id = world.sims[successor].myself.node_id
     world.run_until(lambda: primary.view_of(sibling).replica_of == successor_id, NODE_TIMEOUT_MS)
-    assert measure_writable_ms(world, 2_000) <= 550
+    assert measure_writable_ms(world, 2_000) <= SHORT_LEASE_MS
 
 
 def test_partitioned_primary_stops_writes_after_fast_failure_of_its_replica() -> None:
@@ -169,7 +171,7 @@ def test_partitioned_primary_stops_writes_after_fast_failure_of_its_replica() ->
     assert replica.is_fast_failure
     world.cut("A")
     world.start("D")
-    assert measure_writable_ms(world, 1_500) <= 550
+    assert measure_writable_ms(world, 1_500) <= SHORT_LEASE_MS
 
 
 @pytest.mark.slow
@@ -215,3 +217,41 @@ def test_restarted_primary_holds_reads_although_it_has_not_heard_from_every_node
     world.cut("A")
     world.run(1_100)
     assert primary.core.state.fencing.holds_reads
+
+
+def test_replica_that_stands_for_election_does_not_renew_the_lease() -> None:
+    """The replica has been given its votes, and wins as soon as they arrive."""
+    world = make_cluster()
+
+    def drop(sender: str, receiver: str, message: messages.Message) -> bool:
+        if receiver == "A":
+            return sender != "D" or not isinstance(message, messages.Heartbeat)
+        return isinstance(message, messages.FailoverAuthAck)
+
+    world.drop = drop
+    world.sims["D"].run_command_ok(Failover(force=True))
+    assert measure_writable_ms(world, 1_500) <= SHORT_LEASE_MS
+    assert world.sims["D"].myself.is_replica
+
+
+def test_lease_of_a_winner_starts_when_it_requested_the_votes() -> None:
+    world = make_cluster()
+    winner = world.sims["D"]
+    winner.run_command_ok(Failover(force=True))
+    world.freeze("D")
+    world.run(1_000)
+    world.drop = lambda sender, receiver, message: sender == "D"
+    world.thaw("D")
+    world.run_until(lambda: winner.myself.is_primary, 100)
+    assert not winner.may_write(0)
+
+
+def test_node_must_tick_before_it_serves_a_request_after_the_end_of_its_lease() -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    world.cut("A")
+    world.run(200)
+    ends_at = primary.core.state.lease.ends_at
+    assert primary.core.may_serve_until == ends_at - 1
+    assert PhaseChanged(Phase.FENCED) in primary.core.tick(ends_at).node_state_changes
+    assert primary.core.may_serve_until > ends_at

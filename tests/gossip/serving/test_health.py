@@ -87,13 +87,10 @@ def restart_all(world: World) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("was_elected", [False, True])
-def test_full_cluster_restart_skips_writable_delay_unless_failover_occurred(
+def test_full_cluster_restart_skips_writable_delay(
     was_elected: bool,
 ) -> None:
-    """Primaries query the voters instead of waiting, unless a replica may have been elected.
-
-    Voters store only the epoch of their last vote, not the candidate.
-    """
+    """Primaries query the voters instead of waiting. Those have stored whom they voted for."""
     world = World(assigns_distinct_epochs=True).cluster(3, 1)
     if was_elected:
         world.sims["D"].run_command_ok(Failover())
@@ -101,8 +98,7 @@ def test_full_cluster_restart_skips_writable_delay_unless_failover_occurred(
         world.run(1_000)
     restart_all(world)
     elapsed_ms = world.run_until(lambda: all(sim.core.state.is_ok for sim in world.sims.values()))
-    assert (elapsed_ms > 1_900) == was_elected
-    assert elapsed_ms < STARTUP_WRITABLE_DELAY_MS + 300
+    assert elapsed_ms < STARTUP_WRITABLE_DELAY_MS // 4
 
 
 @pytest.mark.slow

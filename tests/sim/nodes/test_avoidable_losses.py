@@ -105,7 +105,7 @@ def test_primary_that_may_still_be_marked_as_failed_is_fenced_promptly(
     primary.restart()
     assert cluster.run_until_healthy(5)
     cluster.isolate(primary)
-    acknowledged_writes(cluster, primary, 0.6)
+    acknowledged_writes(cluster, primary, 1)
     assert cluster.log_lines_containing("Holding back writes")
 
 

@@ -17,7 +17,7 @@ SETTLE_S = 6
 
 @pytest.mark.ci_cases("3-1")
 @pytest.mark.parametrize(("shards", "replicas"), [(3, 1), (1, 2), (2, 1)])
-def test_primary_behind_rejecting_firewall_loses_at_most_550_ms_of_writes(
+def test_primary_behind_rejecting_firewall_loses_at_most_one_lease_of_writes(
     simulate: SimulatedClusterFactory, shards: int, replicas: int
 ) -> None:
     cluster = simulate(shards=shards, replicas=replicas, cluster_replicas_vote="yes")
@@ -41,7 +41,7 @@ def test_primary_behind_rejecting_firewall_loses_at_most_550_ms_of_writes(
     cluster.heal()
     assert cluster.run_until(lambda: waiting.is_done, 20)
     assert cluster.run_until_healthy()
-    assert all(write.ended_s < cut_at + 0.55 for write in workload.lost_writes())
+    assert all(write.ended_s < cut_at + 0.81 for write in workload.lost_writes())
     assert str(waiting.result).startswith("MOVED")
 
 
@@ -156,7 +156,7 @@ def test_primary_holds_writes_if_it_missed_that_its_predecessor_became_its_repli
     assert primary.gossip_state.nodes[predecessor.node_id].is_primary
     assert primary.call("SET", "b", "kept") == b"OK"
     cluster.isolate(primary)
-    cluster.run(0.6)
+    cluster.run(0.8)
     assert isinstance(primary.call("SET", "b", "late"), Exception)
 
 
@@ -172,7 +172,7 @@ def test_primary_holds_writes_if_its_new_replica_has_synced_without_announcing_i
     assert "b" in replica.string_values()
     cluster.reset_non_bus_connections(primary, replica)
     cluster.isolate(primary)
-    cluster.run(0.6)
+    cluster.run(0.8)
     assert isinstance(primary.call("SET", "b", "late"), Exception)
 
 

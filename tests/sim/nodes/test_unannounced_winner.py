@@ -157,10 +157,12 @@ def test_writes_after_a_canceled_election_outrank_those_of_its_winner(
     assert cluster.call("GET", KEY) == b"new"
 
 
-@pytest.mark.xfail(
+KNOWN_LIMITATION = pytest.mark.xfail(
     reason="a known limitation, as in Redis", raises=pytest.fail.Exception, strict=True
 )
-@pytest.mark.parametrize("restarted", ["primary", "voters"])
+
+
+@pytest.mark.parametrize("restarted", [pytest.param("primary", marks=KNOWN_LIMITATION), "voters"])
 def test_later_writes_survive_if_nodes_restart_after_the_election(
     simulate: SimulatedClusterFactory, restarted: str
 ) -> None:

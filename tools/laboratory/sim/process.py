@@ -138,10 +138,6 @@ class Process(Peer):
         """Return no IDs, because a primary in the model relies on the bus."""
         return []
 
-    def replica_silence_ms(self, node_id: NodeId) -> int | None:
-        """Return None. The model has no replica acknowledgments, so a primary relies on the bus."""
-        return None
-
     def count_keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot."""
         return self.data.count_keys_in_slot(slot)

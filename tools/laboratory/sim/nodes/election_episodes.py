@@ -17,7 +17,7 @@ from .load import ClientLoad
 from .swarm import ClusterKind, Settings
 
 #: A primary that is cut off holds back writes "after about half a second".
-_FENCING_LIMIT_S: Final = 0.7
+_FENCING_LIMIT_S: Final = 0.9
 _WRITE_INTERVAL_S: Final = 0.08
 
 _Episode = Callable[[str, Node], None]
