@@ -298,7 +298,8 @@ class ClusterDirectives(DirectiveSection):
     cluster_replicas_vote = boolean(
         False,
         "In a cluster with one or two shards and at least three nodes, let the replicas vote, so "
-        "that a failed primary can be replaced. Set it on all nodes. (Not available in Redis.)",
+        "that a failed primary can be replaced. Set it on all nodes. (Experimental. Not "
+        "available in Redis.)",
     )
     cluster_durable = boolean(
         False,
