@@ -12,7 +12,6 @@ from ..actions.roles import become_primary, become_replica
 from ..model import commands, reasons
 from ..model.outputs import DeliverShardMessage
 from ..model.state import Link, Node
-from ..model.storage import new_node_id
 from ..model.turn import GossipTurn
 from ..protocol.messages import ShardMessage
 from ..serving.availability import skip_rejoin_delay
@@ -32,8 +31,7 @@ def become_shard_primary(
         skip_rejoin_delay(state)
     else:
         end_manual_failover(turn, reasons.ManualFailoverEndReason.DONE)
-    if request.needs_new_shard_id:
-        state.myself.shard_id = new_node_id(turn.rng)
+    state.myself.shard_id = request.shard_id
     slots = request.slots
     for owner in state.slot_owners.values():
         if owner.shard_id == state.myself.shard_id:

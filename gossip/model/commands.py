@@ -180,8 +180,8 @@ class BecomeShardPrimary:
 
     #: A slot mask; see `state`.
     slots: int
-    #: Whether to generate a new shard ID first, because another durable shard has the same ID.
-    needs_new_shard_id: bool = False
+    #: The ID of the Raft group, which is also its shard ID on the bus.
+    shard_id: NodeId
 
 
 @frozen

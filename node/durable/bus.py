@@ -28,6 +28,7 @@ from ...gossip.durable.wire import (
 )
 from ...gossip.durable.witness import handle_as_witness
 from ...gossip.model.commands import SendShardMessage
+from ...gossip.model.nodes_conf import is_node_id
 from ...gossip.protocol.messages import NodeId
 from ..data.propagation import encode_command
 from ..dispatch.context import NodeContext
@@ -114,7 +115,7 @@ class ShardBus:
             return
         shard = self._shard
         is_invited = isinstance(message, Heartbeat) and shard.expects_to_join(sender)
-        if is_invited and shard_id != shard.shard_id:
+        if is_invited and shard_id != shard.shard_id and is_node_id(shard_id):
             shard.on_invited_to_shard(shard_id)
         # A former witness that is now a replica of the shard must still vote as the witness,
         # because its own log is shorter.

@@ -236,11 +236,7 @@ class MemberDriver:
                 # Reset the held replies, because an earlier term may have reached higher offsets.
                 self._runtime.held_replies.set_reply_hold_guard(self._shard)
                 self._replication.become_primary()
-                # A node that leaves a shard can found another with the same ID on the bus. If one
-                # of the two is empty, it would take over the other's slots.
-                is_empty = not config.owned_and_handover_slots
-                needs_new_id = is_empty and self._does_bus_shard_have_slots()
-                self._cluster.run_command(BecomeShardPrimary(config.slots, needs_new_id))
+                self._cluster.run_command(BecomeShardPrimary(config.slots, self._shard.shard_id))
             case SteppedDown(term):
                 log.warning(f"Durable shard: this node is no longer the primary of term {term}.")
                 self._runtime.held_replies.close_clients_with_held_replies()
@@ -266,10 +262,6 @@ class MemberDriver:
             case Unfit(reason):
                 log.warning(f"Durable shard: this primary is stepping down because {reason}.")
         self._cluster.update_health_if_changed()
-
-    def _does_bus_shard_have_slots(self) -> bool:
-        state = self._cluster.core.view
-        return any(node.shard_id == state.myself.shard_id for node in state.slot_owners.values())
 
     def join_shard(self, shard_id: str) -> None:
         """Join a shard: either a new one, or the shard of the primary that this node syncs from."""

@@ -20,6 +20,7 @@ from ...gossip.durable.messages import Ack, AttachReply, AttachRequest
 from ...gossip.durable.records import term_end_positions
 from ...gossip.durable.state import MemberState
 from ...gossip.durable.wire import BusMessage, encode_message, parse_message
+from ...gossip.model.nodes_conf import is_node_id
 from ...gossip.protocol.messages import NodeId
 from ..dispatch.session import Session
 from ..errors import CommandError
@@ -242,11 +243,8 @@ class ShardLinks:
 
 def _parse_attach_reply(answer: bytes) -> tuple[str, bytes, bytes]:
     fields = answer.removeprefix(b"+").split(b" ", 2)
-    try:
-        shard_id = parse_id(fields[0].decode("ascii"))
-    except ValueError:
-        shard_id = ""
-    if not shard_id or len(fields) < 3:
+    # If this node is elected, it announces the ID on the bus, which has no room for other forms.
+    if len(fields) < 3 or not is_node_id(shard_id := fields[0].decode("latin-1")):
         raise LinkError(f"Unexpected reply to REPLCONF attach: {answer[:100]!r}")
     return shard_id, fields[1], fields[2]
 

@@ -145,11 +145,6 @@ class ShardMembers:
             return
         my_slots = state.myself.slot_mask
         served = shard.served_slots
-        rivals = filter(None, map(state.nodes.get, member.conflicting_primary_ids))
-        if any(rival.shard_id == state.myself.shard_id for rival in rivals):
-            # Otherwise, each claim on the bus would turn the other primary into a replica.
-            self._cluster.run_command(BecomeShardPrimary(served, needs_new_shard_id=True))
-            return
         is_unknown = served & ~my_slots or state.myself.is_replica
         if is_unknown and shard.has_leader_lease() and member.is_config_committed:
             # The bus doesn't assign these slots to this elected primary yet: they are new, or
@@ -158,10 +153,7 @@ class ShardMembers:
                 each for each in state.slot_owners.values() if each.slot_mask & served & ~my_slots
             ]:
                 shard.driver.check_for_disputed_slots(owner.node_id)
-            # If an empty shard's primary is demoted on the bus, a former member has founded a shard
-            # with the same ID. The two primaries would keep replacing each other.
-            needs_new_id = not config.owned_and_handover_slots
-            self._cluster.run_command(BecomeShardPrimary(served, needs_new_id))
+            self._cluster.run_command(BecomeShardPrimary(served, shard.shard_id))
             return
         self._pending_added_slots &= my_slots & ~config.owned_and_handover_slots
         if self._pending_added_slots:

@@ -125,10 +125,17 @@ def test_promised_term_is_tracked_separately_per_shard() -> None:
         assert isinstance(node.sent[-1], messages.HeartbeatReply) is is_accepted
 
 
+def test_a_replica_does_not_join_a_shard_whose_id_is_invalid_on_the_bus() -> None:
+    node = DurableTestNode()
+    assert node.call("CLUSTER", "REPLICATE", OTHER_ID) == "OK"
+    node.receive_bus_message(OTHER_ID, messages.Heartbeat(1, 1), shard_id="short")
+    assert node.shard.shard_id == ""
+
+
 def test_a_witness_that_has_become_a_replica_still_votes_as_the_witness() -> None:
     node, since = DurableTestNode(), ConfigVersion(1, 3)
     assert node.call("CLUSTER", "REPLICATE", OTHER_ID) == "OK"
-    node.receive_bus_message(OTHER_ID, messages.Heartbeat(1, 1), shard_id="s")
+    node.receive_bus_message(OTHER_ID, messages.Heartbeat(1, 1), shard_id=OTHER_ID)
     node.receive_bus_message(OTHER_ID, messages.WitnessUpdate(1, 1, OTHER_ID, since))
     assert node.sent[-1] == messages.WitnessAck(1, 1)
     node.sent.clear()
@@ -173,7 +180,7 @@ def test_restart_ignores_durable_log_of_former_shard(
         assert node.call("CLUSTER", "REPLICATE", "NO", "ONE") == "OK"
         node.shard.driver.force_takeover(0)
     else:
-        node.receive_bus_message(OTHER_ID, messages.Heartbeat(1, 1), shard_id="s")
+        node.receive_bus_message(OTHER_ID, messages.Heartbeat(1, 1), shard_id=OTHER_ID)
     monkeypatch.setattr(PositionReader, "__init__", lambda *_, **__: None)
     monkeypatch.setattr(PositionReader, "shard_records", notes, raising=False)
     monkeypatch.setattr(PositionReader, "last_stream_position", position, raising=False)

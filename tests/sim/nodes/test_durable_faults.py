@@ -168,6 +168,35 @@ def test_durable_mode_can_be_enabled_and_disabled_at_runtime(
     assert cluster.run_until(lambda: primary.call("WAIT", 2, 1000) == 2, 10)
 
 
+@pytest.mark.parametrize("is_replica_down", [False, True])
+def test_enabling_durable_mode_renames_the_shard_once_without_setting_keys_aside(
+    simulate: SimulatedClusterFactory, is_replica_down: bool
+) -> None:
+    cluster = durable(simulate, 2, 2, cluster_durable="no")
+    keys, primary = cluster.write_keys(20), cluster.owner_of_key("key")
+    members, old_id = [*primary.replicas, primary], primary.call("CLUSTER", "MYSHARDID")
+    cluster.run(2)
+    if is_replica_down:
+        members[0].pause()  # A shard is only created while all of its replicas are linked.
+    for node in members[is_replica_down:]:
+        assert node.call("CONFIG", "SET", "cluster-durable", "yes") == b"OK"
+    assert cluster.run_until(lambda: primary.call("CLUSTER", "MYSHARDID") != old_id, 10)
+    if is_replica_down:
+        members[0].restart(cluster_durable="yes")
+    assert cluster.run_until(lambda: durable_info_field(primary, "in_sync_members") == 3, 10)
+    new_id = primary.cluster_part.durable_shard.shard_id
+
+    primary.kill()
+    assert cluster.run_until(lambda: any(node.is_primary for node in members[:2]), 10)
+    primary.start(cluster_durable="yes")
+    cluster.run(4)
+    for observer in cluster.nodes:
+        known = observer.cluster_part.core.view.nodes
+        assert {known[node.node_id].shard_id for node in members} == {new_id}
+        assert observer.info("cluster")["cluster_set_aside_files"] == "0"
+    assert cluster.missing_keys(keys) == []
+
+
 def test_durable_replica_rejoins_after_primary_toggles_durable_mode(
     simulate: SimulatedClusterFactory,
 ) -> None:
