@@ -1,9 +1,13 @@
-"""The simulator's invariant checks accept correct behavior."""
+"""The simulator's invariant checks accept correct behavior, and verify the excuses for the rest."""
 
 from typing import cast
 
 import pytest
+from attrs import evolve
 
+from clustrio.gossip.elections import election
+from clustrio.gossip.model.reasons import NoElectionReason
+from clustrio.node.protocol_events import HandoverAbandoned, ReplicaSkipped
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
@@ -17,6 +21,7 @@ from clustrio.tools.laboratory.sim.nodes.load import ClientLoad
 from clustrio.tools.laboratory.sim.nodes.operators import _is_migration_complete
 from clustrio.tools.laboratory.sim.nodes.run import Run
 from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
+from clustrio.tools.laboratory.sim.verdict import NotConverged
 
 from .conftest import SimulatedClusterFactory
 from .durable import durable
@@ -24,10 +29,16 @@ from .test_corrupt_files import edit_aof, start_pair, stop
 from .test_failover_after_migration import migrate
 
 
-def start_owner_checks(cluster: Cluster) -> SlotOwnerChecks:
-    checks = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.CLASSIC))
+def start_checks(cluster: Cluster) -> InvariantChecks:
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    checks = InvariantChecks(cluster, evolve(settings, directives=cluster.directives))
     checks.ledger.disk_by_node_id.update({node.node_id: node.disk for node in cluster.nodes})
     checks.start()
+    return checks
+
+
+def start_owner_checks(cluster: Cluster) -> SlotOwnerChecks:
+    checks = start_checks(cluster)
     assert checks.slot_owner_checks is not None
     return checks.slot_owner_checks
 
@@ -289,3 +300,54 @@ def test_loss_in_fast_failover_is_measured_from_the_first_acknowledgment(
     cluster.run(0.2)
     checks.check_reply_after_fast_failover(primary, "{b}", cluster.now, is_write=True)
     assert cluster.log_lines_containing("has lost 1.10 s of writes")
+
+
+@pytest.mark.parametrize("is_within_lease", [True, False])
+def test_replaced_primary_may_only_reply_late_to_a_write_that_it_accepted_within_its_lease(
+    simulate: SimulatedClusterFactory, is_within_lease: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0)
+    primary, *_, replica = cluster.nodes
+    checks = start_owner_checks(cluster)
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    cluster.isolate(primary)
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert cluster.run_until(lambda: replica.is_primary, 1)
+    checks.on_step(replica)
+    cluster.run(0.81)
+    checks.on_write(primary, "{b}", b"<00001>" if is_within_lease else b"<00002>")
+    assert bool(cluster.log_lines_containing("violation of 'lease'")) != is_within_lease
+
+
+@pytest.mark.parametrize("has_failed", [True, False])
+def test_reports_of_migration_limits_are_only_accepted_if_their_conditions_hold(
+    simulate: SimulatedClusterFactory, has_failed: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=500, repl_diskless_sync_delay=0)
+    source, target, _, replica = cluster.nodes
+    checks = start_owner_checks(cluster).migration_checks
+    checks._handovers.append(checks.new_migration(source, target))
+    if has_failed:
+        replica.kill()
+        target.kill()
+        cluster.run(5)
+    checks.on_event(source, ReplicaSkipped(replica.node_id, 0))
+    checks.on_event(source, HandoverAbandoned(1))
+    assert len(cluster.log_lines_containing("violation")) == (0 if has_failed else 2)
+
+
+@pytest.mark.parametrize("has_excuse", [True, False])
+def test_shard_with_a_majority_and_a_copy_may_only_stay_down_for_a_documented_reason(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, has_excuse: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=500, repl_diskless_sync_delay=0)
+    primary, *_, replica = cluster.nodes
+    availability = start_checks(cluster).availability
+    primary.kill()
+    if has_excuse:
+        assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+        availability.require_service()
+        return
+    monkeypatch.setattr(election, "_no_election_reason", lambda *_: NoElectionReason.BEHIND)
+    with pytest.raises(NotConverged, match=r"haven't served \{b\} for 4\.5 s"):
+        availability.require_service()

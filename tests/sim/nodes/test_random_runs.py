@@ -12,6 +12,7 @@ import pytest
 
 from clustrio.tools.laboratory.sim.nodes.cli import run_job, uncovered_event_kinds
 from clustrio.tools.laboratory.sim.nodes.run import RunOutcome
+from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
 from clustrio.tools.laboratory.sim.nodes.triggers import COVERAGE_REQUIRED_EVENT_NAMES
 from clustrio.tools.laboratory.sim.parallel import SimulationJob
 from clustrio.tools.laboratory.sim.verdict import Verdict
@@ -85,3 +86,16 @@ def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
     first, second, *rest = COVERAGE_REQUIRED_EVENT_NAMES
     outcomes = [RunOutcome(0, event_counts=Counter(names)) for names in ([second], rest)]
     assert uncovered_event_kinds(outcomes) == [first]
+
+
+@pytest.mark.parametrize("kind", [None, ClusterKind.CLASSIC, ClusterKind.MANAGED])
+def test_a_quarter_of_the_seeds_run_the_standard_cluster(kind: ClusterKind | None) -> None:
+    settings = [settings_from_seed(seed, (), (), kind) for seed in range(100)]
+    standard = [
+        each
+        for each in settings
+        if each.uses_defaults
+        and (each.layout.node_count, each.layout.alternating_shapes) == (6, [(3, 1)])
+    ]
+    assert len(standard) == 25
+    assert {each.has_fast_failover for each in settings} == {True, False}

@@ -134,8 +134,12 @@ class Node(Host):
         if stops_clock:
             self._clock_stopped_at = self.process.now()
 
-    def resume(self) -> None:
-        """Send SIGCONT, or resume the virtual machine."""
+    def resume(self, *, was_busy: bool = False) -> None:
+        """Send SIGCONT, or resume the virtual machine.
+
+        A process that `was_busy` had stalled while it was serving clients, so it serves their
+        waiting requests before it runs any timer or reads from the bus.
+        """
         self.log_action("its machine is resumed" if self.is_suspended else "SIGCONT")
         for other in self.cluster.nodes if self.is_suspended else ():
             self.cluster.record_disturbance(self, other)
@@ -143,6 +147,9 @@ class Node(Host):
             self.process.set_clocks_back(max(0, self.world.now - self._clock_stopped_at))
         self.is_suspended, self._clock_stopped_at = False, None
         self.cluster.record_disturbance(self)
+        if was_busy and self.process.is_paused and self._server and self._server.plane.is_running:
+            self.process.is_paused = False
+            self.process.run_in_process(partial(self._server.plane.serve_until, 0))
         self.process.resume()
 
     def swap_disk(self, disk: Disk | None = None) -> Disk:
@@ -437,10 +444,20 @@ class Cluster(World):
     def heal(self) -> None:
         """Remove all firewall rules, delays and bandwidth limits."""
         self.log_line("net", "== healed")
-        for ips in self._faulty_links():
-            link = frozenset(ips)
-            self._disturbed_until[link] = max(self._disturbed_until.get(link, 0), self.now)
+        self._record_end_of_faults(self.firewall_rules)
         self.firewall_rules.clear()
+        self.end_delays()
+
+    def _record_end_of_faults(self, links: Iterable[tuple[str, str]]) -> None:
+        for ips in links:
+            link = frozenset(ips)
+            # The packets that are already on their way keep their delay.
+            ends_at = self.now + self.extra_latencies_s.get(ips, 0)
+            self._disturbed_until[link] = max(self._disturbed_until.get(link, 0), ends_at)
+
+    def end_delays(self) -> None:
+        """Remove all delays and bandwidth limits."""
+        self._record_end_of_faults([*self.extra_latencies_s, *self.throttled_bytes_per_s])
         self.extra_latencies_s.clear()
         throttled, self.throttled_bytes_per_s = self.throttled_bytes_per_s, {}
         for node in self.nodes if throttled else ():

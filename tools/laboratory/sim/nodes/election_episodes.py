@@ -16,8 +16,6 @@ from .faults import FaultInjector
 from .load import ClientLoad
 from .swarm import ClusterKind, Settings
 
-#: A primary that is cut off holds back writes "after about half a second".
-_FENCING_LIMIT_S: Final = 0.9
 _WRITE_INTERVAL_S: Final = 0.08
 
 _Episode = Callable[[str, Node], None]
@@ -51,6 +49,7 @@ class ElectionEpisodes:
             episodes.append(self._busy_primary)
         if self._settings.kind is not ClusterKind.DURABLE:
             episodes += [self._minority, self._rival_candidates, self._slow_manual_failover]
+            episodes += [self._lost_claim, self._late_replies, self._stall_under_load]
             if len(primary.replicas) > 1:
                 episodes += [self._stale_candidate, self._unequal_candidates]
         if self._settings.kind is ClusterKind.MANAGED:
@@ -112,8 +111,51 @@ class ElectionEpisodes:
             for replica in replicas:
                 self._faults.hold_packets(replica, [primary], 1.5, is_bus=True)
         cluster.heal()
-        primary.resume()
+        self._faults.resume(primary)
         self._keep_writing(tag, primary, 0.8)
+
+    def _lost_claim(self, tag: str, primary: Node) -> None:
+        """A replica wins, but disappears before its claim arrives, and the primary returns."""
+        cluster, rng = self._cluster, self._rng
+        cluster.isolate(primary)
+        winner = self._run_until_event(events.ElectionWon)
+        cluster.heal()
+        if winner is None:
+            return
+        cluster.isolate(winner)
+        self._keep_writing(tag, winner, 0.25)
+        if rng.random() < 0.4:
+            self._faults.inject("restart", rng.choice(cluster.nodes))
+        # The primary waits for the winner for up to five seconds before it cancels the election.
+        for _ in range(8):
+            for node in (primary, winner):
+                self._client_load.send_to_node(node, tag)
+            cluster.run(min(self._timeout_s, 5) / 8 + 0.2)
+        cluster.heal()
+
+    def _late_replies(self, tag: str, primary: Node) -> None:
+        """Replies that predate an election keep reaching the primary after it."""
+        self._faults.inject("late-packets", primary)
+        self._keep_writing(tag, primary, 2 * min(1, self._timeout_s))
+        for _ in range(50):
+            if self._faults.have_all_ended or not primary.owns_key(tag):
+                return
+            self._keep_writing(tag, primary, _WRITE_INTERVAL_S)
+
+    def _stall_under_load(self, tag: str, primary: Node) -> None:
+        """A busy primary stalls until it is replaced, with requests waiting in its sockets."""
+        cluster, rng = self._cluster, self._rng
+        # Only the connections that it has already accepted are served before its timers.
+        for _ in range(3):
+            self._client_load.send_to_node(primary, tag)
+        cluster.run(20 * cluster.latency_s)
+        rng.choice([primary.pause, primary.suspend_machine])()
+        for _ in range(3):
+            self._client_load.send_to_node(primary, tag)
+        cluster.run_until(lambda: self._successor(tag, primary), 2 * self._timeout_s + 1)
+        cluster.run(min(self._settings.lease_s, 2) * rng.uniform(0, 2))
+        primary.resume(was_busy=True)
+        self._keep_writing(tag, primary, 0.25)
 
     def _lost_votes(self, tag: str, primary: Node) -> None:
         """The first vote requests never arrive, and the primary must still be replaced."""
@@ -135,12 +177,12 @@ class ElectionEpisodes:
         side = [primary, *primary.replicas[1:2]]
         if 2 * sum(node.node_id in state.voters for node in side) >= len(state.voters):
             side = [primary]
-        cut_s = cluster.now
+        cut_s, lease_s = cluster.now, self._settings.lease_s
         cluster.isolate(*side)
+        cluster.run(max(0, lease_s - 0.8))
         self._keep_writing(tag, primary, 1.1)
         last = self._client_load.last_acked_write_by_tag.get(tag)
-        limit_s = _FENCING_LIMIT_S + self._timeout_s * self._settings.syncs_every_write
-        if last and last.node_name == primary.name and last.started_s > cut_s + limit_s:
+        if last and last.node_name == primary.name and last.started_s > cut_s + lease_s:
             text = f"{primary} acknowledged a write {last.started_s - cut_s:.2f} s into a partition"
             raise Violation("fencing", text)
         if rng.random() < 0.6:

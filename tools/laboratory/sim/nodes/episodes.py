@@ -6,6 +6,7 @@ operation must succeed and lose nothing, and writes must resume after a single l
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from random import Random
 from typing import Final, TypeVar
 
@@ -19,6 +20,7 @@ from .cluster import Cluster, Node
 from .data_loss_guard import may_be_witness_only_candidate
 from .election_episodes import ElectionEpisodes
 from .faults import FAULT_DESCRIPTIONS, FaultInjector
+from .lasting_faults import LastingFaults
 from .load import ClientLoad
 from .operators import OperatorStep, SlotMigrationOperator
 from .swarm import ClusterKind, Settings
@@ -36,8 +38,10 @@ _EPISODE_REGISTRY: Final[
 _RANDOM_FAULTS_WEIGHT: Final = 9
 #: How long a dense run waits for a healthy cluster before it injects random faults instead.
 _DENSE_RUN_TIMEOUT_S: Final = 0.5
+#: After this share of the episodes, the faults last until the shards serve.
+_LASTING_FAULTS_SHARE: Final = 0.15
 #: The cluster can't recover unless these episodes are played to their end.
-_INDIVISIBLE_EPISODES: Final = ("empty-disks", "replace-machine")
+_INDIVISIBLE_EPISODES: Final = ("empty-disks", "replace-machine", "endless-sync")
 
 
 def _register_episode(weight: float, *, needs_healthy_cluster: bool = False) -> Callable[[F], F]:
@@ -64,6 +68,7 @@ class FaultEpisodeRunner:
         self._rng = Random(f"episodes {cluster.seed}")
         self.faults = FaultInjector(cluster, settings, checks)
         self._election_episodes = ElectionEpisodes(cluster, settings, load, self.faults)
+        self._lasting_faults = LastingFaults(cluster, settings, checks, load, self.faults)
         self.triggers = FaultTriggers(cluster, self.faults, load)
         self.migration_operator = SlotMigrationOperator(
             cluster, settings, checks, load, self.triggers.on_step
@@ -113,7 +118,16 @@ class FaultEpisodeRunner:
         self._cluster.log_line("app", f"== episode: {name or 'random faults'} in {tag}")
         started_s, self._current_episode = self._cluster.now, name
         method(self, tag, primary)
+        if self._cluster.now > started_s and rng.random() < _LASTING_FAULTS_SHARE:
+            self.require_service_despite_faults()
         return self._cluster.now > started_s
+
+    def require_service_despite_faults(self) -> None:
+        """Keep the active faults from ending until every shard that can serve does so."""
+        if not self.faults.have_all_ended:
+            self.migration_operator.is_paused = True
+            self.triggers.arm(0)
+            self._lasting_faults.require_service()
 
     def _wait_for_recovery(self, seconds: float = 0) -> bool:
         """Wait for all faults to end, and for the cluster to recover. Give up after a while."""
@@ -267,7 +281,7 @@ class FaultEpisodeRunner:
             self._write_until_success(tag, cluster.now, 2 * timeout_s)
             cluster.run(timeout_s * rng.choice([0.05, 0.05, 1.5]))
         cluster.heal()
-        primary.resume()
+        self.faults.resume(primary)
         successor = self._new_slot_owner(tag, primary)
         if successor is not None and rng.random() < (0.8 if timeout_s > 5 else 0.25):
             cluster.cut([primary], [successor])
@@ -427,12 +441,34 @@ class FaultEpisodeRunner:
             for node, disk in zip(shard, disks, strict=True):
                 node.swap_disk(disk)
 
+    @_register_episode(4, needs_healthy_cluster=True)
+    def unhealed_faults(self, tag: str, primary: Node) -> None:
+        """the nodes of a shard fail in turn, and it must serve with those that return"""
+        self._lasting_faults.hit_shard(primary)
+
+    @_register_episode(0.7, needs_healthy_cluster=True)
+    def endless_sync(self, tag: str, primary: Node) -> None:
+        """a primary restarts while its replica is loading a snapshot, and must serve again"""
+        # Without an AOF, the snapshot would be the newest copy, and worth waiting for.
+        is_ordinary = self._settings.kind is not ClusterKind.DURABLE
+        if primary.replicas and is_ordinary and self._settings.has_aof:
+            self._lasting_faults.restart_during_full_sync(primary)
+
     # --- calm episodes ----------------------------------------------------------------------------
 
     @_register_episode(4, needs_healthy_cluster=True)
     def elections(self, tag: str, primary: Node) -> None:
         """a few elections with lost votes, rivals, or a primary that returns or is only busy"""
         self.play_elections()
+
+    def move_slots_beforehand(self) -> None:
+        """Give the cluster a past, because epochs and records of old migrations stay around."""
+        operator = self.migration_operator
+        if operator.can_migrate and self.faults.filter_enabled_faults(["migrate"]):
+            for _ in range(self._rng.choice([0, 0, 1, 3])):
+                task = self._cluster.spawn(operator.migrate(self._rng.choice(TRACKED_TAGS)))
+                if not self._cluster.run(30, partial(getattr, task, "is_done")):
+                    raise NotConverged("migration", "a slot couldn't be migrated without faults")
 
     def play_elections(self) -> None:
         """Play up to four election episodes, each on the shard with the most replicas."""

@@ -1,12 +1,14 @@
 """The single faults of random runs. `episodes` combines them.
 
-Each fault ends by itself, and a supervisor restarts the nodes that are down. No fault leaves the
-cluster in a state from which only an operator could recover it.
+Each fault ends by itself, and a supervisor restarts the nodes that are down, unless an episode
+postpones that. No fault leaves the cluster in a state from which only an operator could recover it.
 """
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -26,6 +28,10 @@ _FAULT_METHODS: Final[dict[str, Callable[..., None]]] = {}
 #: The faults that affect two nodes, and take the second one as another argument.
 _LINK_FAULTS: Final[set[str]] = set()
 _SUPERVISOR_INTERVAL_S: Final = 0.1
+#: This share of the faults outlasts the waits of ten node timeouts, unless that takes too long.
+_LONG_FAULT_SHARE: Final = 0.03
+_LONG_FAULT_MAX_S: Final = 15
+_QUEUE_GROWTH_STEPS: Final = 10
 _ANNOTATION_NUMBER_PATTERN: Final = re.compile(rb"#(?:WRITES|OFFSET:\w+|HISTORY:\w*):(\d+)")
 
 
@@ -55,6 +61,8 @@ class FaultInjector:
         #: The nodes that are down, and that the current episode will restart.
         self.nodes_awaiting_restart: list[Node] = []
         self._scheduled_restarts: list[Node] = []
+        #: The repairs that are overdue, or None unless repairs are being postponed.
+        self._postponed_repairs: list[Callable[[], object]] | None = None
         #: The number of injected faults, by what the affected shard was doing.
         self.counts: Counter[str] = Counter()
         #: The IDs of both primaries, for each process that is in the middle of a handover.
@@ -113,16 +121,26 @@ class FaultInjector:
     def end_faults_of_episode(self) -> None:
         """Make the faults end by themselves that an abandoned episode would have ended."""
         self.nodes_awaiting_restart.clear()
+        self._schedule_postponed_repairs()
         if self._cluster.firewall_rules:
-            self._schedule_fault_end(self.random_duration_s(), self._cluster.heal)
+            self._schedule_healing(self.random_duration_s())
         for node in self._cluster.nodes:
             if node.process.is_paused:
-                self._schedule_fault_end(self.random_duration_s(), node.resume)
+                self._schedule_repair(self.random_duration_s(), partial(self.resume, node))
 
     def random_duration_s(self) -> float:
         """Draw the length of a fault."""
-        timeouts = self.rng.choice([0.05, 0.3, 1, 2.5]) * self.rng.uniform(0.5, 1.5)
-        return timeouts * self._settings.node_timeout_s
+        rng, unit_s = self.rng, self._settings.node_timeout_s
+        if rng.random() < _LONG_FAULT_SHARE:
+            return min(rng.uniform(5, 14) * unit_s, _LONG_FAULT_MAX_S)
+        if self._settings.uses_defaults and rng.random() < 0.75:
+            # Fast failovers and leases take about a second, however long the node timeout is.
+            unit_s = 1.5
+        return rng.choice([0.05, 0.3, 1, 2.5]) * rng.uniform(0.5, 1.5) * unit_s
+
+    def resume(self, node: Node) -> None:
+        """End a stall, which may have hit the node while it was serving clients."""
+        node.resume(was_busy=self.rng.random() < 0.7)
 
     def _schedule_fault_end(
         self, seconds: float, end: Callable[..., object], *arguments: Any
@@ -133,6 +151,33 @@ class FaultInjector:
 
         self._active_count += 1
         self._cluster.call_at(self._cluster.now + seconds, call)
+
+    def _schedule_repair(self, seconds: float, repair: Callable[[], object]) -> None:
+        """Schedule the end of a fault that could also last forever."""
+
+        def repair_or_postpone() -> None:
+            if self._postponed_repairs is None:
+                repair()
+            else:
+                self._postponed_repairs.append(repair)
+
+        self._schedule_fault_end(seconds, repair_or_postpone)
+
+    def _schedule_healing(self, seconds: float) -> None:
+        self._schedule_fault_end(seconds, self._cluster.end_delays)
+        self._schedule_repair(seconds, self._cluster.heal)
+
+    @contextmanager
+    def postpone_repairs(self) -> Iterator[None]:
+        """Don't start or resume any node, and don't remove any firewall rule, in this block."""
+        self._postponed_repairs = self._postponed_repairs or []
+        yield
+        self._schedule_postponed_repairs()
+
+    def _schedule_postponed_repairs(self) -> None:
+        repairs, self._postponed_repairs = self._postponed_repairs or [], None
+        for repair in repairs:
+            self._schedule_repair(self.rng.uniform(0, 0.3), repair)
 
     def _restart_exited_nodes(self) -> SimCoroutine[None]:
         while True:
@@ -157,7 +202,7 @@ class FaultInjector:
                 node.start()
 
         self._scheduled_restarts.append(node)
-        self._schedule_fault_end(seconds, start)
+        self._schedule_repair(seconds, start)
 
     def _try_permit_power_loss(self, node: Node) -> bool:
         is_harmless = (
@@ -232,23 +277,23 @@ class FaultInjector:
     def pause(self, node: Node) -> None:
         """SIGSTOP, and SIGCONT later"""
         node.pause()
-        self._schedule_fault_end(self.random_duration_s(), node.resume)
+        self._schedule_repair(self.random_duration_s(), partial(self.resume, node))
 
     @_register_fault
     def busy(self, node: Node) -> None:
         """a process only runs for moments between long stalls, while its kernel still answers"""
         stall_s = min(2.5, self._settings.node_timeout_s * self.rng.uniform(0.2, 0.8))
         node.pause()
-        self._schedule_fault_end(stall_s, node.resume)
+        self._schedule_repair(stall_s, partial(self.resume, node))
         if self.rng.random() < 0.7:
             self._schedule_fault_end(stall_s + self.rng.uniform(0, 0.02), self.inject, "busy", node)
 
     @_register_fault
     def suspend(self, node: Node) -> None:
         """a virtual machine is paused and answers no packets; a replica's clock may stop too"""
-        # No lease or fencing window can hold on a primary whose clock stops.
+        # No lease can hold on a primary whose clock stops.
         node.suspend_machine(stops_clock=not node.is_primary and self.rng.random() < 0.5)
-        self._schedule_fault_end(self.rng.uniform(0.3, 3), node.resume)
+        self._schedule_repair(self.rng.uniform(0.3, 3), partial(self.resume, node))
 
     @_register_fault
     def dead_host(self, node: Node) -> None:
@@ -382,12 +427,12 @@ class FaultInjector:
     def _partition(self, left: list[Node], right: list[Node], seconds: float) -> None:
         self._cluster.cut(left, right)
         self._cluster.cut(right, left)
-        self._schedule_fault_end(seconds, self._cluster.heal)
+        self._schedule_healing(seconds)
 
     def _cut_one_way(self, node: Node, rule: FirewallAction) -> None:
         sources, targets = self.rng.sample([[node], self.other_nodes(node)], 2)
         self._cluster.cut(sources, targets, rule)
-        self._schedule_fault_end(self.random_duration_s(), self._cluster.heal)
+        self._schedule_healing(self.random_duration_s())
 
     @_register_fault
     def isolate(self, node: Node) -> None:
@@ -428,7 +473,28 @@ class FaultInjector:
         self._cluster.delay_packets(
             [node], [peer], self.rng.choice([0.05, 0.2, 0.6]) * self._settings.node_timeout_s
         )
-        self._schedule_fault_end(self.random_duration_s(), self._cluster.heal)
+        self._schedule_healing(self.random_duration_s())
+
+    @_register_fault
+    def late_packets(self, node: Node) -> None:
+        """packets to a node queue up, and keep arriving after its own have stopped getting out"""
+        cluster, others = self._cluster, self.other_nodes(node)
+        delay_s = self.rng.uniform(0.3, 2) * min(1, self._settings.node_timeout_s)
+        # A sudden delay would look like silence, so the queue fills gradually.
+        growth_s, silence_s = 2 * delay_s, delay_s + self.random_duration_s()
+        for step in range(1, _QUEUE_GROWTH_STEPS + 1):
+            share = step / _QUEUE_GROWTH_STEPS
+            self._schedule_fault_end(
+                share * growth_s, cluster.delay_packets, others, [node], share * delay_s
+            )
+
+        def fall_silent() -> None:
+            # A firewall rule would also stop the packets that are already in the queue.
+            for is_bus in (True, False):
+                self.hold_packets(node, others, silence_s, is_bus=is_bus)
+
+        self._schedule_fault_end(growth_s, fall_silent)
+        self._schedule_healing(growth_s + silence_s)
 
     def hold_packets(
         self, node: Node, peers: Iterable[Node], seconds: float, *, is_bus: bool
@@ -460,7 +526,7 @@ class FaultInjector:
         self._cluster.throttle(node, peer, self.rng.choice([100, 1000]))
         if self.rng.random() < 0.5:
             self._schedule_fault_end(seconds, self.inject, "kill", node)
-        self._schedule_fault_end(seconds + 0.1, self._cluster.heal)
+        self._schedule_healing(seconds + 0.1)
 
     @_register_link_fault
     def reset(self, node: Node, peer: Node) -> None:

@@ -16,6 +16,8 @@ from .swarm import ClusterKind, Settings
 
 #: The strings to which clients append, after the tag.
 APPEND_KEY_SUFFIXES: Final = ("log1", "log2")
+#: The key of each slot that every replica receives before the first fault.
+_FIRST_KEY_SUFFIX: Final = "first"
 _MAX_CLIENTS: Final = 14
 _MAX_REGISTER_KEYS: Final = 3
 _DOUBLE_APPEND_SCRIPT: Final = (
@@ -50,13 +52,16 @@ class ClientLoad:
         self._slot_owners: dict[int, str] = {}
         self._busy_client_count = self._last_write_serial = 0
         self._idle_register_keys: dict[str, list[str]] = {tag: [] for tag in TRACKED_TAGS}
+        self._created_keys: dict[str, list[str]] = {tag: [] for tag in TRACKED_TAGS}
         self._request_weights: dict[_RequestSender, float] = {
             self._append: 6,
             self._read_append_keys: 4,
             self._append_in_transaction: 2,
             self._append_in_script: 2 * settings.uses_scripts,
             self._read_or_write_collection: 4,
-            self._create_key: 1,
+            self._create_keys: 1,
+            self._read_created_keys: 1.5,
+            self._read_from_replica: 2,
             self._read_or_write_register: 5,
             self._write_and_check_wait: 1.5 * (settings.kind is not ClusterKind.DURABLE),
             self._write_on_readonly_connection: 0.5,
@@ -67,12 +72,13 @@ class ClientLoad:
         """Write the first keys of each slot, and start the background requests."""
         for tag in TRACKED_TAGS:
             for request in (
-                self._create_key,
-                self._create_key,
+                partial(self._create_keys, suffixes=[_FIRST_KEY_SUFFIX]),
+                self._create_keys,
                 self._append,
                 self._read_or_write_register,
             ):
                 self._cluster.run_to_completion(self._run_on_idle_client(request, tag))
+        self._cluster.run(0.1)  # Let the replicas receive them.
         self._cluster.spawn(self._send_steadily())
         self._cluster.spawn(self._block_on_lists())
 
@@ -256,14 +262,31 @@ class ClientLoad:
 
         return self._call(client, tag, ("MGET", *keys), check)
 
-    def _create_key(self, client: Client, tag: str) -> SimCoroutine[Any]:
-        token, sent_s = self._new_token(), self._cluster.now
-        key = f"{tag}key{self._last_write_serial}"
+    def _create_keys(
+        self, client: Client, tag: str, suffixes: Sequence[str] = ()
+    ) -> SimCoroutine[Any]:
+        first, sent_s = self._last_write_serial + 1, self._cluster.now
+        suffixes = suffixes or [f"key{first + n}" for n in range(self._rng.choice([1, 1, 2]))]
+        tokens = {tag + suffix: self._new_token() for suffix in suffixes}
+        self._created_keys[tag] += tokens
 
         def check(node: Node, reply: bytes) -> None:
-            self._checks.on_write(node, key, token, sent_s)
+            for key, token in tokens.items():
+                self._checks.on_write(node, key, token, sent_s)
 
-        return self._call(client, key, ("SET", key, token), check)
+        arguments: list[Argument] = [each for pair in tokens.items() for each in pair]
+        return self._call(client, tag, ("MSET" if len(tokens) > 1 else "SET", *arguments), check)
+
+    def _read_created_keys(self, client: Client, tag: str) -> SimCoroutine[Any]:
+        """Read old and new keys together, which may be on different sides of an open slot."""
+        created, sent_s = self._created_keys[tag], self._cluster.now
+        keys = [*self._rng.sample(created, 2), created[-1]]
+
+        def check(node: Node, values: Sequence[bytes | None]) -> None:
+            for key, value in zip(keys, values, strict=True):
+                self._checks.on_read(node, key, value or b"", sent_s)
+
+        return self._call(client, tag, ("MGET", *keys), check)
 
     # --- other types, deletions and TTLs ----------------------------------------------------------
 
@@ -371,6 +394,24 @@ class ClientLoad:
         client.slot_owners = {stored_writes.TRACKED_SLOTS[tag]: ip}
         yield from client.call_node(ip, "READONLY")
         reply = yield from self._append(client, tag)
+        client.disconnect(ip)
+        return reply
+
+    def _read_from_replica(self, client: Client, tag: str) -> SimCoroutine[Any]:
+        """Read a slot's first key on a READONLY connection, preferably to one of its replicas."""
+        nodes, key, sent_s = self._cluster.nodes, tag + _FIRST_KEY_SUFFIX, self._cluster.now
+        likely = [node for node in nodes if node.primary and node.primary.owns_key(tag)]
+        ip = self._rng.choice(self._rng.choice([likely or nodes, nodes])).ip
+
+        def check(node: Node, value: bytes | None) -> None:
+            on_read = self._checks.on_read if node.is_primary else self._checks.on_replica_read
+            on_read(node, key, value or b"", sent_s)
+
+        yield from client.call_node(ip, "READONLY")
+        # No redirect is followed. An empty replica's ASK leads to nil, just like its own reply.
+        reply = yield from client.call_on_same_connection(
+            "GET", key, on_reply_sent=self._reply_callback(check)
+        )
         client.disconnect(ip)
         return reply
 

@@ -28,9 +28,9 @@ from .swarm import ClusterKind, Settings
 from .system.world import Process
 
 _UNTRACKED_KEY_COUNT: Final = 8
-#: A run starts no further episode after this many node timeouts.
+#: A run starts no further episode after this many node timeouts, or seconds.
 _RUN_LENGTH_IN_NODE_TIMEOUTS: Final = 40
-_DEFAULT_CONFIG_RUN_NODE_TIMEOUTS: Final = 3
+_MAX_RUN_LENGTH_S: Final = 45
 #: The time for recovery. It covers the minute for which a forgotten node is banned, and the minute
 #: for which the planner skips a step that has failed repeatedly.
 _RECOVERY_TIMEOUT_S: Final = 150
@@ -152,22 +152,20 @@ class Run(Cluster):
         self.outcome.fault_counts = episodes.faults.counts
         if not settings.uses_defaults:
             self._forks = Forks(self, episodes, self._fork_options, self._run_fork)
+        episodes.move_slots_beforehand()
         is_ordinary = settings.kind is not ClusterKind.DURABLE
-        if is_ordinary and not settings.uses_defaults and "elections" in settings.faults:
+        if is_ordinary and "elections" in settings.faults:
             # They need a healthy cluster, which is rare later on.
             episodes.play_elections()
-        timeouts = (
-            _DEFAULT_CONFIG_RUN_NODE_TIMEOUTS
-            if settings.uses_defaults
-            else _RUN_LENGTH_IN_NODE_TIMEOUTS
-        )
-        ends_s = self.now + min(timeouts * settings.node_timeout_s, 45)
+        timeouts_s = _RUN_LENGTH_IN_NODE_TIMEOUTS * settings.node_timeout_s
+        ends_s = self.now + min(timeouts_s, _MAX_RUN_LENGTH_S)
         played = 0
         while played < settings.max_episodes and self.now < ends_s:
             played += episodes.run_random_episode(
                 prefers_healthy_start=not played and not settings.uses_defaults
             )
             self.run(0.01)
+        episodes.require_service_despite_faults()
         self._recover_and_check()
         if settings.has_aof:
             _require_no_violations("complete AOF", self._differences_after_restart())

@@ -1,6 +1,7 @@
 """The settings that a seed determines: the kind of cluster, its directives, and the faults.
 
-Consecutive seeds take turns among the layouts, so even a short series covers each kind of cluster.
+Every fourth seed runs what most people run: three shards with one replica each, and the default
+settings. The others take turns among the layouts, so even a short series covers each kind.
 Each run enables only some kinds of faults ("swarm testing"), so that rare combinations are dense.
 """
 
@@ -62,12 +63,21 @@ _LARGE_LAYOUTS: Final = {
     ClusterKind.DURABLE: Layout(ClusterKind.DURABLE, 6, [(2, 1), (3, 1), (2, 2)]),
 }
 _LARGE_LAYOUT_EVERY_NTH_SEED: Final = 23
+#: One in this many seeds has a standard layout and the default settings.
+_STANDARD_EVERY_NTH_SEED: Final = 4
+_STANDARD_LAYOUTS: Final = (
+    *[_LARGE_LAYOUTS[ClusterKind.CLASSIC]] * 3,
+    Layout(ClusterKind.MANAGED, 6, [(3, 1)]),
+)
 _DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
-#: One in this many seeds uses the default settings. It shares no factor with the number of layouts
-#: of any kind.
+#: One in this many of the other seeds uses the default settings. It shares no factor with the
+#: number of layouts of any kind.
 _DEFAULT_SETTINGS_EVERY_NTH_SEED: Final = 11
 _MAX_FAULT_KINDS: Final = 16
 _SHORT_BAN_S: Final = 10
+#: The documented length of an ordinary primary's lease with fast failover, and its minimum.
+_FAST_FAILOVER_LEASE_S: Final = 0.8
+_MIN_LEASE_S: Final = 0.4
 
 
 @frozen
@@ -111,6 +121,18 @@ class Settings:
         )
 
     @property
+    def has_fast_failover(self) -> bool:
+        """Whether an ordinary primary can be replaced before the node timeout."""
+        setting = self.directives.get("cluster_fast_failover", "auto")
+        return setting == "yes" or (setting == "auto" and not self.syncs_every_write)
+
+    @property
+    def lease_s(self) -> float:
+        """How long an ordinary primary may accept writes without proof of its role."""
+        lease_s = max(0.9 * self.node_timeout_s, _MIN_LEASE_S)
+        return min(lease_s, _FAST_FAILOVER_LEASE_S) if self.has_fast_failover else lease_s
+
+    @property
     def requests_per_second(self) -> float:
         return 7 / math.pow(self.node_timeout_s, 0.7)
 
@@ -138,15 +160,11 @@ def settings_from_seed(
 ) -> Settings:
     """Return the settings of a seed, with the given episodes and some of the given faults."""
     rng = Random(f"settings {seed}")
-    layouts = [layout for layout in _LAYOUTS if kind in (None, layout.kind)]
-    layout = layouts[seed % len(layouts)]
-    if seed % _LARGE_LAYOUT_EVERY_NTH_SEED == _LARGE_LAYOUT_EVERY_NTH_SEED - 1:
-        layout = _LARGE_LAYOUTS[layout.kind]
+    layout, uses_defaults = _choose_layout(seed, kind)
     layout = layout._replace(
         alternating_shapes=rng.sample(layout.alternating_shapes, len(layout.alternating_shapes))
     )
     is_durable = layout.kind is ClusterKind.DURABLE
-    uses_defaults = seed % _DEFAULT_SETTINGS_EVERY_NTH_SEED == _DEFAULT_SETTINGS_EVERY_NTH_SEED - 1
     has_aof = is_durable or rng.random() < (0.3 if uses_defaults else 0.7)
     directives: dict[str, object] = {"appendonly": "yes" if has_aof else "no", "save": None}
     if is_durable:
@@ -157,6 +175,9 @@ def settings_from_seed(
             directives["cluster_replicas_vote"] = "yes"
     if not uses_defaults:
         directives |= _random_directives(rng, layout, has_aof=has_aof)
+        directives["cluster_fast_failover"] = Random(f"fast failover {seed}").choice(
+            ["auto", "auto", "yes", "no"]
+        )
     is_dense = not uses_defaults and Random(f"density {seed}").random() < 0.5
     return Settings(
         layout,
@@ -169,6 +190,25 @@ def settings_from_seed(
         is_dense=is_dense,
         max_episodes=30 if is_dense else 10,
     )
+
+
+def _choose_layout(seed: int, kind: ClusterKind | None) -> tuple[Layout, bool]:
+    """Return the layout of a seed, and whether it keeps the default settings."""
+    number = seed
+    if standard := [layout for layout in _STANDARD_LAYOUTS if kind in (None, layout.kind)]:
+        earlier_standard_count = seed // _STANDARD_EVERY_NTH_SEED
+        if _is_every_nth(seed, _STANDARD_EVERY_NTH_SEED):
+            return standard[earlier_standard_count % len(standard)], True
+        number -= earlier_standard_count
+    layouts = [layout for layout in _LAYOUTS if kind in (None, layout.kind)]
+    layout = layouts[number % len(layouts)]
+    if _is_every_nth(number, _LARGE_LAYOUT_EVERY_NTH_SEED):
+        layout = _LARGE_LAYOUTS[layout.kind]
+    return layout, _is_every_nth(number, _DEFAULT_SETTINGS_EVERY_NTH_SEED)
+
+
+def _is_every_nth(number: int, period: int) -> bool:
+    return number % period == period - 1
 
 
 def _random_directives(rng: Random, layout: Layout, *, has_aof: bool) -> dict[str, object]:

@@ -8,6 +8,7 @@ from ..clients import SimCoroutine
 from ..cluster import Cluster, Node
 from ..swarm import ClusterKind, Settings
 from . import stored_writes
+from .availability import AvailabilityChecks
 from .consensus import ConsensusChecks
 from .elections import ElectionChecks
 from .failure_detection import FailureDetectionChecks
@@ -30,6 +31,7 @@ class InvariantChecks:
         self._elections = ElectionChecks(report)
         self._failure_detection = FailureDetectionChecks(cluster, settings, report)
         self._replication = ReplicationChecks(report)
+        self.availability = AvailabilityChecks(cluster, settings)
         #: None in a durable cluster, which may lose nothing, and until the cluster has formed.
         self.slot_owner_checks: SlotOwnerChecks | None = None
         cluster.event_observers.append(self._on_event)
@@ -44,6 +46,7 @@ class InvariantChecks:
 
     def _on_event(self, node: Node, event: ProtocolEvent) -> None:
         self.ledger.on_event(node, event)
+        self.availability.on_event(node, event)
         if node.disk not in self.ledger.unreadable_disks:
             self._replication.on_event(node, event)
         if isinstance(event, PlanStepStarted) and event.kind in ("detach", "follow"):
@@ -95,6 +98,7 @@ class InvariantChecks:
     def on_exit(self, node: Node) -> None:
         """Record the end of a node's process."""
         self._consensus.on_exit(node)
+        self.availability.record_data(node)
         if self.slot_owner_checks is not None:
             self.slot_owner_checks.on_exit(node)
 
@@ -115,6 +119,8 @@ class InvariantChecks:
             self._consensus.check_primary_leases()
         else:
             self.slot_owner_checks.check_owners_and_rivals()
+            self.slot_owner_checks.migration_checks.record_conditions_of_limits()
+            self.slot_owner_checks.promotion_checks.record_health()
 
     # --- replies, at the moment a node sends them -------------------------------------------------
 
@@ -162,3 +168,12 @@ class InvariantChecks:
         ):
             text = f"{node} returned {key} without {self.ledger.describe_oldest_write(missing)}"
             self.violation_reporter.fail_job("stale read", text)
+
+    def on_replica_read(self, node: Node, key: str, value: bytes, sent_s: float) -> None:
+        """Check a replica's value for a key that was replicated before the first fault.
+
+        Its slot may have moved since. As in Redis, a replica may return nil until it has synced.
+        """
+        is_synced = node.server_state_machine.replication.is_synced
+        if is_synced and not value and self.writes_request_must_see(key, sent_s):
+            self.violation_reporter.fail_job("replica read", f"{node} reported {key} as missing")

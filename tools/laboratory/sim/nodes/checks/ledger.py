@@ -38,7 +38,9 @@ class LossCause(Enum):
     """A reason for which a shard that isn't durable may lose an acknowledged write."""
 
     FAILOVER = "an unplanned failover to a replica without the write"
-    FENCING_WINDOW = "a write to a replaced primary, within its fencing window"
+    LEASE = "a write to a replaced primary, within its lease"
+    CANCELED_ELECTION = "a write to a winner of whom no majority had heard"
+    UNNOTICED_SUCCESSOR = "a write to a former primary after its restart or a takeover"
     NO_AOF = "a restart without an AOF"
     UNSYNCED = "unsynced data in a power failure or a disk fault"
     LOST_DISK = "a lost or unmounted disk"

@@ -3,10 +3,14 @@
 When writes move to another shard, each member of that shard *vouches* for them, unless its primary
 has skipped it. It must have them at that moment, and may never serve without them. It only stops
 vouching if it loses its files, or replaces its data in a full sync.
+
+A node reports that it has skipped a member or given up on a handover. Such a report only excuses a
+loss because the documented condition for it is verified here.
 """
 
 from collections import defaultdict
 from math import inf
+from typing import Final
 
 from attrs import Factory, define
 
@@ -25,6 +29,11 @@ from . import stored_writes
 from .ledger import LossCause, WriteLedger
 from .report import ViolationReporter
 
+#: For how many node timeouts a source must wait for a shard that has no primary.
+_GIVE_UP_TIMEOUTS: Final = 10
+#: A node only reevaluates its waits on each tick, so it may have missed the last moment.
+_TICK_MARGIN_S: Final = 0.3
+
 
 @define(eq=False)
 class Migration:
@@ -33,6 +42,7 @@ class Migration:
     started_at: float
     source_ids: set[str]
     target_ids: set[str]
+    target_shard_id: str
     #: The tracked slots that it has moved.
     tags: set[str] = Factory(set)
     committed_at: float = inf
@@ -54,6 +64,10 @@ class MigrationChecks:
         self._moves: dict[bytes, tuple[float, set[str]]] = {}
         self._skipped_at: defaultdict[str, float] = defaultdict(lambda: -inf)
         self._data_lost_at: defaultdict[str, float] = defaultdict(lambda: -inf)
+        #: When each member was last seen with all of its primary's writes, and without any fault.
+        self._in_sync_at: defaultdict[str, float] = defaultdict(float)
+        #: When a node that is waiting for a shard's answer last knew of a working primary there.
+        self._primary_seen_at: dict[tuple[Node, str], float] = {}
         #: The time and the node of each promotion, and of each restart of a primary.
         self._new_primaries: list[tuple[float, str]] = []
 
@@ -63,6 +77,7 @@ class MigrationChecks:
         match event:
             case ReplicaSkipped(replica_id):
                 node.log_action(f"skips {self._cluster.node_with_id(replica_id) or replica_id}")
+                self._check_skip(node, replica_id)
                 self._skipped_at[replica_id] = now
             case SyncStep.OLD_DATA_DROPPED:
                 self.record_data_loss(node)
@@ -71,6 +86,7 @@ class MigrationChecks:
                     self._new_primaries.append((now, node.node_id))
             case HandoverAbandoned():
                 for handover in [h for h in self._handovers if node.node_id in h.source_ids][-1:]:
+                    self._check_abandonment(node, handover)
                     handover.is_abandoned = True
             case MigrationStepped(state, source_id, target_id):
                 node.log_action(f"its migration is in the state {state}")
@@ -88,7 +104,8 @@ class MigrationChecks:
 
     def new_migration(self, source: Node, target: Node) -> Migration:
         """Return a migration between two primaries that starts now."""
-        return Migration(self._cluster.now, member_ids(source), member_ids(target))
+        shard_id = target.gossip_state.myself.shard_id
+        return Migration(self._cluster.now, member_ids(source), member_ids(target), shard_id)
 
     def record_data_loss(self, node: Node) -> None:
         """Record that a node has lost its files, or has dropped its data for a full sync."""
@@ -111,6 +128,50 @@ class MigrationChecks:
         return None
 
     # --- the limits -------------------------------------------------------------------------------
+
+    def record_conditions_of_limits(self) -> None:
+        """Record which members are in sync, and which shards could answer a source."""
+        now = self._cluster.now
+        for node in self._cluster.nodes:
+            if not (node.is_up and node.is_loaded):
+                continue
+            if self._is_in_sync(node):
+                self._in_sync_at[node.node_id] = now
+            state = node.gossip_state
+            for other in state.other_members() if state.slot_record.release else ():
+                if other.is_primary and not other.is_failed and state.myself.is_primary:
+                    self._primary_seen_at[node, other.shard_id] = now
+
+    def _is_in_sync(self, node: Node) -> bool:
+        primary, replication = node.primary, node.server_state_machine.replication
+        return (
+            primary is not None
+            and primary.has_opened_ports
+            and replication.is_link_up
+            and replication.offset == primary.server_state_machine.replication.offset
+            and not self._cluster.was_disturbed([node, primary], self._cluster.now)
+        )
+
+    def _check_skip(self, primary: Node, member_id: str) -> None:
+        """Check that a skipped member is marked as failed, or out of sync for `repl-timeout`."""
+        lag_s = self._cluster.now - self._in_sync_at[member_id]
+        timeout_s = primary.server_state_machine.config.repl_timeout
+        if lag_s < timeout_s - 1 and not primary.gossip_state.nodes[member_id].is_failed:
+            member = self._cluster.node_with_id(member_id) or member_id
+            text = f"{primary} skipped {member}, which hasn't failed, and was in sync"
+            self._reporter.fail_job("settling", f"{text} {lag_s:.1f} s ago")
+
+    def _check_abandonment(self, source: Node, handover: Migration) -> None:
+        """Check that the target's shard has been removed, or has had no primary for long enough."""
+        shard_id = handover.target_shard_id
+        if not any(each.shard_id == shard_id for each in source.gossip_state.other_members()):
+            return
+        seen_at = max(handover.started_at, self._primary_seen_at.get((source, shard_id), 0))
+        waited_s = self._cluster.now - seen_at
+        limit_s = _GIVE_UP_TIMEOUTS * self._settings.node_timeout_s - _TICK_MARGIN_S
+        if waited_s < limit_s or source.server_state_machine.config.cluster_give_up == "never":
+            text = f"{source} gave up on a shard that had a primary {waited_s:.1f} s ago"
+            self._reporter.fail_job("handover", text)
 
     def may_lack_record(self, node_id: str, migration: Migration) -> bool:
         """Return whether a node may be missing something that its shard has settled."""

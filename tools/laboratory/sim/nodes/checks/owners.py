@@ -2,7 +2,7 @@
 
 The true owner is the claimant with the greatest config epoch, whether or not the other nodes have
 heard of it. Each change of owner, and each restart of the owner, decides which writes may be lost.
-A former owner may answer requests until its fencing window ends.
+A former owner may accept writes for at most one lease after its successor's election.
 
 While a slot is open, the primaries of two shards are each responsible for a share of its writes.
 They are followed in the same way, as the owners of their shards' anchor slots.
@@ -31,8 +31,6 @@ from .promotions import Promotion, PromotionChecks
 from .report import ViolationReporter
 from .stored_writes import TRACKED_SLOTS, TRACKED_TAGS
 
-#: A primary holds back writes "after about half a second" without contact.
-_FENCING_WINDOW_S: Final = 0.75
 #: How long a former owner's clients stay paused in a manual failover.
 _CLIENT_PAUSE_S: Final = 4.9
 
@@ -42,12 +40,15 @@ class _RivalClaimant:
     """A node that claims a slot, or did so recently, without being its true owner."""
 
     process: Process
-    #: How long it may acknowledge writes once a majority has heard of the true owner.
-    fencing_window_s: float
+    #: The writes that `process` had when the lease that it held at its successor's election must
+    #: have ended. None until then, and if it wasn't replaced in an election.
+    writes_at_lease_end: set[bytes] | None = None
+    #: When a majority elected its successor, or canceled its own election.
+    outvoted_at: float | None = None
     #: Until this time, it must not serve the slot at all, because it has agreed to the change.
     paused_until: float = 0
     rejected_by_majority_at: float | None = None
-    #: When its shard lost the slot to another one. It then has no fencing window.
+    #: When its shard lost the slot to another one. It must then stop serving immediately.
     moved_at: float | None = None
 
 
@@ -88,8 +89,9 @@ class SlotOwnerChecks:
         self._last_claims_by_node: dict[Node, tuple[object, ...]] = {}
         #: The promotion that explains a node's next claim.
         self._promotions: dict[Node, Promotion] = {}
-        #: The elections that a primary has canceled, as the primary, the candidate and the epoch.
-        self._canceled_elections: set[tuple[Node, str, int]] = set()
+        #: The epoch up to which a primary has canceled the elections of a candidate. A voter may
+        #: have moved on to a greater epoch before it reports its vote.
+        self._canceled_epochs: dict[tuple[Node, str], int] = {}
 
     def _shares_of(self, slot: int) -> dict[str, set[bytes]]:
         """Return the required writes for which the owner of a slot is responsible, by tag."""
@@ -110,7 +112,7 @@ class SlotOwnerChecks:
             case events.BecamePrimary(RoleChangeReason.ELECTED | RoleChangeReason.TAKEOVER):
                 self._promotions[node] = self.promotion_checks.classify_promotion(node, event)
             case events.ElectionCanceled(candidate_id, epoch):
-                self._canceled_elections.add((node, candidate_id, epoch))
+                self._canceled_epochs[node, candidate_id] = epoch
             case KeysMigrated():
                 self._cluster.call_at(self._cluster.now, self.follow_open_slots)
 
@@ -189,7 +191,7 @@ class SlotOwnerChecks:
                 owner.exit_loss_cause = owner.exit_loss_cause or LossCause.UNSYNCED
 
     def check_owners_and_rivals(self) -> None:
-        """Audit the owners, and start the fencing window of each rival that a majority rejects."""
+        """Audit the owners, and record when a majority starts to reject each rival."""
         self.follow_open_slots()
         for slot, owner in self._owners.items():
             claimants = [node for node in self._cluster.nodes if _has_slot(node, slot)]
@@ -262,7 +264,10 @@ class SlotOwnerChecks:
         if is_write and node.process is rival.process and self._cluster.now < rival.paused_until:
             return None
         self.promotion_checks.check_reply_after_fast_failover(node, tag, sent_s, is_write=is_write)
-        window_s = rival.fencing_window_s if is_write else 2 * self._settings.node_timeout_s + 1
+        if is_write and rival.outvoted_at is not None and node.process is rival.process:
+            return LossCause.LEASE  # `_check_lease` verifies that.
+        # A takeover involves no voter, and a restarted node has forgotten the votes against it.
+        window_s = (1 if is_write else 2) * self._settings.node_timeout_s + 1
         if (
             rival.rejected_by_majority_at is not None
             and sent_s > rival.rejected_by_majority_at + window_s
@@ -272,7 +277,30 @@ class SlotOwnerChecks:
             delay_s = sent_s - rival.rejected_by_majority_at
             text = f"{node} served a {kind} in {tag} {delay_s:.2f} s after"
             self._reporter.fail_job("split brain", f"{text} a majority had heard of its successor")
-        return LossCause.FENCING_WINDOW
+        return LossCause.UNNOTICED_SUCCESSOR
+
+    def _start_lease_check(self, node: Node, rival: _RivalClaimant) -> None:
+        def record_writes() -> None:
+            rival.writes_at_lease_end = set()
+            for tag in TRACKED_TAGS if node.process is rival.process else ():
+                rival.writes_at_lease_end |= stored_writes.tokens_in_memory(node, tag)
+
+        if rival.process.is_alive:
+            rival.outvoted_at = self._cluster.now
+            self._cluster.call_at(self._cluster.now + self._settings.lease_s, record_writes)
+
+    def _check_lease(self, node: Node, tag: str, token: bytes) -> None:
+        """Check that a write wasn't accepted more than one lease after the successor's election.
+
+        Only its reply may be later, because that can wait for an fsync.
+        """
+        rival = self._owners[self._slot_that_entitles(node, tag)].rivals.get(node.node_id)
+        if rival is None or rival.outvoted_at is None or node.process is not rival.process:
+            return
+        if rival.writes_at_lease_end is not None and token not in rival.writes_at_lease_end:
+            late_s = self._cluster.now - rival.outvoted_at
+            text = f"{node} acknowledged {token.decode()} {late_s:.2f} s after it was replaced"
+            self._reporter.fail_job("lease", text)
 
     def _slot_that_entitles(self, node: Node, tag: str) -> int:
         """Return the slot that a node must own in order to serve a tag."""
@@ -286,7 +314,8 @@ class SlotOwnerChecks:
         return TRACKED_SLOTS[tag]
 
     def on_write(self, node: Node, tag: str, token: bytes) -> None:
-        """Record which side of an open slot has acknowledged a write."""
+        """Check a write of a former owner, and record which side of an open slot has it."""
+        self._check_lease(node, tag, token)
         opened = self._open_slots.get(tag)
         if opened is not None and self._slot_that_entitles(node, tag) == opened.target_anchor:
             opened.on_write_on_target(token, self.current_owner(opened.source_anchor))
@@ -326,14 +355,14 @@ class SlotOwnerChecks:
         if wins and (is_in_shard or is_claimed):
             self._transfer_ownership(node, slot, promotion, is_in_shard=is_in_shard)
         elif node.node_id not in owner.rivals or promotion is not None:
-            rival = owner.rivals[node.node_id] = self._new_rival(node.process)
+            rival = owner.rivals[node.node_id] = _RivalClaimant(node.process)
             if not is_in_shard and any(
                 self.migration_checks.last_handover_of(node, tag) for tag in self._shares_of(slot)
             ):
                 rival.moved_at = owner.owned_since
 
-    def _new_rival(self, process: Process) -> _RivalClaimant:
-        return _RivalClaimant(process, self._settings.node_timeout_s + 1)
+    def _has_canceled_election(self, node: Node, winner: _Owner) -> bool:
+        return self._canceled_epochs.get((node, winner.node_id), -1) >= winner.epoch
 
     def _is_disk_gone(self, owner: _Owner) -> bool:
         return owner.node.disk is not self._ledger.disk_by_node_id[owner.node_id]
@@ -375,7 +404,7 @@ class SlotOwnerChecks:
             self._on_restart(old.node, slot, old)
         new = self._owners[slot] = evolve(_owner_record_for(node), rivals=old.rivals)
         new.rivals.pop(node.node_id, None)
-        rival = new.rivals[old.node_id] = self._new_rival(old.process)
+        rival = new.rivals[old.node_id] = _RivalClaimant(old.process)
         if promotion is not None and _succeeds(promotion, old):
             # A primary that restarted has already lost writes, even if it agrees to the failover.
             promotion = promotion._replace(
@@ -383,8 +412,10 @@ class SlotOwnerChecks:
             )
             if promotion.is_planned:
                 rival.paused_until = promotion.started_at_s + _CLIENT_PAUSE_S
-            elif not promotion.is_forced:
-                rival.fencing_window_s = _FENCING_WINDOW_S
+            if not promotion.is_takeover:
+                self._start_lease_check(old.node, rival)
+        elif self._has_canceled_election(node, old):
+            self._start_lease_check(old.node, rival)
         for tag, missing in self._writes_missing_on_new_owner(node, slot).items():
             node.log_action(f"takes over {tag} from {old.node}")
             if is_in_shard:
@@ -411,9 +442,9 @@ class SlotOwnerChecks:
             )
         elif self._is_disk_gone(old):
             cause = LossCause.LOST_DISK
-        elif (node, old.node_id, old.epoch) in self._canceled_elections:
+        elif self._has_canceled_election(node, old):
             if self._has_lost_voter_majority(old.node, TRACKED_SLOTS[tag]):
-                cause = LossCause.FENCING_WINDOW
+                cause = LossCause.CANCELED_ELECTION
         elif (
             promotion is not None
             or node.gossip_state.slot_record.gained_slots >> TRACKED_SLOTS[tag] & 1
@@ -511,7 +542,7 @@ class SlotOwnerChecks:
         opened = self._open_slots.pop(tag)
         opened.close()
         source, target = self._sides_of(opened)
-        rivals = {source.node_id: _RivalClaimant(source.process, 0, moved_at=self._cluster.now)}
+        rivals = {source.node_id: _RivalClaimant(source.process, moved_at=self._cluster.now)}
         self._owners[TRACKED_SLOTS[tag]] = evolve(_owner_record_for(target), rivals=rivals)
         self._ledger.check_owner_has_required_writes(target, tag)
 

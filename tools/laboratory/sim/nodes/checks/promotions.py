@@ -59,7 +59,9 @@ class PromotionChecks:
         self._election_scheduled_at: dict[Node, float] = {}
         #: The candidates that last requested votes before the node timeout.
         self._fast_candidates: set[Node] = set()
-        #: When such a candidate has overridden a claim, and the time of its first lost write.
+        #: The last time at which no node can have been waiting for another one to time out.
+        self._healthy_at = -inf
+        #: When a fast candidate has overridden a claim, and the time of its first lost write.
         self._fast_failover_at: dict[_Claim, float] = {}
         self._first_lost_write_at: dict[_Claim, float] = {}
         #: For each candidate, the writes that its siblings had when it scheduled its election.
@@ -73,6 +75,15 @@ class PromotionChecks:
         """Record that all earlier faults and commands have had their effect."""
         self._last_fault_free_at = self._cluster.now
         self.forced_failover_at.clear()
+
+    def record_health(self) -> None:
+        """Record the time if all nodes are running, and no fault can still affect the links."""
+        cluster = self._cluster
+        since_s = cluster.now - 3 * self._settings.node_timeout_s - 3
+        if not cluster.was_disturbed(cluster.nodes, since_s) and all(
+            node.is_up and node.started_at <= max(0, since_s) for node in cluster.nodes
+        ):
+            self._healthy_at = cluster.now
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
         """Record the steps that lead to a promotion."""
@@ -114,7 +125,9 @@ class PromotionChecks:
         primary = state.primary_of(state.myself)
         if primary is None or state.manual_failover is not None:
             return
-        if primary.is_fast_failure and not primary.requests_replacement:
+        # The candidate may be wrong in believing that the node timeout has passed.
+        is_early = self._cluster.now < self._healthy_at + 0.9 * self._settings.node_timeout_s
+        if (primary.is_fast_failure or is_early) and not primary.requests_replacement:
             self._fast_candidates.add(node)
         # A sibling with newer data only gets the time for one election.
         waited_s = self._cluster.now - self._election_scheduled_at.get(node, -inf)
