@@ -1,11 +1,11 @@
-r"""A complete node without I/O: takes client input and ticks, and returns replies.
+r"""A complete node without I/O: takes client input and the time, and returns replies.
 
 The runtime (or a test) owns the sockets and clocks. It sets the time, passes in what clients sent,
 and sends the replies. Nothing in the machine ever waits.
 
     session = machine.connect_client("127.0.0.1:5000", "127.0.0.1:6379")
     reply = machine.receive(session, b"PING\r\n")
-    machine.tick(is_time_up)
+    machine.timers.run_due()
 
 All parts are created here, in the order of their layers, and each gets only parts that already
 exist. The few calls from a lower to a higher layer are connected here as well.
@@ -100,23 +100,30 @@ class Machine:
         self.timer, self.clock, self.keyspace = timer, clock, self._context.keyspace
         self.process = add(process or StubProcess(), Process)
         add(self._context.request_stats)
-        auto_limit = add(make(AutoMaxmemory))
+        add(make(AutoMaxmemory))
         self.chores = add(self._context.chores)
+        self.timers = self._context.timers
         self.defrag = self._context.defrag
         self.observers = self._context.observers
         self._debug_switches = add(DebugSwitches())
         self._field_expiry = FieldExpiryCycle(
-            self.keyspace, self.chores, self._may_run_active_expiry
+            self.keyspace, self.chores, self.timers, self._may_run_active_expiry
         )
         self._stream_producer_expiry = ProducerExpiryCycle(
             self._context.encoding_limits.stream_producers
         )
-        garbage = self._context.lazy_free
-        self._expiry = ExpiryCycle(self.keyspace, garbage, self.chores, self._may_run_active_expiry)
+        self._expiry = ExpiryCycle(
+            self.keyspace,
+            self._context.lazy_free,
+            self.chores,
+            self.timers,
+            self._may_run_active_expiry,
+            lambda: config.active_expire_effort,
+        )
         self.clients = add(Clients(self._context, make_default_user()))
         self.gate = add(make(Gate))
         self.accounts = add(make(Accounts, format_client_info))
-        holds = add(make(RequestHolds))
+        add(make(RequestHolds))
         requests = make(RequestRunner)
         #: Processes bytes from a client; returns the bytes to send, if any.
         self.process_input = requests.receive
@@ -129,12 +136,11 @@ class Machine:
         self.run_backlog = requests.run_backlog
         #: Removes a client.
         self.disconnect_client = self.clients.disconnect
-        #: The callbacks to run on each tick, in order.
-        self.tick_callbacks: list[Callable[[], None]] = [holds.on_tick, auto_limit.on_tick]
         #: The cluster state, or None if cluster mode is disabled.
         self.cluster: Cluster | None = None
         self._add_features()
         self._add_persistence_and_replication()
+        self._add_checks()
         self.gate.bind_commands(parts)
         apply_settings(parts)
 
@@ -145,21 +151,17 @@ class Machine:
         add(make(PubSub))
         add(make(KeyspaceNotifications))
         add(MemoryLimit(self.keyspace.budget))
-        memory = add(make(Eviction))
-        logins = add(make(PendingLogins))
+        add(make(Eviction))
+        add(make(PendingLogins))
         add(make(ResidentMemory))
-        self.tick_callbacks += [
-            memory.on_tick,
-            add(make(MissRatioEstimator)).on_tick,
-            add(make(HotKeyTracking)).on_tick,
-            add(make(BlockedClients)).on_tick,
-            add(make(Leases)).on_tick,
-            add(make(ClientTracking)).enforce_table_limit,
-            add(make(MaintenanceNotifier)).send_pending,
-            add(make(ClientEviction)).on_tick,
-            logins.on_tick,
-            add(make(OutputLimits)).on_tick,
-        ]
+        add(make(MissRatioEstimator))
+        add(make(HotKeyTracking))
+        add(make(BlockedClients))
+        add(make(Leases))
+        add(make(ClientTracking))
+        add(make(MaintenanceNotifier))
+        add(make(ClientEviction))
+        add(make(OutputLimits))
         add(make(SourceLoads))
         add(make(ReadThrough))
         add(make(SaveConfirmations))
@@ -182,13 +184,7 @@ class Machine:
         add(make(KeyTransfers))
         add(make(SuspendedCommands))
         add(make(KeyChangeWatchers))
-        traffic = add(make(TrafficStats))
-        self.tick_callbacks += [
-            self.persistence.on_tick,
-            self.replication.on_tick,
-            shutdown.advance,
-            traffic.on_tick,
-        ]
+        add(make(TrafficStats))
         self.parts[ResidentMemory].usage_by_category = self._non_data_memory_by_category
         #: The sections of INFO.
         sections = add(create_info_registry(self.parts))
@@ -248,7 +244,7 @@ class Machine:
         self.parts[KeyspaceNotifications].set_cluster_publisher(cluster.publish)
         self.parts[PubSub].set_cluster_publisher(cluster.publish)
         self.parts[RunningScript].elapsed_time_callbacks.append(cluster.send_heartbeats_while_busy)
-        self.tick_callbacks += [migration.on_tick, add(make(MigrationTasks)).on_tick]
+        add(make(MigrationTasks))
         return cluster
 
     # --- clients -----------------------------------------------------------------------------
@@ -259,26 +255,52 @@ class Machine:
 
     # --- time --------------------------------------------------------------------------------
 
+    def _add_checks(self) -> None:
+        parts, timers = self.parts, self.timers
+        for check in (
+            self._field_expiry.untrack_deleted_hashes,
+            self._expire_stream_producers,
+            self.clients.close_idle,
+            parts[AutoMaxmemory].check,
+            parts[Eviction].check,
+            parts[MissRatioEstimator].check,
+            parts[ClientTracking].enforce_table_limit,
+            parts[ClientEviction].check,
+            parts[PendingLogins].check,
+            self.persistence.check,
+            self.replication.check,
+            parts[TrafficStats].check,
+            self.chores.wake_those_with_backlog,
+        ):
+            timers.add_check(check)
+        timers.is_suspended = lambda: self.loading.is_active or self._debug_switches.cron_is_paused
+        self.config.after_any_change = self._on_config_change
+        self._on_config_change()
+
+    def _on_config_change(self) -> None:
+        self.timers.tick_ms = 1000 // max(1, self.config.hz)
+        self.timers.request_checks()
+        self.timers.update_all()
+
+    def update_expiry_timers(self) -> None:
+        """Update the timers of active expiration. Call this if `clock.has_earlier_expiry`."""
+        self.clock.has_earlier_expiry = False
+        self._expiry.timer.update()
+        self._field_expiry.timer.update()
+
     def tick(self, is_time_up: Callable[[], bool]) -> None:
-        """Run all periodic tasks, then run chores until `is_time_up()` returns True."""
-        self.clients.expire_waits()
-        if self.loading.is_active:
-            # The readable keys of corrupt files are set aside before loading ends.
-            self.snapshots.wake()
-            return
-        if self._debug_switches.cron_is_paused:
-            return
-        self._expiry.on_tick(self.config.active_expire_effort)
-        self._field_expiry.untrack_deleted_hashes()
-        if self.snapshots.current_snapshot is None:
-            # This modifies streams without accessing their keys, so a running snapshot would miss
-            # the change.
-            self._stream_producer_expiry.run(self.clock.now_ms)
-        self.clients.close_idle()
-        for hook in self.tick_callbacks:
-            hook()
-        self.chores.on_tick()
+        """Run all timers, even if they aren't due, and then chores until `is_time_up()`.
+
+        This is for callers that move the clock themselves. A server only runs `timers.run_due`.
+        """
+        self.timers.run_due(includes_early=True)
         self.chores.run_until(is_time_up)
+
+    def _expire_stream_producers(self) -> None:
+        # This modifies streams without accessing their keys, so a running snapshot would miss the
+        # change.
+        if self.snapshots.current_snapshot is None:
+            self._stream_producer_expiry.run(self.clock.now_ms)
 
     def _may_run_active_expiry(self) -> bool:
         """Return whether active expiration of keys and fields may run now."""

@@ -174,7 +174,9 @@ class ProcessDirectives(DirectiveSection):
         validate=_validate_title_template,
     )
     hz = integer(
-        10, "How often background tasks run per second (1 to 500).", normalize=_clamp_hertz
+        10,
+        "How often per second background tasks run while they have work (1 to 500).",
+        normalize=_clamp_hertz,
     )
     shutdown_timeout = integer(
         10, "Maximum number of seconds to wait for replicas during a shutdown."

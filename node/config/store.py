@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, Protocol
 
+from ..callbacks import do_nothing
 from ..errors import LOADING, CommandError
 from ..values.glob import glob_match
 from .declarations import (
@@ -80,6 +81,8 @@ class Config(AllDirectives):
     def __init__(self, files: ConfigFileSystem | None = None, directory: str = ".") -> None:
         self._file_system = files
         self._change_hooks: dict[str, list[ConfigChangeHook]] = {}
+        #: Called after each successful CONFIG SET.
+        self.after_any_change: Callable[[], object] = do_nothing
         self._directives_seen_in_file: set[str] = set()
         self._warned_directives: set[str] = set()
         #: Messages for the operator. The runtime logs and clears them.
@@ -264,6 +267,7 @@ class Config(AllDirectives):
                 raise _config_set_error(name.lower(), reason)
         for _, directive in changed:
             self._warn_if_unsupported(directive)
+        self.after_any_change()
 
     def _check_file_name(self, directive: AnyDirective, name: str) -> None:
         """Reject names that lead out of `dir` on this system, such as `C:x` or `NUL` on Windows."""

@@ -12,6 +12,7 @@ cdef class ClockBase:
     cdef public int64_t now_ms, monotonic_ms, cluster_tick_deadline_ms
     cdef public int64_t advanced_by_ms, test_time_shift_ms
     cdef public bint are_clients_paused, is_replaying, is_system_clock, reads_time_through_python
+    cdef public bint has_earlier_expiry
 
     def __init__(self, int64_t now_ms=0, int64_t monotonic_ms=0):
         self.now_ms, self.monotonic_ms = now_ms, monotonic_ms
@@ -142,6 +143,8 @@ cdef class DataPlaneBase:
     cdef public list clients_with_output
     cdef public int epoll_fd
     cdef public bint is_waiting_for_trio, must_return_to_scheduler
+    cdef public CommandStats command_totals
+    cdef public int64_t burst_limit_bytes
 
 
 cdef class SessionBase:

@@ -50,6 +50,7 @@ class ClockBase:
         "advanced_by_ms",
         "are_clients_paused",
         "cluster_tick_deadline_ms",
+        "has_earlier_expiry",
         "is_replaying",
         "is_system_clock",
         "monotonic_ms",
@@ -66,6 +67,9 @@ class ClockBase:
         #: Set by `Clock.set_cluster_tick_deadline`. After this time, the cluster must tick before
         #: any client is served.
         self.cluster_tick_deadline_ms = 1 << 62
+        #: Set when active expiration may have to run earlier than planned. The loop then returns to
+        #: Python, which updates the timers.
+        self.has_earlier_expiry = False
         #: Whether commands from a primary or a file are running, in which case keys don't expire.
         self.is_replaying = False
         #: Set while clients are paused. Expired keys are hidden but not deleted.

@@ -80,6 +80,9 @@ class Chores:
         self.awake_chores: list[Chore] = []
         #: Called when a chore wakes up.
         self.on_wake: Callable[[], object] = do_nothing
+        #: Called when a chore falls asleep with a backlog, so that `wake_those_with_backlog` is
+        #: called soon.
+        self.on_stall: Callable[[], object] = do_nothing
         #: Called after each step, to deliver its effects.
         self.after_step: Callable[[], object] = do_nothing
         #: Called with a step's `latency_event` and its duration in milliseconds.
@@ -119,9 +122,9 @@ class Chores:
         self.awake_chores.append(chore)
         self.on_wake()
 
-    def on_tick(self) -> None:
+    def wake_those_with_backlog(self) -> None:
         """Wake the chores that have a backlog."""
-        for chore in self:
+        for chore in self._by_name.values():
             if not chore.is_awake and chore.measure_backlog():
                 chore.wake()
 
@@ -181,6 +184,8 @@ class Chores:
         if chore.step(lambda: timer() >= deadline_ns) and not chore.is_awake:
             chore.is_awake = True
             self.awake_chores.append(chore)
+        elif not chore.is_awake and chore.measure_backlog():
+            self.on_stall()
         self.after_step()
         now_ns = timer()
         duration_ns = now_ns - started_ns

@@ -167,7 +167,7 @@ class Compression:
         self._maxmemory_bytes, self._maxmemory_if_enabled = maxmemory_bytes, limit_bytes
         if not limit_bytes:
             self._cancel_training_and_round()
-        self.on_tick()
+        self.check()
         self.on_progress()
 
     def set_non_data_memory(self, size_bytes: int) -> None:
@@ -226,7 +226,7 @@ class Compression:
         codec.compressions = codec.decompressions = codec.hot_decompressions = 0
         codec.compressing_ns = codec.decompressing_ns = 0
 
-    def on_tick(self) -> None:
+    def check(self) -> None:
         """Watch for changes in the data, and free a dictionary that is no longer needed."""
         if self._own_keyspace.codec is None:
             return
@@ -418,7 +418,7 @@ class Compression:
         if not self._is_active:
             codec.uncompressed_written_max_bytes = _UNLIMITED_BYTES
         elif self._is_worth_waiting_for or not (self._is_near_limit and self._is_evicting_cache):
-            # The data may reach the limit before the next tick, so the loop has to ask first.
+            # The data may reach the limit before the next check, so the loop has to ask first.
             codec.uncompressed_written_max_bytes = -1
         elif limit_bytes and self._dictionary_content is not None and self._is_round_useful:
             codec.uncompressed_written_max_bytes = self._round_trigger_raw_bytes
@@ -474,7 +474,7 @@ class Compression:
         self._defrag.catch_up()
         if not (self._is_packing_due or self._is_round_pending or self._is_training_pending):
             self._would_reject_writes = False
-        self.on_tick()
+        self.check()
         self.on_progress()
         return bool(self._backlog())
 
@@ -617,7 +617,7 @@ class Compression:
     def _adopt_dictionary_if_better(self, trial: DictionaryTrial, content: bytes | None) -> None:
         """Adopt the new dictionary if it is better.
 
-        A trial never discards the current dictionary. `on_tick` does that once it saves too little.
+        A trial never discards the current dictionary. `check` does that once it saves too little.
         """
         is_first = self._dictionary_content is None
         max_size_ratio = (

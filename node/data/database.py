@@ -20,6 +20,7 @@ from .lazyfree import LazyFree
 from .metadata import ExtensionMetadata
 from .module_types import PackedValue
 from .packing import CollectionPacker
+from .timers import NEVER_MS
 from .value_types import copy_value, encoding_name, type_name
 from .volatile_hashes import VolatileHashIndex
 
@@ -55,6 +56,7 @@ class Database(Store):
     __slots__ = (
         "_refresh_position",
         "collection_packer",
+        "earliest_field_expiry_ms",
         "expired_field_count",
         "extension_metadata",
         "extension_scratch_data",
@@ -99,6 +101,8 @@ class Database(Store):
         #: The hashes that have fields with a TTL, and the next expiration time of each. May include
         #: hashes that no longer exist.
         self.volatile_hashes = VolatileHashIndex()
+        #: A lower bound on the times in `volatile_hashes`.
+        self.earliest_field_expiry_ms = NEVER_MS
         #: Called with the number of keys that have expired.
         self.on_keys_expired: Callable[[int], None] = _ignore_count
         #: Called with the number of bytes by which `volatile_hashes` has grown.
@@ -184,6 +188,13 @@ class Database(Store):
         """Schedule the expiry of a hash's fields for this time."""
         if size_bytes := self.volatile_hashes.schedule(key, at_ms):
             self.on_field_ttl_index_growth(size_bytes)
+        if at_ms < self.earliest_field_expiry_ms:
+            self.earliest_field_expiry_ms, self.clock.has_earlier_expiry = at_ms, True
+
+    def restart_active_expiry(self) -> None:
+        """Make active expiration check this database, which may have TTLs that it hasn't seen."""
+        self.earliest_expiry_ms = self.earliest_field_expiry_ms = 0
+        self.clock.has_earlier_expiry = True
 
     def has_volatile_fields(self, key: bytes) -> bool:
         """Return whether the key holds a hash that has fields with a TTL."""
@@ -327,6 +338,7 @@ class Database(Store):
         self.set_expiry(key, at_ms)
         if self.replica_local_ttl_keys is not None and not self.clock.is_replaying:
             self.replica_local_ttl_keys[key] = None
+            self.clock.has_earlier_expiry = True
 
     def remove_expired(self, key: bytes) -> None:
         """Delete an expired key, and propagate a `DEL` before the running command."""
@@ -396,5 +408,6 @@ class Database(Store):
         )
         self.saver, other.saver = other.saver, self.saver
         for each in (self, other):
+            each.restart_active_expiry()
             if each.saver is not None:
                 each.saver.on_stores_swapped(each)

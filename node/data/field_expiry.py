@@ -16,14 +16,15 @@ from typing import Final
 from .chores import Chores
 from .database import Database
 from .keyspace import Keyspace
+from .timers import NEVER_MS, Timers
 
 #: The number of fields deleted between two reads of the clock.
 _BATCH_SIZE: Final = 128
 #: The fraction of a busy node's time that this chore gets. It's fixed because the number of expired
 #: fields is unknown.
 _CHORE_TIME_SHARE: Final = 0.25
-#: The number of hashes to check for existence on each tick.
-_HASHES_CHECKED_PER_TICK: Final = 1000
+#: The number of hashes to check for existence in each check.
+_HASHES_PER_CHECK: Final = 1000
 #: How long a hash in a hidden slot waits until its expired fields are checked again.
 _HIDDEN_HASH_RETRY_MS: Final = 1000
 #: The backlog of the sweep is measured in units of this many entries.
@@ -35,14 +36,14 @@ def count_volatile_hashes(db: Database) -> int:
 
     If there are many, the count may include hashes that no longer exist.
     """
-    for key in list(islice(db.volatile_hashes, _HASHES_CHECKED_PER_TICK)):
+    for key in list(islice(db.volatile_hashes, _HASHES_PER_CHECK)):
         if not db.has_volatile_fields(key):
             db.volatile_hashes.remove(key)
     return len(db.volatile_hashes)
 
 
 def _stale_index_entry_backlog(db: Database) -> int:
-    """Return how many entries should be swept without waiting for further ticks."""
+    """Return how many entries should be swept without waiting for further checks."""
     count = len(db.volatile_hashes)
     # After a mass deletion, there are clearly more entries than keys.
     surplus = count - db.key_count() - count // 8
@@ -57,18 +58,38 @@ def _has_fields_to_expire(db: Database) -> bool:
 class FieldExpiryCycle:
     """The chore that deletes a node's expired hash fields."""
 
-    def __init__(self, keyspace: Keyspace, chores: Chores, may_run: Callable[[], bool]) -> None:
-        self._keyspace, self._may_run = keyspace, may_run
-        chores.add(
+    def __init__(
+        self, keyspace: Keyspace, chores: Chores, timers: Timers, may_run: Callable[[], bool]
+    ) -> None:
+        self._keyspace, self._timers, self._may_run = keyspace, timers, may_run
+        self.timer = timers.add("field_expiry", self._wake_if_due, self._next_expiry_ms)
+        self._chore = chores.add(
             "field_expiry", self._step, self._backlog, high_backlog=16, share=_CHORE_TIME_SHARE
         )
-        #: The position of the database that was swept on the last tick.
+        #: The position of the database that was swept last.
         self._last_swept_db_index = 0
+
+    def _next_expiry_ms(self) -> int:
+        expiry_ms = NEVER_MS
+        for db in self._keyspace.existing_databases():
+            if not db.is_replica:
+                expiry_ms = min(expiry_ms, db.earliest_field_expiry_ms)
+        if expiry_ms == NEVER_MS:
+            return NEVER_MS
+        return self._timers.next_tick_ms(not_before_ms=self._timers.from_unix_ms(expiry_ms))
+
+    def _wake_if_due(self) -> None:
+        for db in self._keyspace.existing_databases():
+            next_ms = db.volatile_hashes.next_expiry_ms()
+            db.earliest_field_expiry_ms = NEVER_MS if next_ms is None else next_ms
+            if _has_fields_to_expire(db):
+                self._chore.wake()
 
     def _backlog(self) -> int:
         return sum(
             _has_fields_to_expire(db) + _stale_index_entry_backlog(db)
             for db in self._keyspace.existing_databases()
+            if db.volatile_hashes.used_bytes
         )
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
@@ -112,5 +133,5 @@ class FieldExpiryCycle:
         if databases:
             self._last_swept_db_index = (self._last_swept_db_index + 1) % len(databases)
             db = databases[self._last_swept_db_index]
-            db.volatile_hashes.sweep_obsolete(_HASHES_CHECKED_PER_TICK, db.has_volatile_fields)
+            db.volatile_hashes.sweep_obsolete(_HASHES_PER_CHECK, db.has_volatile_fields)
         self._keyspace.measure_field_ttl_index()

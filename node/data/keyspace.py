@@ -29,6 +29,7 @@ _FIELD_INDEX_REMEASURE_BYTES: Final = 16 * 1024
 def _set_role(database: Database, is_replica: bool) -> None:
     database.is_replica = is_replica
     database.replica_local_ttl_keys = {} if is_replica else None
+    database.restart_active_expiry()
 
 
 class Keyspace:
@@ -116,6 +117,7 @@ class Keyspace:
             self._hidden_slot_flags = SlotSet(hidden_slots).flags() if hidden_slots else None
             for database in self._databases.values():
                 database.set_hidden_slots(self._hidden_slot_flags)
+                database.restart_active_expiry()
 
     def new_database(self, index: int, effects: Effects) -> Database:
         """Create a database with the shared settings, without making it visible."""

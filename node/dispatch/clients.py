@@ -4,6 +4,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 
 from ..core import DEPENDS_ON_ALL_WRITES
+from ..data.timers import NEVER_MS
 from ..errors import CommandError
 from ..resp.stream import RequestStream
 from .acl.users import User
@@ -40,6 +41,9 @@ class Clients:
         self._next_id = 1
         #: The timeouts of waiting sessions: (Unix milliseconds, session ID, wait).
         self._wait_deadlines: list[tuple[int, int, Wait]] = []
+        self._timeout_timer = context.timers.add(
+            "waits", self.expire_waits, self._next_timeout_ms, is_essential=True
+        )
 
     # --- connecting and disconnecting -------------------------------------------------------------
 
@@ -94,6 +98,7 @@ class Clients:
                 wait.deadline_ms - clock.test_time_shift_ms + (1 if clock.is_system_clock else 0)
             )
             heappush(self._wait_deadlines, (deadline_ms, session.id, wait))
+            self._timeout_timer.update()
         return b""
 
     def unpark(
@@ -122,20 +127,19 @@ class Clients:
             session.outbox.insert(len(session.outbox) if ahead is None else ahead, reply)
         session.notify_runtime()
 
-    def next_deadline_ms(self) -> int | None:
-        """Return the `Clock.unfrozen_now_ms` of the next timeout, or None if there isn't one."""
+    def _next_timeout_ms(self) -> int:
+        """Return the monotonic time of the next timeout."""
         while self._wait_deadlines:
             deadline_ms, session_id, wait = self._wait_deadlines[0]
             session = self.sessions.get(session_id)
             if session is not None and session.current_wait is wait:
-                return deadline_ms
+                return self._context.timers.from_unfrozen_ms(deadline_ms)
             heappop(self._wait_deadlines)
-        return None
+        return NEVER_MS
 
     def expire_waits(self) -> None:
         """End all waits that have timed out."""
-        now_ms = self._context.clock.unfrozen_now_ms
-        while (deadline_ms := self.next_deadline_ms()) is not None and deadline_ms <= now_ms:
+        while self._next_timeout_ms() <= self._context.clock.monotonic_ms:
             _, session_id, wait = heappop(self._wait_deadlines)
             self.unpark(self.sessions[session_id], wait.on_timeout())
 

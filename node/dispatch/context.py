@@ -17,6 +17,7 @@ from ..data.keyspace import Keyspace
 from ..data.lazyfree import LazyFree
 from ..data.load_compression import LoadCompressor
 from ..data.refresh import add_refresh_chore
+from ..data.timers import Timers
 from ..protocol_events import Observers
 from .request_stats import RequestStats
 
@@ -64,6 +65,8 @@ class NodeContext:
         self.served_slots: Callable[[], int] = lambda: SlotSet.full().mask
         #: Background work that runs between requests.
         self.chores = Chores(timer)
+        self.timers = Timers(clock)
+        self.chores.on_stall = self.timers.request_checks
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
         self.keyspace.collection_packer.register_chore(self.chores)
         add_refresh_chore(self.keyspace, self.chores)

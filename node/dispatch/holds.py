@@ -17,6 +17,7 @@ from enum import IntEnum
 from typing import Final
 
 from ...slots.hashing import key_slot
+from ..data.timers import NEVER_MS
 from .clients import Clients
 from .context import NodeContext
 from .gate import Gate
@@ -54,6 +55,8 @@ class RequestHolds:
         self._is_expiry_suspended = False
         #: The waiting sessions and their requests.
         self._waiting_requests: dict[Session, tuple[Command, list[bytes]]] = {}
+        self._timers = context.timers
+        self._pause_timer = context.timers.add("pauses", self._end_pauses, self._pauses_end_ms)
 
     @property
     def is_active(self) -> bool:
@@ -109,6 +112,7 @@ class RequestHolds:
         if old is not None:
             mode, until_ms = max(mode, old[0]), max(until_ms, old[1])
         self._pauses[reason] = (mode, until_ms)
+        self._pause_timer.update()
         # Expiration and eviction are also writes, so suspend them.
         self._clock.set_clients_paused(True)
         self._update_gate_and_waiters()
@@ -116,9 +120,15 @@ class RequestHolds:
     def resume(self, reason: str) -> None:
         """End the pause for a reason."""
         self._pauses.pop(reason, None)
-        self.on_tick(pause_ended=True)
+        self._end_pauses(pause_ended=True)
+        self._pause_timer.update()
 
-    def on_tick(self, *, pause_ended: bool = False) -> None:
+    def _pauses_end_ms(self) -> int:
+        if not self._pauses:
+            return NEVER_MS
+        return self._timers.from_unfrozen_ms(max(until_ms for _, until_ms in self._pauses.values()))
+
+    def _end_pauses(self, *, pause_ended: bool = False) -> None:
         """Resume the clients once no pause is active."""
         if (self._pauses or pause_ended) and self.strictest_pause_mode() is None:
             self._pauses.clear()

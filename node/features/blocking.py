@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from ..data.effects import ConsumerInterest, EffectBatch
+from ..data.timers import NEVER_MS
 from ..dispatch.checks import CheckStep
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
@@ -148,6 +149,11 @@ class BlockedClients:
         self._wake_on_delete_waiter_count = 0
         #: The number of waiters that retry on every tick.
         self._every_tick_waiter_count = 0
+        self._ticker = context.timers.add_ticker(
+            "blocked_clients",
+            self._on_tick,
+            lambda: self._every_tick_waiter_count or self._ready_keys,
+        )
 
     def __len__(self) -> int:
         return len({waiter for waiters in self._waiters.values() for waiter in waiters})
@@ -191,7 +197,9 @@ class BlockedClients:
             self._context.keyspace.effects.add_consumer(self)
             self._gate.set_after_command_listener(self.serve_ready)
         self._wake_on_delete_waiter_count += wakes_on_delete
-        self._every_tick_waiter_count += retries_every_tick
+        if retries_every_tick:
+            self._every_tick_waiter_count += 1
+            self._ticker.update()
         for db_key in db_keys:
             self._waiters.setdefault(db_key, {})[waiter] = None
             self._context.keyspace.effects.adjust_key_watch_count(db_key[1], 1)
@@ -229,8 +237,10 @@ class BlockedClients:
             for db_key in self._waiters:
                 if -1 in batch.flushed_databases or db_key[0] in batch.flushed_databases:
                     self._ready_keys[db_key] = None
+        if self._ready_keys and self._ticker.due_ms == NEVER_MS:
+            self._ticker.update()  # The change may not have been made by a client's command.
 
-    def on_tick(self) -> None:
+    def _on_tick(self) -> None:
         """Retry the waiters whose command depends on the time, and those of ready keys."""
         if self._every_tick_waiter_count:
             for db_key, waiters in self._waiters.items():

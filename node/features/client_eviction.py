@@ -88,20 +88,19 @@ class ClientEviction:
     def record_buffer_growth(self, added_bytes: int, sender: Session | None = None) -> None:
         """Record new output for a client, or unprocessed input from `sender`.
 
-        If this exceeds the limit, clients are disconnected immediately rather than on the next
-        tick.
+        If this exceeds the limit, clients are disconnected immediately rather than by the next
+        check.
         """
         self._bytes_until_next_check -= added_bytes
-        if (
-            self._bytes_until_next_check < 0
-            and self._context.clock.monotonic_ms >= self._next_check_ms
-        ):
-            self.enforce_limit(sender, added_bytes)
+        if self._bytes_until_next_check < 0:
+            self.check(sender, added_bytes)
 
-    def on_tick(self) -> None:
+    def check(self, sender: Session | None = None, sent_bytes: int = 0) -> None:
         """Enforce the limit, at an interval that grows with the number of clients."""
         if self._context.clock.monotonic_ms >= self._next_check_ms:
-            self.enforce_limit()
+            self.enforce_limit(sender, sent_bytes)
+        elif self._bytes_until_next_check < 0:
+            self._context.timers.request_checks()
 
     def enforce_limit(self, sender: Session | None = None, sent_bytes: int = 0) -> None:
         """Disconnect the largest clients until the others are within the limit."""

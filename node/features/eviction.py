@@ -352,10 +352,12 @@ class Eviction:
         keyspace.effects.report_removals(database.index, keys, "e", b"evicted")
         return bool(keys)
 
-    def on_tick(self) -> None:
+    def check(self) -> None:
         """Measure memory that can grow without writes. The chore evicts any excess."""
-        self._compression.on_tick()
+        self._compression.check()
         self._on_compression_progress()
+        if self._memory_limit.overdraft_bytes:
+            self._context.timers.request_checks()
         if not self._memory_limit.maxmemory_bytes:
             self._tune_adaptive_policy()
             return

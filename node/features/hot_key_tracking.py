@@ -11,6 +11,7 @@ from attrs import define, field, frozen
 
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
+from ..data.timers import NEVER_MS
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.process import CpuTimes, Process
@@ -70,6 +71,7 @@ class HotKeyTracking:
     def __init__(self, context: NodeContext, gate: Gate, process: Process) -> None:
         self._context, self._gate, self._process = context, gate, process
         self.measurement: HotKeysMeasurement | None = None
+        self._timer = context.timers.add("hot_keys", self._stop_if_due, self._end_ms)
 
     @property
     def is_active(self) -> bool:
@@ -83,6 +85,7 @@ class HotKeyTracking:
         """Start a new measurement."""
         self.measurement = HotKeysMeasurement(options, *self.wall_and_cpu_times())
         self._gate.set_hotkeys_cost_callback(self._record_request)
+        self._timer.update()
 
     def stop(self) -> None:
         """Stop the active measurement."""
@@ -90,16 +93,20 @@ class HotKeyTracking:
         self.measurement.wall_and_cpu_times_at_end = self.wall_and_cpu_times()
         self._gate.set_hotkeys_cost_callback(None)
 
-    def on_tick(self) -> None:
-        """Stop the measurement if its DURATION has elapsed."""
+    def _end_ms(self) -> int:
+        """Return the monotonic time at which the DURATION of the measurement has elapsed."""
         active = self.measurement
         if (
             active is None
             or active.wall_and_cpu_times_at_end is not None
             or active.options.duration_s is None
         ):
-            return
-        if self._context.clock.now_ms >= active.started_ms + active.options.duration_s * 1000:
+            return NEVER_MS
+        duration_ms = active.options.duration_s * 1000
+        return self._context.timers.from_unix_ms(active.started_ms + duration_ms)
+
+    def _stop_if_due(self) -> None:
+        if self._context.clock.monotonic_ms >= self._end_ms():
             self.stop()
 
     def _record_request(

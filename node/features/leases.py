@@ -24,6 +24,7 @@ from attrs import define
 
 from ...slots.hashing import key_slot
 from ..data.effects import ConsumerInterest, EffectBatch
+from ..data.timers import NEVER_MS
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.session import ClientFeature, Session
@@ -81,6 +82,9 @@ class Leases(ClientFeature):
         #: Called when a key no longer needs to be waited for. This may happen during a command.
         self.on_lease_end: Callable[[DbKey], None] = _ignore_lease_end
         self._effects.on_delete_of_missing_key = self._on_delete_of_missing_key
+        self._ticker = context.timers.add_ticker(
+            "leases", self.on_tick, lambda: self._read_counts or self in self._effects.consumers
+        )
 
     def __len__(self) -> int:
         """Return the number of leases, including those that record a failed load."""
@@ -106,6 +110,8 @@ class Leases(ClientFeature):
             self._read_counts.clear()
             self._read_window_end_ms = self._clock.unfrozen_now_ms + _HOT_KEY_WINDOW_MS
         count = self._read_counts[db_key] = self._read_counts.get(db_key, 0) + 1
+        if self._ticker.due_ms == NEVER_MS:
+            self._ticker.update()
         return count >= _HOT_KEY_MIN_READS_PER_WINDOW
 
     def acquire(self, session: Session | None, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:
@@ -126,6 +132,7 @@ class Leases(ClientFeature):
             raise CommandError(b"OOM too many values are being loaded")
         if self not in self._effects.consumers:
             self._effects.add_consumer(self)
+            self._ticker.update()
         if db_key not in self._leases:
             self._update_accounting(db_key[1], 1)
         lease = self._leases[db_key] = Lease(token, None, self._clock.now_ms + ttl_ms)

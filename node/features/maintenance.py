@@ -74,6 +74,11 @@ class MaintenanceNotifier:
         #: (from, to) -> slots.
         self._unannounced_migrated_slots: dict[tuple[NodeAddresses, NodeAddresses], set[int]] = {}
         self._next_migrating_notice_ms = self._next_migrated_notice_ms = 0
+        self._ticker = context.timers.add_ticker(
+            "maintenance",
+            self.send_pending,
+            lambda: self._unannounced_migrating_slots or self._unannounced_migrated_slots,
+        )
 
     def subscribe(self, session: Session, endpoint_type: bytes) -> None:
         """Subscribe a session."""
@@ -121,6 +126,7 @@ class MaintenanceNotifier:
             self._next_migrated_notice_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
             moves, self._unannounced_migrated_slots = self._unannounced_migrated_slots, {}
             self._push_to_subscribers(b"SMIGRATED", partial(_encode_slot_migrations, moves))
+        self._ticker.update()
 
     def _push_to_subscribers(self, message_type: bytes, content: Callable[[bool], bytes]) -> None:
         """Send a message to all subscribers. `content` is told whether a client uses TLS."""

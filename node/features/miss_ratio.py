@@ -67,8 +67,8 @@ class MissRatioEstimator:
         databases = self._context.keyspace.existing_databases()
         return sum(each.hits for each in databases), sum(each.misses for each in databases)
 
-    def on_tick(self) -> None:
-        """Count the reads since the last tick, and adapt the sample to the size of the data."""
+    def check(self) -> None:
+        """Count the reads since the last check, and adapt the sample to the size of the data."""
         keyspace, sample = self._context.keyspace, self._reuse_sample
         if sample is None:
             return
@@ -99,7 +99,7 @@ class MissRatioEstimator:
 
     def curve(self) -> MissRatioCurve | None:
         """Return the current curve, or None if too few reads have been sampled."""
-        self.on_tick()
+        self.check()
         if (
             self._reuse_sample is None
             or self._reuse_sample.reads < _SAMPLED_READS_MIN

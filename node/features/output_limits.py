@@ -23,6 +23,9 @@ class OutputLimits:
         self._clients = clients
         #: The time at which each client first exceeded its soft limit.
         self._over_soft_limit_since_ms: dict[Session, int] = {}
+        self._ticker = context.timers.add_ticker(
+            "output_limits", self._on_tick, self._over_soft_limit_since_ms.__len__
+        )
         #: Whether replies must be checked before they are sent.
         self.must_check_before_sending = False
         context.config.on_change("client-output-buffer-limit", self._on_limit_config_change)
@@ -59,9 +62,10 @@ class OutputLimits:
             return None
         now_ms = self._context.clock.unfrozen_now_ms
         since_ms = self._over_soft_limit_since_ms.setdefault(session, now_ms)
+        self._ticker.update()
         return "soft limit" if now_ms - since_ms > limit.soft_seconds * 1000 else None
 
-    def on_tick(self) -> None:
+    def _on_tick(self) -> None:
         """Check the soft limits, which clients can exceed without new output."""
         for session in list(self._over_soft_limit_since_ms):
             if session.id not in self._clients.sessions or self.disconnect_if_exceeded(session):

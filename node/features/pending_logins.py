@@ -16,6 +16,7 @@ from typing import Final
 from attrs import define
 
 from ..config import Config
+from ..data.timers import NEVER_MS
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.session import Session
@@ -65,6 +66,7 @@ class PortPendingLogins:
         self._tls_sessions: dict[Session, None] = {}
         self._buffer_bytes = 0
         self._next_warning_ms = 0
+        self._timer = context.timers.add("logins", self.check, self._next_timeout_ms)
 
     @property
     def used_bytes(self) -> int:
@@ -78,6 +80,7 @@ class PortPendingLogins:
     def add(self, session: Session) -> None:
         """Register a new client that has to authenticate."""
         self._pending[session] = _PendingLogin(self._context.clock.monotonic_ms)
+        self._timer.update()
 
     def add_tls_client(self, session: Session) -> None:
         """Count a new client as a TLS peer, and disconnect the oldest if there are too many."""
@@ -121,8 +124,15 @@ class PortPendingLogins:
             self._remove(session)
         return None
 
-    def on_tick(self) -> None:
-        """Disconnect the clients whose deadline has passed."""
+    def _next_timeout_ms(self) -> int:
+        if self._is_http or not self._pending:
+            return NEVER_MS
+        return next(iter(self._pending.values())).since_ms + LOGIN_TIMEOUT_MS + 1
+
+    def check(self) -> None:
+        """Remove the clients that have logged in, and disconnect those that have timed out."""
+        if not self._pending:
+            return
         self._remove_no_longer_pending()
         if self._is_http:
             return  # Health checks never authenticate, and the port has its own timeouts.
@@ -193,7 +203,7 @@ class PendingLogins:
             + sum(meter() for meter in self.memory_usage_callbacks)
         )
 
-    def on_tick(self) -> None:
-        """Enforce the deadline for logging in."""
-        self.resp_port_logins.on_tick()
-        self.http_port_logins.on_tick()
+    def check(self) -> None:
+        """Stop counting the memory of clients that have logged in or disconnected."""
+        self.resp_port_logins.check()
+        self.http_port_logins.check()

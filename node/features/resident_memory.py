@@ -2,7 +2,7 @@
 
 Some memory isn't accounted for: fragmentation in the C and Python heaps, the replication backlog,
 Lua, and values whose type underreports their size. The runtime therefore passes the resident set
-size to `ResidentMemory` several times per second. It first asks the allocator to release free
+size to `ResidentMemory` at least once per second. It first asks the allocator to release free
 memory to the OS. If the process is still too large, it lowers the limit for data. If the process
 stays far above `maxmemory` even so, writes are rejected until memory is freed.
 
@@ -82,7 +82,7 @@ class AutoMaxmemory:
                 return f"cannot read the cgroup memory limit: {failure.strerror}"
         return None
 
-    def on_tick(self) -> None:
+    def check(self) -> None:
         """Reread the cgroup limit, which can change at runtime."""
         old_bytes = self._config.maxmemory
         if (
@@ -127,6 +127,14 @@ class ResidentMemory:
         self._rss_and_data_at_last_rejection: tuple[int, int] | None = None
         #: Returns the memory usage by category, except for the data. Set by the machine.
         self.usage_by_category: Callable[[], Mapping[str, int]] = dict
+
+    @property
+    def is_settling(self) -> bool:
+        """Whether the next samples may lower the limit for data, or change whether writes fail."""
+        recent = self._recent_unaccounted_samples
+        return self._far_above_limit_since_ms is not None or (
+            len(recent) > 1 and recent[-1][1] > max(0, recent[0][1]) + _MB
+        )
 
     def _unaccounted_bytes(self, resident_bytes: int, login_bytes: int) -> int:
         used_bytes = self._context.keyspace.budget.used_bytes + login_bytes

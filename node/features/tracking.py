@@ -211,6 +211,11 @@ class ClientTracking:
         """Invalidate some of the oldest keys if the table is too large."""
         self._update_limits()
         self._evict_oldest_entries(_TABLE_EVICTIONS_PER_COMMAND)
+        if (
+            len(self.readers_by_key) > self._keys_max
+            or self._clients.tracking_table_bytes > self._bytes_max
+        ):
+            self._context.timers.request_checks()
 
     def _evict_oldest_entries(self, most: int) -> None:
         keys_max, bytes_max = self._keys_max, self._bytes_max

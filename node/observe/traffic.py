@@ -1,7 +1,7 @@
 """Totals, rates and peaks for INFO.
 
 Totals are the node's counters minus their values at the last CONFIG RESETSTAT. As in Redis, a rate
-is the mean of the last sixteen samples, taken every 100 ms.
+is the mean of the last 1.6 seconds. It is interpolated from the totals at each check.
 """
 
 from collections import deque
@@ -21,43 +21,46 @@ from ..replication.state import Replication
 from ..scripting.scripts import ScriptCache
 from .data_size import measure_memory_usage
 
-_RATE_SAMPLE_COUNT: Final = 16
-_SAMPLE_INTERVAL_MS: Final = 100
+_RATE_WINDOW_MS: Final = 1600
 #: The interval between memory measurements, per database. Measuring one database takes a fraction
 #: of a millisecond.
-_MEMORY_MEASURE_INTERVAL_MS: Final = 1000
+_MEMORY_MEASURE_INTERVAL_MS: Final = 900
 
 
 class RateMeter:
     """The rate at which a total grows."""
 
-    __slots__ = ("_get_total", "_last_sample_ms", "_last_total", "_samples")
+    __slots__ = ("_get_total", "_samples")
 
     def __init__(self, total: Callable[[], int], now_ms: int) -> None:
         self._get_total = total
-        self._samples: deque[float] = deque([0.0] * _RATE_SAMPLE_COUNT, maxlen=_RATE_SAMPLE_COUNT)
-        self._last_sample_ms = now_ms
-        self._last_total = 0
+        #: (time, total), oldest first. Only the first one can be older than the window.
+        self._samples = deque([(now_ms, 0)])
 
     def sample(self, now_ms: int) -> None:
-        """Record the growth since the last sample."""
-        total = self._get_total()
-        elapsed_ms = now_ms - self._last_sample_ms
-        if elapsed_ms > 0:
-            self._samples.append(max(0, total - self._last_total) * 1000 / elapsed_ms)
-        self._last_sample_ms = now_ms
-        self._last_total = total
+        """Record the current total."""
+        samples = self._samples
+        if now_ms < samples[-1][0]:
+            self.restart(now_ms)  # The system clock was set back.
+        elif now_ms > samples[-1][0]:
+            samples.append((now_ms, self._get_total()))
+            while samples[1][0] <= now_ms - _RATE_WINDOW_MS:
+                samples.popleft()
 
     def restart(self, now_ms: int) -> None:
         """Start again after the total was reset."""
-        self._samples.extend([0.0] * _RATE_SAMPLE_COUNT)
-        self._last_sample_ms = now_ms
-        self._last_total = self._get_total()
+        self._samples = deque([(now_ms, self._get_total())])
 
     @property
     def per_second(self) -> float:
-        """The mean of the latest samples."""
-        return sum(self._samples) / _RATE_SAMPLE_COUNT
+        """The mean rate in the window that ends with the latest sample."""
+        samples = self._samples
+        (first_ms, first_total), (last_ms, last_total) = samples[0], samples[-1]
+        growth: float = last_total - first_total
+        if (excess_ms := last_ms - _RATE_WINDOW_MS - first_ms) > 0:
+            second_ms, second_total = samples[1]
+            growth -= (second_total - first_total) * excess_ms / (second_ms - first_ms)
+        return max(0, growth) * 1000 / _RATE_WINDOW_MS
 
 
 class TrafficStats:
@@ -86,9 +89,9 @@ class TrafficStats:
         self._replication = replication
         now_ms = context.clock.unfrozen_now_ms
         #: The calls of all commands, and their run time.
-        self._command_totals = CommandStats()
+        self.command_totals = CommandStats()
         for command_stats in [command.statistics for command in all_commands_and_subcommands(gate)]:
-            command_stats.all_commands_total = self._command_totals
+            command_stats.all_commands_total = self.command_totals
         self._cpu_us_at_reset = 0
         self.peak_memory_bytes = 0
         #: The Unix time of the peak, in seconds.
@@ -108,17 +111,14 @@ class TrafficStats:
             *(self.replication_input_rate, self.replication_output_rate),
             *(self.event_loop_cycle_rate, self.main_thread_cpu_rate),
         )
-        self._next_sample_ms = now_ms
         self._memory_measured_at_ms = self._next_memory_measure_ms = now_ms
 
-    def on_tick(self) -> None:
-        """Take the samples that are due."""
+    def check(self) -> None:
+        """Sample the totals, and measure the memory usage if that is due."""
         self._context.request_stats.event_loop_cycles += 1
         now_ms = self._context.clock.unfrozen_now_ms
-        if now_ms >= self._next_sample_ms or now_ms < self._next_sample_ms - _SAMPLE_INTERVAL_MS:
-            self._next_sample_ms = now_ms + _SAMPLE_INTERVAL_MS
-            for rate in self._rates:
-                rate.sample(now_ms)
+        for rate in self._rates:
+            rate.sample(now_ms)
         if now_ms >= self._next_memory_measure_ms or now_ms < self._memory_measured_at_ms:
             databases = len(self._context.keyspace.existing_databases())
             self._memory_measured_at_ms = now_ms
@@ -138,11 +138,11 @@ class TrafficStats:
 
     def commands_total(self) -> int:
         """Return the number of commands executed."""
-        return self._command_totals.calls
+        return self.command_totals.calls
 
     def command_time_us(self) -> int:
         """Return the total run time of commands."""
-        return self._command_totals.nanoseconds // 1000
+        return self.command_totals.nanoseconds // 1000
 
     def main_thread_cpu_us(self) -> int:
         """Return the CPU time of the main thread."""
@@ -163,7 +163,7 @@ class TrafficStats:
         self._client_eviction.evicted_count = self._scripts.evicted_count = 0
         self._replication.stats.reset()
         self._persistence.reset_counts()
-        self._command_totals.reset()
+        self.command_totals.reset()
         for command in all_commands_and_subcommands(self._gate):
             command.statistics.reset()
         if self._gate.slot_stats is not None:

@@ -6,6 +6,7 @@ it before sending any reply from that pass.
 
 from collections.abc import Callable
 
+from ..callbacks import do_nothing
 from ..data.clock import Clock
 from ..data.effects import ConsumerInterest, EffectBatch, PropagationTarget
 from ..data.propagation import CommandStream
@@ -41,6 +42,8 @@ class AofBuffer:
         self._chunks: list[bytes] = []
         #: The size of the pending data.
         self.size_bytes = 0
+        #: Called when there is new data to write or to sync.
+        self.on_pending_data: Callable[[], object] = do_nothing
         #: The number of files started so far.
         self.started_file_count = 0
         #: The total number of bytes that `drain` has returned.
@@ -59,6 +62,10 @@ class AofBuffer:
         #: The last history that was recorded in the current file, and the position after it.
         self._last_history: HistoryRecord | None = None
         self._offset_after_history_line = 0
+
+    def set_pending_data_listener(self, listener: Callable[[], object]) -> None:
+        """Set `on_pending_data`."""
+        self.on_pending_data = listener
 
     def set_shard_stream(self, stream: DurableShardLog | None) -> None:
         """Record the positions of a durable shard's stream, or stop doing so if it is None."""
@@ -89,6 +96,8 @@ class AofBuffer:
     def _add(self, data: bytes) -> None:
         self._chunks.append(data)
         self.size_bytes += len(data)
+        if len(self._chunks) == 1:
+            self.on_pending_data()
 
     @property
     def total_appended_bytes(self) -> int:
@@ -158,6 +167,7 @@ class AofBuffer:
             if self.writes_timestamps:
                 self._append_timestamp()
             self._chunks += chunks
+            self.on_pending_data()
             self.size_bytes += sum(map(len, chunks))
 
     def on_encoded_commands(self, database: int, encoded: bytes) -> None:

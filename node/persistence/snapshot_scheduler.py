@@ -43,6 +43,10 @@ class SnapshotScheduler:
         )
         #: When the snapshot started, and the delay per key that `rdb-key-save-delay` sets.
         self._started_ns = self._key_save_delay_ns = 0
+        # The readable keys of corrupt files are set aside before loading ends.
+        self._ticker = context.timers.add_ticker(
+            "snapshot", self.wake, lambda: self.current_snapshot is not None, is_essential=True
+        )
 
     def set_spill_function(self, spill: SpillFunction) -> None:
         """Set the function that spills data to temporary files."""
@@ -70,6 +74,7 @@ class SnapshotScheduler:
         if self._key_save_delay_ns > 0:
             snapshot.chunk_bytes = 1
         self.wake()
+        self._ticker.update()
         return snapshot
 
     def wake(self) -> None:

@@ -1,7 +1,7 @@
 """The state of persistence: the last save, running saves and rewrites, and errors.
 
 The runtime updates it. INFO, LASTSAVE, the save points and the check that rejects writes after a
-failed save read it. `on_tick` starts saves and rewrites that are due, through `files`.
+failed save read it. `check` starts saves and rewrites that are due, through `files`.
 """
 
 from collections.abc import Callable, Sequence
@@ -84,6 +84,8 @@ class BackgroundSave:
 class BackgroundSaveStats:
     """The statistics of all snapshots, or of all rewrites of the AOF."""
 
+    #: Called when a run is scheduled.
+    on_schedule: Callable[[], object]
     #: Reset by CONFIG RESETSTAT. `consecutive_failures` counts consecutive failures.
     count: int = 0
     consecutive_failures: int = 0
@@ -98,6 +100,7 @@ class BackgroundSaveStats:
     def schedule(self, is_scheduled: bool = True) -> None:
         """Schedule a run for the next opportunity, or cancel it."""
         self.is_scheduled = is_scheduled
+        self.on_schedule()
 
     def reset_failures(self) -> None:
         """Reset the failure count, so that the next run isn't delayed."""
@@ -131,7 +134,8 @@ class Persistence:
         self._context = context
         self._gate = gate
         self._loading = loading
-        self.rdb_save_stats, self.rewrite_stats = BackgroundSaveStats(), BackgroundSaveStats()
+        self.rdb_save_stats = BackgroundSaveStats(context.timers.request_checks)
+        self.rewrite_stats = BackgroundSaveStats(context.timers.request_checks)
         self.last_save_s = context.clock.now_ms // 1000
         #: The change counter as of the last snapshot, and at the start of the running one. The
         #: counter itself is never reset, because a command is propagated if it changes the counter.
@@ -387,8 +391,10 @@ class Persistence:
 
     # --- scheduling -------------------------------------------------------------------------------
 
-    def on_tick(self) -> None:
+    def check(self) -> None:
         """Start a save or rewrite that is scheduled, or due to a save point or AOF growth."""
+        if self.rewrite_stats.is_scheduled or self.rdb_save_stats.is_scheduled:
+            self._context.timers.request_checks()
         if not self.can_start_background_save or self.aof_state is AofState.WAITS_FOR_FULL_SYNC:
             return
         if self.rewrite_stats.is_scheduled and not self._should_delay_rewrite():

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import trio
 
+Event = threading.Event
 Lock = threading.Lock
 current_id = threading.get_ident
 run_in_thread = trio.to_thread.run_sync

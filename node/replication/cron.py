@@ -3,6 +3,7 @@
 from typing import Final
 
 from ..data.propagation import encode_command
+from ..data.timers import NEVER_MS
 from ..dispatch.context import NodeContext
 from ..dispatch.holds import RequestHolds
 from ..features.output_limits import OutputLimits
@@ -37,14 +38,27 @@ class ReplicationCron:
         #: These are monotonic times, so that pings continue if the system clock is set back.
         self._last_ping_ms = context.clock.monotonic_ms
         self._last_keepalive_ms = 0
+        self.timer = context.timers.add("replica_pings", self._send_pings, self._next_ping_ms)
 
-    def on_tick(self) -> None:
-        """Run the periodic tasks. Called on every tick while the node has replicas."""
-        clock = self._context.clock
-        self._send_keepalives(clock.monotonic_ms)
-        self._ping_replicas_if_due(clock.monotonic_ms)
+    def check(self) -> None:
+        """Disconnect the replicas that have timed out, or exceed their output limit."""
+        now_ms = self._context.clock.unfrozen_now_ms
         for replica in list(self._replication.replicas):
-            self._enforce_replica_limits(replica, clock.unfrozen_now_ms)
+            self._enforce_replica_limits(replica, now_ms)
+
+    def _next_ping_ms(self) -> int:
+        replicas, timers = self._replication.replicas, self._context.timers
+        if not replicas:
+            return NEVER_MS
+        if not all(each.is_online for each in replicas):
+            return timers.next_tick_ms()
+        period_ms = self._context.config.repl_ping_replica_period * 1000
+        return timers.next_tick_ms(not_before_ms=self._last_ping_ms + period_ms)
+
+    def _send_pings(self) -> None:
+        if self._replication.replicas:
+            self._send_keepalives(self._context.clock.monotonic_ms)
+            self._ping_replicas_if_due(self._context.clock.monotonic_ms)
 
     def _send_keepalives(self, now_ms: int) -> None:
         """Send keepalives to replicas that are waiting for a snapshot."""
@@ -57,12 +71,11 @@ class ReplicationCron:
 
     def _ping_replicas_if_due(self, now_ms: int) -> None:
         config = self._context.config
-        is_due = now_ms - self._last_ping_ms >= config.repl_ping_replica_period * 1000
-        if (
-            is_due
-            and not self._replication.is_replica
-            and not self._request_holds.is_paused_for(_PAUSE_REASONS_WITHOUT_PINGS)
-        ):
+        if now_ms - self._last_ping_ms < config.repl_ping_replica_period * 1000:
+            return
+        if self._replication.is_replica:
+            self._last_ping_ms = now_ms  # A replica passes on the pings of its primary.
+        elif not self._request_holds.is_paused_for(_PAUSE_REASONS_WITHOUT_PINGS):
             self._last_ping_ms = now_ms
             self._replication.append_to_stream(PING)
 

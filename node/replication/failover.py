@@ -35,12 +35,16 @@ class Failover:
         self._target: tuple[str, int] | None = None
         self._is_forced = False
         self._deadline_ms: int | None = None
+        self._ticker = context.timers.add_ticker(
+            "failover", self.advance, lambda: self.state is FailoverState.WAITING_FOR_SYNC
+        )
 
     def begin(self, target: tuple[str, int] | None, timeout_ms: int, is_forced: bool) -> None:
         """Pause writes and wait for a replica to catch up."""
         self._target, self._is_forced = target, is_forced
         self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms if timeout_ms else None
         self.state = FailoverState.WAITING_FOR_SYNC
+        self._ticker.update()
         self._request_holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
         self._context.log.notice(f"FAILOVER requested to {self._target_name}.")
         self._replication.request_acks()

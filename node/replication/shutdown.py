@@ -26,6 +26,8 @@ from .readiness import eligible_successors
 from .state import Replication
 
 SHUTDOWN_FAILED_ERROR: Final = CommandError(b"ERR Errors trying to SHUTDOWN. Check logs.")
+#: Shorter than a tick, because writes are blocked while a primary hands over.
+_POLL_INTERVAL_MS: Final = 10
 _PAUSE_REASON: Final = "shutdown"
 #: How long a former primary keeps running to redirect its clients.
 _REDIRECT_GRACE_PERIOD_MS: Final = 100
@@ -89,6 +91,9 @@ class Shutdown:
         self._persistence = persistence
         self._replication = replication
         self._deadline_ms: int | None = None
+        self._ticker = context.timers.add_ticker(
+            "shutdown", self.advance, lambda: self.is_in_progress, interval_ms=_POLL_INTERVAL_MS
+        )
         self._required_replica_offset = 0
         self._options = ShutdownOptions()
         self._are_writes_paused = False
@@ -134,6 +139,7 @@ class Shutdown:
         ):
             return self._save_and_stop_process()
         self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms
+        self._ticker.update()
         self._stop_permission_deadline_ms = (
             self._context.clock.unfrozen_now_ms + _STOP_PERMISSION_TIMEOUT_MS
         )
@@ -153,7 +159,7 @@ class Shutdown:
         return self._clients.park(session, wait)
 
     def advance(self) -> None:
-        """Advance the shutdown. Called on every tick and after each acknowledgment."""
+        """Advance the shutdown. Called periodically and after each acknowledgment."""
         if self._deadline_ms is None:
             return
         is_time_left = self._context.clock.unfrozen_now_ms < self._deadline_ms

@@ -467,6 +467,7 @@ class Replication:
             f"Replica {self.replica_log_name(replica)} asks for synchronization"
         )
         self.replicas.append(replica)
+        self._cron.timer.update()
         if self._snapshot_sender is not None:
             self._snapshot_sender.set_socket_options(replica)
         replica.last_ack_ms = now_ms
@@ -770,12 +771,12 @@ class Replication:
 
     # --- time ------------------------------------------------------------------------------------
 
-    def on_tick(self) -> None:
-        """Send pings, check timeouts, and free the backlog if it is no longer needed."""
+    def check(self) -> None:
+        """Check the replicas' limits, and free the backlog if it is no longer needed."""
         now_ms, config = self._context.clock.unfrozen_now_ms, self._context.config
         if self.replicas:
             self._no_replicas_since_ms = now_ms
-            self._cron.on_tick()
+            self._cron.check()
             self.gate_checks.update_write_deadline()
         elif (
             self.backlog is not None
@@ -786,7 +787,6 @@ class Replication:
         ):
             self._free_backlog()
         self._resize_backlog()
-        self.failover.advance()
 
     def _free_backlog(self) -> None:
         seconds = self._context.config.repl_backlog_ttl

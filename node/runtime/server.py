@@ -1,9 +1,8 @@
-"""The server process: starts and stops the listeners, data plane, timer and signal handlers."""
+"""The server process: starts and stops the listeners, data plane, tasks and signal handlers."""
 
 import contextlib
 import os
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -13,11 +12,11 @@ from ..client.topology import Topology
 from ..cluster_mode import Cluster, gossip_config
 from ..config import Config
 from ..core import IS_COMPILED
+from ..data.timers import NEVER_MS
 from ..dispatch.context import NodeContext
 from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
 from ..extensions.work import SuspendedCommands
-from ..features.memory_limit import MemoryLimit
 from ..machine import Machine
 from ..platforms import UnsupportedError, clocks, entropy, files, process, signals, sockets
 from ..replication.shutdown import Shutdown, ShutdownOptions
@@ -68,10 +67,8 @@ if TYPE_CHECKING:
 
 _PORT_MAX: Final = 65_535
 
-#: How often to check whether loading has finished, and the memory usage if it has a limit.
+#: How often to check whether loading has finished.
 _POLL_INTERVAL_S: Final = 0.1
-#: A shorter tick during shutdown, because writes are blocked while a primary hands over.
-_SHUTDOWN_TICK_S: Final = 0.01
 
 _PURE_PYTHON_WARNING: Final = (
     "This server is using the pure-Python core, which needs several times as much CPU as the "
@@ -172,7 +169,6 @@ class Server:
             self.machine.defrag.count_all_pages_as_own()
         is_watched = not shares_process and MemoryMonitor.is_supported()
         self._memory_monitor = MemoryMonitor(self.machine) if is_watched else None
-        self._memory_check_due = trio.lowlevel.ParkingLot()
 
     def request_stop(self, exit_code: int = 0) -> None:
         """Start an orderly shutdown, and stop accepting clients."""
@@ -367,10 +363,10 @@ class Server:
                 nursery.start_soon(self.slot_sender.run)
             if self.bus is not None:
                 nursery.start_soon(self.bus.run, self._bus_listeners)
-                nursery.start_soon(self._tick_durable_shard)
+            if self.machine.cluster is not None:
+                self._add_cluster_timers(self.machine.cluster)
             if self._memory_monitor is not None:
-                nursery.start_soon(self._memory_monitor.run, self._memory_check_due.park)
-            nursery.start_soon(self._tick)
+                nursery.start_soon(self._memory_monitor.run)
             nursery.start_soon(self.full_sync_sender.run)
             nursery.start_soon(self._run_replica_link)
             await self._stop_event.wait()
@@ -478,64 +474,40 @@ class Server:
         self.persistence.disk.unlink_ignoring_errors(path)
         process.exit_now(1)
 
-    async def _tick(self) -> None:
-        """Run the timers. They share a task, because a sleep costs more than most timers do."""
-        machine = self.machine
-        machine_due_s = cluster_due_s = memory_due_s = inf
-        while True:
-            machine_due_s = min(machine_due_s, next_tick_s(self._machine_tick_interval_s()))
-            if machine.cluster is not None:
-                cluster_due_s = min(cluster_due_s, next_tick_s(gossip_config.TICK_MS / 1000))
-            # Without a limit, the memory monitor only returns free memory to the system.
-            has_limit = machine.parts[MemoryLimit].maxmemory_bytes
-            memory_due_s = min(memory_due_s, next_tick_s(_POLL_INTERVAL_S if has_limit else 1))
-            await trio.sleep_until(min(machine_due_s, cluster_due_s, memory_due_s))
-            now_s = trio.current_time()
-            if machine.cluster is not None and now_s >= cluster_due_s:
-                cluster_due_s = inf
-                update_clock(machine.clock)
-                machine.cluster.tick()
-            if now_s >= machine_due_s:
-                machine_due_s = inf
-                update_clock(machine.clock)
-                machine.tick(lambda: True)  # The scheduler runs the chores.
-            if now_s >= memory_due_s:
-                memory_due_s = inf
-                self._memory_check_due.unpark_all()
-            self.plane.flush_woken_clients()
+    def _add_cluster_timers(self, cluster: Cluster) -> None:
+        timers, shard = self.machine.timers, cluster.durable_shard
+        timers.add_ticker(
+            "gossip",
+            cluster.tick,
+            lambda: True,
+            interval_ms=gossip_config.TICK_MS,
+            is_essential=True,
+        ).update()
+        is_tick_requested = False
 
-    def _machine_tick_interval_s(self) -> float:
-        """Return 1/`hz`, or less during a shutdown or if a blocked client is about to time out."""
-        machine, clock = self.machine, self.machine.clock
-        pause_s = 1 / max(1, self.config.hz)
-        if machine.parts[Shutdown].is_in_progress:
-            pause_s = min(pause_s, _SHUTDOWN_TICK_S)
-        deadline_ms = machine.clients.next_deadline_ms()
-        if deadline_ms is None:
-            return pause_s
-        remaining_s = (deadline_ms + clock.test_time_shift_ms) / 1000 - clock.unix_time_us() / 1e6
-        return min(pause_s, max(0.001, remaining_s))
+        def tick_shard() -> None:
+            nonlocal is_tick_requested
+            is_tick_requested = False
+            if shard.is_durable_mode_on:
+                shard.tick()
+                cluster.shard_members.on_tick()
 
-    async def _tick_durable_shard(self) -> None:
-        """Run the timer of a durable shard."""
-        cluster = self.machine.cluster
-        assert cluster is not None
-        sleep = trio.CancelScope()
-        cluster.durable_shard.set_tick_scheduler(lambda: sleep.cancel())
-        while True:
+        def next_shard_tick_ms() -> int:
+            if not shard.is_durable_mode_on:
+                return NEVER_MS
             interval_ms = min(
                 gossip_config.TICK_MS, max(10, self.config.cluster_node_timeout // 16)
             )
-            is_on = cluster.durable_shard.is_durable_mode_on
-            with sleep:
-                await trio.sleep_until(next_tick_s(interval_ms / 1000) if is_on else inf)
-            sleep = trio.CancelScope()
-            if not is_on:
-                continue
-            update_clock(self.machine.clock)
-            cluster.durable_shard.tick()
-            cluster.shard_members.on_tick()
-            self.plane.flush_woken_clients()
+            return 0 if is_tick_requested else timers.next_tick_ms(interval_ms)
+
+        def request_shard_tick() -> None:
+            nonlocal is_tick_requested
+            is_tick_requested = True
+            shard_timer.update()
+
+        shard_timer = timers.add("shard", tick_shard, next_shard_tick_ms, is_essential=True)
+        shard.set_tick_scheduler(request_shard_tick)
+        shard_timer.update()
 
     def _raise_descriptor_limit(self) -> None:
         """Raise the descriptor limit for `maxclients`, or reduce `maxclients`."""
@@ -547,17 +519,6 @@ class Server:
                 f"maxclients has been reduced to {possible} to compensate for low ulimit.",
             )
             self.config.set([("maxclients", str(possible))])
-
-
-def next_tick_s(interval_s: float) -> float:
-    """Return the next multiple of an interval, on trio's clock.
-
-    This makes all timers fire together, which matters because a wakeup costs more than most timers
-    do.
-    """
-    # The epsilon prevents a rounding error from ending the sleep immediately.
-    passed = int(trio.current_time() / interval_s + 1e-6)
-    return (passed + 1) * interval_s
 
 
 def notify_supervisor(config: Config, log: RedisLog, state: str) -> None:

@@ -15,8 +15,8 @@ IDMP_DEFAULT_DURATION_S: Final = 100
 IDMP_DURATION_MAX_S: Final = 86_400
 IDMP_DEFAULT_MAXSIZE: Final = 100
 IDMP_MAXSIZE_MAX: Final = 10_000
-#: The number of streams and producers that are checked per tick.
-_EXPIRY_CHECKS_PER_TICK: Final = 1000
+#: The number of streams and producers that are checked in one run.
+_EXPIRY_CHECKS_PER_RUN: Final = 1000
 #: The memory overhead of a producer and of a name, excluding the strings themselves.
 _PRODUCER_OVERHEAD_BYTES: Final = 280
 _IDEMPOTENT_ID_OVERHEAD_BYTES: Final = 130
@@ -141,10 +141,10 @@ class ProducerExpiryCycle:
 
     def run(self, now_ms: int) -> None:
         """Check the next batch of producers."""
-        batch = [*islice(self._unchecked_producers, _EXPIRY_CHECKS_PER_TICK)]
+        batch = [*islice(self._unchecked_producers, _EXPIRY_CHECKS_PER_RUN)]
         for stream, producer in batch:
             stream.remove_expired(producer, now_ms)
-        if len(batch) < _EXPIRY_CHECKS_PER_TICK:
+        if len(batch) < _EXPIRY_CHECKS_PER_RUN:
             self._unchecked_producers = self._all_producers()
 
     def _all_producers(self) -> Iterator[tuple[IdempotentProducers, bytes]]:

@@ -23,6 +23,7 @@ from clustrio.node.dispatch.session import Session
 from clustrio.node.machine import Machine
 from clustrio.node.persistence.files import NoFiles
 from clustrio.node.runtime.clients.containment import stop_on_failed_assertions
+from clustrio.tools.laboratory.sim.nodes.checks.timers import check_timers
 
 from .raw import Reply, encode_command
 
@@ -191,10 +192,13 @@ class MemoryNode(MemoryClient):
 
     def advance(self, milliseconds: int) -> None:
         """Advance the clock without running background work such as active expiration."""
+        check_timers(self.machine)
         self.machine.clock.now_ms += milliseconds
+        self.machine.timers.update_all()
 
     def tick(self) -> None:
         """Run the node's background work that is due."""
+        check_timers(self.machine)
         self.machine.tick(lambda: False)
 
     # --- effects ----------------------------------------------------------------------------------

@@ -63,7 +63,9 @@ class MemoryServer:
             await anyio.sleep(_TICK_INTERVAL_S)
             with _SERVER_ACCESS_LOCK:
                 update_clock(self._machine.clock)
-                self._machine.tick(lambda: False)
+                self._machine.update_expiry_timers()
+                self._machine.timers.run_due()
+                self._machine.chores.run_until(lambda: False)
                 self._deliver_push_messages()
 
     def handle_client_data(self, session: Session, data: bytes) -> None:

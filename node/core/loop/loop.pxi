@@ -693,7 +693,9 @@ cdef class Loop(Requests):
             now = now_ns()
             if (self.unhandled_events or self.unfinished or self.unsent or plane.clients_with_output
                     or plane.must_return_to_scheduler
-                    or now >= deadline_ns
+                    or now >= deadline_ns or self.clock.has_earlier_expiry
+                    or (self.input_bytes + (plane.command_totals.nanoseconds >> 3)
+                        > plane.burst_limit_bytes)
                     or (self.held_replies is not None and self.held_replies._is_due())
                     or (plane.is_waiting_for_trio and self.has_called_python)):
                 return True

@@ -265,6 +265,10 @@ class DataPlaneBase:
     #: Whether the loop is also waiting on trio's behalf. If so, it returns after any pass that
     #: called into Python, because that may have woken a task.
     is_waiting_for_trio: bool
+    #: The loop returns once its `input_bytes`, plus a byte for every 8 ns of the run time of all
+    #: commands, exceed the limit.
+    command_totals: Any
+    burst_limit_bytes: int
 
 
 #: Clients with their replies so far (None if nothing has run yet) and their unprocessed input.

@@ -54,6 +54,9 @@ class AccessStats:
         self._access_stamps: dict[bytes, int] = {}
         #: The number of keys that have a TTL.
         self.volatile_key_count = 0
+        #: Lowered to each expiration time that is set, or that `find_expired` passes. Only active
+        #: expiration raises it.
+        self.earliest_expiry_ms = 0
         #: One byte per slot, which is 1 if the slot is hidden, or None if no slot is.
         self.hidden_slot_flags: bytes | None = None
         self._random_state = (seed & (1 << 64) - 1) | 1

@@ -194,7 +194,7 @@ cdef class Store(SnapshotStore):
         entry.shape = <uint32_t>length << FLAG_BITS | self.slots[entry_ref.slot].mark | flags
         at = <char *>(entry + 1)
         if flags & VOLATILE:
-            memcpy(at, &expire_at_ms, 8)
+            self.write_expiry(entry, expire_at_ms)
             at += 8
         if flags & LONG_KEY:
             memcpy(at, &long_size, 8)
@@ -368,7 +368,7 @@ cdef class Store(SnapshotStore):
             entry_ref.entry = entry
             self.count_bytes(<int64_t>memory_of(entry) - <int64_t>before)
         if expire_at_ms != NO_EXPIRY:
-            memcpy(entry + 1, &expire_at_ms, 8)
+            self.write_expiry(entry, expire_at_ms)
         return 0
 
     def set_expiry(self, bytes key, int64_t at_ms):
@@ -425,6 +425,8 @@ cdef class Store(SnapshotStore):
     cdef inline void _adopt(self, uint32_t slot, Entry *entry) noexcept:
         self.stamp_loaded(entry, True)
         self.count_volatile(slot, entry.shape & VOLATILE)
+        if entry.shape & VOLATILE:
+            self.record_expiry(expiry_of(entry))
         self.count_bytes(memory_of(entry))
 
     def swap_keys_with(self, Store other):

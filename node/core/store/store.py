@@ -313,6 +313,8 @@ class Store(CompressingStore):
             self.volatile_key_count += 1
             self._add_used_bytes(TTL_OVERHEAD_BYTES)
         ends[key] = at_ms
+        if at_ms < self.earliest_expiry_ms:
+            self.earliest_expiry_ms, self.clock.has_earlier_expiry = at_ms, True
 
     def persist(self, key: bytes) -> bool:
         """Remove a key's TTL and return whether it had one."""
@@ -327,21 +329,23 @@ class Store(CompressingStore):
         """Check about `max_count` TTLs from `slot` on. Return (next position, checked, expired
         keys).
 
-        This may stop early if few keys have a TTL. Callers must treat the position as opaque.
+        This may stop early if few keys have a TTL. The position is opaque, except that it is 0
+        at the start and after the last slot.
         """
         checked = 0
         expired: list[bytes] = []
         now_ms = self.clock.now_ms
-        for _ in range(SLOT_COUNT):
+        while slot < SLOT_COUNT and checked < max_count:
             ends = self._expiries[slot]
-            is_checked = ends and not self.is_slot_hidden(slot)
-            slot = (slot + 1) % SLOT_COUNT
-            if is_checked:
+            if ends and not self.is_slot_hidden(slot):
                 checked += len(ends)
-                expired += [key for key, expire_at_ms in ends.items() if expire_at_ms < now_ms]
-                if checked >= max_count:
-                    break
-        return slot, checked, expired
+                for key, expire_at_ms in ends.items():
+                    if expire_at_ms < now_ms:
+                        expired.append(key)
+                    elif expire_at_ms < self.earliest_expiry_ms:
+                        self.earliest_expiry_ms = expire_at_ms
+            slot += 1
+        return slot % SLOT_COUNT, checked, expired
 
     # --- slots -----------------------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ cdef class Table:
     cdef public ReuseSample reuse_sample
     cdef public int64_t database_hash_salt
     cdef readonly long long volatile_key_count, used_bytes
+    cdef public int64_t earliest_expiry_ms
     # The number of keys with a TTL in each slot.
     cdef uint32_t *volatile_counts
     cdef readonly bytes hidden_slot_flags
@@ -67,6 +68,14 @@ cdef class Table:
             self.volatile_counts[slot] += more
             if self.hides(slot):
                 self.hidden_volatile_count += more
+
+    cdef inline void record_expiry(self, int64_t expire_at_ms) noexcept:
+        if expire_at_ms < self.earliest_expiry_ms:
+            self.earliest_expiry_ms, self.clock.has_earlier_expiry = expire_at_ms, True
+
+    cdef inline void write_expiry(self, Entry *entry, int64_t expire_at_ms) noexcept:
+        memcpy(entry + 1, &expire_at_ms, 8)
+        self.record_expiry(expire_at_ms)
 
     cdef void recount_hidden(self) noexcept:
         cdef uint32_t slot
@@ -195,6 +204,8 @@ cdef class Table:
             for entry in (<Entry **>found.at)[:count]:
                 if expiry_of(entry) < self.clock.now_ms:
                     expired.append(key_object(entry))
+                else:
+                    self.earliest_expiry_ms = min(self.earliest_expiry_ms, expiry_of(entry))
             return position, count, expired
         finally:
             free(found.at)
@@ -208,7 +219,7 @@ cdef class Table:
         cdef size_t count = 0, table_words = 0
         cdef SlotIterator walk
         cdef Entry *entry
-        for _ in range(SLOT_COUNT):
+        while number < SLOT_COUNT:
             walk = walk_from(&self.slots[number], threshold)
             while not self.hides(number):
                 # This is faster than `next_word`, because gaps need no test of their own.
@@ -223,8 +234,8 @@ cdef class Table:
                         add(found, <char *>&entry, sizeof(entry))
                 if not next_table(&walk):
                     break
-            number, threshold, last = (number + 1) % SLOT_COUNT, 0, 0
-        return number
+            number, threshold, last = number + 1, 0, 0
+        return 0
 
     # --- snapshots --------------------------------------------------------------------------------
 

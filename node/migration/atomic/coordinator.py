@@ -105,6 +105,7 @@ class SlotMigrationCoordinator:
         self._transport: SlotTransport | None = None
         self._exports: dict[SlotMigrationJob, SlotExport] = {}
         self._imports: dict[SlotMigrationJob, SlotImport] = {}
+        self._ticker = context.timers.add_ticker("imports", self.on_tick, self._imports.__len__)
         #: The connection from the source of each import.
         self._source_sessions: dict[SlotMigrationJob, Session] = {}
         #: Sources that send commands instead of chunks.
@@ -374,6 +375,7 @@ class SlotMigrationCoordinator:
         self.advance_job(job, JobEvent.ESTABLISHED)
         job.last_ack_ms = job.updated_ms
         self._imports[job] = SlotImport(self._context, self._eviction, self._gate, session, slots)
+        self._ticker.update()
         self._source_sessions[job] = session
         self._record_incoming_slots(job, is_incoming=True)
         session.start_feature(ImportSessionFeature(self, job))

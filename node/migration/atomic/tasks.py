@@ -116,6 +116,7 @@ class MigrationTasks:
         self._migration = migration
         #: Newest first. Only the first one can be open.
         self.tasks: list[MigrationTask] = []
+        self._ticker = context.timers.add_ticker("tasks", self._on_tick, self._active_task_or_none)
 
     def _active_task_or_none(self) -> MigrationTask | None:
         return self.tasks[0] if self.tasks and self.tasks[0].is_running_or_retryable else None
@@ -141,6 +142,7 @@ class MigrationTasks:
 
     def _add(self, job: SlotMigrationJob) -> None:
         self.tasks = [MigrationTask(job, job.created_ms), *self.tasks[:_MAX_FINISHED_TASKS]]
+        self._ticker.update()
 
     def cancel(self, task_id: str | None, reason: str = "user request") -> bool:
         """Cancel the open task if `task_id` matches or is None. Return whether it was canceled."""
@@ -149,7 +151,7 @@ class MigrationTasks:
             return False
         return self._migration.cancel(task.job, f"Cancelled due to {reason}")
 
-    def on_tick(self) -> None:
+    def _on_tick(self) -> None:
         """Retry or cancel a task that has failed."""
         task = self._active_task_or_none()
         if task is None or not task.job.has_ended:

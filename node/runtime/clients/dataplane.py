@@ -8,11 +8,13 @@ socket buffers. The pure-Python core hands back all events.
 
 The loop has two entry points:
 
-* While other trio tasks (bus, timers, replication) are busy, the `DataPlane.run` task takes turns
+* While other trio tasks (bus, replication) are busy, the `DataPlane.run` task takes turns
   with them, as described in `scheduler.py`. After each pass it keeps polling for a fraction of a
   millisecond, in case a client sends its next request immediately.
 * While all tasks are waiting, `idle.py` calls `DataPlane.serve_while_trio_idle`, which avoids the
   overhead of trio's scheduler altogether.
+
+Either way, the node's timers (`data/timers.py`) run between two passes.
 
 Replies are sent together at the end of each pass, or later if they are held. If they were sent one
 by one, each would wake a client that had just gone to sleep, which costs more than the rest of the
@@ -21,6 +23,7 @@ pass. Only large replies may be sent earlier; see `_send_early` in `core/loop/lo
 
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 import trio
@@ -36,12 +39,14 @@ from ...core import (
 )
 from ...core.loop.held_replies import DurabilityGuard
 from ...core.loop.loop import PendingWork, UnfinishedInput, UnsentOutput
+from ...data.timers import CHECK_INTERVAL_MS
 from ...dispatch.request_stats import RequestStats
 from ...dispatch.session import CLOSED, DRAINING, ClientKind, Session
 from ...features.client_eviction import ClientEviction
 from ...features.output_limits import OutputLimits
 from ...features.pending_logins import PendingLogins
 from ...machine import Machine
+from ...observe.traffic import TrafficStats
 from ...platforms import clocks, polling, signals, sockets
 from ...platforms.polling import ERROR_OR_HANGUP, READABLE, WRITABLE
 from ..system.clock import update_clock
@@ -54,8 +59,11 @@ from .scheduler import Scheduler
 
 #: With fewer ready clients, waking another thread costs more than it saves.
 _IO_THREADS_MIN_CLIENTS: Final = 4
-#: The longest time to wait for clients when trio has no deadline.
-_IDLE_POLL_TIMEOUT_MAX_S: Final = 3600.0
+#: A burst is this much input, or 8 ms of commands. Memory usage can't grow much with less work, so
+#: it is only measured once per second.
+_BURST_BYTES: Final = 1 << 20
+#: Added to the wait for a timer, which would otherwise end just too early after rounding.
+_TIMER_MARGIN_S: Final = 0.00001
 
 
 class DataPlane(DataPlaneBase):
@@ -92,7 +100,15 @@ class DataPlane(DataPlaneBase):
         self._reader_callbacks: dict[int, Callable[[], None]] = {}
         #: Listeners that are ignored until the next tick because we ran out of file descriptors.
         self._paused_listeners: set[int] = set()
-        machine.tick_callbacks.append(self._resume_listeners)
+        self._listener_ticker = machine.timers.add_ticker(
+            "listeners", self._resume_listeners, self._paused_listeners.__len__
+        )
+        self._timers, self._clock = machine.timers, machine.clock
+        self._timers.on_earlier_deadline = self._on_earlier_deadline
+        #: Ends the wait of `run` when a timer is due.
+        self._wait_scope: trio.CancelScope | None = None
+        self.command_totals = machine.parts[TrafficStats].command_totals
+        self.burst_limit_bytes = self._burst_end_bytes = _BURST_BYTES
         #: Clients that the core has handed back in this pass, each with its replies so far and its
         #: unprocessed input.
         self._input_returned_by_core: deque[tuple[Session, bytes | None, bytes]] = deque()
@@ -165,6 +181,7 @@ class DataPlane(DataPlaneBase):
         """Ignore a listener until the next tick."""
         self.poller.forget(descriptor)
         self._paused_listeners.add(descriptor)
+        self._listener_ticker.update()
 
     def _resume_listeners(self) -> None:
         """Resume the paused listeners, since file descriptors may be available again."""
@@ -270,7 +287,12 @@ class DataPlane(DataPlaneBase):
         scheduler = self.scheduler
         while True:
             self._ensure_next_pass()
-            await self.poller.wait()
+            if self._clock.has_earlier_expiry:
+                self.machine.update_expiry_timers()
+            with trio.CancelScope() as self._wait_scope:
+                self._end_wait_at_next_timer()
+                await self.poller.wait()
+            self._wait_scope = None
             scheduler.start_time_slice()
             while self.serve_until(scheduler.slice_deadline_ns):
                 now_ns = clocks.monotonic_ns()
@@ -288,10 +310,19 @@ class DataPlane(DataPlaneBase):
                     await scheduler.make_up_task_turns(missed_turns, now_ns)
                 scheduler.start_time_slice()
 
-    def serve_while_trio_idle(
-        self, trio_poller_fd: int, seconds: float, idle_s: Callable[[], float]
-    ) -> None:
-        """Serve clients until `seconds` have passed or a trio task has work to do.
+    def _end_wait_at_next_timer(self) -> None:
+        if self._wait_scope is not None:
+            wait_s = self._timers.next_due_ms / 1000 - clocks.monotonic() + _TIMER_MARGIN_S
+            self._wait_scope.deadline = trio.current_time() + wait_s
+
+    def _on_earlier_deadline(self) -> None:
+        if self._is_pass_running:
+            self.must_return_to_scheduler = True
+        if not self.is_waiting_for_trio:
+            self._end_wait_at_next_timer()
+
+    def serve_while_trio_idle(self, trio_poller_fd: int, idle_s: Callable[[], float]) -> None:
+        """Serve clients and run timers until a trio task has work to do.
 
         `trio_poller_fd` is the descriptor of trio's poller, which becomes readable when a task has
         I/O to handle. `idle_s` returns the remaining idle time, which a request can shorten by
@@ -299,21 +330,12 @@ class DataPlane(DataPlaneBase):
         """
         self.is_waiting_for_trio = True
         self.add_reader(trio_poller_fd, self._stop_idle_serving)
+        if self._wait_scope is not None:
+            self._wait_scope.deadline = inf
         try:
-            while self.is_waiting_for_trio and seconds > 0:
-                seconds = min(seconds, _IDLE_POLL_TIMEOUT_MAX_S)
-                deadline_ns = clocks.monotonic_ns() + int(seconds * 1e9)
-                wants_gap, pending_work = (
-                    bool(self.scheduler.waiting_chores),
-                    self._run_passes_and_chores(deadline_ns, seconds),
-                )
-                # Either the time is up or trio has work to do. Only go on if Python code has run,
-                # in which case the idle time may have changed.
-                if pending_work is None or not (
-                    any(pending_work) or self._request_loop.has_called_python or wants_gap
-                ):
-                    return
-                seconds = idle_s()
+            while self.is_waiting_for_trio and (seconds := idle_s()) > 0:
+                seconds = min(seconds, CHECK_INTERVAL_MS / 1000)
+                self._run_passes_and_chores(clocks.monotonic_ns() + int(seconds * 1e9), seconds)
         except BaseException as failure:
             # We were called by trio's clock, and an exception there would make trio abandon all
             # tasks. Let `run` raise it instead.
@@ -322,6 +344,7 @@ class DataPlane(DataPlaneBase):
         finally:
             self.remove_reader(trio_poller_fd)
             self.is_waiting_for_trio = False
+            self._end_wait_at_next_timer()
             self._ensure_next_pass()
 
     def _stop_idle_serving(self) -> None:
@@ -335,12 +358,17 @@ class DataPlane(DataPlaneBase):
         return self._run_passes_and_chores(deadline_ns, REQUEST_POLL_LINGER_S) is not None
 
     def _run_passes_and_chores(self, deadline_ns: int, wait_s: float) -> PendingWork | None:
-        """Let the core run passes, finish its last pass in Python, and run waiting chores.
+        """Let the core run passes, finish its last pass in Python, and run timers and chores.
 
         Returns the work that the core handed back, or None if no client was ready within `wait_s`
         and no chore was waiting.
         """
-        scheduler = self.scheduler
+        scheduler, timers = self.scheduler, self._timers
+        if self._clock.has_earlier_expiry:
+            self.machine.update_expiry_timers()
+        until_timer_ns = timers.next_due_ms * 1_000_000 - clocks.monotonic_ns()
+        deadline_ns = min(deadline_ns, timers.next_due_ms * 1_000_000)
+        wait_s = max(0, min(wait_s, until_timer_ns / 1e9 + _TIMER_MARGIN_S))
         wants_gap = bool(scheduler.waiting_chores)
         if wants_gap:
             # Return as soon as the clients pause or a chore is due.
@@ -353,6 +381,8 @@ class DataPlane(DataPlaneBase):
             )
             if pending_work is not None:
                 self._finish_pass_in_python(*pending_work)
+            if clocks.monotonic_ns() >= timers.next_due_ms * 1_000_000:
+                self._run_timers()
             has_chores = wants_gap and bool(scheduler.waiting_chores)
             if has_chores:
                 self._update_cached_time()
@@ -363,6 +393,14 @@ class DataPlane(DataPlaneBase):
             return ([], [], []) if wants_gap and pending_work is None else pending_work
         finally:
             self._is_pass_running = False
+
+    def _run_timers(self) -> None:
+        if self._request_loop.read_count:
+            self._collect_core_stats()
+        self._update_cached_time()
+        self._timers.run_due()
+        if self.clients_with_output:
+            self.flush_woken_clients()
 
     def _interrupt_core_loop(self) -> None:
         """Make the core return after the current pass, or start a pass if none is running."""
@@ -443,7 +481,6 @@ class DataPlane(DataPlaneBase):
         unfinished: clients whose input the core has read, but not fully processed.
         unsent: replies that the core couldn't send completely.
         """
-        loop, stats = self._request_loop, self._stats
         if unsent:
             self._queue_unsent(unsent)
         if unfinished or events:
@@ -456,7 +493,13 @@ class DataPlane(DataPlaneBase):
         self._send_replies()
         if self.clients_with_output or self.scheduler.ready_callbacks:
             self.flush_woken_clients()
-        # Collect the statistics that the core has accumulated.
+        if self._clock.has_earlier_expiry:
+            self.machine.update_expiry_timers()
+        self._collect_core_stats()
+
+    def _collect_core_stats(self) -> None:
+        """Collect the statistics that the core has accumulated, and detect a burst of requests."""
+        loop, stats = self._request_loop, self._stats
         for start in loop.hot_key_samples:
             stats.hot_keys.sample(start, self.machine.gate.find_command)
         loop.hot_key_samples.clear()
@@ -468,6 +511,13 @@ class DataPlane(DataPlaneBase):
         loop.read_count = loop.write_count = loop.input_bytes = loop.output_bytes = (
             loop.pass_count
         ) = 0
+        work_bytes = stats.input_bytes + (self.command_totals.nanoseconds >> 3)
+        # The totals only decrease after CONFIG RESETSTAT.
+        if not 0 <= self._burst_end_bytes - work_bytes <= _BURST_BYTES:
+            self._burst_end_bytes = work_bytes + _BURST_BYTES
+            for listener in self._timers.burst_listeners:
+                listener()
+        self.burst_limit_bytes = self._burst_end_bytes - stats.input_bytes
 
     def _process_unfinished_input(self) -> None:
         """Process the input that the core has read but not executed.

@@ -9,7 +9,6 @@ This relies on trio's internals and on epoll. `DataPlane.run` serves the clients
 available, and whenever other tasks are busy.
 """
 
-from random import random
 from typing import Any
 
 import trio
@@ -36,8 +35,6 @@ class ServeWhileIdleClock(trio.abc.Clock):
 
     def __init__(self, plane: DataPlane) -> None:
         self._data_plane = plane
-        #: A random offset, so that nodes on the same host don't all run their timers in lockstep.
-        self._random_offset_s = random()
         self._trio_runner: Any = None
 
     def start_clock(self) -> None:
@@ -46,7 +43,7 @@ class ServeWhileIdleClock(trio.abc.Clock):
 
     def current_time(self) -> float:
         """Return the monotonic time in seconds."""
-        return self._random_offset_s + clocks.monotonic()
+        return clocks.monotonic()
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Serve clients until `deadline` if possible, and return how long trio should sleep."""
@@ -59,9 +56,7 @@ class ServeWhileIdleClock(trio.abc.Clock):
         clients, poller = self._data_plane.epoll_fd, self._trio_runner.io_manager._epoll
         poller.unregister(clients)
         try:
-            self._data_plane.serve_while_trio_idle(
-                poller.fileno(), remaining_s, self._remaining_idle_s
-            )
+            self._data_plane.serve_while_trio_idle(poller.fileno(), self._remaining_idle_s)
         finally:
             # Restore the registration as trio made it for `wait_readable`.
             poller.register(clients, polling.READABLE_ONESHOT)
@@ -70,6 +65,4 @@ class ServeWhileIdleClock(trio.abc.Clock):
     def _remaining_idle_s(self) -> float:
         """Return the time until trio's next deadline, or 0 if a task has become runnable."""
         deadline: float = self._trio_runner.deadlines.next_deadline()
-        return (
-            0 if self._trio_runner.runq else deadline - self._random_offset_s - clocks.monotonic()
-        )
+        return 0 if self._trio_runner.runq else deadline - clocks.monotonic()

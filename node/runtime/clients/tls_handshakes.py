@@ -19,8 +19,6 @@ from functools import cached_property, partial
 from math import inf
 from typing import Final
 
-import trio
-
 from ...features.pending_logins import (
     IDLE_TLS_CONNECTION_BYTES,
     REPLACEABLE_AFTER_MS,
@@ -43,7 +41,7 @@ _CHUNK_BYTES: Final = 16 * 1024
 _REGULAR_STEPS_MAX: Final = 8
 #: The share of a busy node's time for the handshakes of one port, apart from the worker thread.
 _CPU_SHARE: Final = 0.2
-_TIMEOUT_CHECK_INTERVAL_S: Final = 0.5
+_TIMEOUT_CHECK_INTERVAL_MS: Final = 500
 
 
 class _Handshake:
@@ -156,6 +154,13 @@ class TlsHandshakeQueue:
             high_backlog=CHORE_HIGH_BACKLOG_DISABLED,
             share=_CPU_SHARE,
         )
+        self._ticker = plane.machine.timers.add_ticker(
+            name,
+            self._enqueue_timed_out,
+            self.__len__,
+            interval_ms=_TIMEOUT_CHECK_INTERVAL_MS,
+            is_essential=True,
+        )
         # An operator must be able to connect and kill a busy script.
         plane.long_command_callbacks.append(partial(self._serve_waiting_peers, lambda: True))
 
@@ -177,13 +182,8 @@ class TlsHandshakeQueue:
         peer.setblocking(False)
         handshake = _Handshake(peer, context, on_done)
         self._handshakes[handshake] = clocks.monotonic()
+        self._ticker.update()
         self._wait_for_input(handshake)
-
-    async def run(self) -> None:
-        """Enforce the timeouts until cancelled. Unlike ticks, this continues while data loads."""
-        while True:
-            await trio.sleep(_TIMEOUT_CHECK_INTERVAL_S)
-            self._enqueue_timed_out()
 
     def close(self) -> None:
         """Close all connections when the node stops."""

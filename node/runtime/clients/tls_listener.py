@@ -175,7 +175,7 @@ class TlsServer:
             self._nursery = nursery
             self._start_accepting()
             self._watch_files()
-            nursery.start_soon(self.handshake_queue.run)
+            await trio.sleep_forever()
 
     def close(self) -> None:
         """Close the port and all handshakes when the node stops."""

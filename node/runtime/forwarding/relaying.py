@@ -23,6 +23,7 @@ from ...client.channel import Reply
 from ...client.cluster_request import is_final_error
 from ...client.raw import encode_error
 from ...client.topology import Topology
+from ...data.timers import NEVER_MS
 from ...dispatch import registry
 from ...dispatch.acl.accounts import Credentials
 from ...dispatch.checks import CheckStep
@@ -152,7 +153,9 @@ class Relay:
         self._is_relayable_by_command: dict[str, bool] = {}
         self._unsent_batches: list[RelayBatch] = []
         self._batches_in_flight: set[RelayBatch] = set()
-        machine.tick_callbacks.append(self._drop_timed_out_links)
+        self._ticker = machine.timers.add_ticker(
+            "relays", self._drop_timed_out_links, self._batches_in_flight.__len__
+        )
         machine.gate.set_fast_forwarder(self.try_forward)
 
     def try_forward(self, session: Session, command: registry.Command, args: list[bytes]) -> bool:
@@ -226,6 +229,8 @@ class Relay:
         batch.deadline_ms = self._clock.monotonic_ms + self._reply_timeout_ms()
         batch.replies = [None] * len(batch.requests)
         self._batches_in_flight.add(batch)
+        if self._ticker.due_ms == NEVER_MS:
+            self._ticker.update()
         for address in dict.fromkeys(batch.addresses):
             self._send_batch_to_node(batch, address)
         if not batch.link_by_pending_node:

@@ -18,7 +18,7 @@ from ..system.log import RedisLog
 from ..system.tls import TlsSocket
 from .connection import HttpConnection
 
-_TIMEOUT_CHECK_INTERVAL_S: Final = 1.0
+_TIMEOUT_CHECK_INTERVAL_MS: Final = 1000
 #: For this long, a new connection that is still waiting for its first response isn't closed to make
 #: room. Otherwise, attackers that keep reconnecting would displace every health check.
 _NEW_CONNECTION_GRACE_MS: Final = 500
@@ -50,6 +50,13 @@ class HttpPort:
         self._listeners: list[sockets.Socket] = []
         self._connections: dict[Session, HttpConnection] = {}
         self._tasks = ClientTasks(plane.flush_woken_clients)
+        self._ticker = plane.machine.timers.add_ticker(
+            "http",
+            self._enforce_timeouts,
+            self._connections.__len__,
+            interval_ms=_TIMEOUT_CHECK_INTERVAL_MS,
+            is_essential=True,
+        )
 
     def open(self) -> None:
         """Bind the port; raises CannotListenError."""
@@ -60,20 +67,19 @@ class HttpPort:
         """Serve until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tasks.run)
-            nursery.start_soon(self._tls_handshake_queue.run)
             for listener in self._listeners:
                 self._plane.listen(listener, _admit_all, self._accept, self._accept_capacity)
             self._log.notice("Ready to accept connections http")
             try:
-                while True:
-                    await trio.sleep(_TIMEOUT_CHECK_INTERVAL_S)
-                    for session, connection in list(self._connections.items()):
-                        connection.enforce_timeouts(session)
-                    self._plane.flush_woken_clients()
+                await trio.sleep_forever()
             finally:
                 for listener in self._listeners:
                     self._plane.stop_listening(listener)
                     listener.close()
+
+    def _enforce_timeouts(self) -> None:
+        for session, connection in list(self._connections.items()):
+            connection.enforce_timeouts(session)
 
     def _accept(self, client: sockets.Socket) -> None:
         if self._plane.machine.config.tls_http:
@@ -130,6 +136,7 @@ class HttpPort:
         )
         session = plane.add_client(client, connection)
         self._connections[session] = connection
+        self._ticker.update()
         if isinstance(client, TlsSocket):
             plane.machine.parts[PendingLogins].http_port_logins.add_tls_client(session)
             if client.has_data_after_handshake:

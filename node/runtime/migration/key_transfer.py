@@ -87,6 +87,7 @@ class KeySender:
         self._plane = plane
         self._tls_contexts = contexts
         self._cached_connections: dict[Address, list[_Connection]] = {}
+        self._first_cached_connection = trio.lowlevel.ParkingLot()
         self._send_channel, self._receive_channel = trio.open_memory_channel[
             tuple[KeyTransfer, ExitStack]
         ](float("inf"))
@@ -113,6 +114,8 @@ class KeySender:
 
     async def _close_idle_connections(self) -> None:
         while True:
+            if not self._cached_connections:
+                await self._first_cached_connection.park()
             await trio.sleep(1)
             oldest_s = clocks.monotonic() - _CONNECTION_CACHE_TTL_S
             unused = []
@@ -197,6 +200,7 @@ class KeySender:
         self._cached_connections.setdefault(Address(transfer.host, transfer.port), []).append(
             connection
         )
+        self._first_cached_connection.unpark_all()
 
     def _check_is_serving(self, transfer: KeyTransfer) -> None:
         """Fail if this node may be replaced, since the target trusts every new connection."""

@@ -389,6 +389,7 @@ class AofFiles:
             # Data synced so far only counts as durable after another fsync under the file's final
             # name.
             self._is_synced = False
+            self.buffer.on_pending_data()
         self._update_total_size()
         state.aof_base_bytes = state.aof_bytes
 
@@ -423,8 +424,15 @@ class AofFiles:
         """The size of the data that is not in the file yet."""
         return self._unwritten_bytes + self.buffer.size_bytes
 
+    def next_fsync_s(self) -> float | None:
+        """Return the monotonic time at which `flush` has to start an fsync, if it has to."""
+        is_needed = not self._is_synced and self._persistence_state.fsync_policy != "no"
+        if not is_needed or self.incremental_file_descriptor is None:
+            return None
+        return self._last_sync_s + _SYNC_EVERY_S
+
     def flush(self, *, force: bool = False) -> None:
-        """Write the buffer before replies are sent and on every tick. May raise FatalDiskError."""
+        """Write the buffer before replies are sent and from a timer. May raise FatalDiskError."""
         descriptor = self.incremental_file_descriptor
         if descriptor is None:
             return
@@ -587,6 +595,7 @@ class AofFiles:
             "" if failure is None else failure.strerror or str(failure),
             through.last_duration_ns,
         )
+        self.buffer.on_pending_data()
 
     def _on_short_write(self, descriptor: int, written: int, error: str, policy: str) -> None:
         if written:
@@ -689,6 +698,7 @@ class AofFiles:
             return  # The file was closed in the meantime, so no later fsync could clear an error.
         if error is not None:
             self._is_synced = False
+            self.buffer.on_pending_data()
             self._machine.log.warning(f"Fail to fsync the AOF file: {error}.")
         elif offsets[0] > self._persistence_state.fsynced_aof_position:
             # An equal mark may predate a full sync, and have an offset of the former history.

@@ -19,8 +19,9 @@ from ..system.disk import Disk, FatalDiskError
 from ..system.threads import DescriptorWatcher, WorkerThreadPool
 from .aof_files import AofFiles
 
-#: How often a node outside of durable mode records its replication offset in the AOF.
-_RECORD_REPL_OFFSET_INTERVAL_S: Final = 1.0
+#: How often a node outside of durable mode records its replication offset in the AOF. This is a
+#: little less than the interval between two checks.
+_RECORD_REPL_OFFSET_INTERVAL_S: Final = 0.9
 
 
 def _fsync_and_close(

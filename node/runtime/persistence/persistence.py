@@ -9,9 +9,11 @@ import errno
 import os
 from collections.abc import Callable
 from functools import partial
+from math import ceil
 from typing import Final
 
 from ...config import Config
+from ...data.timers import NEVER_MS
 from ...formats.manifest import ManifestError
 from ...machine import Machine
 from ...persistence.aof_positions import DurableShardLog
@@ -65,7 +67,9 @@ class ServerPersistence:
         self._loader = DataLoader(machine, self.aof_files, self.set_aside_files, log)
         self._syncer = AofSyncer(machine, plane, self.aof_files)
         self._persistence_state.set_data_files(self)
-        machine.tick_callbacks.append(self._on_tick)
+        self._aof_timer = machine.timers.add("aof", self._on_aof_timer, self._next_aof_flush_ms)
+        self.aof_files.buffer.set_pending_data_listener(self._aof_timer.update)
+        machine.timers.add_check(self._check_aof)
         machine.config.on_change("appendonly", self._on_appendonly_change)
         machine.config.on_change("appendfsync", self._on_appendfsync_change)
         machine.config.on_change("aof-timestamp-enabled", self._on_aof_timestamp_change)
@@ -127,10 +131,22 @@ class ServerPersistence:
             self._flush_aof(True)
         return True
 
-    def _on_tick(self) -> None:
+    def _next_aof_flush_ms(self) -> int:
+        files, timers = self.aof_files, self._machine.timers
+        if files.pending_bytes:
+            return timers.next_tick_ms()
+        due_s = files.next_fsync_s()
+        return NEVER_MS if due_s is None else timers.next_tick_ms(not_before_ms=ceil(due_s * 1000))
+
+    def _check_aof(self) -> None:
         if self.aof_files.incremental_file_descriptor is not None:
             self._flush_aof(False)
             self._syncer.record_replication_offset()
+            self._aof_timer.update()
+
+    def _on_aof_timer(self) -> None:
+        if self.aof_files.incremental_file_descriptor is not None:
+            self._flush_aof(False)
         if (
             self._persistence_state.is_aof_buffer_full
             and self._machine.replication.replicates_despite_aof_errors

@@ -6,13 +6,14 @@ credentials stay in effect, and the file is tried again at every poll.
 """
 
 from collections.abc import Callable
+from math import inf
 from typing import Final, Protocol, TypeVar
 
 import trio
 
 from ...dispatch.request_stats import CredentialReloadStats, RequestStats
 from ...machine import Machine
-from ...platforms import files, threads
+from ...platforms import clocks, files, threads
 from .clock import update_clock
 
 T = TypeVar("T")
@@ -64,15 +65,40 @@ class CredentialReloader:
         self._credential = credential
         self._machine = machine
         self._disconnect_closed_clients = flush
+        #: When the thread started the read that it is in.
+        self._read_started_s = inf
         self._reload_stats = machine.parts[RequestStats].credential_reloads[credential.kind] = (
             CredentialReloadStats()
         )
 
     async def run(self) -> None:
         """Poll the files until cancelled."""
-        while True:
-            await trio.sleep(POLL_INTERVAL_S)
-            await self.poll()
+        is_stopped = threads.Event()
+        self._machine.timers.add_check(self._report_if_watcher_is_hung)
+        try:
+            while True:
+                await _in_thread(lambda: self._wait_for_change(is_stopped))
+                await self.poll()
+        finally:
+            is_stopped.set()
+
+    def _wait_for_change(self, is_stopped: threads.Event) -> None:
+        """Return once `poll` has something to do. This runs in a thread, so the node can sleep."""
+        credential = self._credential
+        while not is_stopped.wait(POLL_INTERVAL_S):
+            self._read_started_s = clocks.monotonic()
+            try:
+                is_changed = credential.read() != credential.loaded_contents()
+            except CredentialError:
+                return  # `poll` reports the error.
+            finally:
+                self._read_started_s = inf
+            if is_changed or self._reload_stats.current_error:
+                return
+
+    def _report_if_watcher_is_hung(self) -> None:
+        if clocks.monotonic() - self._read_started_s > READ_TIMEOUT_S:
+            self._record_hung_read()
 
     async def poll(self) -> None:
         """Reload the credential if its files have changed, and record the outcome."""
@@ -111,6 +137,9 @@ class CredentialReloader:
     async def _report_if_hung(self) -> None:
         # The read isn't abandoned, because each further attempt would leak another thread.
         await trio.sleep(READ_TIMEOUT_S)
+        self._record_hung_read()
+
+    def _record_hung_read(self) -> None:
         self._record_failure(f"reading the files takes more than {READ_TIMEOUT_S:g} seconds")
 
     def _record_failure(self, reason: str) -> None:

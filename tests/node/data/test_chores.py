@@ -92,14 +92,14 @@ def test_idle_time_goes_to_all_chores_without_reducing_later_share() -> None:
 def test_chore_sleeps_until_woken_or_backlogged() -> None:
     chores, left = Chores(int), [0]
     chore = chores.add("one", lambda _: False, lambda: left[0], high_backlog=1)
-    chores.on_tick()
+    chores.wake_those_with_backlog()
     assert not chores.awake_chores
     chore.wake()
     chore.wake()
     chores.run_until(lambda: False)
     assert (chore.step_count, chores.awake_chores) == (1, [])
     left[0] = 1
-    chores.on_tick()
+    chores.wake_those_with_backlog()
     assert chores.awake_chores == [chore]
 
 

@@ -123,7 +123,7 @@ def _gating_client_modes(node: MemoryNode, lines: str) -> Iterator[str]:
             yield name
         node.machine.clients.disconnect(client.session)
         node.advance(10)
-        node.machine.parts[RequestHolds].on_tick()
+        node.tick()
         node.call("HOTKEYS", "STOP")
 
 

@@ -332,10 +332,8 @@ async def test_paused_clients_resume_immediately_when_failover_aborts(
     async def refuse(stream: trio.SocketStream) -> None:
         await stream.aclose()
 
-    async def never(server: Server) -> None:
-        """Whatever happens does so without the timer."""
-
-    monkeypatch.setattr(Server, "_tick", never)
+    # Whatever happens does so without a timer.
+    monkeypatch.setattr("clustrio.node.data.timers.Timers.next_tick_ms", lambda *_, **__: 1 << 62)
     async with trio.open_nursery() as nursery:
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, refuse, listeners)

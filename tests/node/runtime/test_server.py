@@ -7,7 +7,6 @@ import trio
 import trio.testing
 
 from clustrio.node.platforms import clocks
-from clustrio.node.runtime.server import next_tick_s
 from clustrio.node.runtime.system.clock import SystemClock
 
 from ...support.platforms import IS_LINUX
@@ -22,24 +21,6 @@ async def send_forever(stream: trio.SocketStream, data: bytes) -> None:
 def test_new_system_clock_starts_at_current_monotonic_time() -> None:
     before_ms = int(clocks.monotonic() * 1000)
     assert before_ms <= SystemClock().monotonic_ms <= clocks.monotonic() * 1000
-
-
-async def test_until_tick_aligns_timers_started_at_different_times(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
-    tick_times: list[float] = []
-
-    async def run(starts_at: float, interval_s: float) -> None:
-        await trio.sleep_until(starts_at)
-        for _ in range(2):
-            await trio.sleep_until(next_tick_s(interval_s))
-            tick_times.append(round(trio.current_time(), 6))
-
-    async with trio.open_nursery() as nursery:
-        for starts_at in (0, 0.01, 0.03, 0.099):
-            nursery.start_soon(run, starts_at, 0.1)
-        nursery.start_soon(run, 0.15, 0.05)
-    assert tick_times == [0.1] * 4 + [0.2] * 5 + [0.25]
 
 
 async def test_pipelined_requests_are_answered_in_order(tmp_path: Path) -> None:

@@ -412,7 +412,7 @@ async def test_tls_handshake_above_limit_waits_for_its_turn_without_timing_out(
 async def test_tls_client_connected_before_first_tick_has_time_to_authenticate(
     tmp_path: Path, certificates: Certificates, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("clustrio.node.runtime.server.next_tick_s", lambda _: float("inf"))
+    monkeypatch.setattr("clustrio.node.data.timers.Timers.next_tick_ms", lambda *_, **__: 1 << 62)
     context = certificates.client_context(certificates.client)
     async with (
         running_tls_server(tmp_path, certificates, port, "requirepass secret") as server,

@@ -12,7 +12,9 @@ def test_hz_sets_rate_of_machine_ticks_but_not_of_gossip_ticks(
     cluster = simulate(shards=1, replicas=0, hz=hz)
     (node,) = cluster.nodes
     ticks: list[None] = []
-    node.server_state_machine.tick_callbacks.append(lambda: ticks.append(None))
+    node.server_state_machine.timers.add_ticker(
+        "test", lambda: ticks.append(None), lambda: True
+    ).update()
     gossip_ticks = node.gossip_state.ticks
     cluster.run(3)
     assert len(ticks) == pytest.approx(3 * hz, abs=1)
