@@ -327,7 +327,7 @@ def test_minority_checker_detects_primary_that_resumes_serving_too_early(
     state.availability.phase = Phase.SERVING
     world.queue.now += later_ms
     winner.myself.slot_mask = process.myself.slot_mask
-    winner.core.state.manual_failover = ManualFailover(0) if is_forced else None
+    winner.core.state.manual_failover = ManualFailover(0, 0) if is_forced else None
     events: list[tuple[Process, Event]] = [
         (process, HealthChanged(is_ok=True)),
         (winner, VotesAsked(99)),

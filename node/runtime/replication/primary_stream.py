@@ -141,7 +141,7 @@ class StreamApplier:
             return False
         may_wait = len(self._held_input) < _HELD_INPUT_MAX_BYTES
         if self._is_waiting_for_snapshot and may_wait:
-            return self._is_ack_due()
+            return False
         # Catch up gradually, but faster than the input arrives.
         return self._apply_held_input(4 * _READ_BYTES, may_wait=may_wait)
 
