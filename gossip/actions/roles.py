@@ -35,6 +35,10 @@ def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeRe
     """Make this node a replica, or change its primary."""
     myself = turn.state.myself
     turn.state.fencing.own_replica_stands_until = 0
+    lease, status = turn.state.lease, turn.state.availability
+    if reason is not reasons.RoleChangeReason.COMMAND and lease.starts_at is not None:
+        # A primary that an operator replaces is still serving, with a valid lease.
+        turn.state.elections.has_returned = turn.now >= lease.ends_at or not status.serves_clients
     succession.end_data_comparison(turn.state)
     set_replica_of(turn, myself, primary.node_id)
     open_slots.stop_migrating(turn, leaves_shard=primary.shard_id != myself.shard_id)

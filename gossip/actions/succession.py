@@ -40,6 +40,8 @@ _FAIL_RESEND_INTERVAL_MS: Final = 500
 _FAILURE_DETECTION_MARGIN_MS: Final = 1_000
 #: Shorter waits are part of every restart, and aren't reported.
 _REPORT_WAIT_AFTER_MS: Final = 1_000
+#: The variable in nodes.conf that lists the nodes of this shard that support data histories.
+_HISTORY_PEERS_VAR: Final = "history-peers"
 
 
 # ---- reports -------------------------------------------------------------------------------------
@@ -68,6 +70,8 @@ def on_heartbeat(turn: GossipTurn, sender: Node, message: Heartbeat) -> None:
         return
     sender.replication_offset = header.replication_offset
     sender.offset_received_at = turn.now
+    if sender.supports_data_history != has_ever_reported_history(turn.state, sender):
+        _save_history_peer(turn, sender)
     found = next(
         (each for each in message.extensions if isinstance(each, HistoryTipExtension)), None
     )
@@ -80,6 +84,22 @@ def on_heartbeat(turn: GossipTurn, sender: Node, message: Heartbeat) -> None:
         sender.data_report = sender.data_report._replace(
             was_following_primary=False, is_current=False
         )
+
+
+def has_ever_reported_history(state: ClusterView, node: Node) -> bool:
+    """Return whether a node of this shard ran Clustrio when last seen, even before a restart."""
+    return node.node_id in state.extra_vars.get(_HISTORY_PEERS_VAR, "")
+
+
+def _save_history_peer(turn: GossipTurn, peer: Node) -> None:
+    state = turn.state
+    node_ids = [
+        node.node_id
+        for node in state.other_members()
+        if (node.supports_data_history if node is peer else has_ever_reported_history(state, node))
+    ]
+    state.extra_vars[_HISTORY_PEERS_VAR] = ",".join(node_ids) or "-"
+    turn.schedule_save()
 
 
 def compare_data_recency(turn: GossipTurn, node: Node) -> int:

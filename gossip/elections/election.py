@@ -137,7 +137,7 @@ def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionRe
     config, state = turn.config, turn.state
     if config.replica_no_failover:
         return reasons.NoElectionReason.NO_FAILOVER
-    if not primary.requests_replacement and _is_data_too_old(turn):
+    if not primary.requests_replacement and _is_data_too_old(turn, primary):
         return reasons.NoElectionReason.DATA_TOO_OLD
     if (
         primary.is_fast_failure
@@ -158,7 +158,7 @@ def _no_election_reason(turn: GossipTurn, primary: Node) -> reasons.NoElectionRe
     return reasons.NoElectionReason.OUTRANKED if is_outranked_by_newer_data(turn, primary) else None
 
 
-def _is_data_too_old(turn: GossipTurn) -> bool:
+def _is_data_too_old(turn: GossipTurn, primary: Node) -> bool:
     """Return whether `cluster-replica-validity-factor` rules out this replica."""
     config, silence_ms = turn.config, turn.local_data.primary_link_down_or_idle_ms()
     if not config.replica_validity_factor:
@@ -167,7 +167,8 @@ def _is_data_too_old(turn: GossipTurn) -> bool:
         # This replica hasn't connected since it started. It only stands if the primary would set
         # its newer writes aside when it returns, or if a sibling would otherwise be elected with
         # older data. It also needs something to serve.
-        may_stand = config.has_planner or succession.outranks_following_sibling(turn)
+        sets_aside = config.has_planner or succession.has_ever_reported_history(turn.state, primary)
+        may_stand = sets_aside or succession.outranks_following_sibling(turn)
         return (
             not may_stand
             or turn.local_data.history_tip() == NO_TIP

@@ -40,8 +40,9 @@ that it's in a minority or hears from the winner, but `fencing` stops its writes
 The proof is independent of which nodes are considered failed, of data buffered in broken links or
 in the sockets of stopped processes, and of when replies arrive. Like elections, it assumes that all
 nodes have the same node timeout and the same set of voters. Moving slots without a vote requires a
-new epoch, so the primary also waits if the epoch has increased since it entered the minority. After
-a restart, a voter only keeps the first condition of its promise, W.
+new epoch, so the primary asks again whenever the epoch increases. A voter that has seen the new
+owner's claim doesn't promise. After a restart, a voter only keeps the first condition of its
+promise, W.
 """
 
 from typing import Final
@@ -75,7 +76,8 @@ def request_promises(turn: GossipTurn) -> None:
     state, request, now = turn.state, turn.state.elections.promise_request, turn.now
     if not state.is_voter(state.myself):
         return
-    if not request.pending_id:
+    if not request.pending_id or request.epoch != state.current_epoch:
+        request.epoch = state.current_epoch
         if request.last_id == MAX_PROMISE_REQUEST_ID:
             request.last_id = 0
             for node in state.nodes.values():
@@ -92,17 +94,9 @@ def request_promises(turn: GossipTurn) -> None:
             send_ping(turn, voter)
 
 
-def on_minority(state: ClusterState) -> None:
-    """Invalidate earlier promises, even those still in flight, while in a minority."""
+def cancel_request(state: ClusterState) -> None:
+    """Invalidate earlier promises, even those in flight, in a minority or when serving resumes."""
     state.elections.promise_request.pending_id = 0
-    if state.elections.promise_request.epoch_before_minority is None:
-        state.elections.promise_request.epoch_before_minority = state.current_epoch
-
-
-def on_serving_resumed(state: ClusterState) -> None:
-    """Stop requesting promises, because this node is serving again."""
-    state.elections.promise_request.pending_id = 0
-    state.elections.promise_request.epoch_before_minority = None
 
 
 def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
@@ -114,9 +108,9 @@ def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
 
 
 def has_majority_of_promises(turn: GossipTurn) -> bool:
-    """Return whether a majority has promised, with no election in the meantime."""
+    """Return whether a majority has promised, and the epoch hasn't changed since."""
     state, request = turn.state, turn.state.elections.promise_request
-    if not request.pending_id or state.current_epoch != request.epoch_before_minority:
+    if not request.pending_id or state.current_epoch != request.epoch:
         return False
     promised = sum(
         voter is state.myself or voter.promise_id_granted_to_us == request.pending_id
@@ -143,7 +137,7 @@ def on_promise_request(turn: GossipTurn, requester: Node, header: Header) -> int
 
 def _may_promise(turn: GossipTurn, requester: Node, header: Header) -> bool:
     state = turn.state
-    if not state.is_voter(state.myself) or requester.has_timed_out:
+    if not state.is_voter(state.myself) or requester.has_timed_out or not state.has_quorum:
         return False
     if not state.is_voter(requester) or requester.slots != header.slots:
         return False

@@ -9,6 +9,7 @@
 * When a silent link is replaced, the next link's timeout is doubled, up to a limit. Otherwise, on a
   machine where everything takes longer than half the node timeout, no link would survive, and the
   reconnections would add to the load.
+* A primary that can't serve for lack of replies is more impatient; see `is_urgent`.
 * Data that arrives on a link that was silent for the full timeout is ignored.
 """
 
@@ -18,6 +19,7 @@ from attrs import evolve
 
 from ..actions.packets import send_ping
 from ..model import inputs, reasons
+from ..model.failover_state import Phase
 from ..model.state import Link, Node
 from ..model.turn import GossipTurn
 from ..protocol.messages import Header, NodeFlag, NodeId, PlanMessage
@@ -26,6 +28,9 @@ FIRST_BACKOFF_MS: Final = 100
 MIN_CONNECT_TIMEOUT_MS: Final = 500
 #: Upper bound on the connect timeout for slow nodes, unless half the node timeout is longer.
 MAX_CONNECT_TIMEOUT_MS: Final = 2_000
+#: How long a primary that can't serve waits for a silent link, and at most between connections.
+URGENT_LINK_TIMEOUT_MS: Final = 1_000
+URGENT_BACKOFF_MAX_MS: Final = 400
 #: How long a member's old address must be silent before it's believed to have moved.
 OLD_ADDRESS_SILENCE_MS: Final = 1_000
 
@@ -180,6 +185,9 @@ def connect_if_due(turn: GossipTurn, node: Node) -> None:
     link = node.outbound_link
     if link is not None:
         timeout_ms = max(turn.config.node_timeout_ms // 2, MIN_CONNECT_TIMEOUT_MS)
+        if is_urgent(turn):
+            shortest_ms = min(timeout_ms, URGENT_LINK_TIMEOUT_MS)
+            timeout_ms = backed_off_timeout_ms(node, shortest_ms, timeout_ms)
         if _gets_longer_connect_timeout(turn, node):
             timeout_ms = backed_off_timeout_ms(node, timeout_ms, MAX_CONNECT_TIMEOUT_MS)
         if not link.is_up and turn.now - link.created_at > timeout_ms:
@@ -190,6 +198,17 @@ def connect_if_due(turn: GossipTurn, node: Node) -> None:
     if node.reconnect_at is not None and turn.now < node.reconnect_at:
         return
     turn.open_link(node)
+
+
+def is_urgent(turn: GossipTurn) -> bool:
+    """Return whether clients are waiting for this primary to reach the other nodes.
+
+    It then replaces silent links after a second, because a firewall may have forgotten them, and
+    reconnects often. In a large cluster, that would mean too many connections.
+    """
+    state = turn.state
+    is_waiting = state.myself.slot_mask and state.availability.phase is not Phase.SERVING
+    return bool(is_waiting) and not state.is_large_cluster
 
 
 def _gets_longer_connect_timeout(turn: GossipTurn, node: Node) -> bool:
@@ -210,6 +229,8 @@ def backed_off_timeout_ms(node: Node, shortest_ms: int, longest_ms: int) -> int:
 
 def record_connect_failure(turn: GossipTurn, node: Node) -> None:
     longest_ms = max(turn.config.node_timeout_ms // 2, FIRST_BACKOFF_MS)
+    if is_urgent(turn):
+        longest_ms = min(longest_ms, URGENT_BACKOFF_MAX_MS)
     # Cap the exponent, because a node may stay dead for years.
     delay_ms = min(FIRST_BACKOFF_MS << min(node.connect_failures, 16), longest_ms)
     node.connect_failures += 1

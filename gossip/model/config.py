@@ -31,6 +31,8 @@ class Config:
     announce_ip: str = ""
     hostname: str = ""
     human_nodename: str = ""
+    #: The `location_id` of this node's zone and machine.
+    location_ids: tuple[int, int] = (0, 0)
     #: If 0, a replica stands for election regardless of how stale its data is.
     replica_validity_factor: int = 10
     replica_ping_period_s: int = 10

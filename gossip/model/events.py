@@ -394,6 +394,11 @@ class PromiseGiven:
 
 
 @frozen
+class FailbackStarted:
+    """This replica has returned, and takes over to spread the primaries."""
+
+
+@frozen
 class ManualFailoverStarted:
     """A manual failover started, on either the replica or its primary."""
 
@@ -486,6 +491,7 @@ Event: TypeAlias = (
     | VoteRefused
     | ElectionCanceled
     | PromiseGiven
+    | FailbackStarted
     | ManualFailoverStarted
     | ManualFailoverRefused
     | PausedOffsetReceived

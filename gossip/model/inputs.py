@@ -29,7 +29,10 @@ class LocalData(Protocol):
         """
 
     def history_tip(self) -> BranchTip | None:
-        """Return the newest tip of the data's history in this shard, or None while loading."""
+        """Return the newest tip of the data's history in this shard, or None if it's unknown.
+
+        During a full sync, this is the tip of the incoming snapshot.
+        """
 
     def may_primary_have_other_data(self) -> bool:
         """Return whether the primary may restart with data that the offsets don't reveal."""
@@ -48,6 +51,9 @@ class LocalData(Protocol):
 
     def total_key_count(self) -> int:
         """Return the total number of keys."""
+
+    def has_slot_migration_jobs(self) -> bool:
+        """Return whether an atomic slot migration is running, to or from this node."""
 
     def is_migrating_keys(self) -> bool:
         """Return whether a MIGRATE is running. It deletes its keys even if writes are paused."""

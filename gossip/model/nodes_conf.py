@@ -126,6 +126,17 @@ class StoredCluster:
         """The node that the file belongs to."""
         return next(node for node in self.nodes if node.flags & NodeFlag.MYSELF)
 
+    @property
+    def own_state(self) -> tuple[object, ...]:
+        """What the node can't continue without having saved: its role, slots and variables.
+
+        The rest is its votes and its view of other nodes; see `polls.without_commitments`.
+        """
+        myself = self.myself
+        role = myself.node_id, myself.replica_of or myself.config_epoch, myself.slots
+        variables = [each for each in self.extra_vars if each[0] not in _ADVISORY_VARS]
+        return role, self.migrating_to, self.importing_from, self.slot_record, variables
+
 
 _FLAG_NAMES: Final = (
     (NodeFlag.MYSELF, "myself"),
@@ -160,6 +171,8 @@ _SLOT_RANGE_PATTERN: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 _UNCLAIMED_SLOTS_VAR: Final = "not-claimed"
 _SLOT_RECORD_VAR: Final = "slot-record"
 _VOTES_VAR: Final = "votes"
+#: The extra variables that are saved without a sync.
+_ADVISORY_VARS: Final = ("backup-time", "history-peers", "history-saved")
 _EXTRA_VAR_NAME_PATTERN: Final = re.compile(r"(?:backup|durable|history|planner)-[!-~]{1,512}")
 _EXTRA_VAR_VALUE_PATTERN: Final = re.compile(r"[!-~]+")
 _SHARD_ID_AUX: Final = "shard-id"

@@ -1,9 +1,10 @@
 """The actions that the core returns. The caller must perform them in this order.
 
 1. Write `state_to_save` to disk, and fsync it if `must_fsync` is set: **this node's epochs, votes
-   and slots must be on disk before a packet reveals them**. If the write fails, don't continue. The
-   core may defer saving changes caused by a message until the next tick, or until the next packet
-   that would reveal them.
+   and slots must be on disk before a packet reveals them**. If the write fails, only continue if
+   `own_state` is unchanged, and send packets `without_commitments` until it succeeds. The core may
+   defer saving changes caused by a message until the next tick, or until the next packet that would
+   reveal them.
 2. Apply `node_state_changes` to the node, in order. This ensures, for example, that clients are
    paused before a packet announces the paused offset.
 3. Send the messages in `packets_to_send`, dropping any whose link no longer exists.

@@ -12,7 +12,7 @@ restarting together with the same stale flag could turn a third node's suspicion
 """
 
 from ...slots.randomness import RandomGenerator
-from ..protocol.messages import NodeFlag, NodeId
+from ..protocol.messages import NodeFlag, NodeId, Placement
 from .config import Config
 from .failover_state import Availability, DataState
 from .nodes_conf import StoredCluster, StoredNode, StoredVote
@@ -50,6 +50,7 @@ def apply_config(state: ClusterState, config: Config) -> None:
     myself.ip = config.announce_ip or myself.ip
     myself.port, myself.pport, myself.cport = config.port, config.pport, config.cport
     myself.hostname, myself.human_nodename = config.hostname, config.human_nodename
+    myself.placement = Placement(*config.location_ids)
     state.replicas_vote = config.lets_replicas_vote
     if config.replica_no_failover:
         myself.flags |= NodeFlag.NOFAILOVER
@@ -160,6 +161,7 @@ def load_state(
     state.unclaimed_slots = bitmap_to_mask(stored.unclaimed_slots) & state.assigned_slots
     state.slot_record = stored.slot_record
     myself = state.myself
+    state.elections.has_returned = myself.is_replica
     if myself.is_primary:
         state.migrating_to = {s: n for s, n in stored.migrating_to if myself.slot_mask >> s & 1}
         state.importing_from = {

@@ -13,6 +13,8 @@ Redis and Valkey don't support polls. They are pinged instead, and any reply cou
 
 from typing import Final
 
+from attrs import evolve
+
 from ..actions import open_slots
 from ..actions.packets import send_ping, send_shard_message
 from ..elections import no_failover_promises
@@ -20,7 +22,15 @@ from ..model import commands
 from ..model.slot_record import encode_slots, parse_number, parse_slots
 from ..model.state import ClusterState, Node, bitmap_to_mask
 from ..model.turn import GossipTurn
-from ..protocol.messages import Header, ShardMessage
+from ..protocol.messages import (
+    FailoverAuthAck,
+    FailoverAuthRequest,
+    Header,
+    Message,
+    MessageFlag,
+    Pong,
+    ShardMessage,
+)
 from . import epoch_reservations, unannounced_winners
 from .slot_ownership import record_reported_claim
 
@@ -153,3 +163,19 @@ def _record_owner(turn: GossipTurn, text: str) -> bool:
             turn, node_id, epoch, known.slot_mask & ~state.unclaimed_slots | added
         )
     return True
+
+
+def without_commitments(message: Message) -> Message | None:
+    """Return what a node that can't save nodes.conf may send in place of a message, if anything.
+
+    After a crash, it would have forgotten its votes, and the epochs and claims that it endorsed.
+    """
+    match message:
+        case FailoverAuthAck() | FailoverAuthRequest():
+            return None
+        case ShardMessage(payload=payload) if payload.startswith(MESSAGE_PREFIX):
+            return None if payload.split()[1] in (b"yes", b"recorded") else message
+        case Pong(header=header):
+            flags = header.message_flags | MessageFlag.NO_ENDORSEMENT
+            return evolve(message, header=evolve(header, message_flags=flags))
+    return message

@@ -29,12 +29,14 @@ class ExtensionType(enum.IntEnum):
     SHARD_ID = 3
     #: Far from the numbers that Redis and Valkey assign.
     HISTORY_TIP = 0x4348
+    PLACEMENT = 0x4350
 
 
 ALIGNMENT_BYTES: Final = 8
 _PREFIX_STRUCT: Final = struct.Struct(">IHH")
 _FORGOTTEN_NODE_STRUCT: Final = struct.Struct(f">{limits.NODE_ID_CHARS}sQ")
 _HISTORY_TIP_STRUCT: Final = struct.Struct(">QIQ8s?3x")
+_PLACEMENT_STRUCT: Final = struct.Struct(">II??6x")
 assert _PREFIX_STRUCT.size == limits.EXTENSION_HEADER_BYTES
 assert _FORGOTTEN_NODE_STRUCT.size % ALIGNMENT_BYTES == 0
 
@@ -56,6 +58,9 @@ def encode_extension(extension: messages.Extension) -> bytes:
         case messages.HistoryTipExtension(tip, was_connected):
             body = _HISTORY_TIP_STRUCT.pack(*tip[:3], bytes.fromhex(tip.branch_id), was_connected)
             return _frame_extension(ExtensionType.HISTORY_TIP, body)
+        case messages.Placement(zone, machine, has_returned, is_migrating):
+            body = _PLACEMENT_STRUCT.pack(zone, machine, has_returned, is_migrating)
+            return _frame_extension(ExtensionType.PLACEMENT, body)
         case messages.UnknownExtension():
             return _frame_extension(extension.type_number, extension.body)
 
@@ -156,6 +161,12 @@ def _decode_history_tip(body: bytes) -> messages.HistoryTipExtension:
     )
 
 
+def _decode_placement(body: bytes) -> messages.Placement:
+    if len(body) < _PLACEMENT_STRUCT.size:
+        raise messages.BadPacket(messages.BadPacketReason.EXTENSION_TOO_SHORT)
+    return messages.Placement(*_PLACEMENT_STRUCT.unpack_from(body))
+
+
 def _read_nul_terminated(body: bytes) -> bytes:
     """Return the bytes before the NUL terminator, or raise BadPacket if there is none."""
     text, terminator, _padding = body.partition(b"\0")
@@ -170,4 +181,5 @@ _DECODERS: Final[dict[int, Callable[[bytes], messages.Extension]]] = {
     ExtensionType.FORGOTTEN_NODE: _decode_forgotten_node,
     ExtensionType.SHARD_ID: _decode_shard_id,
     ExtensionType.HISTORY_TIP: _decode_history_tip,
+    ExtensionType.PLACEMENT: _decode_placement,
 }

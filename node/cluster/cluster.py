@@ -107,6 +107,8 @@ class Cluster:
         self._runtime = runtime
         self.deliver_published_message = clients.deliver_published_message
         self.resolve_hostname = runtime.resolve_hostname
+        #: Replaced by the part that runs atomic slot migrations.
+        self.has_slot_migration_jobs: Callable[[], bool] = bool
         self._bus_port = bus_port(context.config)
         clock = context.clock
         self.core = GossipCore(
@@ -198,9 +200,9 @@ class Cluster:
         return 0 if is_unsynced else replication.offset
 
     def history_tip(self) -> BranchTip | None:
-        """Return the newest tip of the data's history in this shard, or None while loading."""
+        """Return the newest tip of the data's history in this shard, or None if it's unknown."""
         if self._loading.is_active:
-            return None
+            return self._replication.incoming_snapshot_tip()
         return last_tip(self._replication.history_in_own_shard() or ())
 
     def may_primary_have_other_data(self) -> bool:

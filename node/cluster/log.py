@@ -40,6 +40,7 @@ _NOTICE_LEVEL_EVENTS: Final = (
     events.ElectionScheduled,
     events.ElectionWon,
     events.EpochCollision,
+    events.FailbackStarted,
     events.FailoverNotStarted,
     events.LeaseTooShort,
     events.ManualFailoverEnded,
@@ -158,6 +159,11 @@ def _format_failure_event(event: Event, core: GossipCore) -> str | None:
 
 def _format_election_event(event: Event, core: GossipCore) -> str | None:
     match event:
+        case events.FailbackStarted():
+            return (
+                "Taking over from the primary, because one machine or zone has so many primaries "
+                "that the cluster wouldn't survive its loss."
+            )
         case events.DataMissed(node_id):
             return (
                 f"Node {_format_node(core, node_id)} has restarted with less data than one of its "

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from ...gossip.model.config import Config as GossipConfig
+from ...gossip.protocol.messages import location_id
 from ...gossip.protocol.signing import accepts_link
 from ..config import Config
 
@@ -18,6 +19,8 @@ GOSSIP_DIRECTIVES: Final = (
     "tls-cluster",
     "cluster-announce-hostname",
     "cluster-announce-human-nodename",
+    "availability-zone",
+    "cluster-machine",
     "cluster-replica-validity-factor",
     "cluster-replica-no-failover",
     "cluster-migration-barrier",
@@ -55,6 +58,7 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         announce_ip=config.cluster_announce_ip or "",
         hostname=config.cluster_announce_hostname or "",
         human_nodename=node_name(config),
+        location_ids=(location_id(config.availability_zone), location_id(config.cluster_machine)),
         has_planner=bool(config.cluster_join),
         is_bus_authenticated=not accepts_link(config.cluster_secrets, is_signed=False),
         replica_validity_factor=config.cluster_replica_validity_factor,

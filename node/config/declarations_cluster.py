@@ -343,8 +343,9 @@ class ClusterDirectives(DirectiveSection):
     )
     cluster_machine = string(
         "",
-        "With cluster-join, the machine on which this node runs; the default is the host name. The "
-        "nodes of a shard are spread across zones if possible, otherwise across machines. "
+        "The machine on which this node runs. The default is its IP address or, with cluster-join, "
+        "the host name. Primaries are spread across zones and machines after a failover, and with "
+        "cluster-join, so are the nodes of a shard. "
         "(Experimental. Not available in Redis.)",
     )
     cluster_replace_after = integer(

@@ -111,6 +111,10 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
         "cluster_last_backup_timestamp_seconds",
         "Unix time of the last backup of the cluster",
     ),
+    "cluster_single_points_of_failure": (
+        "cluster_single_points_of_failure",
+        "Machines and zones whose loss would leave hash slots unavailable",
+    ),
     "cluster_set_aside_files": (
         "cluster_set_aside_files",
         "Files with keys that were set aside (experimental)",

@@ -208,8 +208,12 @@ def cluster_mode_and_plan_info(context: NodeContext, parts: NodeParts) -> Sequen
     migration = [] if found is None else found.moving_slots.info_fields(wait)
     backup_s = None if found is None else found.nodes_conf.last_backup_unix_s
     backup = [] if backup_s is None else [("cluster_last_backup_time", backup_s)]
+    layout = []
+    if found is not None and not context.config.cluster_durable:
+        layout = [("cluster_single_points_of_failure", found.core.count_single_points_of_failure())]
     return [
         ("cluster_enabled", int(context.config.cluster_enabled)),
+        *layout,
         *plan,
         *set_aside,
         *migration,

@@ -8,7 +8,7 @@ same on all nodes. The runtime owns the sockets (`PrimaryLink`, `SnapshotSender`
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ...slots.history import NO_TERM, History, branch_id_of, last_tip, with_branch
+from ...slots.history import NO_TERM, BranchTip, History, branch_id_of, last_tip, with_branch
 from ..config import Config
 from ..config.special_kinds import HostAndPort
 from ..data.effects import ConsumerInterest, EffectBatch, PropagationTarget
@@ -96,6 +96,8 @@ class Replication:
         self.primary: PrimaryAddress | None = None
         self.link_state = LinkState.NONE
         self._sync_state = ReplicaDataState.NOT_RESUMABLE
+        #: The shard and the history of the snapshot that a full sync is receiving.
+        self.incoming_snapshot: tuple[str, History] | None = None
         self.last_primary_io_ms = 0
         #: Like `last_primary_io_ms`, but a snapshot counts from the start of its transfer.
         self.last_primary_update_ms = 0
@@ -333,6 +335,12 @@ class Replication:
             and self.lineage.shard_id == self.shard_and_term_provider.shard_id()
         )
         return self.lineage.history if is_ours else None
+
+    def incoming_snapshot_tip(self) -> BranchTip | None:
+        """Return the tip that the data will have after the full sync, if it's from this shard."""
+        shard_id, history = self.incoming_snapshot or ("", ())
+        provider = self.shard_and_term_provider
+        return last_tip(history) if provider and shard_id == provider.shard_id() else None
 
     # --- the stream of a primary -----------------------------------------------------------------
 

@@ -43,8 +43,9 @@ def test_gossip_scenarios_cover_every_event_and_reason() -> None:
                 if isinstance(value, enum.Enum):
                     seen_reasons.add(value)
     # Only a bug makes an assertion fail. `sim/nodes/test_assertions.py` plants one.
-    # The stories have no slow network, for which see `sim/nodes/test_late_replies.py`.
-    assert set(get_args(events.Event)) - kinds == {events.AssertionFailed, events.LeaseTooShort}
+    # The other two are covered by `test_late_replies.py` and `test_failback.py` in `sim/nodes`.
+    missing = {events.AssertionFailed, events.LeaseTooShort, events.FailbackStarted}
+    assert set(get_args(events.Event)) - kinds == missing
     # These need real data, and are covered by `sim/nodes/test_avoidable_losses.py`.
     assert set(REASONS) - seen_reasons == {
         reasons.LinkCloseReason.CLONE,

@@ -46,6 +46,7 @@ EXTENSIONS = (
     messages.ForgottenNode(ID_C, 60),
     messages.ShardId(ID_B),
     messages.HistoryTipExtension(BranchTip(7, 2, 900, "0123456789abcdef"), True),
+    messages.Placement(0, 0xFFFF_FFFF, True, False),
     messages.UnknownExtension(9, b""),
     messages.UnknownExtension(500, b"12345678"),
 )

@@ -8,10 +8,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from ...slots.planner.shape import MIN_VOTERS
+from ...slots.planner.survival import Domain
 from .connection import Connection
 from .diagnosis import Problem, is_in_sync
 from .failures import join_hint_lines
-from .survival import Domain, Layout, read_settings
+from .survival import Layout, read_settings
 from .topology import Cluster
 
 #: With either setting enabled, a shard elects its primary without the other primaries' votes.

@@ -5,31 +5,17 @@ majority of the voters remains. `Layout` does no I/O. `tests/sim/nodes/test_chec
 answers with what real nodes do.
 """
 
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from heapq import heappop, heappush
-from typing import Final, NamedTuple
 
 from attrs import evolve, frozen
 
+from ...slots.planner import survival
 from ...slots.planner.shape import MIN_VOTERS, Location
+from ...slots.planner.survival import Domain, Domains
 from .connection import Connection
 from .failures import AdminError
 from .topology import Cluster, Member
-
-#: Limits the search for failovers in a large cluster.
-_SPREAD_CANDIDATES_MAX: Final = 20_000
-
-
-class Domain(NamedTuple):
-    """Something that can fail as a whole. `kind` is "zone", "machine" or "node"."""
-
-    kind: str
-    name: str
-
-    def __str__(self) -> str:
-        return f"{self.kind} {self.name}"
 
 
 @frozen(eq=False)
@@ -38,7 +24,7 @@ class PlacedNode:
 
     member: Member
     #: The domains that contain the node, or none if it is already unreachable.
-    domains: frozenset[Domain] = frozenset()
+    domains: Domains = frozenset()
     #: Whether the node is a primary, or an in-sync replica that would be promoted automatically.
     can_serve: bool = False
     lets_replicas_vote: bool = False
@@ -48,7 +34,7 @@ class PlacedNode:
     witness_id: str | None = None
 
     def survives(self, lost: Domain | None) -> bool:
-        return bool(self.domains) and lost not in self.domains
+        return bool(survival.count_survivors([self.domains], lost))
 
 
 #: The nodes of a shard, starting with its primary.
@@ -104,8 +90,7 @@ class Layout:
         """Return whether elections are possible now, or would be without a domain."""
         if self.is_durable:
             return all(self._has_durable_majority(shard, lost) for shard in self.shards)
-        voters = self.voters
-        return 2 * sum(node.survives(lost) for node in voters) > len(voters)
+        return survival.has_majority([node.domains for node in self.voters], lost)
 
     def _has_durable_majority(self, shard: Shard, lost: Domain | None) -> bool:
         voters = [node for node in shard if node.is_durable_member]
@@ -133,32 +118,10 @@ class Layout:
         """
         if self.is_durable or not self.has_all_primaries:
             return []
-        # With two zones, one of them always has half. The machines can still be balanced.
-        kinds = [kind for kind in ("zone", "machine") if self.domains_of_kind(kind)[2:]]
-        limit = (len(self.shards) - 1) // 2
-
-        def excess(choice: tuple[int, ...]) -> int:
-            primaries = (shard[index] for shard, index in zip(self.shards, choice, strict=True))
-            counts = Counter(each for node in primaries for each in node.domains)
-            return sum(max(0, n - limit) for each, n in counts.items() if each.kind in kinds)
-
-        # A choice has the index of the primary in each shard. Try the most promising ones first.
-        current = (0,) * len(self.shards)
-        queue, seen = [(excess(current), 0, current)], {current}
-        while queue and len(seen) < _SPREAD_CANDIDATES_MAX:
-            remaining, failover_count, choice = heappop(queue)
-            if not remaining:
-                return [self.shards[at][index].member for at, index in enumerate(choice) if index]
-            for other in set(self._after_one_failover(choice)) - seen:
-                seen.add(other)
-                heappush(queue, (excess(other), failover_count + 1, other))
-        return []
-
-    def _after_one_failover(self, choice: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
-        for at, shard in enumerate(self.shards):
-            for index, node in enumerate(shard):
-                if node.can_serve:
-                    yield (*choice[:at], index, *choice[at + 1 :])
+        shards = [[n.domains if n.can_serve else frozenset() for n in each] for each in self.shards]
+        domains = self.domains_of_kind("zone") + self.domains_of_kind("machine")
+        failovers = survival.spread_primaries(shards, domains)
+        return [self.shards[at][index].member for at, index in failovers]
 
     def spare_replicas(self) -> Iterator[PlacedNode]:
         """Yield the replicas without which their shards would still survive any one failure."""

@@ -112,6 +112,7 @@ class SlotMigrationCoordinator:
         self._valkey_import_handlers: dict[SlotMigrationJob, ValkeyImportHandler] = {}
         self._preparations: dict[SlotMigrationJob, _Preparation] = {}
         cluster.migration_steps.add(self._advance)
+        cluster.has_slot_migration_jobs = lambda: self.is_migrating
 
     def set_transport(self, transport: SlotTransport) -> None:
         """Attach the runtime."""

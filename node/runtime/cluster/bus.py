@@ -17,6 +17,7 @@ import trio
 from ....gossip.model import inputs
 from ....gossip.model.nodes_conf import StoredCluster
 from ....gossip.model.outputs import CheckHost, Connect, LinkAction, Send
+from ....gossip.ownership.polls import without_commitments
 from ....gossip.protocol.frame import NEED_DATA, FrameLimits, FrameReader
 from ....gossip.protocol.limits import MODULE_PREFIX_BYTES
 from ....gossip.protocol.messages import BadPacket, IgnoredMessage, Message, MessageType, Publish
@@ -107,6 +108,8 @@ class Bus:
         self._nodes_file = nodes_file
         #: Cluster state that could not be written to nodes.conf yet.
         self._unsaved_state: StoredCluster | None = None
+        #: Whether that state includes a change that other nodes must not rely on until it's synced.
+        self._owes_sync = False
         self._links: dict[int, BusLink] = {}
         self._next_inbound_id = -1
         self._node_ids_in_host_check: set[str] = set()
@@ -132,22 +135,23 @@ class Bus:
     def save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> None:
         """Write nodes.conf synchronously, unless the disk already has this state.
 
-        If the write fails and `must_sync` is set, exit, because other nodes are about to rely on
-        this state. Any other state could be lost in a power failure anyway, so retry until the
-        write succeeds instead of exiting as Redis does.
+        If a write with `must_sync` fails, exit if this node's own role or slots have changed,
+        because other nodes are about to rely on them. Otherwise, retry instead of exiting as Redis
+        does, and don't vote in the meantime.
         """
         if self._nodes_file.is_synced(stored):
             return
         reason = self.try_save_nodes_conf(stored, must_sync)
         if not reason:
             return
-        if must_sync:
+        if must_sync and stored.own_state != self._nodes_file.saved_own_state:
             self._log.warning(f"Fatal: cannot save the cluster config file: {reason}. Exiting.")
             self._nodes_file.exit_on_save_failure()
+        self._owes_sync |= must_sync
         if self._unsaved_state is None:
             self._log.warning(
-                f"Cannot save the cluster config file: {reason}. Retrying. The node will exit if "
-                "it has to vote, or to change its epoch or its slots, before the file is saved."
+                f"Cannot save the cluster config file: {reason}. Retrying. Until it is saved, "
+                "this node doesn't vote, and exits if it has to change its role, epoch or slots."
             )
             assert self._nursery is not None
             self._nursery.start_soon(self._retry_save)
@@ -156,14 +160,14 @@ class Bus:
     def try_save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> str:
         """Write nodes.conf. Return an error message, or an empty string on success."""
         try:
-            self._nodes_file.save(stored, must_sync)
+            self._nodes_file.save(stored, must_sync or self._owes_sync)
         except OSError as failure:
             if self._nursery is None:
                 # The node is still starting. The caller logs the error.
                 raise
             return failure.strerror or str(failure)
         if self._unsaved_state is not None:
-            self._unsaved_state = None
+            self._unsaved_state, self._owes_sync = None, False
             self._log.notice("The cluster config file has been saved after earlier errors.")
         return ""
 
@@ -178,8 +182,11 @@ class Bus:
         link = self._links.get(order.link_id)
         if link is None or link.closed:
             return
-        if self._last_message_and_encoding[0] is not order.message:
-            self._last_message_and_encoding = (order.message, encode(order.message))
+        message = without_commitments(order.message) if self._owes_sync else order.message
+        if message is None:
+            return
+        if self._last_message_and_encoding[0] is not message:
+            self._last_message_and_encoding = (message, encode(message))
         data = self._last_message_and_encoding[1]
         if link.signer is not None:
             data = link.signer.sign(data)

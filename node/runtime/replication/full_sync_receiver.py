@@ -75,6 +75,9 @@ class FullSyncReceiver:
         chunks = _SnapshotChunks(transfer, self._wrap_with_byte_counter(receive))
         rdb_path = machine.config.dbfilename
         path = temporary_full_sync_path(rdb_path, process.current_pid())
+        if (provider := replication.shard_and_term_provider) and resync.primary_history:
+            history = history_up_to(resync.primary_history.lineage, resync.offset)
+            replication.incoming_snapshot = provider.shard_id(), history
         try:
             if is_direct:
                 # The append-only file starts with the snapshot, so it is also needed on disk.
@@ -100,7 +103,7 @@ class FullSyncReceiver:
             if file is not None and is_kept:
                 await self._install_as_rdb_file(file, path, rdb_path)
         finally:
-            self.is_snapshot_on_disk = False
+            self.is_snapshot_on_disk, replication.incoming_snapshot = False, None
             self._disk.unlink_ignoring_errors(path)
         return chunks.trailing_input
 

@@ -52,6 +52,8 @@ class NodesFile:
         self._replaced_file_descriptors: deque[int] = deque()
         self._close_in_background = close_in_background
         self._background_close_count = 0
+        #: The `own_state` of the last version that was synced.
+        self.saved_own_state: tuple[object, ...] = ()
         #: The path and the contents of the latest version, if it has been synced.
         self._synced_version: tuple[str, StoredCluster] | None = None
 
@@ -120,7 +122,7 @@ class NodesFile:
             files.close(replace(must_sync=must_sync))
         if must_sync:
             self._disk.sync_directory(os.path.dirname(self.path))
-            self._synced_version = self.path, stored
+            self._synced_version, self.saved_own_state = (self.path, stored), stored.own_state
 
     def _close_old_version(self, descriptor: int) -> None:
         if self._close_in_background and self._background_close_count < _BACKGROUND_CLOSES_MAX:

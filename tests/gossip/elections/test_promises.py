@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from clustrio.gossip.elections import no_failover_promises
-from clustrio.gossip.elections.no_failover_promises import rejoin_delay_ms
+from clustrio.gossip.elections.no_failover_promises import has_majority_of_promises, rejoin_delay_ms
 from clustrio.gossip.model import events
 from clustrio.gossip.model.commands import Failover
 from clustrio.gossip.model.reasons import VoteRefusal
@@ -158,9 +158,6 @@ def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
             stored, current_epoch=60, last_vote_epoch=60, votes=None
         )
         world.start(name)
-    # An epoch newer than the partition would cause the delay by itself, so rule that out.
-    sim.core.state.current_epoch = 60
-    sim.core.state.elections.promise_request.epoch_before_minority = 60
     world.run(2 * NODE_TIMEOUT_MS)
     world.heal()
     assert measure_rejoin_delay_ms(world, sim) >= NODE_TIMEOUT_MS - 200
@@ -168,11 +165,17 @@ def test_voter_gives_no_promise_if_it_may_have_voted_before_restart() -> None:
 
 
 @pytest.mark.slow
-def test_primary_waits_rejoin_delay_if_epoch_rose_during_partition() -> None:
+def test_promises_only_count_if_they_were_requested_in_the_current_epoch() -> None:
     world, sim = isolate_primary()
     world.sims["B"].core.state.current_epoch += 1
     world.heal()
-    assert measure_rejoin_delay_ms(world, sim) >= NODE_TIMEOUT_MS - 200
+    assert measure_rejoin_delay_ms(world, sim) < 500
+    state, turn = sim.core.state, sim.core._start_turn(world.now)
+    request = state.elections.promise_request
+    request.pending_id = request.last_id
+    assert has_majority_of_promises(turn)
+    state.current_epoch += 1
+    assert not has_majority_of_promises(turn)
 
 
 @pytest.mark.slow
@@ -205,7 +208,8 @@ def test_voters_that_promised_refuse_votes_while_primary_is_alive() -> None:
     refused = events.VoteRefused(id_of("D"), VoteRefusal.PROMISED)
     assert refused in vote_events(world, "B") + vote_events(world, "C")
     assert len(world.events(events.VotesAsked, "D")) > 1
-    assert not any(world.sims[name].core.state.elections.deferred_vote_requests for name in "BC")
+    voters = [world.sims[name].core.state.elections for name in "BC"]
+    world.run_until(lambda: not any(v.deferred_vote_requests for v in voters), 3 * NODE_TIMEOUT_MS)
     assert world.sims["A"].core.state.is_ok
     assert world.perceived_owners(0) == {"A"}
 

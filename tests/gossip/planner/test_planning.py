@@ -35,6 +35,9 @@ class EmptyDataStub:
     def count_keys_in_slot(self, slot: int) -> int:
         return 0
 
+    def has_slot_migration_jobs(self) -> bool:
+        return False
+
     def is_migrating_keys(self) -> bool:
         return False
 

@@ -52,6 +52,8 @@ tests:
         values: 0x80
       - series: redis_unverified_promotions_total{job="c", instance="a"}
         values: 0x80
+      - series: redis_cluster_single_points_of_failure{job="c", instance="a"}
+        values: 0x80
       - series: redis_cluster_set_aside_files{job="c", instance="a"}
         values: 0x80
       - series: redis_cluster_set_aside_bytes{job="c", instance="a"}
@@ -74,6 +76,7 @@ tests:
       - {eval_time: 20m, alertname: ClustrioShardGivenUp}
       - {eval_time: 20m, alertname: ClustrioAssertionFailed}
       - {eval_time: 20m, alertname: ClustrioUnverifiedPromotion}
+      - {eval_time: 20m, alertname: ClustrioSinglePointOfFailure}
       - {eval_time: 20m, alertname: ClustrioKeysSetAside}
       - {eval_time: 20m, alertname: ClustrioPrimaryLost}
       - {eval_time: 20m, alertname: ClustrioHitRateLow}
@@ -99,6 +102,8 @@ tests:
       - series: redis_failed_assertions_total{job="c", instance="a"}
         values: 1x80
       - series: redis_unverified_promotions_total{job="c", instance="a"}
+        values: 1x80
+      - series: redis_cluster_single_points_of_failure{job="c", instance="a"}
         values: 1x80
       - series: redis_cluster_set_aside_files{job="c", instance="a"}
         values: 2x80
@@ -150,6 +155,13 @@ tests:
                 Recent writes may have been rolled back. With cluster-join, the missing node sets
                 them aside if it returns with its disk. CONFIG RESETSTAT or a restart clears the
                 alert.
+      - eval_time: 16m
+        alertname: ClustrioSinglePointOfFailure
+        exp_alerts:
+          - exp_labels: {severity: warning, job: c}
+            exp_annotations:
+              summary: The cluster wouldn't survive the loss of one machine or zone
+              description: Run clustrio cluster check, which names it and suggests a fix.
       - eval_time: 1m
         alertname: ClustrioKeysSetAside
         exp_alerts:

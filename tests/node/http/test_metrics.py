@@ -27,7 +27,7 @@ needs_promtool = pytest.mark.skipif(
 )
 _PLAN_INFO = (
     "cluster_plan_pending:0\r\ncluster_plan_blocked:0\r\ncluster_plan_steps:0\r\n"
-    "cluster_plan_reassigned_slots:0\r\n"
+    "cluster_plan_reassigned_slots:0\r\ncluster_single_points_of_failure:0\r\n"
 )
 _CREDENTIALS_INFO = (
     "credentials_tls:failing=0,reloads=1,failures=0\r\n"

@@ -134,6 +134,14 @@ groups:
           description: >-
             All nodes of a shard were lost. Restore a backup if you need the data. The alert
             clears when this node restarts.
+      - alert: ClustrioSinglePointOfFailure
+        expr: max by (job) (redis_cluster_single_points_of_failure) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster wouldn't survive the loss of one machine or zone
+          description: Run clustrio cluster check, which names it and suggests a fix.
       - alert: ClustrioUnverifiedPromotion
         expr: redis_unverified_promotions_total > 0
         labels:

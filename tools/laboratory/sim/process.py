@@ -146,6 +146,10 @@ class Process(Peer):
         """Return the total number of keys."""
         return self.data.count_keys()
 
+    def has_slot_migration_jobs(self) -> bool:
+        """Return False, because the model only migrates slots key by key."""
+        return False
+
     def is_migrating_keys(self) -> bool:
         """Return False, because the model moves keys instantly."""
         return False
