@@ -100,10 +100,13 @@ def maybe_decode_listpack(data: bytes) -> list[Element] | None:
             stop = _decode_long_element(data, offset, first, append)
         else:
             return None
-        length = stop - offset
-        if stop >= end or not data.startswith(_encode_backlen(length), stop):
+        backlen = _encode_backlen(stop - offset)
+        if not data.startswith(backlen, stop) and backlen[0] == 0:
+            # Since Redis 8.8, the lengths at a threshold have no leading group of zeros.
+            backlen = b"\x7f" + backlen[2:]
+        if stop >= end or not data.startswith(backlen, stop):
             return None
-        offset = stop + _backlen_size(length)
+        offset = stop + len(backlen)
     if offset != end or size != len(data) or (count != _UNKNOWN_COUNT and count != len(elements)):
         return None
     return elements
@@ -133,7 +136,7 @@ def _decode_long_element(
 
 
 def _backlen_size(length: int) -> int:
-    # As in Redis, each threshold is one less than the maximum that would fit.
+    # As in Redis 7, each threshold is one less than the maximum that would fit.
     if length < (1 << 14) - 1:
         return 1 if length < 128 else 2
     if length < (1 << 21) - 1:

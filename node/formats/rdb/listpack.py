@@ -3,7 +3,13 @@
 from collections.abc import Iterable, Iterator
 
 from ...core import decode_listpack, encode_elements
-from ...values.listpack import Element, build_listpack, encode_element, maybe_decode_listpack
+from ...values.listpack import (
+    Element,
+    build_listpack,
+    elements_as_bytes,
+    encode_element,
+    maybe_decode_listpack,
+)
 from .errors import CorruptDataError
 
 
@@ -11,10 +17,18 @@ def decode_listpack_untrusted(data: bytes) -> list[Element]:
     """Return the elements of a listpack, validating every length."""
     found = decode_listpack(data)
     if found is None:
+        # The compiled core only reads elements in the form that this server writes.
         found = maybe_decode_listpack(data)
     if found is None:
         raise CorruptDataError("listpack is corrupt")
     return found
+
+
+def normalize(data: bytes) -> bytes:
+    """Return a listpack in the form that this server writes, or unchanged if it is corrupt."""
+    if (elements := maybe_decode_listpack(data)) is None:
+        return data
+    return build_listpack(encode_listpack_elements(elements_as_bytes(elements)))
 
 
 def encode_listpack_elements(texts: list[bytes]) -> list[bytes]:

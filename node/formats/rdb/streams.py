@@ -27,6 +27,7 @@ from .lengths import (
     encode_string_chunks,
     encode_unix_time_ms,
 )
+from .listpack import normalize
 from .opcodes import STREAM, STREAM_3, STREAM_4, STREAM_5
 
 #: The size of an ID, which is the key of a node in Redis' tree.
@@ -59,7 +60,8 @@ def _read_node(stream: StreamValue, cursor: Cursor) -> None:
     key = cursor.read_string()
     if len(key) != _ID_BYTES:
         raise CorruptDataError("stream node key is not a valid ID")
-    if not stream.add_listpack(int.from_bytes(key), cursor.read_string()):
+    first_id, node = int.from_bytes(key), cursor.read_string()
+    if not (stream.add_listpack(first_id, node) or stream.add_listpack(first_id, normalize(node))):
         raise CorruptDataError("stream node is corrupt or out of order")
 
 

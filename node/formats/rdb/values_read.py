@@ -122,8 +122,12 @@ def _read_quicklist(
                 # Only oversized elements have a node of their own.
                 raise CorruptDataError("list has an empty node")
             value.extend((node,))
-        elif not add_listpack(value, node):
-            value.extend(elements_as_bytes(decode_listpack_untrusted(node)))
+            continue
+        old_length = len(value)
+        if not add_listpack(value, node):
+            # The compiled core has added the elements before the first one that it can't read.
+            added_count = len(value) - old_length
+            value.extend(elements_as_bytes(decode_listpack_untrusted(node)[added_count:]))
     return value if len(value) else None
 
 

@@ -3,6 +3,7 @@ of every type.
 """
 
 import tracemalloc
+from collections.abc import Callable
 from random import Random
 from struct import pack
 from typing import Any
@@ -21,7 +22,9 @@ from clustrio.node.formats.rdb import (
 )
 from clustrio.node.formats.rdb import opcodes as op
 from clustrio.node.formats.rdb.lengths import encode_length, encode_string
+from clustrio.node.values.listpack import build_listpack, encode_element
 
+from ....support.memory_node import MemoryNode
 from ....support.rdb.encodings import OTHER_VERSION_ENCODINGS, listpack, rdb_string, rdb_strings
 from ....support.rdb.harness import (
     build_dump_payload,
@@ -369,3 +372,32 @@ def test_dumping_long_list_has_bounded_peak_memory() -> None:
         tracemalloc.stop()
     # The peak includes the encoded nodes and the payload that is joined from them.
     assert peak_bytes < 4 * len(payload)
+
+
+def listpack_as_in_redis_8_8(*texts: bytes) -> bytes:
+    """Build a listpack in which elements of 2**14 - 1 or 2**21 - 1 bytes end a byte earlier."""
+    lengths = {16_378: b"\x7f\xff", 2_097_146: b"\x7f\xff\xff"}
+    return build_listpack(
+        [
+            b"\xf0" + pack("<I", len(text)) + text + lengths[len(text)]
+            if len(text) in lengths
+            else encode_element(text)
+            for text in texts
+        ]
+    )
+
+
+@pytest.mark.parametrize("size", [16_378, 2_097_146])
+@pytest.mark.parametrize("build", [listpack, listpack_as_in_redis_8_8])
+def test_restore_accepts_both_trailing_lengths_of_listpack_elements(
+    node: MemoryNode, build: Callable[..., bytes], size: int
+) -> None:
+    text, numbers = b"x" * size, lambda *values: b"".join(map(encode_length, values))
+    entries = build(b"1", b"0", b"1", b"f", b"0", b"2", b"0", b"0", text, b"4")
+    stream = numbers(1) + rdb_strings(pack(">QQ", 1, 1), entries) + numbers(1, 1, 1, 0)
+    items = numbers(1, op.QUICKLIST_NODE_LISTPACK) + rdb_string(build(b"a", text, b"b"))
+    assert node.call("RESTORE", "stream", 0, build_dump_payload(op.STREAM, stream)) == "OK"
+    assert node.call("RESTORE", "list", 0, build_dump_payload(op.LIST_QUICKLIST_2, items)) == "OK"
+    for request in (("XRANGE", "stream", "-", "+"), ("XREVRANGE", "stream", "+", "-")):
+        assert node.call(*request) == [[b"1-1", [b"f", text]]]
+    assert node.call("LRANGE", "list", 0, -1) == [b"a", text, b"b"]
