@@ -1,5 +1,6 @@
 """Unauthenticated TLS peers can't hold an unlimited amount of OpenSSL's memory."""
 
+import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
@@ -68,6 +69,16 @@ def test_oldest_stalled_tls_handshake_is_closed_above_limit(port: TlsPort) -> No
         peer.sendall(_STALLED_HELLO)
         assert port.connect_and_send("AUTH", "secret").read() == b"OK"
     _wait_until_closed(peers[0])
+
+
+@pytest.mark.slow
+def test_new_tls_client_overtakes_queue_of_stalled_handshakes(port: TlsPort) -> None:
+    peers = [port.connect() for _ in range(25 * _TLS_PEER_LIMIT)]
+    for peer in peers:
+        peer.sendall(_STALLED_HELLO)
+    assert port.connect_and_send("AUTH", "secret").read() == b"OK"
+    closed_peers, _, _ = select.select(peers, [], [], 0)
+    assert len(closed_peers) < 20 * _TLS_PEER_LIMIT
 
 
 @pytest.mark.slow

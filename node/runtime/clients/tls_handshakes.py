@@ -6,7 +6,8 @@
   RSA, a single step would otherwise block all clients for 5 ms or more.
 * OpenSSL allocates up to 200 KB per handshake in progress, even if the peer has merely announced a
   large message. Their number is therefore limited. At the limit, a new peer waits until a handshake
-  finishes, or until the oldest has had a second and can be dropped.
+  finishes, or until the oldest has had a second and can be dropped. The place of a dropped
+  handshake goes to the newest peer, because those before it are probably stalled as well.
 * A peer is disconnected if it keeps the node waiting for ten seconds in total, sends too much, or
   doesn't read. Waiting for its turn doesn't count, or a large burst would connect nobody.
 """
@@ -222,8 +223,7 @@ class TlsHandshakeQueue:
             if handshake in self._handshakes:
                 self._run_step(handshake, partial(self._finish_step, handshake, outcome))
         while self._waiting and self._current is None:
-            handshake = next(iter(self._waiting))
-            if not self._admit(handshake):
+            if (handshake := self._admit_next()) is None:
                 return False
             del self._waiting[handshake]
             self._run_step(handshake, partial(self._start_step, handshake))
@@ -231,17 +231,17 @@ class TlsHandshakeQueue:
                 break
         return bool(self._waiting) and self._current is None
 
-    def _admit(self, handshake: _Handshake) -> bool:
-        """Count a handshake as in progress, or return False if it has to wait for room."""
-        now_s = clocks.monotonic()
+    def _admit_next(self) -> _Handshake | None:
+        """Return the handshake whose turn it is, or None if there is no room for it."""
+        handshake, now_s = next(iter(self._waiting)), clocks.monotonic()
         if handshake in self._in_progress or handshake.has_timed_out(now_s):
-            return True
-        if len(self._in_progress) >= self._get_concurrency_limit() and not self._drop_oldest(
-            self._in_progress, "too many handshakes are in progress"
-        ):
-            return False
+            return handshake
+        if len(self._in_progress) >= self._get_concurrency_limit():
+            if not self._drop_oldest(self._in_progress, "too many handshakes are in progress"):
+                return None
+            handshake = next(h for h in reversed(self._waiting) if h not in self._in_progress)
         self._in_progress[handshake] = now_s
-        return True
+        return handshake
 
     def _run_step(self, handshake: _Handshake, step: Callable[[], None]) -> None:
         """Run one half of a step, and drop the handshake if that fails."""
