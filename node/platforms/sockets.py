@@ -25,6 +25,8 @@ INHERITS_LISTENER_OPTIONS: Final = USES_LINUX_FEATURES
 Socket = socket.socket
 #: Raised when a hostname can't be resolved.
 ResolutionError = socket.gaierror
+#: The argument of `Socket.shutdown` that only ends the input.
+SHUT_RD: Final = socket.SHUT_RD
 
 _SOCK_STREAM: Final = int(socket.SOCK_STREAM)
 _KEEPALIVE_PROBES: Final = 3

@@ -10,6 +10,8 @@ cdef bytes decrypt_input(Loop loop, SessionBase client, const char *data, size_t
     cdef bytes plaintext = client.tls_codec.decrypt_in_c(PyBytes_FromStringAndSize(data, size))
     if not plaintext:
         loop.unhandled_events.append((client.descriptor, READABLE))
+    elif client.tls_codec.is_at_eof:
+        client.transport.socket.stop_receiving()
     return plaintext
 
 

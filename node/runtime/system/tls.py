@@ -324,11 +324,18 @@ class TlsSocket(sockets.Socket):
         except (BlockingIOError, InterruptedError):
             ciphertext, is_closed = b"", False
         plaintext = self.codec.decrypt(ciphertext)
+        if plaintext and self.codec.is_at_eof:
+            self.stop_receiving()
         if plaintext or is_closed or self.codec.is_at_eof:
             return plaintext
         # The input may have been a protocol message that needs an answer.
         self._flush()
         raise BlockingIOError
+
+    def stop_receiving(self) -> None:
+        """Make the socket readable, so that the next read reports the end of the session."""
+        with contextlib.suppress(OSError):  # A broken connection is readable anyway.
+            self.shutdown(sockets.SHUT_RD)
 
     def send(self, data: bytes | memoryview, flags: int = 0) -> int:  # type: ignore[override]
         """Encrypt and send. Return the number of bytes that the caller must not send again.

@@ -90,6 +90,35 @@ async def test_server_serves_tls_and_plaintext_clients(
         assert len(server.tls.handshake_queue) == 0
 
 
+@pytest.mark.posix
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.parametrize("last_request", [b"INCR n\r\n", b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n"])
+async def test_close_notify_that_arrives_with_a_request_closes_the_connection(
+    tmp_path: Path,
+    certificates: Certificates,
+    port: int,
+    version: ssl.TLSVersion,
+    last_request: bytes,
+) -> None:
+    context = certificates.client_context(certificates.client)
+    context.minimum_version = context.maximum_version = version
+    async with (
+        running_tls_server(tmp_path, certificates, port),
+        await connect(port, context) as stream,
+    ):
+        assert isinstance(stream, trio.SSLStream)
+        assert await send_and_receive(stream, b"PING\r\n", 7) == b"+PONG\r\n"
+        tls, transport = stream._ssl_object, stream.transport_stream
+        tls.write(last_request)
+        with contextlib.suppress(ssl.SSLWantReadError):
+            tls.unwrap()
+        await transport.send_all(stream._outgoing.read())
+        with trio.fail_after(20):
+            async for ciphertext in transport:
+                stream._incoming.write(ciphertext)
+        assert tls.read() == b":1\r\n"
+
+
 async def test_new_tls_client_can_kill_a_busy_script(
     tmp_path: Path, certificates: Certificates, port: int
 ) -> None:
