@@ -129,6 +129,9 @@ class ClientFeature:
     def check_command_allowed(self, session: "Session", command: Command) -> None:
         """Raise an error if the client must not use a command now. Only called by the gate."""
 
+    def on_request_rejected(self) -> None:
+        """Handle a request that was rejected outside a transaction, or a rejected EXEC."""
+
     def is_allowed_for_user(self, user: User) -> bool:
         """Return whether a user whose permissions changed may still use this feature."""
         return True

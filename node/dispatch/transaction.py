@@ -76,13 +76,19 @@ def handle_rejected_request(
 
     A rejected request makes the open transaction fail at EXEC. A rejected EXEC discards it.
     """
-    if command is None or Trait.RUNS_TRANSACTION not in command.traits:
-        if session.multi_queue is not None:
-            session.is_multi_aborted = True
+    is_exec = command is not None and Trait.RUNS_TRANSACTION in command.traits
+    if is_exec:
+        discard_transaction(session)
+    elif session.multi_queue is not None:
+        session.is_multi_aborted = True
         return error
-    discard_transaction(session)
+    # ASKING and CLIENT CACHING apply to one request, even if it doesn't run.
+    session.asking = False
+    for feature in session.features.values():
+        feature.on_request_rejected()
+    session.reevaluate_gating()
     # Redirects are returned unchanged.
-    if error.text.startswith(_REDIRECT_ERROR_PREFIXES):
+    if not is_exec or error.text.startswith(_REDIRECT_ERROR_PREFIXES):
         return error
     reason = error.text.removeprefix(b"ERR ")
     return CommandError(b"EXECABORT Transaction discarded because of: " + reason)

@@ -71,6 +71,10 @@ class TrackingState(ClientFeature):
         """Return whether CLIENT CACHING is pending, which only the gate resets."""
         return self.is_client_caching_pending
 
+    def on_request_rejected(self) -> None:
+        """End the effect of CLIENT CACHING."""
+        self.is_client_caching_pending = False
+
     def on_stop(self, session: Session) -> None:
         """Stop tracking."""
         session.tracks_reads = session.tracks_own_writes = False

@@ -175,6 +175,11 @@ def test_asking_before_multi_lasts_until_exec_or_discard() -> None:
     for request in (("MULTI",), ("SET", "a", "2"), ("DISCARD",)):
         assert not isinstance(node.call(*request), Failure)
     assert isinstance(node.call("GET", "a"), Failure)
+    node.call("ACL", "SETUSER", "default", "-strlen")
+    for rejected in ("NOSUCH", "GET", "OBJECT NOSUCH", "STRLEN a"):
+        assert node.call("ASKING") == "OK"
+        assert isinstance(node.call(*rejected.split()), Failure)
+        assert "MOVED" in str(node.call("SET", "a", "3"))
 
 
 def test_slot_stats_counts_keys_of_owned_slots() -> None:

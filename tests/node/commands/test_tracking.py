@@ -39,6 +39,19 @@ def test_tracking_sends_one_invalidation_per_read(node: MemoryNode) -> None:
     assert take_invalidations(client) == [[b"a"]]
 
 
+@pytest.mark.parametrize("rejected", ["NOSUCH", "GET", "OBJECT NOSUCH", "GET forbidden"])
+def test_client_caching_does_not_outlast_a_rejected_request(
+    node: MemoryNode, rejected: str
+) -> None:
+    client = tracking_client(node, "OPTOUT")
+    node.call("ACL", "SETUSER", "default", "resetkeys", "~a")
+    assert client.call("CLIENT", "CACHING", "NO") == "OK"
+    assert isinstance(client.call(*rejected.split()), Failure)
+    client.call("GET", "a")
+    node.call("SET", "a", "1")
+    assert take_invalidations(client) == [[b"a"]]
+
+
 def test_tracking_invalidates_key_changed_by_clients_own_script() -> None:
     client = tracking_client(MemoryNode())
     client.call("SET", "a", "1")
