@@ -15,7 +15,7 @@ from attrs import define
 
 from ...cluster.cluster import Cluster
 from ...dispatch.context import NodeContext
-from ...errors import CommandError
+from ...errors import OUT_OF_MEMORY, CommandError
 from .checks import check_can_start_migration
 from .coordinator import SlotMigrationCoordinator
 from .jobs import (
@@ -36,6 +36,8 @@ _CANCEL_REASON_BY_FAILURE: Final = {
     FLUSHED_MESSAGE: "flush",
     SLOTS_NO_LONGER_OWNED_MESSAGE: _OWNER_CHANGED_CANCEL_REASON,
     DEMOTED_MESSAGE: "switching to replica",
+    # Each attempt would evict the keys that the target has cached in the meantime.
+    OUT_OF_MEMORY.text.decode(): "OOM on the target; move fewer slots at once or raise maxmemory",
 }
 #: The closest equivalent of each state in Redis' own protocol.
 _REDIS_STATE_NAMES: Final = {

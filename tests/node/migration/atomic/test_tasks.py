@@ -119,6 +119,20 @@ def test_flushall_on_target_cancels_migration_task(pair: MigrationPair) -> None:
     assert latest_task_status(pair.b)[b"state"] == b"canceled"
 
 
+def test_migration_task_is_canceled_if_its_keys_do_not_fit(pair: MigrationPair) -> None:
+    pair.b.call("SET", "{foo}own", "x" * 2000)
+    pair.b.call("CONFIG", "SET", "maxmemory", 1)
+    assert request_export(pair, pair.b.requested_jobs[-1]) == "OK"
+    pair.job = pair.a.requested_jobs[-1]
+    assert establish_import(pair, pair.job) == "OK"
+    pair.start_reading_slots()
+    assert "OOM" in str(pair.send_syncslots("KEYS", *pair.export.next_chunk()))
+    advance_one_second(pair.b)
+    status = latest_task_status(pair.b)
+    assert (status[b"state"], status[b"retries"]) == (b"canceled", 0)
+    assert "fewer slots" in str(status[b"last_error"])
+
+
 def test_syncslots_export_rejects_malformed_job_name(pair: MigrationPair) -> None:
     job = pair.b.requested_jobs[-1]
     job.name = " " * 40
