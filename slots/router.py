@@ -26,7 +26,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from typing import Final
 
-from attrs import define, evolve, frozen
+from attrs import Factory, define, evolve, frozen
 
 from .hashing import key_slot
 from .table import SlotTable
@@ -118,6 +118,8 @@ class RoutingState:
     allow_pubsubshard_when_down: bool = True
     #: Serve commands with keys in several slots if this node owns all of them.
     allow_cross_slot: bool = False
+    #: Migrating slots from which no key has moved yet, and that are served as if they weren't open.
+    slots_with_new_mark: set[int] = Factory(set)
 
     @property
     def is_replica(self) -> bool:
@@ -210,7 +212,7 @@ def _maybe_route_open_slot(
     is_readonly: bool,
 ) -> RoutingDecision | None:
     """Return the decision for a migrating or importing slot, or None to route normally."""
-    if view.is_replica and not is_readonly:
+    if (view.is_replica and not is_readonly) or slot in view.slots_with_new_mark:
         return None
     target = view.table.migrating.get(slot) if owner == (view.primary_id or view.my_id) else None
     if target is None and slot not in view.table.importing:

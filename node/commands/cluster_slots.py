@@ -64,16 +64,26 @@ def count_keys_in_slot(session: Session, args: list[bytes], cluster: Cluster) ->
 
 @command("CLUSTER GETKEYSINSLOT slot:integer count", CLUSTER_READ_FLAGS)
 @since("3.0.0", "O(N) in the number of keys requested", tips="nondeterministic_output")
-def get_keys_in_slot(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def get_keys_in_slot(
+    session: Session, args: list[bytes], cluster: Cluster, parts: NodeParts
+) -> bytes:
     """Returns some keys in a slot of the selected database."""
     slot, count = parse_integer(args[2]), parse_integer(args[3])
     if slot is None or count is None:
         raise NOT_AN_INTEGER
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError(b"ERR Invalid slot or number of keys")
-    return bulk_array(
-        [] if session.db.is_slot_hidden(slot) else session.db.keys_of_slot(slot, count)
-    )
+
+    def reply() -> bytes:
+        database = session.db
+        return bulk_array(
+            [] if database.is_slot_hidden(slot) else database.keys_of_slot(slot, count)
+        )
+
+    # Otherwise, a tool could hand over the slot without the keys that clients are still adding.
+    if session.may_block and slot in cluster.routing_state.slots_with_new_mark:
+        return parts[OpenSlotWaits].reply_when_mark_is_settled(session, slot, 0, reply)
+    return reply()
 
 
 @command(
@@ -326,15 +336,18 @@ def cluster_setslot(
             STEP_RETRY_TIMEOUT_MS if timeout_ms is None else timeout_ms,
             partial(execute_cluster_request, session, request, cluster),
         )
+    waits, is_opening = parts[OpenSlotWaits], isinstance(request, ask.SetSlotMigrating)
+    was_migrating = slot in view.table.migrating
     reply = execute_cluster_request(session, request, cluster)
+    if is_opening and not was_migrating:
+        waits.on_new_mark(slot)
     cluster.migration_steps.advance()
     if parts[Replication].is_replica:
         return reply
-    waits, is_opening = parts[OpenSlotWaits], isinstance(request, ask.SetSlotMigrating)
     if is_opening and session.may_block and waits.is_mark_unsettled(slot):
         default_ms = session.context.config.repl_timeout * 1000 + STEP_RETRY_TIMEOUT_MS
         return waits.reply_when_mark_is_settled(
-            session, slot, default_ms if timeout_ms is None else timeout_ms
+            session, slot, default_ms if timeout_ms is None else timeout_ms, lambda: OK
         )
     # The change is never rolled back, so a replica that is late doesn't make the command fail.
     return parts[Replication].ack_waits.wait_for_healthy_replicas(

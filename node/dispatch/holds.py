@@ -12,7 +12,7 @@ checked again and then executed or redirected.
 * While a durable shard elects this node's successor, all requests for data wait.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Set
 from enum import IntEnum
 from typing import Final
 
@@ -48,7 +48,9 @@ class RequestHolds:
         self._locked_keys: set[bytes] = set()
         #: The slots that are being handed over to another node.
         self._held_slots: frozenset[int] = frozenset()
-        #: The migrating slots in which no client may be redirected yet.
+        #: The migrating slots from which no key may move yet, and those of them whose missing keys
+        #: can be neither served nor redirected.
+        self._unsettled_slots: frozenset[int] = frozenset()
         self._slots_without_ask: frozenset[int] = frozenset()
         self._holds_data_requests = False
         self._is_cluster = context.config.cluster_enabled
@@ -65,7 +67,7 @@ class RequestHolds:
 
     @property
     def _holds_keys(self) -> bool:
-        return bool(self._locked_keys or self._held_slots or self._slots_without_ask)
+        return bool(self._locked_keys or self._held_slots or self._unsettled_slots)
 
     def _update_gate_and_waiters(self) -> None:
         """Update the gate and the waiting clients after a change."""
@@ -73,7 +75,7 @@ class RequestHolds:
         self._gate.postpones_before_checks = self._holds_data_requests or (
             self._holds_keys and self._is_cluster
         )
-        slots = self._held_slots.union(self._slots_without_ask, map(key_slot, self._locked_keys))
+        slots = self._held_slots.union(self._unsettled_slots, map(key_slot, self._locked_keys))
         affects_all_slots = self._pauses or self._holds_data_requests
         self._gate.set_postpone_check(
             self._postpone_if_needed if self.is_active else None,
@@ -171,10 +173,11 @@ class RequestHolds:
         self._held_slots = self._held_slots.difference(slots)
         self._update_gate_and_waiters()
 
-    def hold_missing_keys(self, slots: Iterable[int]) -> None:
-        """Postpone MIGRATE, and requests for keys that don't exist, in exactly these slots."""
-        if (slots := frozenset(slots)) != self._slots_without_ask:
-            self._slots_without_ask = slots
+    def hold_unsettled_slots(self, slots: Set[int], *, holds_missing_keys: Set[int]) -> None:
+        """Postpone MIGRATE in exactly these slots, and in some also requests for missing keys."""
+        if (slots, holds_missing_keys) != (self._unsettled_slots, self._slots_without_ask):
+            self._unsettled_slots = frozenset(slots)
+            self._slots_without_ask = frozenset(holds_missing_keys)
             self._update_gate_and_waiters()
 
     def hold_data_requests(self, is_held: bool) -> None:
@@ -233,8 +236,8 @@ class RequestHolds:
             for key in () if each.key_finder is None else each.key_finder(request_args):
                 if key in self._locked_keys or (slot := key_slot(key)) in self._held_slots:
                     return True
-                if slot in self._slots_without_ask and (
-                    Trait.MIGRATES_KEYS in each.traits or not session.db.is_unexpired(key)
-                ):
+                if slot in self._unsettled_slots and Trait.MIGRATES_KEYS in each.traits:
+                    return True
+                if slot in self._slots_without_ask and not session.db.is_unexpired(key):
                     return True
         return False

@@ -1,7 +1,9 @@
 """The waits that make a key-by-key migration survive a failover of either shard.
 
 * The source redirects no client with ASK, and migrates no key, until its MIGRATING mark is settled.
-  A successor without the mark would create the key again, or serve an old value.
+  A successor without the mark would create the key again, or serve an old value. Until then, a slot
+  with a new mark is served as if it weren't open. After a restart or a promotion, keys may have
+  moved already, so requests for missing keys wait.
 * The target settles each batch of MIGRATE before the source deletes it (`transfers.py`).
 * Once the source has been replaced, the target accepts no batch on an older connection. A delayed
   batch would overwrite the newer values that the successor has moved.
@@ -28,6 +30,7 @@ from ...dispatch.context import NodeContext
 from ...dispatch.holds import RequestHolds
 from ...dispatch.session import Session, Wait
 from ...errors import FORCED_UNBLOCK, CommandError
+from ...features.leases import Leases
 from ...persistence.status import Persistence
 from ...resp.encoder import OK
 
@@ -43,12 +46,14 @@ class OpenSlotWaits:
         context: NodeContext,
         clients: Clients,
         holds: RequestHolds,
+        leases: Leases,
         persistence: Persistence,
         cluster: Cluster,
     ) -> None:
         self._context = context
         self._clients = clients
         self._holds = holds
+        self._leases = leases
         self._persistence = persistence
         self._cluster = cluster
         self._state = cluster.core.view
@@ -72,6 +77,12 @@ class OpenSlotWaits:
 
     # --- the source -------------------------------------------------------------------------------
 
+    def on_new_mark(self, slot: int) -> None:
+        """Keep serving a slot that wasn't open before, so that none of its keys have moved."""
+        self._cluster.routing_state.slots_with_new_mark.add(slot)
+        self._cluster.routing.refresh_fast_path_slots((slot,))
+        self._hold_unsettled_slots()
+
     def _hold_unsettled_slots(self) -> None:
         migrating = self._state.migrating_to.keys()
         self._settled_slots &= migrating
@@ -80,8 +91,17 @@ class OpenSlotWaits:
             self._mark_settlement = None
         if self._state.myself.is_replica:
             self._has_inherited_marks = bool(self._state.slot_record.migrating_to)
-        is_serving = self._state.is_serving_primary
-        self._holds.hold_missing_keys(migrating - self._settled_slots if is_serving else ())
+        unsettled, new = (
+            migrating - self._settled_slots,
+            self._cluster.routing_state.slots_with_new_mark,
+        )
+        if opened := new - unsettled:
+            new -= opened
+            self._cluster.routing.refresh_fast_path_slots(opened)
+            # From now on, clients may change the missing keys on the target.
+            self._leases.on_slots_lost(opened)
+        held = unsettled if self._state.is_serving_primary else set()
+        self._holds.hold_unsettled_slots(held, holds_missing_keys=held - new)
 
     def _settle_marks(self) -> str | None:
         while len(self._settled_slots) < len(self._state.migrating_to):
@@ -100,8 +120,10 @@ class OpenSlotWaits:
         """Return whether a slot is migrating, but a successor may not know that."""
         return slot in self._state.migrating_to and slot not in self._settled_slots
 
-    def reply_when_mark_is_settled(self, session: Session, slot: int, timeout_ms: int) -> bytes:
-        """Answer SETSLOT MIGRATING. If the slot is empty, nothing else waits for its mark."""
+    def reply_when_mark_is_settled(
+        self, session: Session, slot: int, timeout_ms: int, reply: Callable[[], bytes]
+    ) -> bytes:
+        """Answer a tool once clients can't add keys to a slot. A timeout of 0 means none."""
         clock = self._context.clock
         deadline_ms = clock.monotonic_ms + (timeout_ms or inf)
 
@@ -109,7 +131,7 @@ class OpenSlotWaits:
             if self._state.myself.is_replica:
                 raise FORCED_UNBLOCK
             if not self.is_mark_unsettled(slot):
-                return OK
+                return reply()
             if clock.monotonic_ms > deadline_ms:
                 raise CommandError(
                     b"NOREPLICAS Slot %d is marked as migrating, but not on all replicas yet. "

@@ -120,9 +120,13 @@ def record_of(node: Node) -> SlotRecord:
 
 
 def is_redirected(source: Node) -> bool:
-    """Return whether a request for a missing key promptly gets an ASK."""
-    request = source.cluster.new_client(0.2).call_node(source.ip, "GET", "{b}missing")
-    return str(source.cluster.run_to_completion(request)).startswith("ASK")
+    """Return whether a request for a missing key gets an ASK within 0.2 s."""
+    cluster = source.cluster
+    reply = cluster.run_to_completion(cluster.new_client(0.2).call_node(source.ip, "GET", "{b}no"))
+    if reply is None:  # A slot with a new mark is served instead of held.
+        cluster.run(0.2)
+        reply = source.call("GET", "{b}no")
+    return str(reply).startswith("ASK")
 
 
 # --- the source of a handover ---------------------------------------------------------------------
@@ -726,6 +730,39 @@ def test_source_neither_redirects_nor_migrates_until_lagging_replica_is_skipped(
     shards.wait(lambda: task.is_done)
     assert task.result == b"OK"
     assert is_redirected(source)
+
+
+def test_source_serves_new_keys_and_lists_none_until_its_new_mark_is_settled(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0)
+    cluster, source = shards.cluster, shards.source
+    shards.stall_data(source, shards.replica, 0.5)
+    shards.open_slot()
+    request = "CLUSTER", "GETKEYSINSLOT", SLOT, 10
+    listing = cluster.spawn(cluster.new_client().call_node(source.ip, *request))
+    cluster.run(0.1)
+    shards.write(source)
+    assert source.call("MGET", "{b}new", "{b}missing") == [b"{b}new", None]
+    assert not listing.is_done
+    shards.wait(lambda: listing.is_done)
+    assert sorted(listing.result) == sorted(key.encode() for key in shards.keys)
+    assert is_redirected(source)
+
+
+def test_restarted_source_does_not_serve_moved_keys_while_its_mark_is_unsettled(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0, cluster_replica_no_failover="yes")
+    cluster, source = shards.cluster, shards.source
+    shards.open_slot_and_move_keys()
+    source.restart()
+    shards.stall_data(source, shards.replica)
+    shards.wait(lambda: source.is_loaded and source.gossip_state.is_ok)
+    setslot(source, "MIGRATING", shards.target.node_id, "TIMEOUT", 10)
+    read = cluster.spawn(cluster.new_client().call_node(source.ip, "GET", shards.keys[0]))
+    cluster.run(0.5)
+    assert not read.is_done
 
 
 def test_reconnecting_replica_is_not_skipped_because_of_lag_in_abandoned_wait(
