@@ -223,10 +223,10 @@ class TlsHandshakeQueue:
             if handshake in self._handshakes:
                 self._run_step(handshake, partial(self._finish_step, handshake, outcome))
         while self._waiting and self._current is None:
-            if (handshake := self._admit_next()) is None:
+            if (admitted := self._admit_next()) is None:
                 return False
-            del self._waiting[handshake]
-            self._run_step(handshake, partial(self._start_step, handshake))
+            del self._waiting[admitted]
+            self._run_step(admitted, partial(self._start_step, admitted))
             if is_time_up():
                 break
         return bool(self._waiting) and self._current is None

@@ -392,7 +392,10 @@ def listpack_as_in_redis_8_8(*texts: bytes) -> bytes:
 def test_restore_accepts_both_trailing_lengths_of_listpack_elements(
     node: MemoryNode, build: Callable[..., bytes], size: int
 ) -> None:
-    text, numbers = b"x" * size, lambda *values: b"".join(map(encode_length, values))
+    def numbers(*values: int) -> bytes:
+        return b"".join(map(encode_length, values))
+
+    text = b"x" * size
     entries = build(b"1", b"0", b"1", b"f", b"0", b"2", b"0", b"0", text, b"4")
     stream = numbers(1) + rdb_strings(pack(">QQ", 1, 1), entries) + numbers(1, 1, 1, 0)
     items = numbers(1, op.QUICKLIST_NODE_LISTPACK) + rdb_string(build(b"a", text, b"b"))
