@@ -139,9 +139,9 @@ cdef class GateBase:
 
 
 cdef class DataPlaneBase:
-    cdef public object before_sending_replies, open_write_through, poll
+    cdef public object before_sending_replies, open_write_through, poll, stream_reader
     cdef public list clients_with_output
-    cdef public int epoll_fd
+    cdef public int epoll_fd, stream_descriptor
     cdef public bint is_waiting_for_trio, must_return_to_scheduler
     cdef public CommandStats command_totals
     cdef public int64_t burst_limit_bytes

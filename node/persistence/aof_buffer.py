@@ -7,6 +7,7 @@ it before sending any reply from that pass.
 from collections.abc import Callable
 
 from ..callbacks import do_nothing
+from ..core import WriteThrough
 from ..data.clock import Clock
 from ..data.effects import ConsumerInterest, EffectBatch, PropagationTarget
 from ..data.propagation import CommandStream
@@ -187,23 +188,27 @@ class AofBuffer:
         if self.shard_stream is None and (follows_history or self._last_history is None):
             self._add(OWN_BATCH_LINE)
 
-    def allows_write_through(self, database: int) -> bool:
-        """Return whether the next commands only need to be followed by their replication offset."""
-        return (
-            not (self._chunks or self.writes_timestamps)
-            and self.shard_stream is None
-            and database == self._command_encoder.selected_database
-            and self._get_history is not None
-            and self._last_history is not None
-            and self._last_history == self._get_history()
-        )
+    def prepare_write_through(self, through: WriteThrough, database: int) -> bool:
+        """Return whether the next commands need no other lines than their replication offset."""
+        if (
+            self._chunks
+            or self.writes_timestamps
+            or self.shard_stream is not None
+            or database != self._command_encoder.selected_database
+        ):
+            return False
+        if self._get_history is None:
+            through.offset_line_format = None
+            return True
+        through.offset_line_format = WRITTEN_OFFSET_LINE_FORMAT
+        return self._last_history is not None and self._last_history == self._get_history()
 
     def on_written_through(self, size_bytes: int, offset: int) -> None:
-        """Count data that bypassed this buffer, and whose last line recorded `offset`."""
-        assert self._last_history is not None
-        self._last_history = self._last_history._replace(last_write_offset=offset)
+        """Count data that bypassed this buffer. On a cluster node, it has recorded `offset`."""
         self.total_drained_bytes += size_bytes
-        self._offset_after_history_line = self.total_drained_bytes
+        if (last := self._last_history) is not None:
+            self._last_history = HistoryRecord(last.shard_id, offset, last.lineage)
+            self._offset_after_history_line = self.total_drained_bytes
 
     def _append_timestamp(self) -> None:
         now_s = self._clock.now_ms // 1000

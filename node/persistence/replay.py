@@ -51,7 +51,7 @@ class CommandReplayer:
         self._commands = gate.commands_by_original_name
         self._loop = loop
         #: The core looks up the names from `rename-command`, which may be those of other commands.
-        self._can_use_core = all(
+        self.can_use_core = all(
             self._commands.get(name, command) is command
             for name, command in gate.commands_by_name.items()
         )
@@ -73,13 +73,13 @@ class CommandReplayer:
 
     def apply_in_core(self, data: bytes, start: int) -> int:
         """Run encoded commands, and return the offset of the first one that needs `apply`."""
-        if self._transaction_queue is not None or not self._can_use_core:
+        if self._transaction_queue is not None or not self.can_use_core:
             return start
         return self._loop.replay_writes(
-            self.session, data, start, self._is_from_primary, self._finish_transaction
+            self.session, data, start, self._is_from_primary, self.finish_transaction
         )
 
-    def _finish_transaction(self, requests: list[list[bytes]]) -> None:
+    def finish_transaction(self, requests: list[list[bytes]]) -> None:
         """Run the rest of a transaction that the core has started."""
         for args in ([b"MULTI"], *requests, [b"EXEC"]):
             self.apply(args)

@@ -361,21 +361,27 @@ class Replication:
             self.lineage.last_write_offset = self.offset
 
     def allows_write_through(self, database: int) -> bool:
-        """Return whether `on_encoded_commands` would only push the commands to each replica."""
-        return (
-            self.primary is None
-            and self.backlog is not None
-            and database == self._command_encoder.selected_database
-            and all(replica.is_keeping_up for replica in self.replicas)
-        )
+        """Return whether the next writes only have to be pushed to each replica, if there are any.
 
-    def on_written_through(self, chunks: list[bytes]) -> None:
-        """Add commands to the stream that the core has already pushed to the replicas."""
+        On a replica, this refers to the writes of its primary.
+        """
+        if self.backlog is None:
+            # A cluster node without a stream derives its offset from the number of changes.
+            return self.primary is None and self.shard_and_term_provider is None
+        for replica in self.replicas:
+            if not replica.is_keeping_up:
+                return False
+        return self.primary is not None or database == self._command_encoder.selected_database
+
+    def on_written_through(self, chunk: bytes, added_ms: int) -> None:
+        """Add writes to the stream that the core has already pushed to the replicas."""
         assert self.backlog is not None
-        for chunk in chunks:
-            self.backlog.append(chunk)
-            self.offset += len(chunk)
+        self.backlog.append(chunk)
+        self.offset += len(chunk)
         self._effects.replication_offset = self.lineage.last_write_offset = self.offset
+        if self.primary is not None:
+            self.last_primary_io_ms = self.last_primary_update_ms = added_ms
+            self.stats.received_bytes += len(chunk)
 
     def append_to_stream(self, chunk: bytes) -> None:
         """Add bytes to the stream."""
@@ -704,6 +710,10 @@ class Replication:
             self.lineage.last_write_offset = self.offset + written_bytes
         self.unapplied_bytes -= len(chunk)
         self.append_to_stream(chunk)
+
+    def on_stream_partly_applied(self) -> None:
+        """Record that the core has applied writes that `offset` doesn't include."""
+        self.is_data_ahead_of_offset = True
 
     def on_replicated_command_failed(self) -> None:
         """Record that the data no longer matches the stream, because a command failed."""

@@ -133,7 +133,7 @@ class Server:
         compression.set_job_runner(self._compression_training_thread.submit)
         own_process.set_callbacks(self.plane.serve_during_long_command, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
-        self.plane.open_write_through = self.persistence.aof_files.open_write_through
+        self.plane.open_write_through = self.persistence.open_write_through
         self.bus: Bus | None = None
         self._bus_listeners: list[sockets.Socket] = []
         self.listeners: list[sockets.Socket] = []

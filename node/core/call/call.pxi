@@ -267,11 +267,11 @@ cdef class Call(CallBase):
                 opened.position.entry)
             self._write_string(text, expire_at_ms, 0, text.size)
             return self.report_change(c"$", event, 1)
-        self._write_string(
-            text, NEVER_EXPIRES if self.store.is_replica else expire_at_ms, 0, text.size)
+        cdef bint is_local = self._is_local_write_on_replica()
+        self._write_string(text, NEVER_EXPIRES if is_local else expire_at_ms, 0, text.size)
         self.report_change(c"$", event, 1)
         if expire_at_ms != NEVER_EXPIRES:
-            if self.store.is_replica:
+            if is_local:
                 self.store.expire_at(copy_to_bytes(&key), expire_at_ms)
             if self.records_events:
                 self.store._on_event(copy_to_bytes(&key), "g", b"expire")
@@ -395,8 +395,12 @@ cdef class Call(CallBase):
     cdef inline int64_t expire_at_ms(self, int index) noexcept:
         return expiry_of(self.first.position.entry)
 
+    cdef inline bint _is_local_write_on_replica(self) noexcept:
+        """Return whether `Database.expire_at` must record a TTL, which no primary will enforce."""
+        return self.store.is_replica and not self.store.clock.is_replaying
+
     cdef int set_expiry(self, int index, int64_t expire_at_ms, const char *event) except -1:
-        if self.store.is_replica:
+        if self._is_local_write_on_replica():
             self.store.expire_at(copy_to_bytes(&self.first.key), expire_at_ms)
         else:
             self.store.set_entry_expiry(&self.first.position, expire_at_ms)

@@ -33,8 +33,6 @@ cdef enum:
     BUSY_POLL_MAX_NS = 150000
     # How long to busy-poll for the acknowledgment of a lone write, if the last one was this fast.
     LONE_WRITE_NS = 300000
-    # Opening a `WriteThrough` only pays off if several more passes use it.
-    WRITING_PASSES_BEFORE_WRITE_THROUGH = 2
 
 cdef extern from "system.h" nogil:
     ctypedef union epoll_data_t:
@@ -105,8 +103,8 @@ cdef class Loop(Requests):
     cdef list writers
     # Set while changes bypass Python, whose view of the AOF and the stream is then out of date.
     cdef WriteThrough write_through
-    # Counts the passes with changes that Python didn't interrupt, to decide when to open it.
-    cdef int64_t writing_passes
+    # Whether `before_sending_replies` has run since Python could last add anything to the AOF.
+    cdef bint is_aof_flushed
     #: Whether the last pass called into Python, which may have woken other tasks.
     cdef public bint has_called_python
     cdef char arrived[LONG_READ_BYTES]
@@ -477,43 +475,49 @@ cdef class Loop(Requests):
 
     cdef int _propagate_pass(self, DataPlaneBase plane) except -1:
         """Propagate the changes at the end of a pass, with a `WriteThrough` if possible."""
-        cdef int64_t passes = self.writing_passes
         if plane is None or self.has_touched_keys or self.unhandled_events or self.unfinished:
             return self._propagate_changes()
         if not self.changes.size:
             return 0
-        if passes == WRITING_PASSES_BEFORE_WRITE_THROUGH and plane.open_write_through is not None:
+        if self.changed.is_replica:
+            return self._propagate_changes()  # A replica's own changes aren't part of the stream.
+        if self.write_through is None and plane.open_write_through is not None:
             self.write_through = plane.open_write_through(self.changed)
-        if self.write_through is not None:
-            self.writing_passes += 1
-            return self._write_changes_through(plane)
-        self._propagate_changes()
-        self.writing_passes = passes + 1
+        if not self._write_changes_through(plane, None):
+            self._propagate_changes()
         return 0
 
-    cdef int _write_changes_through(self, DataPlaneBase plane) except -1:
+    cdef bint _write_changes_through(self, DataPlaneBase plane, bytes stream) except -1:
+        """Give the changes to the `WriteThrough`, or return False if it can't take them.
+
+        A replica passes the `stream` that caused the changes, because it forwards that unchanged.
+        """
         cdef WriteThrough through = self.write_through
-        cdef int64_t started = now_ns(), size = self.changes.size
-        if started >= through.deadline_ns or through.offset + size > through.offset_max:
-            return self._propagate_changes()
-        cdef bytes data = PyBytes_FromStringAndSize(self.changes.at, size)
+        if through is None:
+            return False
+        cdef int64_t started = now_ns()
+        cdef int64_t size = self.changes.size if stream is None else len(stream)
+        if started >= through.deadline_ns or size > through.free_bytes:
+            return False
+        cdef bytes commands = PyBytes_FromStringAndSize(self.changes.at, self.changes.size)
         writers, self.writers, self.changes.size = self.writers, [], 0
-        cdef bint is_written = through.add_commands_in_c(data, writers, plane.clients_with_output)
+        through.free_bytes -= size
+        through.last_added_ms = self.clock.now_ms - self.clock.test_time_shift_ms
+        through.add_to_stream_in_c(
+            commands if stream is None else stream, writers, plane.clients_with_output)
+        cdef bint is_written = through.descriptor < 0 or through.add_to_file_in_c(commands)
         through.last_duration_ns = now_ns() - started
         if not is_written or through.last_duration_ns >= SLOW_NS:
             self._close_write_through()  # Python handles errors and reports latency.
-        return 0
+        return True
 
     cdef inline int _close_write_through(self) except -1:
+        """Update Python's view of the AOF and the stream, because Python is about to run."""
         cdef WriteThrough through
-        if self.writing_passes != WRITING_PASSES_BEFORE_WRITE_THROUGH:
-            self.writing_passes = 0
+        self.is_aof_flushed = False
         if self.write_through is not None:
             through, self.write_through = self.write_through, None
-            if len(through.stream_chunks) > 1:
-                # This one paid off, so the next write opens another.
-                self.writing_passes = WRITING_PASSES_BEFORE_WRITE_THROUGH
-            if through.stream_chunks:
+            if through.last_added_ms is not None:
                 through.on_close(through)
         return 0
 
@@ -590,12 +594,10 @@ cdef class Loop(Requests):
     def replay_writes(self, SessionBase client not None, bytes data not None, size_t start,
                       bint is_from_primary, finish_transaction):
         cdef Slice text = bytes_to_slice(data)
-        cdef Replay replay = Replay.__new__(Replay)
-        replay.loop, replay.client = self, client
-        replay.is_from_primary, replay.finish_transaction = is_from_primary, finish_transaction
-        replay.at, replay.end = text.at + min(start, text.size), text.at + text.size
-        replay.run()
-        return replay.at - text.at
+        try:
+            return replay_from(self, client, text, start, is_from_primary, finish_transaction)
+        finally:
+            self._propagate_changes()
 
     def parse_request_at(self, bytes data not None, size_t start):
         cdef Slice text = bytes_to_slice(data)
@@ -660,6 +662,8 @@ cdef class Loop(Requests):
         cdef int count
         while True:
             count = 0
+            if self.write_through is not None:
+                deadline_ns = min(deadline_ns, self.write_through.deadline_ns)
             if (self.held_replies is not None and self.held_replies.lone_pass_end_ns
                     and self.held_replies.lone_pass_wait_ns < LONE_WRITE_NS):
                 # A lone write is about to be acknowledged. Sleeping and waking up would cost as
@@ -708,12 +712,19 @@ cdef class Loop(Requests):
         """
         cdef SessionBase client
         cdef int index
+        cdef bint is_handled
         self.is_running = True
         try:
             for index in range(count):
                 client = self._client_of(index, clients)
-                if (client is None or len(self.clients_with_replies) == REPLY_BATCH_MAX
-                        or not self._read_one(client)):
+                if client is not None:
+                    is_handled = (len(self.clients_with_replies) < REPLY_BATCH_MAX
+                                  and self._read_one(client))
+                else:
+                    is_handled = (plane is not None
+                                  and self.events[index].data.fd == plane.stream_descriptor
+                                  and read_stream(self, plane))
+                if not is_handled:
                     self.unhandled_events.append(
                         (self.events[index].data.fd, self.events[index].events))
                 if self.replies.size > EARLY_SEND_BYTES and plane is not None:
@@ -950,9 +961,11 @@ cdef class Loop(Requests):
         if self.held_replies is not None and clients:
             self._send_stream_to_members(plane.clients_with_output, unsent)
         # If only held replies are due, their writes are already in the AOF.
-        if plane.before_sending_replies is not None and self.write_through is None and (
-                self.clients_with_replies or plane.clients_with_output):
+        if (plane.before_sending_replies is not None and self.write_through is None
+                and not self.is_aof_flushed
+                and (self.clients_with_replies or plane.clients_with_output)):
             plane.before_sending_replies()
+            self.is_aof_flushed = self.held_replies is None
         if self.held_replies is not None and self._any_reply_depends_on_data(
                 plane.clients_with_output):
             self.held_replies.end_pass()

@@ -247,6 +247,28 @@ class LoopCallbacks(Protocol):
         """Propagate commands of these clients that ran in the core."""
 
 
+class StreamReader(Protocol):
+    """A replica's link to its primary, which the compiled loop reads and applies if it can."""
+
+    #: The session that runs the primary's commands.
+    session: Any
+    #: Takes `read_bytes`, and returns plaintext or b"" on EOF. It may raise BlockingIOError.
+    read: Callable[[int], bytes]
+    read_bytes: int
+
+    def open_write_through(self) -> Any:
+        """Return a `WriteThrough` for the stream, or None if Python has to read it."""
+
+    def finish_transaction(self, requests: list[list[bytes]]) -> None:
+        """Run the rest of a transaction. See `Loop.replay_writes`."""
+
+    def finish_read(self, data: bytes, replayed_bytes: int) -> None:
+        """Process a read that the `WriteThrough` didn't take, and whose start has been replayed."""
+
+    def on_replay_failure(self, failure: Exception) -> None:
+        """Handle an exception that interrupted the replay."""
+
+
 class DataPlaneBase:
     """The attributes of `DataPlane` that the loop reads."""
 
@@ -258,6 +280,9 @@ class DataPlaneBase:
     before_sending_replies: Callable[[], None] | None
     #: Returns a `WriteThrough` for the writes to a database, or None if they need the normal path.
     open_write_through: Callable[[Any], Any] | None
+    #: On a replica, the link to the primary and its descriptor. Otherwise, None and -1.
+    stream_reader: StreamReader | None
+    stream_descriptor: int
     #: Clients with pending output other than direct replies.
     clients_with_output: list[Any]
     #: Whether the loop must return after this pass, because the scheduler has something to run.

@@ -8,7 +8,7 @@ cdef enum:
 
 @cython.final
 cdef class Replay:
-    """One call of `Loop.replay_writes`."""
+    """One call of `replay_from`."""
 
     cdef Loop loop
     cdef SessionBase client
@@ -37,7 +37,6 @@ cdef class Replay:
         finally:
             self.loop.clock.is_replaying = False
             self._count_calls()
-            self.loop._propagate_changes()
         return 0
 
     cdef void _count_calls(self) noexcept:
@@ -150,6 +149,59 @@ cdef class Replay:
 
 cdef inline bint is_bare_command(Loop loop, int count, const char *name) noexcept:
     return count == 1 and is_option(&loop.args[0], name)
+
+
+cdef size_t replay_from(Loop loop, SessionBase client, Slice text, size_t start,
+                        bint is_from_primary, finish_transaction) except? 0:
+    """Like `Loop.replay_writes`, but leave the changes in `loop.changes`."""
+    cdef Replay replay = Replay.__new__(Replay)
+    replay.loop, replay.client = loop, client
+    replay.is_from_primary, replay.finish_transaction = is_from_primary, finish_transaction
+    replay.at, replay.end = text.at + min(start, text.size), text.at + text.size
+    replay.run()
+    return replay.at - text.at
+
+
+# --- the link to the primary ----------------------------------------------------------------------
+
+
+cdef bint read_stream(Loop loop, DataPlaneBase plane) except -1:
+    """Read and apply the primary's stream. Return False if Python has to read it instead."""
+    reader = plane.stream_reader
+    cdef SessionBase session = reader.session
+    cdef bytes data
+    cdef size_t done
+    if loop.changes.size or loop.has_touched_keys:
+        return False
+    loop._use_client(session)
+    if loop.write_through is None:
+        loop.write_through = reader.open_write_through()
+    if loop.write_through is None:
+        return False
+    try:
+        data = reader.read(reader.read_bytes)
+    except BlockingIOError:
+        return True
+    except OSError:
+        return False
+    if not data:
+        return False  # Python also gets EOF when it reads, even after an error.
+    try:
+        done = replay_from(loop, session, bytes_to_slice(data), 0, True, reader.finish_transaction)
+    except Exception as failure:
+        loop.has_called_python = True
+        loop._propagate_changes()
+        reader.on_replay_failure(failure)
+        return True
+    # The AOF only records an offset after commands, so a read that changed nothing needs Python.
+    if (done < <size_t>len(data) or loop.has_touched_keys
+            or (loop.effects.has_propagation_consumers and not loop.changes.size)
+            or not loop._write_changes_through(plane, data)):
+        # This can't wait for the end of the pass, because the data is ahead of the offset.
+        loop.has_called_python = True
+        loop._propagate_changes()
+        reader.finish_read(data, done)
+    return True
 
 
 # --- the AOF --------------------------------------------------------------------------------------

@@ -71,6 +71,14 @@ class TlsCodec:
             self.is_at_eof, chunks = True, []
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
+    def receive(self, read: Callable[[int], bytes], size_bytes: int) -> bytes:
+        """Read and decrypt. Return b"" on EOF, or raise BlockingIOError if there is no record."""
+        ciphertext: bytes = b"" if self.is_at_eof else read(size_bytes)
+        plaintext: bytes = self.decrypt(ciphertext)
+        if ciphertext and not plaintext and not self.is_at_eof:
+            raise BlockingIOError
+        return plaintext
+
     def encrypt(self, plaintext: bytes | memoryview) -> bytes:
         """Return any pending protocol messages, then the encrypted data. May raise OSError."""
         if plaintext:

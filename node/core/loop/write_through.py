@@ -5,6 +5,8 @@ and update their counters. None of those decisions can change while only the cor
 runtime decides once, and gives the loop a `WriteThrough`. The loop closes it before it runs any
 other part of the node, and the counters are then updated for all passes together.
 
+On a primary, it takes the writes of clients. On a replica, it takes the primary's stream.
+
 The file and the replicas get the same bytes at the same points as on the normal path.
 This module is translated to Cython, like `frames.py`. Only the compiled loop uses it.
 """
@@ -21,55 +23,78 @@ SessionBase = Any
 class WriteThrough:
     """The ends of the AOF and of the replication stream, while the loop appends to them."""
 
-    #: The monotonic time and the replication offset up to which this may be used.
+    #: The monotonic time at which the loop must close this, for example to start an fsync.
     deadline_ns: int
-    offset_max: int
-    #: The replication offset after `stream_chunks`, which the backlog doesn't have yet.
+    #: How much more it may take. The backlog only gets the stream when this is closed.
+    free_bytes: int
+    #: Called if anything was added.
+    on_close: Callable[["WriteThrough"], None]
+    #: The `Clock.unfrozen_now_ms` of the last addition, or None if there was none.
+    last_added_ms: Any
+
+    #: The stream so far, or None if the node has no stream, and the replication offset after it.
+    stream_chunks: list[bytes] | None
     offset: int
-    stream_chunks: list[bytes]
     replicas: list[Any]
-    #: The size and the checksum of the file, if `last_record` was written completely.
+
+    #: The descriptor of the AOF, or -1 if the node has no AOF.
+    descriptor: int
+    write_file: Callable[[int, bytes], int]
+    #: The line that records `offset` after each write, or None if the file has no such lines.
+    offset_line_format: bytes | None
+    #: A checksum line follows each offset line, and otherwise this much data.
+    checksum_every_bytes: int
+    checksum_line_format: bytes
+    update_checksum: Callable[[bytes, int], int]
+    #: The state of the file, if `last_record` was written completely.
     file_bytes: int
     checksum: int
+    bytes_since_checksum_line: int
     #: The data of the last write call, and its results.
     last_record: bytes
     last_written_bytes: int
     last_failure: OSError | None
     last_duration_ns: int
 
-    offset_line_format: bytes
-    checksum_line_format: bytes
-    update_checksum: Callable[[bytes, int], int]
-    descriptor: int
-    write_file: Callable[[int, bytes], int]
-    on_close: Callable[["WriteThrough"], None]
-
     def __init__(self) -> None:
-        self.stream_chunks, self.last_failure, self.last_duration_ns = [], None, 0
+        self.last_added_ms = self.stream_chunks = self.last_failure = None
+        self.descriptor, self.last_duration_ns = -1, 0
 
-    def add_commands(
-        self, commands: bytes, writers: list[Any], clients_with_output: list[Any]
-    ) -> bool:
-        """Queue commands for the replicas and write them to the AOF. Return whether that worked."""
+    def add_to_stream(
+        self, chunk: bytes, writers: list[Any], clients_with_output: list[Any]
+    ) -> None:
+        """Queue the next part of the stream for the replicas."""
         session: SessionBase
-        record: bytes
-        line: bytes
-        self.offset += len(commands)
-        self.stream_chunks.append(commands)
+        if self.stream_chunks is not None:
+            self.offset += len(chunk)
+            self.stream_chunks.append(chunk)
         for session in writers:
             session.last_write_offset = self.offset
         for session in self.replicas:
             if not session.outbox:
                 clients_with_output.append(session)
-            session.outbox.append(commands)
-        record = commands + self.offset_line_format % self.offset
-        checksum = self.update_checksum(record, self.checksum)
-        line = self.checksum_line_format % (self.file_bytes + len(record), checksum)
-        self.checksum = self.update_checksum(line, checksum)
-        self.last_record, self.last_written_bytes = record + line, 0
-        self.file_bytes += len(self.last_record)
+            session.outbox.append(chunk)
+
+    def add_to_file(self, commands: bytes) -> bool:
+        """Write commands to the AOF, after `add_to_stream`. Return whether that worked."""
+        record: bytes = commands
+        line: bytes
+        if self.offset_line_format is not None:
+            record += self.offset_line_format % self.offset
+        self.checksum = self.update_checksum(record, self.checksum)
+        self.bytes_since_checksum_line += len(record)
+        if (
+            self.offset_line_format is not None
+            or self.bytes_since_checksum_line >= self.checksum_every_bytes
+        ):
+            line = self.checksum_line_format % (self.file_bytes + len(record), self.checksum)
+            self.checksum = self.update_checksum(line, self.checksum)
+            self.bytes_since_checksum_line = 0
+            record += line
+        self.file_bytes += len(record)
+        self.last_record, self.last_written_bytes = record, 0
         try:
-            self.last_written_bytes = self.write_file(self.descriptor, self.last_record)
+            self.last_written_bytes = self.write_file(self.descriptor, record)
         except OSError as failure:
             self.last_failure = failure
-        return self.last_written_bytes == len(self.last_record)
+        return self.last_written_bytes == len(record)

@@ -86,6 +86,7 @@ class DataPlane(DataPlaneBase):
         #: written to disk first.
         self.before_sending_replies = None
         self.open_write_through = None
+        self.stream_reader, self.stream_descriptor = None, -1
         #: The replies that Python has produced in the current pass. The core buffers its own.
         self._buffered_replies: list[tuple[Session, bytes]] = []
         #: Whether a pass is running.

@@ -21,7 +21,6 @@ from functools import partial
 from typing import Final
 
 from ...core import WriteThrough
-from ...data.database import Database
 from ...dispatch.debug_switches import DebugSwitches
 from ...dispatch.request_stats import RequestStats
 from ...formats.aof_checksums import CHECKSUM_LINE_FORMAT, RunningChecksum
@@ -31,7 +30,6 @@ from ...persistence.aof_buffer import AofBuffer
 from ...persistence.aof_positions import StreamPosition
 from ...persistence.aof_postponement import AofWritePostponer
 from ...persistence.status import AOF_BUFFER_MAX_BYTES, AofState
-from ...persistence.stored_history import WRITTEN_OFFSET_LINE_FORMAT
 from ...platforms import clocks, files
 from ..system.disk import Disk, FatalDiskError, fatal_fsync_error, file_size_or_zero
 from ..system.file_lock import SEPARATE_DIRECTORIES_HINT, FileLock
@@ -47,8 +45,6 @@ _LOG_ERROR_EVERY_S: Final = 30.0
 _CHECKSUM_EVERY_BYTES: Final = 64 * 1024
 #: Up to this size, copying a chunk to add a line is cheaper than another system call.
 _COPIED_CHUNK_MAX_BYTES: Final = 64 * 1024
-#: The most commands that a `WriteThrough` keeps for the backlog.
-_WRITE_THROUGH_MAX_BYTES: Final = 256 * 1024
 _APPEND_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND
 
 
@@ -541,48 +537,35 @@ class AofFiles:
             state.update_write_rejection()
         return True
 
-    def open_write_through(self, database: Database) -> WriteThrough | None:
-        """Let the core append to the AOF and the stream, unless a write needs more than that."""
-        machine, buffer, policy = self._machine, self.buffer, self._persistence_state.fsync_policy
-        replication = machine.replication
+    def prepare_write_through(self, through: WriteThrough, database: int) -> bool:
+        """Let the core append to the current file, unless a write needs more than that."""
+        policy = self._persistence_state.fsync_policy
+        if policy != "no":
+            through.deadline_ns = int((self._last_sync_s + _SYNC_EVERY_S) * 1e9)
         if (
             self.incremental_file_descriptor is None
             or policy == "always"
-            or machine.request_loop.held_replies is not None
             or self.is_syncing
             or self.is_fsync_requested
             or self._unwritten_chunks
             or self._debug_switches.aof_write_delay_us
-            or not replication.allows_write_through(database.index)
-            or not buffer.allows_write_through(database.index)
-            or not machine.keyspace.effects.propagates_only_to(
-                buffer.on_encoded_commands, replication.on_encoded_commands
-            )
+            or not self.buffer.prepare_write_through(through, database)
         ):
-            return None
-        through = WriteThrough()
-        # The first write after the deadline takes the normal path, which starts the fsync.
-        since_s = clocks.monotonic() if policy == "no" else self._last_sync_s
-        through.deadline_ns = int((since_s + _SYNC_EVERY_S) * 1e9)
-        through.offset = replication.offset
-        through.offset_max = replication.offset + _WRITE_THROUGH_MAX_BYTES
-        through.replicas = [replica.session for replica in replication.replicas]
-        through.file_bytes, through.checksum = self._checksum.size_bytes, self._checksum.value
-        through.offset_line_format = WRITTEN_OFFSET_LINE_FORMAT
-        through.checksum_line_format, through.update_checksum = CHECKSUM_LINE_FORMAT, zlib.crc32
+            return False
         through.descriptor, through.write_file = self.incremental_file_descriptor, self.disk.write
-        through.on_close = self._on_written_through
-        return through
+        through.file_bytes, through.checksum = self._checksum.size_bytes, self._checksum.value
+        through.checksum_line_format, through.update_checksum = CHECKSUM_LINE_FORMAT, zlib.crc32
+        through.checksum_every_bytes = _CHECKSUM_EVERY_BYTES
+        through.bytes_since_checksum_line = self._bytes_since_checksum_line
+        return True
 
-    def _on_written_through(self, through: WriteThrough) -> None:
+    def on_written_through(self, through: WriteThrough) -> None:
         """Account for the core's writes. Only the last one can have been slow or incomplete."""
-        state, replication = self._persistence_state, self._machine.replication
-        replication.on_written_through(through.stream_chunks)
-        assert replication.offset == through.offset, "the stream changed during a write-through"
+        state = self._persistence_state
         size_bytes = through.file_bytes - self._checksum.size_bytes
         self.buffer.on_written_through(size_bytes, through.offset)
-        self._checksum = RunningChecksum(through.file_bytes, through.checksum)
-        self._bytes_since_checksum_line, self._is_synced = 0, False
+        self._checksum.size_bytes, self._checksum.value = through.file_bytes, through.checksum
+        self._bytes_since_checksum_line, self._is_synced = through.bytes_since_checksum_line, False
         self._unwritten_chunks = [through.last_record]
         self._unwritten_bytes = len(through.last_record)
         self._incremental_file_bytes += size_bytes - self._unwritten_bytes

@@ -4,6 +4,9 @@ The data plane reads the stream along with client requests. Without this, a repl
 with reads would only receive writes when the trio tasks get to run. The stream is applied
 immediately, but never in the middle of a long command that is letting other events run.
 
+The compiled loop reads the link itself, and calls no Python for a read that consists of writes that
+it can replay (`read_stream` in `core/loop/replay.pxi`). It hands all other reads to this module.
+
 A write to a large value that a snapshot hasn't saved yet waits until the value is saved, so that
 the replica's clients aren't blocked. The stream is still read in the meantime, to keep the link
 alive and to notice immediately if it is lost.
@@ -16,25 +19,30 @@ which would destroy a copy of the data and require an operator.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from io import BytesIO
-from typing import Final
+from typing import Any, Final
 
 import trio
 
 from ...data.load_compression import StreamThrottle
-from ...dispatch.session import ClientKind, Session
+from ...dispatch.session import CLOSED, ClientKind, Session
 from ...formats.aof_reader import LargeCommandParser
 from ...machine import Machine
 from ...persistence.replay import CommandReplayer, ReplayError
+from ...platforms import clocks
 from ...replication.cron import RECORD_COMMAND
 from ...replication.replica import LinkError
 from ..clients.dataplane import DataPlane
 from ..persistence.compression_pacing import compress_loaded_values
 from ..system.clock import update_clock
 
-#: The maximum size of a read; clients wait while it is applied.
+#: The usual maximum size of a read; clients wait while it is applied.
 _READ_BYTES: Final = 32 * 1024
+#: A replica that is behind reads up to this much, as long as a read takes less than the time below.
+_CATCH_UP_READ_BYTES: Final = 256 * 1024
+_CATCH_UP_READ_NS: Final = 1_500_000
 #: Once this much input has piled up, the stream stops waiting for a snapshot.
 _HELD_INPUT_MAX_BYTES: Final = 8 * 1024 * 1024
 #: A member of a durable shard only lets compression delay its stream by 1/N of the node timeout,
@@ -44,6 +52,7 @@ _NODE_TIMEOUT_TO_MAX_PAUSE_RATIO: Final = 8
 _DISK_ACK_REQUESTS_MAX: Final = 1024
 #: The commands in a stream that don't count as writes in the data history.
 _NON_WRITE_COMMANDS: Final = (b"PING", b"REPLCONF", b"CLUSTER")
+_STREAM_ERROR_TYPES: Final = (OSError, LinkError, ReplayError)
 
 
 def is_blocked_by_full_aof_buffer(machine: Machine) -> bool:
@@ -60,7 +69,7 @@ class StreamApplier:
     def __init__(self, plane: DataPlane, session: Session) -> None:
         self._plane = plane
         self._machine = plane.machine
-        self._session = session
+        self.session = session
         self._primary = plane.machine.replication.primary
         self._replayer = plane.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
         self._replayer.session = session
@@ -100,16 +109,53 @@ class StreamApplier:
                 "Replication is suspended until the AOF can be written again: "
                 f"{self._machine.persistence.aof_write_error}"
             )
-        replication.last_primary_io_ms = self._machine.clock.unfrozen_now_ms
-        if data:
-            replication.last_primary_update_ms = replication.last_primary_io_ms
-        replication.stats.received_bytes += len(data)
-        replication.unapplied_bytes += len(data)
-        if self._is_waiting_for_snapshot or self._held_input:
+        self._count_input(len(data))
+        if self.has_held_input:
             self._held_input += data
         else:
             self._unparsed_chunks.append(data)
         return self.apply_pending()
+
+    def _count_input(self, size_bytes: int) -> None:
+        replication = self._machine.replication
+        replication.last_primary_io_ms = self._machine.clock.unfrozen_now_ms
+        if size_bytes:
+            replication.last_primary_update_ms = replication.last_primary_io_ms
+        replication.stats.received_bytes += size_bytes
+        replication.unapplied_bytes += size_bytes
+
+    @property
+    def has_held_input(self) -> bool:
+        """Whether input is waiting for a snapshot, or has piled up behind one."""
+        return self._is_waiting_for_snapshot or bool(self._held_input)
+
+    def open_write_through(self) -> Any:
+        """Return a `WriteThrough` if the next input only has to be replayed and forwarded."""
+        machine, session, open_for = self._machine, self.session, self._plane.open_write_through
+        replication = machine.replication
+        if (
+            open_for is None
+            or replication.unapplied_bytes
+            or replication.primary is not self._primary
+            or replication.durable_hooks is not None
+            or session.connection_state == CLOSED
+            or machine.clock.are_clients_paused
+            or not self._replayer.can_use_core
+            or session.context.compression.is_behind
+        ):
+            return None
+        return open_for(session.db)
+
+    def finish_transaction(self, requests: list[list[bytes]]) -> None:
+        """Run the rest of a transaction from a read that the core has started to replay."""
+        self._machine.replication.on_stream_partly_applied()
+        self._replayer.finish_transaction(requests)
+
+    def finish_read(self, data: bytes, replayed_bytes: int) -> bool:
+        """Like `apply`, but for a read whose first `replayed_bytes` the core has replayed."""
+        self._count_input(len(data))
+        self._unparsed_chunks.append(data)
+        return self._apply_chunks(may_wait=True, position=replayed_bytes)
 
     def compression_pause_ms(self, size_bytes: int) -> int:
         """Return how long to `pause_for_compression` after applying a read of `size_bytes`.
@@ -120,7 +166,7 @@ class StreamApplier:
         if size_bytes < _READ_BYTES // 4:
             self._pause_ms_since_caught_up = 0
         is_full = machine.keyspace.budget.used_bytes > machine.config.maxmemory
-        if not (is_full and self._session.context.compression.is_behind):
+        if not (is_full and self.session.context.compression.is_behind):
             return 0
         max_ms = machine.config.cluster_node_timeout // _NODE_TIMEOUT_TO_MAX_PAUSE_RATIO
         if machine.replication.is_durable_member and self._pause_ms_since_caught_up >= max_ms:
@@ -131,11 +177,11 @@ class StreamApplier:
 
     async def pause_for_compression(self, max_ms: int) -> None:
         """Compress values instead of reading the stream."""
-        await compress_loaded_values(self._session.context, max_ms / 1000)
+        await compress_loaded_values(self.session.context, max_ms / 1000)
 
     def apply_pending(self) -> bool:
         """Apply pending input, unless CLIENT PAUSE is active or a snapshot must go first."""
-        if self._session.is_closing_now:
+        if self.session.is_closing_now:
             raise LinkError("Connection with master lost: a client closed it.")
         if self._machine.replication.primary is not self._primary:
             return False
@@ -165,9 +211,7 @@ class StreamApplier:
 
     def apply_remaining_input(self) -> None:
         """Apply the held input after the link was lost, since the primary may be gone."""
-        if (
-            self._is_waiting_for_snapshot or self._held_input
-        ) and self._machine.replication.primary is self._primary:
+        if self.has_held_input and self._machine.replication.primary is self._primary:
             update_clock(self._machine.clock)
             self._apply_held_input(len(self._held_input), may_wait=False)
             self._plane.flush_woken_clients()
@@ -185,10 +229,11 @@ class StreamApplier:
     def _must_wait_for_snapshot(self, args: list[bytes]) -> bool:
         requests = self._replayer.commands_to_run(args)
         return self._machine.snapshots.maybe_wait_for_large_values(
-            self._session.db, requests, self._snapshot_wait_over_event.set
+            self.session.db, requests, self._snapshot_wait_over_event.set
         )
 
-    def _apply_chunks(self, *, may_wait: bool) -> bool:
+    def _apply_chunks(self, *, may_wait: bool, position: int = 0) -> bool:
+        """Apply the unparsed input, whose writes up to `position` have already been replayed."""
         data = b"".join(self._unparsed_chunks)
         replay = self._replayer
         replication = self._machine.replication
@@ -199,8 +244,8 @@ class StreamApplier:
             and not replication.is_durable_member
         )
         replication.is_data_ahead_of_offset = True
-        position = 0
-        wants_ack = wants_disk_ack = is_write = False
+        wants_ack = wants_disk_ack = False
+        is_write = position > 0
         # These sizes are measured from the start of `_parsed_input`.
         earlier_bytes, done_bytes, written_bytes = self._parsed_input.tell(), 0, 0
         try:
@@ -286,7 +331,7 @@ class StreamApplier:
 
 
 class DirectStreamReader:
-    """Reads the socket of a link whenever the data plane reports input."""
+    """Reads the socket of a link whenever the data plane reports input. See `StreamReader`."""
 
     def __init__(
         self,
@@ -298,9 +343,10 @@ class DirectStreamReader:
     ) -> None:
         self._plane = plane
         self._descriptor = descriptor
-        self._read = read
         self._applier = applier
         self._send_ack = acknowledge
+        self.session = applier.session
+        self.read, self.read_bytes = read, _READ_BYTES
         #: Set when the link has failed or the stream has to pause.
         self._failure_or_pause_event = trio.Event()
         self._compression_pause_ms = 0
@@ -310,28 +356,77 @@ class DirectStreamReader:
         """Apply the stream until the link fails with LinkError, OSError or ReplayError."""
         while True:
             self._failure_or_pause_event = trio.Event()
-            self._plane.add_reader(self._descriptor, self._on_readable)
-            try:
+            with self.attached():
                 await self._failure_or_pause_event.wait()
-            finally:
-                self._plane.remove_reader(self._descriptor)
             if self._failure is not None:
                 raise self._failure
             await self._applier.pause_for_compression(self._compression_pause_ms)
+
+    @contextmanager
+    def attached(self) -> Iterator[None]:
+        """Let the data plane read the link for the duration of a `with` block."""
+        plane = self._plane
+        plane.add_reader(self._descriptor, self._on_readable)
+        plane.stream_reader, plane.stream_descriptor = self, self._descriptor
+        try:
+            yield
+        finally:
+            plane.stream_reader, plane.stream_descriptor = None, -1
+            plane.remove_reader(self._descriptor)
+
+    def open_write_through(self) -> Any:
+        """Return a `WriteThrough` for the stream, or None if Python has to read it."""
+        return None if self._failure_or_pause_event.is_set() else self._applier.open_write_through()
+
+    def finish_transaction(self, requests: list[list[bytes]]) -> None:
+        """Run the rest of a transaction that the core has started."""
+        self._applier.finish_transaction(requests)
+
+    def finish_read(self, data: bytes, replayed_bytes: int) -> None:
+        """Process the rest of a read whose start the core has replayed."""
+        try:
+            self._after_read(len(data), wants_ack=self._applier.finish_read(data, replayed_bytes))
+        except _STREAM_ERROR_TYPES as failure:
+            self._fail(failure)
+
+    def on_replay_failure(self, failure: Exception) -> None:
+        """Close the link, because the core has only applied a part of a read."""
+        self._plane.machine.replication.on_stream_partly_applied()
+        if not isinstance(failure, _STREAM_ERROR_TYPES):
+            raise failure
+        self._fail(failure)
 
     def _on_readable(self) -> None:
         if self._plane.is_in_long_command or self._failure_or_pause_event.is_set():
             return
         try:
-            data = self._read(_READ_BYTES)
-            if self._applier.apply(data):
-                self._send_ack()
-            self._compression_pause_ms = self._applier.compression_pause_ms(len(data))
-            if self._compression_pause_ms:
-                self._failure_or_pause_event.set()
-                self._plane.scheduler.call_soon()
+            started_ns = clocks.monotonic_ns()
+            if not (data := self.read(self.read_bytes)):
+                raise LinkError("Connection with master lost.")
+            self._after_read(len(data), wants_ack=self._applier.apply(data))
+            self._adapt_read_size(len(data), clocks.monotonic_ns() - started_ns)
         except BlockingIOError:
             return
-        except (OSError, LinkError, ReplayError) as failure:
-            self._failure = failure
+        except _STREAM_ERROR_TYPES as failure:
+            self._fail(failure)
+
+    def _after_read(self, size_bytes: int, *, wants_ack: bool) -> None:
+        if wants_ack:
+            self._send_ack()
+        self._compression_pause_ms = self._applier.compression_pause_ms(size_bytes)
+        if self._compression_pause_ms:
             self._failure_or_pause_event.set()
+            self._plane.scheduler.call_soon()
+
+    def _adapt_read_size(self, size_bytes: int, duration_ns: int) -> None:
+        """Read more at once while this node is behind, unless its clients would wait too long."""
+        if self._applier.has_held_input or self._compression_pause_ms:
+            self.read_bytes = _READ_BYTES
+        elif size_bytes < self.read_bytes // 2 or duration_ns > 2 * _CATCH_UP_READ_NS:
+            self.read_bytes = max(self.read_bytes // 2, _READ_BYTES)
+        elif duration_ns < _CATCH_UP_READ_NS:
+            self.read_bytes = min(self.read_bytes * 2, _CATCH_UP_READ_BYTES)
+
+    def _fail(self, failure: Exception) -> None:
+        self._failure = failure
+        self._failure_or_pause_event.set()

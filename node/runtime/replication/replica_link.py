@@ -10,6 +10,7 @@ sync has failed because of this node's disk.
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -80,6 +81,9 @@ class _PrimaryConnection:
         self._send_lock = trio.Lock()
         #: Output that must be sent before everything else.
         self._unsent = b""
+        read = partial(sockets.read, self.descriptor)
+        #: Takes a size, and returns about that much at most. See `StreamReader.read`.
+        self.read_nowait = read if codec is None else partial(codec.receive, read)
 
     @property
     def descriptor(self) -> int:
@@ -125,12 +129,6 @@ class _PrimaryConnection:
     def has_read_ahead(self) -> bool:
         """Whether there is input that was read ahead."""
         return bool(self._read_ahead)
-
-    def read_nowait(self, size: int) -> bytes:
-        """Return about `size` bytes at most. Raise BlockingIOError, or LinkError on EOF."""
-        if data := self._decrypt(sockets.read(self.descriptor, size)):
-            return data
-        raise BlockingIOError
 
     async def read_chunk(self, size: int = _RECEIVE_BYTES) -> bytes:
         """Return the next chunk. Raise LinkError on EOF, or TooSlowError on timeout."""

@@ -15,7 +15,7 @@ from clustrio.node.formats.aof_reader import parse_command_at
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
 from clustrio.node.persistence.replay import CommandReplayer, ReplayError
 from clustrio.node.persistence.snapshot import Snapshot
-from clustrio.node.platforms import sockets
+from clustrio.node.platforms import clocks, sockets
 from clustrio.node.replication.replica import LinkError
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.replication.primary_stream import DirectStreamReader, StreamApplier
@@ -100,6 +100,32 @@ async def test_replica_applies_stream_in_next_pass_and_answers_getack(
         replica.primary.close()
         replica.run_pass()
     assert [str(each) for each in failures] == ["Connection with master lost."]
+
+
+def test_replica_reads_more_at_once_only_while_it_is_behind_and_reads_are_quick(
+    replica: ReplicaWithLink, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write = encode_command([b"SET", b"k", b"v" * 997])
+    now_ns = [0]
+    monkeypatch.setattr(clocks, "monotonic_ns", lambda: now_ns[0])
+
+    def read_sizes_kb(available_kb: int, duration_ms: int) -> list[int]:
+        sizes_kb = []
+
+        def read(size: int) -> bytes:
+            sizes_kb.append(size // 1024)
+            now_ns[0] += duration_ms * 10**6
+            return write * min(available_kb, size // 1024)
+
+        replica.reader.read = read
+        for _ in range(5):
+            replica.reader._on_readable()
+        return sizes_kb
+
+    assert read_sizes_kb(1000, 1) == [32, 64, 128, 256, 256]
+    assert read_sizes_kb(1000, 4) == [256, 128, 64, 32, 32]
+    assert read_sizes_kb(1000, 1)[-1] == 256
+    assert read_sizes_kb(1, 1) == [256, 128, 64, 32, 32]
 
 
 async def test_replica_offset_includes_transaction_only_after_exec(

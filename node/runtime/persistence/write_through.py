@@ -1,0 +1,60 @@
+"""Decide when the core may append to the AOF and the replication stream by itself.
+
+See `core/loop/write_through.py`.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from ...core import WriteThrough
+from ...data.database import Database
+from ...machine import Machine
+from ...platforms import clocks
+from .aof_files import AofFiles
+
+#: The most commands that a `WriteThrough` keeps for the backlog.
+_WRITE_THROUGH_MAX_BYTES: Final = 256 * 1024
+#: The longest time for which a `WriteThrough` is open, unless an fsync is due sooner.
+_WRITE_THROUGH_MAX_S: Final = 1.0
+
+
+class WriteThroughOpener:
+    """Opens a `WriteThrough`, and updates the node when the core has closed it."""
+
+    def __init__(self, machine: Machine, aof_files: AofFiles) -> None:
+        self._loop = machine.request_loop
+        self._effects = machine.keyspace.effects
+        self._replication = machine.replication
+        self._aof_files = aof_files
+
+    def open(self, database: Database) -> WriteThrough | None:
+        """Return a `WriteThrough` for a database, or None if its writes need the normal path."""
+        replication, aof_files = self._replication, self._aof_files
+        if self._loop.held_replies is not None or not replication.allows_write_through(
+            database.index
+        ):
+            return None
+        through = WriteThrough()
+        through.deadline_ns = int((clocks.monotonic() + _WRITE_THROUGH_MAX_S) * 1e9)
+        through.free_bytes, through.on_close = _WRITE_THROUGH_MAX_BYTES, self._on_close
+        through.offset, through.replicas = self._effects.replication_offset, []
+        consumers: list[Callable[[int, bytes], None]] = []
+        if replication.backlog is not None:
+            through.offset, through.stream_chunks = replication.offset, []
+            for replica in replication.replicas:
+                through.replicas.append(replica.session)
+            if replication.primary is None:
+                consumers.append(replication.on_encoded_commands)
+        if aof_files.incremental_file_descriptor is not None:
+            if not aof_files.prepare_write_through(through, database.index):
+                return None
+            consumers.append(aof_files.buffer.on_encoded_commands)
+        return through if self._effects.propagates_only_to(*consumers) else None
+
+    def _on_close(self, through: WriteThrough) -> None:
+        if through.stream_chunks:
+            replication = self._replication
+            replication.on_written_through(b"".join(through.stream_chunks), through.last_added_ms)
+            assert replication.offset == through.offset, "the stream changed during a write-through"
+        if through.descriptor >= 0:
+            self._aof_files.on_written_through(through)
