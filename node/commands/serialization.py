@@ -4,7 +4,9 @@ from typing import Final
 
 from ...slots.keyspec import single_key_spec
 from ..cluster_mode import OpenSlotWaits
-from ..core.call.call import parse_int_or_raise
+from ..core import in_core
+from ..core.call.call import NEVER_EXPIRES, Call, parse_int_or_raise
+from ..core.store.keys import restore_small_value
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import (
@@ -38,6 +40,8 @@ command = command_group("generic")
 _BAD_VERSION_OR_CHECKSUM_MESSAGE: Final = b"ERR DUMP payload version or checksum are wrong"
 _BAD_PAYLOAD_FORMAT_MESSAGE: Final = b"ERR Bad data format"
 _LFU_FREQUENCY_MAX: Final = 255
+#: Adding the current time to a TTL of up to this size can't overflow.
+_FAST_PATH_TTL_MAX_MS: Final = 2**62
 
 _RESTORE_KEY_SPECS: Final = (single_key_spec(1, "OW", "UPDATE"),)
 _RESTORE_SYNTAX: Final = (
@@ -84,7 +88,41 @@ class _RestoreOptions:
                 raise SYNTAX_ERROR
 
 
-@command(f"RESTORE {_RESTORE_SYNTAX}", "write denyoom", _RESTORE_KEY_SPECS, categories="dangerous")
+@in_core
+def _restore_fast_path(call: Call) -> None:
+    """Create a new key with a small value. `restore` handles everything else, and all errors."""
+    ttl_ms, is_absolute = call.non_negative_int_arg(2), False
+    for index in range(4, call.arg_count):
+        if call.is_option(index, b"ABSTTL"):
+            is_absolute = True
+        elif not call.is_option(index, b"REPLACE"):
+            return
+    if not 0 <= ttl_ms <= _FAST_PATH_TTL_MAX_MS:
+        return
+    expire_at_ms: int = NEVER_EXPIRES
+    if ttl_ms:
+        expire_at_ms = ttl_ms if is_absolute else call.now_ms + ttl_ms
+        if expire_at_ms <= call.now_ms:
+            return
+    if not restore_small_value(call, call.arg(3), expire_at_ms):
+        return
+    if ttl_ms and not is_absolute:
+        call.propagate_as(b"RESTORE", call.arg_count)
+        call.propagate_arg(call.arg(1))
+        call.propagate_integer(expire_at_ms)
+        for index in range(3, call.arg_count):
+            call.propagate_arg(call.arg(index))
+        call.propagate_literal(b"ABSTTL")
+    call.reply_ok()
+
+
+@command(
+    f"RESTORE {_RESTORE_SYNTAX}",
+    "write denyoom",
+    _RESTORE_KEY_SPECS,
+    categories="dangerous",
+    fast_path=_restore_fast_path,
+)
 @since("2.6.0", _RESTORE_COMPLEXITY)
 def restore(
     session: Session,

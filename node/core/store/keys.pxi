@@ -2,6 +2,11 @@
 
 cdef enum:
     EMBSTR_MAX = 44
+    # A DUMP payload ends with its RDB version and a checksum. See `formats/rdb/payload.py`.
+    PAYLOAD_CHECKSUM_BYTES = 8
+    PAYLOAD_FOOTER_BYTES = 10
+    # Python propagates payloads of newer versions in another form.
+    DEFAULT_RDB_VERSION = 10
 
 
 cdef int reply_encoding(Call call, int index) except -1:
@@ -52,4 +57,40 @@ cdef bint rename_or_copy_key(Call call, Store target, bint is_copy, bint may_rep
         # Inserting the new key may have moved the old one within the table.
         call.first.position = store.find(call.first.key.at, call.first.key.size)
         store.drop(&call.first.position)
+    return True
+
+
+cdef bint restore_small_value(Call call, Slice payload, int64_t expire_at_ms) except -1:
+    if payload.size <= PAYLOAD_FOOTER_BYTES:
+        return False
+    cdef const unsigned char *start = <const unsigned char *>payload.at
+    cdef const unsigned char *at = start + 1
+    cdef const unsigned char *end = start + payload.size - PAYLOAD_FOOTER_BYTES
+    cdef const unsigned char *checksum_at = start + payload.size - PAYLOAD_CHECKSUM_BYTES
+    cdef uint64_t expected = 0
+    cdef Collection collection = None
+    cdef Buffer spaces[3]
+    cdef Slice text = Slice(b"", 0)
+    memcpy(&expected, checksum_at, PAYLOAD_CHECKSUM_BYTES)
+    if (payload.size > STRING_MAX or not 0 < end[0] | end[1] << 8 <= DEFAULT_RDB_VERSION
+            or (expire_at_ms != NEVER_EXPIRES and call._is_local_write_on_replica())
+            or call._find(1, &call.first, False, False) != NULL or call.first.is_hidden
+            or crc64(start, checksum_at, 0) != expected):
+        return False
+    memset(spaces, 0, sizeof(spaces))
+    try:
+        if start[0] != TYPE_STRING:
+            collection = read_small_collection(
+                start[0], &at, end, call.store.encoding_limits, spaces)
+            if collection is None:
+                return False
+        elif not read_rdb_string(&at, end, spaces, &text) or text.size > STRING_MAX:
+            return False
+        write_small_value(call.store, &call.first.position, call.first.key, text, collection,
+                          expire_at_ms, &spaces[2])
+    finally:
+        free(spaces[0].at)
+        free(spaces[1].at)
+        free(spaces[2].at)
+    call.report_change(c"g", b"restore", 1)
     return True

@@ -47,7 +47,10 @@ fill_crc64_tables()
 
 def checksum(bytes data not None, uint64_t before=0):
     cdef const unsigned char *at = <const unsigned char *>PyBytes_AS_STRING(data)
-    cdef const unsigned char *end = at + PyBytes_GET_SIZE(data)
+    return crc64(at, at + PyBytes_GET_SIZE(data), before)
+
+
+cdef uint64_t crc64(const unsigned char *at, const unsigned char *end, uint64_t before) noexcept:
     cdef uint64_t word64 = 0
     while end - at >= 8:
         memcpy(&word64, at, 8)
@@ -127,6 +130,18 @@ cdef bint read_rdb_string(const unsigned char **at, const unsigned char *end, Bu
     return lzf_decompress_into(&here, at[0], space.at, 0, size) == size and here == at[0]
 
 
+cdef int write_small_value(Store store, EntryRef *entry_ref, Slice key, Slice text,
+                           Collection collection, int64_t expire_at_ms, Buffer *space) except -1:
+    """Store `collection`, which is packed in `space` if possible, or `text` if that is None."""
+    space.size = 0
+    if collection is None:
+        return store.write(entry_ref, key.at, key.size, text.at, text.size, expire_at_ms, 0)
+    if collection.pack(space):
+        return store.write(
+            entry_ref, key.at, key.size, space.at, space.size, expire_at_ms, collection.kind())
+    return store.write_object(entry_ref, copy_to_bytes(&key), collection, expire_at_ms)
+
+
 cdef (size_t, size_t) load_small_keys(
         Store store, const unsigned char *data, size_t size, int64_t oldest_ms, int only_slot,
         list strings, list others) except *:
@@ -170,7 +185,7 @@ cdef (size_t, size_t) load_small_keys(
                     break
             elif not read_rdb_string(&here, end, &spaces[1], &value) or value.size > STRING_MAX:
                 break
-            entry_ref, spaces[3].size = store.find(key.at, key.size), 0
+            entry_ref = store.find(key.at, key.size)
             if entry_ref.entry != NULL or (only_slot >= 0 and <int>entry_ref.slot != only_slot):
                 break
             if strings is not None and collection is None and expire_at_ms == NO_EXPIRY:
@@ -181,13 +196,7 @@ cdef (size_t, size_t) load_small_keys(
                     value = Slice(<const char *>body, here - body)
                 others.append((copy_to_bytes(&key), max(expire_at_ms, 0), type_number,
                                copy_to_bytes(&value)))
-            if collection is None:
-                store.write(&entry_ref, key.at, key.size, value.at, value.size, expire_at_ms, 0)
-            elif collection.pack(&spaces[3]):
-                store.write(&entry_ref, key.at, key.size, spaces[3].at, spaces[3].size,
-                            expire_at_ms, collection.kind())
-            else:
-                store.write_object(&entry_ref, copy_to_bytes(&key), collection, expire_at_ms)
+            write_small_value(store, &entry_ref, key, value, collection, expire_at_ms, &spaces[3])
             if idle_s >= 0 or frequency >= 0:
                 store.restore_access_stats(entry_ref.entry, idle_s, frequency)
             count += 1

@@ -6,6 +6,7 @@ from time import perf_counter
 
 import pytest
 
+from clustrio.node.core import IS_COMPILED, checksum
 from clustrio.node.data.digest import key_digest
 from clustrio.node.dispatch.debug_switches import DebugSwitches
 from clustrio.node.formats.rdb import (
@@ -19,7 +20,13 @@ from clustrio.node.formats.rdb import (
     encode_value,
 )
 
-from ....support.memory_node import Failure, MemoryNode
+from ....support.fake_replicas import attach_replica
+from ....support.memory_node import (
+    Failure,
+    MemoryNode,
+    node_without_effect_recording,
+    take_outbox_bytes,
+)
 from ....support.rdb.datasets import encode_snapshot_chunks
 from ....support.rdb.harness import (
     build_snapshot,
@@ -125,6 +132,51 @@ def test_restore_of_mutated_payload_stores_usable_value_or_nothing(
     finally:
         tracemalloc.stop()
     assert count // 4 < refused < count
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not IS_COMPILED, reason="only the compiled core has this fast path")
+def test_restore_in_core_has_same_results_as_python_for_mutated_payloads(
+    request: pytest.FixtureRequest,
+) -> None:
+    requested = request.config.option.fuzz_inputs
+    count = requested if requested > _DEFAULT_FUZZ_INPUTS else 2000
+    random = Random(request.config.option.seed)
+    # A node that records all effects runs no write in the core.
+    in_python, in_core = MemoryNode(), node_without_effect_recording()
+    restore = in_core.machine.gate.commands_by_name[b"RESTORE"]
+    restore_in_python, python_calls = restore.function, []
+
+    def count_and_restore(session: object, args: list[bytes]) -> bytes:
+        python_calls.append(None)
+        return restore_in_python(session, args)
+
+    restore.function = count_and_restore
+    replicas = [attach_replica(node)[0] for node in (in_python, in_core)]
+    payloads = [sample.payload for sample in _SAMPLES]
+    payloads += [encode_value(random_value(random)) for _ in range(40)]
+    now_ms = in_core.machine.clock.now_ms
+    for _ in range(count):
+        payload = random.choice(payloads)
+        if random.random() < 0.7:
+            payload = mutate_payload(payload, random)
+        if random.random() < 0.9:
+            payload = payload[:-8] + checksum(payload[:-8]).to_bytes(8, "little")
+        ttl = random.choice([0, 0, 0, 5000, now_ms, now_ms + 1, -1, 2**63 - 1])
+        options = random.choices(["ABSTTL", "replace"] * 5 + ["OTHER"], k=random.randrange(3))
+        keeps_key = random.random() < 0.1
+        results = []
+        for node, replica in zip((in_python, in_core), replicas, strict=True):
+            reply = node.call("RESTORE", "key", ttl, payload, *options)
+            stream = take_outbox_bytes(replica)
+            digest = key_digest(node.machine.keyspace.database(0), b"key")
+            details = node.call("OBJECT", "ENCODING", "key"), node.call("PTTL", "key")
+            # Newer payloads are propagated as commands, in which the order of members may differ.
+            results.append((reply, len(stream), stream[:40], stream[-12:-2], digest, details))
+            if not keeps_key:
+                node.call("DEL", "key")
+        assert results[0] == results[1], (ttl, options, payload.hex())
+    assert count // 2 < len(python_calls) < count * 0.95
 
 
 def _small_snapshot() -> bytes:
