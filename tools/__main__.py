@@ -15,6 +15,7 @@ from attrs import frozen
 
 from .. import __version__
 from ..node.platforms import UnsupportedError, terminal
+from .local.fault_kinds import SHELL, faults_of
 
 EXIT_USAGE: Final = 2
 #: The exit code that shells report for a program interrupted by Ctrl-C.
@@ -51,28 +52,12 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         ),
     },
     "Inject faults into the local cluster": {
-        "kill": Subcommand(".laboratory.control.cli", "crash a node", ("kill",)),
-        "pause": Subcommand(".laboratory.control.cli", "freeze a node", ("pause",)),
-        "isolate": Subcommand(
-            ".laboratory.control.cli", "partition a node from the other nodes", ("isolate",)
-        ),
-        "throttle": Subcommand(
-            ".laboratory.control.cli", "slow down a node by freezing it repeatedly", ("throttle",)
-        ),
-        "heal": Subcommand(
-            ".laboratory.control.cli", "remove all injected faults from a node", ("heal",)
-        ),
-        "restart": Subcommand(
-            ".laboratory.control.cli", "crash a node and restart it", ("restart",)
-        ),
-        "wipe": Subcommand(
-            ".laboratory.control.cli", "delete a node's data and restart it empty", ("wipe",)
-        ),
-        "inject-error": Subcommand(
-            ".laboratory.control.cli",
-            "make a node answer the next requests for a key with an error",
-            ("inject-error",),
-        ),
+        **{
+            name: Subcommand(".laboratory.control.cli", kind.summary, (name,))
+            for fault, kind in faults_of(SHELL).items()
+            if (name := fault.replace("_", "-")) != "failover"
+        },
+        "heal": Subcommand(".laboratory.control.cli", "remove all injected faults", ("heal",)),
         "events": Subcommand(
             ".laboratory.control.cli", "stream cluster events as JSON (experimental)", ("events",)
         ),
@@ -102,7 +87,7 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
     name: each for group in _SUBCOMMAND_GROUPS.values() for name, each in group.items()
 }
 #: Words that other tools use. Guessing by spelling would suggest `restart`, which crashes a node.
-_SYNONYMS: Final = {"start": "up", "serve": "up", "server": "up", "stop": "down", "exec": "run"}
+_SYNONYMS: Final = {"start": "up", "serve": "up", "server": "up", "exec": "run"}
 
 
 def help_text() -> str:

@@ -302,7 +302,7 @@ class Cluster:
     def _wall_offset_ms(self) -> int:
         """Return the Unix time minus the monotonic time, ignoring clocks that a test has moved."""
         clock = self._context.clock
-        return clock.now_ms - clock.test_time_shift_ms - clock.advanced_by_ms - clock.monotonic_ms
+        return clock.unfrozen_now_ms - clock.monotonic_ms
 
     def _now_ms(self) -> int:
         """Return the node's monotonic time, which only `send_heartbeats_while_busy()` advances

@@ -11,7 +11,8 @@ from clustrio.tools.laboratory.chaos.fault_runner import FaultRunner, Undo
 from clustrio.tools.laboratory.chaos.history import History
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
 from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
-from clustrio.tools.local.cluster import LocalCluster, NodeLike
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster_access import NodeLike
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX, LinkFaults

@@ -60,7 +60,7 @@ def test_wiped_node_rejoins_self_managed_cluster_with_new_id(
 ) -> None:
     node = local.replicas_of(local.primary_of("key:0"))[0]
     old_id, messages = node.node_id, []
-    for event in remote.events(remote.wipe(node.number) - 1, 120, is_quiet=True):
+    for event in remote.events(remote.node_action("wipe", node.number) - 1, 120, is_quiet=True):
         messages.append(describe_event(event))
         if "the cluster is healthy" in messages[-1]:
             break
@@ -101,7 +101,7 @@ def test_top_check_and_web_ui_report_why_planner_is_waiting(
     local: LocalCluster, remote: RemoteCluster
 ) -> None:
     first, last = local.node(1), local.node(6)
-    remote.kill(6)
+    remote.node_action("kill", 6)
     reason = "waiting for node-6 to come up"
     wait_for(lambda: f"1 replica each; waiting: {reason}" in run_admin("top", first.address).out)
     assert "zone-b" in run_admin("top", first.address).out
@@ -112,7 +112,7 @@ def test_top_check_and_web_ui_report_why_planner_is_waiting(
         plan: Any = view.activity.current_activity()["plan"]
     assert (plan["reason"], sorted(plan["zones"])) == (reason, ["zone-a", "zone-b", "zone-c"])
     wait_for(lambda: "waiting for node 6 to come up" in str(remote.describe()["plan"]))
-    remote.heal(last.number)
+    remote.node_action("heal", last.number)
     local.wait_for_shape(120)
 
 

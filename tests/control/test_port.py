@@ -34,11 +34,13 @@ def state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @contextmanager
-def controlled_cluster(name: str) -> Iterator[LocalCluster]:
+def controlled_cluster(name: str, *, relays_clients: bool = False) -> Iterator[LocalCluster]:
     cluster = LocalCluster(
         mode="processes",
         node_timeout_ms=NODE_TIMEOUT_MS,
-        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
+        _internal=InternalOptions(
+            clients_bypass_relay=not relays_clients, reports_gossip_events=True
+        ),
     )
     with cluster, open_control_port(cluster, name):
         yield cluster
@@ -60,12 +62,12 @@ def unshared(state: Path) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def cluster(local: LocalCluster) -> RemoteCluster:
-    return LocalCluster.attach("tested")
+    return RemoteCluster.find("tested")
 
 
 def test_control_port_reports_failover_and_rejoin_of_killed_primary(unshared: LocalCluster) -> None:
-    cluster = LocalCluster.attach("unshared")
-    seq = cluster.kill(1)
+    cluster = RemoteCluster.find("unshared")
+    seq = cluster.node_action("kill", 1)
     event_kinds = []
     for event in cluster.events(seq - 1, 30):
         if event["what"] not in ("load", "refused", "hello"):
@@ -78,8 +80,8 @@ def test_control_port_reports_failover_and_rejoin_of_killed_primary(unshared: Lo
         "fault", "suspected", "failed", "asks", "vote", "elected", "slots",
     ]  # fmt: skip
     with pytest.raises(LocalServerError, match=r"killed already.*heal 1"):
-        cluster.pause(1)
-    cluster.heal(1)
+        cluster.node_action("pause", 1)
+    cluster.node_action("heal", 1)
     role = cluster.wait_for("role")
     assert (role["n"], role["of"], role["why"]) == (1, 4, "replaced")
     assert cluster.wait_for("ready")["n"] == 1
@@ -87,10 +89,10 @@ def test_control_port_reports_failover_and_rejoin_of_killed_primary(unshared: Lo
 
 @pytest.mark.nightly
 def test_load_events_report_failed_requests_while_node_is_paused(cluster: RemoteCluster) -> None:
-    seq = cluster.pause(2)
+    seq = cluster.node_action("pause", 2)
     loads = (event for event in cluster.events(seq, 30) if event["what"] == "load")
     assert next(load for load in loads if load["refused"])["hear"] in ("no reply", "CLUSTERDOWN")
-    cluster.heal(2)
+    cluster.node_action("heal", 2)
     assert next(load for load in loads if load["ok"] and not load["refused"])["hear"]
 
 
@@ -99,13 +101,13 @@ def test_partitioned_primary_accepts_write_that_is_reported_as_lost(
 ) -> None:
     local.nodes[2].call("SET", "a", "kept")
     local.nodes[2].call("WAIT", 1, 0)
-    cluster.isolate(3)
+    cluster.node_action("isolate", 3)
     assert local.nodes[2].call("SET", "a", "lost") == b"OK"
     assert cluster.wait_for("stepped")["n"] == 3
     with pytest.raises(CallError, match="CLUSTERDOWN"):
         local.nodes[2].call("SET", "a", "value")
     assert cluster.wait_for("lost")["writes"] == 1
-    cluster.heal(3)
+    cluster.node_action("heal", 3)
     assert cluster.wait_for("ready")["n"] == 3
 
 
@@ -116,8 +118,9 @@ def test_control_cli_throttles_and_heals_node_and_reports_errors(
     assert json.loads(capsys.readouterr().out)["seq"]
     assert local.nodes[4].call("PING") == b"PONG"
     assert cli.main(["heal", "5", "--name", "tested"]) == 0
-    assert cli.main(["heal", "5", "--name", "tested"]) == 1
-    assert "nothing is wrong" in capsys.readouterr().err
+    assert cli.main(["heal", "5", "--name", "tested"]) == 0
+    assert cli.main(["slow", "5", "--latency-ms", "5", "--name", "tested"]) == 1
+    assert "clustrio up --network-faults" in capsys.readouterr().err
     assert cli.main(["kill", "99", "--name", "tested"]) == 1
     assert "there is no node 99" in capsys.readouterr().err
     assert cli.main(["kill", "1", "--name", "nobody"]) == 1
@@ -127,7 +130,7 @@ def test_control_cli_throttles_and_heals_node_and_reports_errors(
 def test_heal_command_discards_injected_errors(cluster: RemoteCluster, local: LocalCluster) -> None:
     owner = local.primary_of("unset")
     assert cli.main(["inject-error", "unset", "TRYAGAIN", "--name", "tested"]) == 0
-    cluster.heal(owner.number)
+    cluster.node_action("heal", owner.number)
     assert owner.call("GET", "unset") is None
 
 
@@ -150,7 +153,7 @@ def test_throttle_command_freezes_node_repeatedly_as_its_help_states(
         wait_for(lambda: len(frozen_indexes) >= 3)
         assert not local.relay.rules.delay_by_link
     finally:
-        cluster.heal(5)
+        cluster.node_action("heal", 5)
     assert set(frozen_indexes) == {4}
     assert local.nodes[4].call("PING") == b"PONG"
 
@@ -162,7 +165,7 @@ def test_throttle_command_freezes_node_repeatedly_as_its_help_states(
 
 
 def test_scripted_error_reply_is_returned_once(cluster: RemoteCluster, local: LocalCluster) -> None:
-    cluster.inject_error("TRYAGAIN", key="key", command="GET")
+    cluster.send_action("/inject-error", reply="TRYAGAIN", key="key", command="GET")
     owner = local.primary_of("key")
     with pytest.raises(CallError, match="TRYAGAIN"):
         owner.call("GET", "key")
@@ -170,20 +173,20 @@ def test_scripted_error_reply_is_returned_once(cluster: RemoteCluster, local: Lo
 
 
 def test_control_port_move_emits_slots_event(unshared: LocalCluster) -> None:
-    cluster = LocalCluster.attach("unshared")
+    cluster = RemoteCluster.find("unshared")
     nodes = cluster.describe()
     slots = nodes["slots"]
     assert isinstance(slots, list)
     owners = sorted({owner for _, _, owner in slots})
-    cluster.move_slots(owners[0], owners[1], 100)
+    cluster.send_action("/slots/move", **{"from": owners[0]}, to=owners[1], count=100)
     moved = cluster.wait_for("slots")
     assert (moved["from"], moved["to"], moved["why"]) == (owners[0], owners[1], "moved")
 
 
 @pytest.mark.nightly
 def test_control_port_add_node_moves_share_of_slots_to_new_node(unshared: LocalCluster) -> None:
-    cluster = LocalCluster.attach("unshared")
-    seq = cluster.add_node()
+    cluster = RemoteCluster.find("unshared")
+    seq = cluster.send_action("/nodes")
     joined = next(cluster.events(seq - 1, 30))
     assert (joined["n"], joined["total"]) == (7, 4096)
     moved = 0
@@ -195,7 +198,7 @@ def test_control_port_add_node_moves_share_of_slots_to_new_node(unshared: LocalC
             moved += sum(last - first + 1 for first, last in ranges)
             if moved >= 4095:
                 break
-    cluster.add_node(replica_of=7)
+    cluster.send_action("/nodes", replica_of=7)
     role = cluster.wait_for("role")
     assert (role["n"], role["of"], role["why"]) == (8, 7, "ordered")
     assert cluster.wait_for("ready")["n"] == 8
@@ -266,8 +269,8 @@ def test_control_port_reports_failover_events_for_redis_servers(state: Path) -> 
         _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
     with servers as running, open_control_port(running, "real"):
-        cluster = LocalCluster.attach("real")
-        seq = cluster.kill(1)
+        cluster = RemoteCluster.find("real")
+        seq = cluster.node_action("kill", 1)
         event_kinds = []
         for event in cluster.events(seq - 1, 60):
             if event["what"] not in ("load", "hello"):
@@ -282,13 +285,53 @@ def test_control_port_reports_failover_events_for_redis_servers(state: Path) -> 
             "elected",
             "slots",
         ]
-        cluster.heal(1)
+        cluster.node_action("heal", 1)
         assert cluster.wait_for("role")["of"] == 4
 
 
 def test_wipe_and_reshape_require_self_managed_cluster(cluster: RemoteCluster) -> None:
     with pytest.raises(LocalServerError, match="up --join"):
-        cluster.wipe(1)
+        cluster.node_action("wipe", 1)
     with pytest.raises(LocalServerError, match="up --join"):
         cluster.send_action("/shape", shards=4, replicas=1)
     assert "plan" not in cluster.describe()
+
+
+def test_attached_cluster_and_shell_inject_and_undo_faults(
+    state: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def shell(command: str) -> str:
+        assert clustrio([*command.split(), "--name", "relayed"]) == 0, capsys.readouterr().err
+        return capsys.readouterr().out
+
+    def link_faults() -> int:
+        return len(owner.relay.rules.cut_links) + len(owner.relay.rules.delay_by_link)
+
+    with (
+        controlled_cluster("relayed", relays_clients=True) as owner,
+        LocalCluster.attach("relayed") as cluster,
+    ):
+        client = cluster.client()
+        client.set("key", "value", ex=3600)
+        with cluster.lose_reply(key=b"visits"):
+            assert client.incr("visits") == 2
+        with pytest.raises(LocalServerError, match="never fired"), cluster.lose_reply(key="other"):
+            pass
+        with cluster.slow("replica:2", 5) as node, cluster.partition(node, iter(["clients"])):
+            assert (node.number, link_faults()) == (5, 14)
+        assert link_faults() == 0
+        shell("advance-clock 3600")
+        assert client.get("key") is None
+        with cluster.stop("replica:3") as node:
+            assert (node.is_running, owner.node(6).is_running) == (False, False)
+        assert "killed node 1 " in shell("kill primary:1 --wait")
+        assert (cluster.node("primary:1").number, cluster.node(1).is_running) == (4, False)
+        for command in ("pause 5", "partition 2,3 clients --one-way", "fill-disk 6", "disconnect"):
+            shell(command)
+        assert shell("heal --wait") == "healed all nodes\n"
+        assert (link_faults(), [node.is_up for node in owner]) == (0, [True] * 6)
+        assert cluster.client().set("key", "value")
+        with pytest.raises(LocalServerError, match="invalid arguments"):
+            cluster.control.post("/call/slow", {"nonsense": 1})
+        with pytest.raises(LocalServerError, match="unknown path"):
+            cluster.control.post("/call/reset", {})

@@ -1,11 +1,14 @@
 """Faults as context managers, and waiting for the failovers that they cause."""
 
 import socket
+import time
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
+import redis
 
-from clustrio import Fault, LocalCluster, LocalServerError, Server, WaitTimeoutError
+from clustrio import Fault, LocalCluster, LocalServerError, WaitTimeoutError
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.links import LinkDelay
@@ -102,30 +105,6 @@ def test_fill_disk_is_undone_when_its_with_block_exits(shared: LocalCluster) -> 
     assert not command_fails(node, "SAVE")
 
 
-def test_every_fault_of_a_server_has_the_same_name_in_a_cluster() -> None:
-    def faults_of(kind: type) -> set[str]:
-        return {
-            name
-            for name, method in vars(kind).items()
-            if not name.startswith("_")
-            and "Fault" in str(getattr(method, "__annotations__", {}).get("return"))
-        }
-
-    assert faults_of(Server) == {
-        "disconnect",
-        "kill",
-        "pause",
-        "inject_error",
-        "lose_reply",
-        "slow",
-    }
-    assert (
-        faults_of(Server)
-        < faults_of(LocalCluster)
-        == {*FAULTS, "fill_disk", "lose_reply"} - {"firewall"}
-    )
-
-
 def test_disconnect_fault_closes_connections_and_keeps_data(shared: LocalCluster) -> None:
     node = shared.node(1)
     client = LocalConnection(node.port)
@@ -216,3 +195,36 @@ def test_wait_for_failover_rejects_a_node_that_had_no_slots_to_lose() -> None:
             assert first.myself().slots
             assert cluster.current_primaries() == [*others, replica]
             refuses(cluster.kill(first))
+
+
+def test_disconnect_without_a_node_only_refuses_clients(shared: LocalCluster) -> None:
+    shared.reset()
+    client = shared.node(1).client(retry=None)
+    client.set("key", "value")
+    with client, shared.disconnect():
+        assert all(map(is_connection_refused, shared))
+        with pytest.raises(redis.ConnectionError):
+            client.get("key")
+        shared.node(1).call("SET", "key", "other")
+        shared.node(1).wait_for_replicas()
+    assert shared.client().get("key") == b"other"
+
+
+def test_advanced_clock_expires_keys_and_outlasts_a_restart(shared: LocalCluster) -> None:
+    def seconds_ahead() -> set[int]:
+        times: list[Any] = [node.call_list("TIME") for node in shared]
+        return {round((int(each[0]) - time.time()) / 3600) * 3600 for each in times}
+
+    shared.reset()
+    primary = shared.node(1)
+    primary.call("SET", "short", 1, "EX", 3600)
+    primary.call("SET", "long", 1, "EX", 9000)
+    primary.wait_for_replicas()
+    with shared.pause("replica:1") as replica:
+        shared.advance_clock("1h")
+    assert primary.call("DBSIZE") == 1
+    shared.wait_for(lambda: replica.call("DBSIZE") == 1)
+    assert primary.info("stats")["sync_partial_ok"] == "0"
+    assert seconds_ahead() == {3600}
+    replica.restart()
+    assert seconds_ahead() == {3600}

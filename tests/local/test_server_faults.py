@@ -1,18 +1,20 @@
 """Fault injection on a `clustrio.Server`."""
 
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
 
 import pytest
 import redis
 import trustme
 
-from clustrio import LocalServerError, NodeDownError, Server
+from clustrio import LocalCluster, LocalServerError, NodeDownError, NodeStartError, Server
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.ports import reserve_port
@@ -279,3 +281,32 @@ def test_setting_unknown_server_attribute_raises_error_with_hint(
         server.maxmemory = "1gb"
     monkeypatch.setattr(server, "client", lambda: "patched")
     assert server.client() == "patched"
+
+
+def test_server_rejects_writes_while_its_disk_is_full(tmp_path: Path) -> None:
+    with Server(tmp_path) as server:
+        client = server.client(retry=None)
+
+        def is_writable() -> bool:
+            try:
+                return bool(client.set("key", "value"))
+            except redis.ResponseError as failure:
+                assert "MISCONF" in str(failure)  # noqa: PT017
+                return False
+
+        with server.fill_disk():
+            wait_for(lambda: not is_writable())
+        wait_for(is_writable)
+        with server.stop():
+            assert "bye bye" in server.log()
+        assert server.client().get("key") == b"value"
+
+
+@pytest.mark.parametrize("kind", [Server, LocalCluster])
+def test_start_fails_with_advice_after_gevent_has_patched_the_process(
+    monkeypatch: pytest.MonkeyPatch, kind: type[Server | LocalCluster]
+) -> None:
+    monkey = SimpleNamespace(is_anything_patched=lambda: True)
+    monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)
+    with pytest.raises(NodeStartError, match=r"gevent.*clustrio run -- pytest"):
+        kind().start()

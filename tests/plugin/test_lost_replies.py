@@ -228,11 +228,44 @@ def test_hung_tasks_and_threads_are_ended(pytester: pytest.Pytester, plugin: str
     result.assert_outcomes(failed=2, warnings=0)
 
 
-def test_run_without_faults_is_reported_and_xdist_is_rejected(pytester: pytest.Pytester) -> None:
+def test_run_without_faults_is_reported(pytester: pytest.Pytester) -> None:
     result = run(pytester, "def test_nothing(): pass", "--redis-faults")
     result.stdout.fnmatch_lines(["No fault was injected*"])
-    result = pytester.runpytest_subprocess("--redis-faults", "-n2")
-    result.stderr.fnmatch_lines(["*doesn't support pytest-xdist*"])
+
+
+REPEATED_TESTS: Final = """
+@pytest.mark.accept_lost_reply
+def test_accepted(redis_client):
+    app.claim(redis_client)
+
+@pytest.mark.parametrize("repeat", range(4))
+class TestRepeatedly:
+    def test_claim(self, redis_client, repeat):
+        app.claim(redis_client)
+
+    def test_count(self, redis_client, repeat):
+        assert app.count(redis_client) == 1
+
+    @pytest.mark.parametrize("charge", [app.charge, app.charge_once])
+    def test_charge(self, redis_client, charge, repeat):
+        redis_client.set("balance", 100)
+        charge(redis_client)
+        assert redis_client.get("balance") == b"70"
+"""
+
+
+@pytest.mark.parametrize("workers", [2, pytest.param(4, marks=pytest.mark.nightly)])
+def test_xdist_reports_the_same_findings_as_one_process(
+    pytester: pytest.Pytester, workers: int
+) -> None:
+    def summary(result: pytest.RunResult) -> list[str]:
+        result.assert_outcomes(passed=15, failed=2)
+        assert result.ret == pytest.ExitCode.TESTS_FAILED
+        return str(result.stdout).partition("= lost replies =")[2].splitlines()[1:-1]
+
+    serial = summary(run(pytester, REPEATED_TESTS, "--redis-faults"))
+    assert any("Findings: 2 (and 1 accepted)" in line for line in serial)
+    assert summary(pytester.runpytest_subprocess("--redis-faults", f"-n{workers}")) == serial
 
 
 PLAIN_TESTS: Final = """

@@ -108,3 +108,15 @@ def collecting_in_background() -> Iterator[None]:
         yield
     finally:
         _COLLECTOR.remove_user()
+
+
+@contextmanager
+def gc_disabled() -> Iterator[None]:
+    """Pause garbage collection, which only slows down startup: there is no garbage to find."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

@@ -25,18 +25,24 @@ class LaunchSpec:
     has_full_disk: bool
     #: Where to send gossip events (see `observe/reports.py`), or empty to disable reporting.
     event_report_address: str = ""
+    #: How far `advance_clock()` has moved the cluster's clock.
+    clock_offset_ms: int = 0
 
 
-class NodeEngine(Protocol):
-    """Runs nodes. All methods except `is_alive` require a node in a suitable state."""
-
-    def start(self, launches: Sequence[LaunchSpec]) -> None:
-        """Start nodes, or raise NodeStartError. The nodes may not be listening yet on return."""
+class NodeProcesses(Protocol):
+    """Reports on the threads or processes that run nodes."""
 
     def is_alive(self, index: int) -> bool:
         """Return whether a node is running or paused."""
 
     def pid(self, index: int) -> int: ...
+
+
+class NodeEngine(NodeProcesses, Protocol):
+    """Runs nodes. All methods except `is_alive` require a node in a suitable state."""
+
+    def start(self, launches: Sequence[LaunchSpec]) -> None:
+        """Start nodes, or raise NodeStartError. The nodes may not be listening yet on return."""
 
     def kill(self, index: int) -> None: ...
 
@@ -55,6 +61,9 @@ class NodeEngine(Protocol):
 
     def discard_scripted_reply(self, index: int, rule: ScriptedReply) -> None:
         """Remove a scripted reply, unless it has already been used up."""
+
+    def move_clock(self, index: int, offset_ms: int) -> None:
+        """Set how far a Clustrio node's clock is ahead. A paused node does so when it resumes."""
 
     def close(self) -> None:
         """Stop all nodes."""

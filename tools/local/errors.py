@@ -1,5 +1,7 @@
 """Exceptions raised by local servers and clusters."""
 
+import sys
+
 
 class LocalServerError(Exception):
     """The base class for errors raised by local servers and clusters."""
@@ -28,3 +30,13 @@ class NotSupportedError(LocalServerError):
 
 class WaitTimeoutError(LocalServerError):
     """A wait timed out. The message describes the condition that was still unmet."""
+
+
+def reject_gevent() -> None:
+    """Raise NodeStartError if gevent has replaced the threads and sockets that trio requires."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is not None and monkey.is_anything_patched():
+        raise NodeStartError(
+            "Clustrio can't run in a process that gevent has monkey-patched. Run the server in a "
+            "separate process instead, as with 'clustrio run -- pytest', and connect to REDIS_URL"
+        )

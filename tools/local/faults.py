@@ -23,12 +23,12 @@ class Fault(Generic[NodeT_co]):
         self,
         node: NodeT_co,
         undo: Callable[[], object],
-        check_fired: Callable[[], None] = lambda: None,
+        check_fired: Callable[[], object] = lambda: None,
     ) -> None:
         #: The affected `Node` or `Server`, or None for a partition or a cluster's lost reply.
         self.node = node
         self._undo: Callable[[], object] | None = undo
-        self._check_fired = check_fired
+        self.check_fired = check_fired
 
     def __repr__(self) -> str:
         return f"<fault of {self.node}>"
@@ -46,4 +46,4 @@ class Fault(Generic[NodeT_co]):
         self.undo()
         # An exception may have ended the block early, and must not be hidden.
         if error_type is None:
-            self._check_fired()
+            self.check_fired()

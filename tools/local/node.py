@@ -13,7 +13,7 @@ from ...node.client.nodes import ClusterNodesLine, myself_line, parse_info_field
 from ..common.urls import format_url
 from ..common.wire import Argument, LocalConnection, Reply
 from .directories import LOG_FILE
-from .engine import NodeEngine
+from .engine import NodeProcesses
 from .errors import NodeDownError
 from .faults import Fault
 from .redis_py import import_redis_class
@@ -53,7 +53,7 @@ class Node:
     a `Fault`, which you can use in a `with` statement to undo it.
     """
 
-    def __init__(self, plan: NodePlan, engine: NodeEngine, cluster: NodeOperations) -> None:
+    def __init__(self, plan: NodePlan, engine: NodeProcesses, cluster: NodeOperations) -> None:
         self.launch_plan = plan
         self._engine = engine
         self._cluster = cluster

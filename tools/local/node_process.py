@@ -64,6 +64,7 @@ def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: 
             origin=launch["origin"],
         )
         server.listen_and_load_config(is_fresh=launch["is_fresh"], reports=launch["reports"])
+        server.set_clock_offset(launch["clock_offset_ms"])
         keep_title_updated(server.machine.config, SERVER_NAME, "")
     except ConfigError as failure:
         os.write(2, failure.fatal_message(REDIS_VERSION).encode() + b"\n")
@@ -79,6 +80,8 @@ def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: 
             for action, value in map(json.loads, fault_pipe):
                 if action == "disk":
                     disk.set_full(is_full=value)
+                elif action == "clock":
+                    trio.from_thread.run_sync(server.move_clock, value, trio_token=token)
                 else:
                     trio.from_thread.run_sync(
                         _update_scripted_replies, server, action, value, trio_token=token

@@ -18,6 +18,7 @@ import trio
 
 from ...node.config import Config
 from ...node.data.database import Database
+from ...node.dispatch.context import NodeContext
 from ...node.dispatch.registry import Command, Flag
 from ...node.dispatch.session import Session
 from ...node.errors import CommandError
@@ -28,34 +29,18 @@ from ...node.replication.shutdown import Shutdown, ShutdownOptions
 from ...node.runtime.clients.connection import Connection
 from ...node.runtime.clients.listeners import open_tcp_listeners
 from ...node.runtime.server import Server
-from ...node.runtime.system.clock import EmbeddedClock, update_clock
+from ...node.runtime.system.clock import EmbeddedClock, SystemClock
 from ...node.runtime.system.config_files import DiskFiles
 from ...node.runtime.system.disk import Disk
 from ...node.runtime.system.log import RedisLog
 from ...node.scripting.running import RunningScript
 from .errors import LocalServerError
 from .interception import ScriptedReplies
+from .resetting import SCRIPT_RESET_REQUESTS, STATISTICS_RESET_REQUESTS, is_undone_by_reset
 
 if TYPE_CHECKING:
     from ..observe.reports import EventReporter
 
-_COMMANDS_RUN_ON_RESET: Final = (
-    b"FLUSHALL SYNC",
-    b"SLOWLOG RESET",
-    b"LATENCY RESET",
-    b"ACL LOG RESET",
-    b"CONFIG RESETSTAT",
-)
-_SCRIPT_FLUSH_COMMANDS: Final = (b"SCRIPT FLUSH SYNC", b"FUNCTION FLUSH SYNC")
-#: Keyless commands that only affect data, scripts and per-client state.
-_COMMAND_GROUPS_UNDONE_BY_RESET: Final = (
-    "connection",
-    "generic",
-    "pubsub",
-    "scripting",
-    "transactions",
-)
-_COMMANDS_UNDONE_BY_RESET: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
 #: When the server is being closed or reset, scripts that have run this long are stopped.
 _SCRIPT_STOP_AFTER_MS: Final = 1000
 _TCP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
@@ -85,14 +70,8 @@ def _all_expired_keys(database: Database) -> Iterable[bytes]:
 def _is_undone_by_reset(command: Command) -> bool:
     """Return whether `reset_to_initial_state()` is certain to undo all effects of a command."""
     spec = command.spec
-    if Flag.ADMIN in spec.flags or spec.full_name.lower().startswith("ft."):
-        return False
     has_keys = spec.key_range[0] > 0 or Flag.MOVABLEKEYS in spec.flags
-    return (
-        has_keys
-        or spec.group in _COMMAND_GROUPS_UNDONE_BY_RESET
-        or spec.full_name in _COMMANDS_UNDONE_BY_RESET
-    )
+    return is_undone_by_reset(spec.full_name.lower(), spec.categories, has_keys=has_keys)
 
 
 def _shut_down_socket(each: socket.socket) -> None:
@@ -215,11 +194,21 @@ class EmbeddableServer(Server):
             self._event_reporter = EventReporter(reports, cluster.core.node_id)
             self.machine.observers.append(self._event_reporter.report)
 
-    def advance_clock(self, milliseconds: int) -> None:
-        """Move the clock forward, and immediately run everything that has become due."""
+    def set_clock_offset(self, offset_ms: int) -> None:
+        """Set how far the clock is ahead of the real time, without running anything.
+
+        Timers never move backward. In a cluster, they don't move at all, because the nodes would
+        conclude that their peers have been silent for that long.
+        """
+        clock = self.machine.clock
+        assert isinstance(clock, SystemClock)
+        step_ms = offset_ms - clock.advanced_by_ms
+        clock.move_for_test(step_ms, moves_timers=step_ms > 0 and not self.config.cluster_enabled)
+
+    def move_clock(self, offset_ms: int) -> None:
+        """Like `set_clock_offset()`, but immediately run everything that has become due."""
         machine = self.machine
-        machine.clock.advanced_by_ms += milliseconds
-        update_clock(machine.clock)
+        self.set_clock_offset(offset_ms)
         machine.tick(lambda: False)
         # The timer defers some expired keys, which would be visible via DBSIZE and notifications.
         for database in machine.keyspace.existing_databases():
@@ -310,7 +299,7 @@ class EmbeddableServer(Server):
         self.should_stop_slow_scripts = False
         if (
             self._has_partial_script_writes
-            or machine.clock.advanced_by_ms
+            or machine.persistence.rejects_writes
             or any(map(_CALL_COUNT_GETTER, self._commands_not_undone_by_reset))
         ):
             return False
@@ -320,15 +309,16 @@ class EmbeddableServer(Server):
         for connection in list(self.plane.connections.values()):
             _shut_down_socket(connection.socket)
             self.plane.close_connection(connection)
-        update_clock(machine.clock)
+        self.set_clock_offset(0)
+        machine.parts[NodeContext].request_stats.started_ms = machine.clock.unfrozen_now_ms
         has_scripts = any(map(_CALL_COUNT_GETTER, self._script_commands))
+        script_requests = SCRIPT_RESET_REQUESTS if has_scripts else ()
         session = machine.connect_client("reset:0", "reset:0")
         try:
             # These commands can fail because of a password or `rename-command`.
             return all(
-                (machine.process_input(session, b"%b\r\n" % request) or b"-")[:1] in b"+:"
-                for request in (_SCRIPT_FLUSH_COMMANDS if has_scripts else ())
-                + _COMMANDS_RUN_ON_RESET
+                (machine.process_input(session, f"{request}\r\n".encode()) or b"-")[:1] in b"+:"
+                for request in (*script_requests, "FLUSHALL SYNC", *STATISTICS_RESET_REQUESTS)
             )
         finally:
             machine.disconnect_client(session)

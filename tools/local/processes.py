@@ -55,6 +55,7 @@ class NodeProcess:
                 "is_fresh": launch.is_first_start,
                 "has_full_disk": launch.has_full_disk,
                 "reports": launch.event_report_address,
+                "clock_offset_ms": launch.clock_offset_ms,
             }
         )
 
@@ -251,6 +252,10 @@ class ProcessEngine:
     def discard_scripted_reply(self, index: int, rule: ScriptedReply) -> None:
         with self._lock:
             self._require_running_node(index).inject_fault("discard", asdict(rule))
+
+    def move_clock(self, index: int, offset_ms: int) -> None:
+        with self._lock:
+            self._require_running_node(index).inject_fault("clock", offset_ms)
 
     def close(self) -> None:
         """Stop all nodes."""

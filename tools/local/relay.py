@@ -168,7 +168,10 @@ class Relay:
         return self._call_in_relay_thread(change)
 
     def set_node_down(self, index: int, *, is_on: bool) -> bool:
-        """Start or stop refusing all connections of a node. Return whether it was down before."""
+        """Start or stop refusing all connections of a node. Return whether it was down before.
+
+        `CLIENTS_ENDPOINT_INDEX` refuses the clients of all nodes, and leaves the nodes connected.
+        """
         return self._call_in_relay_thread(
             partial(self._update_refusing_nodes, self._unreachable_nodes, index, is_on=is_on)
         )
@@ -207,9 +210,10 @@ class Relay:
         was_on = index in nodes
         if is_on != was_on:
             nodes ^= {index}
-            if index in self._listeners:
-                self._close_listeners(index)
-                self._open_listeners(index)
+            for each in list(self._listeners):
+                if index in (each, CLIENTS_ENDPOINT_INDEX):
+                    self._close_listeners(each)
+                    self._open_listeners(each)
             for link in self._links:
                 self._close_if_rejected(link)
         return was_on
@@ -231,7 +235,9 @@ class Relay:
                 # Clients connect to this node directly.
                 continue
             if index in self._unreachable_nodes or (
-                target == ports.bus_port and index in self._firewalled_nodes
+                index in self._firewalled_nodes
+                if target == ports.bus_port
+                else CLIENTS_ENDPOINT_INDEX in self._unreachable_nodes
             ):
                 continue
             listener = listen(announced)
@@ -283,7 +289,11 @@ class Relay:
                     front.socket.shutdown(socket.SHUT_RDWR)
 
     def _close_if_rejected(self, link: Link) -> None:
-        if self._unreachable_nodes & {link.client_index, link.server_index}:
+        # A bus link counts as a client's until its sender has been identified.
+        ends = {link.client_index, link.server_index} - {
+            CLIENTS_ENDPOINT_INDEX if link.is_bus else None
+        }
+        if self._unreachable_nodes & ends:
             link.cancel_scope.cancel()
         if link.client_index == CLIENTS_ENDPOINT_INDEX or not self._firewalled_nodes & {
             link.client_index,

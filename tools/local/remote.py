@@ -1,20 +1,17 @@
-"""Control a cluster in another process, with the same actions and events as the live page.
+"""The client for the control port of a cluster that `clustrio up` runs.
 
-    cluster = LocalCluster.attach()     # the one that `clustrio up` started
-    cluster.kill(1)
-    cluster.wait_for("elected")
-
-This is the client for the cluster's control port. All calls are blocking, and nodes are identified
-by their number, starting at 1.
+All calls are blocking, and nodes are identified by their number, starting at 1. Users get
+`attached.py` instead.
 """
 
 import json
 import time
 from collections.abc import Iterator, Mapping
 from http.client import HTTPConnection, HTTPException, HTTPResponse
+from typing import Any
 from urllib.parse import urlsplit
 
-from ..common.urls import format_url, redact_credentials
+from ..common.urls import redact_credentials
 from .control_address import ControlAddress, find_control_address
 from .errors import LocalServerError, WaitTimeoutError
 from .node_names import is_id_prefix
@@ -29,7 +26,7 @@ class RemoteCluster:
         self.address = address
         self._timeout_s = timeout_s
         #: The sequence number of the last action's event.
-        self._last_sequence_number = 0
+        self.last_sequence_number = 0
 
     @classmethod
     def find(cls, name: str | None = None) -> "RemoteCluster":
@@ -40,8 +37,7 @@ class RemoteCluster:
 
     def describe(self) -> Event:
         """Return a description of the cluster's nodes and slots."""
-        with self._send_http_request("GET", "/cluster", None, self._timeout_s) as response:
-            event: Event = json.load(response)
+        event: Event = self.get("/cluster")
         return event
 
     @property
@@ -50,11 +46,6 @@ class RemoteCluster:
         nodes = self.describe()["nodes"]
         assert isinstance(nodes, list)
         return [str(node["addr"]) for node in nodes]
-
-    @property
-    def url(self) -> str:
-        """The URL of the first node."""
-        return format_url(self.addresses[0], self.address.password)
 
     def node_number(self, name: str) -> int:
         """Return the number of the node that has an address, an ID or a number."""
@@ -76,57 +67,25 @@ class RemoteCluster:
 
     # --- actions ----------------------------------------------------------------------------------
 
-    def kill(self, node: int) -> int:
-        """Kill a node to simulate a crash."""
-        return self.send_action(f"/nodes/{node}/kill")
-
-    def pause(self, node: int) -> int:
-        """Freeze a node."""
-        return self.send_action(f"/nodes/{node}/pause")
-
-    def isolate(self, node: int) -> int:
-        """Partition a node from the other nodes. Clients can still reach it."""
-        return self.send_action(f"/nodes/{node}/isolate")
-
-    def throttle(self, node: int, ms: int = 200) -> int:
-        """Slow down a node by freezing it repeatedly, for `ms` milliseconds at a time."""
-        return self.send_action(f"/nodes/{node}/throttle", ms=ms)
-
-    def heal(self, node: int) -> int:
-        """Remove all injected faults from a node."""
-        return self.send_action(f"/nodes/{node}/heal")
-
-    def restart(self, node: int) -> int:
-        """Kill a node and restart it."""
-        return self.send_action(f"/nodes/{node}/restart")
-
-    def wipe(self, node: int) -> int:
-        """Delete a node's data and restart it empty. Requires `clustrio up --join`."""
-        return self.send_action(f"/nodes/{node}/wipe")
-
-    def failover(self, node: int) -> int:
-        """Promote a replica. If `node` is a primary, promote its first replica."""
-        return self.send_action(f"/nodes/{node}/failover")
-
-    def move_slots(self, source: int, target: int, count: int) -> int:
-        """Move slots from one primary to another."""
-        return self.send_action("/slots/move", **{"from": source, "to": target, "count": count})
-
-    def add_node(self, replica_of: int | None = None) -> int:
-        """Add a replica of `replica_of` or, by default, a primary with a share of the slots."""
-        return self.send_action("/nodes", replica_of=replica_of)
-
-    def inject_error(
-        self, reply: str, *, key: str, command: str | None = None, times: int = 1
-    ) -> int:
-        """Answer the next requests for a key with TRYAGAIN, CLUSTERDOWN or a custom error."""
-        return self.send_action("/inject-error", key=key, reply=reply, times=times, command=command)
+    def node_action(self, verb: str, node: int, **body: object) -> int:
+        """Apply an action such as "kill" or "heal" to a node."""
+        return self.send_action(f"/nodes/{node}/{verb}", **body)
 
     def send_action(self, path: str, **body: object) -> int:
         """Send an action to the control port, raising LocalServerError if it fails."""
+        return int(self.post(path, body)["seq"])
+
+    def post(self, path: str, body: Mapping[str, object]) -> Any:
+        """Like `send_action()`, but return the whole response."""
         with self._send_http_request("POST", path, body, self._timeout_s) as response:
-            self._last_sequence_number = int(json.load(response)["seq"])
-        return self._last_sequence_number
+            reply = json.load(response)
+        self.last_sequence_number = reply["seq"]
+        return reply
+
+    def get(self, path: str) -> Any:
+        """Return the response to a query."""
+        with self._send_http_request("GET", path, None, self._timeout_s) as response:
+            return json.load(response)
 
     # --- events -----------------------------------------------------------------------------------
 
@@ -150,7 +109,7 @@ class RemoteCluster:
         """Return the first event of a kind since the last action, or raise WaitTimeoutError."""
         deadline_s = time.monotonic() + timeout_s
         seen = []
-        for event in self.events(self._last_sequence_number, timeout_s):
+        for event in self.events(self.last_sequence_number, timeout_s):
             if event["what"] == kind:
                 return event
             if event["what"] != "load":

@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from ...node.config.syntax import quote_arg
 from ...node.platforms import children
 from ..common.wire import Argument, LocalConnection, Reply
-from .directories import ClusterDirectory
+from .directories import ClusterDirectory, delete_data
 from .errors import LocalServerError, NodeDownError, NodeStartError
 from .ports import ReservedClusterPorts
 from .replicas import wait_for_replicas
+from .resetting import Changes, count_changes, reset_with_commands
 from .server_process import CLUSTRIO_SERVER_COMMAND
 from .shape import HOST
 from .views import wait_until
@@ -156,6 +157,7 @@ class LocalSentinel:
             self._options["requirepass"] = quote_arg(self._password)
             self._options.setdefault("masterauth", quote_arg(self._password))
         self._start_timeout_s = start_timeout_s
+        self._initial_files: dict[Path, bytes] = {}
         self._exit_stack = contextlib.ExitStack()
 
     # --- starting and stopping --------------------------------------------------------------------
@@ -174,12 +176,20 @@ class LocalSentinel:
                 self._add_server(directory / f"node{index}", port, ports[0])
             for index, port in enumerate(ports[count:]):
                 self._add_sentinel(directory / f"sentinel{index}", port, ports[0])
-            self.wait_until_ready(self._start_timeout_s)
-            self._last_primary = self.nodes[0]
+            self._wait_for_start()
         except BaseException:
             self.close()
             raise
         return self
+
+    def _wait_for_start(self) -> None:
+        self.wait_until_ready(self._start_timeout_s)
+        self._last_primary, self._fault_count = self.nodes[0], 0
+        self._initial_sentinel_files = self._read_sentinel_files()
+
+    def _read_sentinel_files(self) -> list[bytes]:
+        """Return the sentinels' configuration, which they rewrite whenever it changes."""
+        return [(each.directory / "sentinel.conf").read_bytes() for each in self.sentinels]
 
     def _add_server(self, directory: Path, port: int, primary_port: int) -> None:
         directory.mkdir()
@@ -218,6 +228,7 @@ class LocalSentinel:
         self._launch(node, self.sentinels)
 
     def _launch(self, node: SentinelNode, group: list[SentinelNode]) -> None:
+        self._initial_files |= {path: path.read_bytes() for path in node.directory.iterdir()}
         node.start()
         self._exit_stack.callback(node.kill)
         group.append(node)
@@ -276,6 +287,7 @@ class LocalSentinel:
     def _prepare_fault_target(self, node: SentinelNode | None) -> SentinelNode:
         """Return the node for a new fault, and record the primary for `wait_for_failover()`."""
         node = node or self.primary
+        self._fault_count += 1
         if self._is_primary(node):
             self._last_primary = node
         return node
@@ -306,18 +318,44 @@ class LocalSentinel:
 
     def restart(self, node: SentinelNode) -> None:
         """Restart a server or sentinel, killing it first if it is running."""
+        self._fault_count += 1
         node.kill()
         node.start()
 
-    def reset(self) -> None:
-        """Resume or restart all servers as needed, and delete all data. Roles don't change."""
+    def heal(self) -> None:
+        """Resume or restart all servers as needed, without waiting for them to recover."""
         for node in (*self.nodes, *self.sentinels):
             if node.is_paused:
                 self.resume(node)
             if not node.is_running:
-                node.start()
-        self.wait_until_ready(self._start_timeout_s)
-        self.primary.call("FLUSHALL")
+                self.restart(node)
+
+    def count_changes(self) -> Changes:
+        """Summarize what has happened to the servers so far. Internal to this package."""
+        own_changes = self._fault_count, self._read_sentinel_files()
+        return count_changes([node.port for node in self.nodes], self._password, own_changes)
+
+    def reset(self) -> None:
+        """Restore the initial state: no data, all servers running, original roles and settings.
+
+        If clients have done more than read and write data, all servers are restarted.
+        """
+        processes = (*self.nodes, *self.sentinels)
+        if (
+            not self._fault_count
+            and all(each.is_running for each in processes)
+            and self._read_sentinel_files() == self._initial_sentinel_files
+            and reset_with_commands([node.port for node in self.nodes], self._password)
+        ):
+            return
+        for each in processes:
+            each.kill()
+            delete_data(each.directory)
+        for path, content in self._initial_files.items():
+            path.write_bytes(content)
+        for each in processes:
+            each.start()
+        self._wait_for_start()
 
     # ---- waiting ---------------------------------------------------------------------------------
 

@@ -9,7 +9,6 @@ request. The first call to `slow` starts a relay and diverts the open connection
 
 import atexit
 import contextlib
-import gc
 import os
 import re
 import shutil
@@ -25,8 +24,10 @@ from ...node.platforms import reservations
 from ...slots.hashing import key_slot
 from ..common.skipped_time import skip_time
 from ..common.urls import format_url
+from .background_gc import gc_disabled
 from .directories import LOG_FILE, MARKER_FILE, ClusterDirectory, node_directories
-from .errors import LocalServerError, NodeDownError, NodeStartError
+from .durations import clock_step_ms
+from .errors import LocalServerError, NodeDownError, NodeStartError, reject_gevent
 from .faults import Fault
 from .off_loop import run_in_worker_thread
 from .ports import HOST, ReservedPort, reserve_port
@@ -41,12 +42,11 @@ if TYPE_CHECKING:
     from .links import LinkDelay
     from .node_server import EmbeddableServer
     from .relay import Relay
+    from .resetting import Changes
     from .threads import NodeThread
 
 #: Directives that `options` cannot set, and what to use instead.
 _FORBIDDEN_OPTION_HINTS: Final = {"port": "port=", "dir": "directory="}
-#: Keeps the server's clock within 64 bits, even in microseconds.
-_MAX_CLOCK_ADVANCE_S: Final = 1000 * 365 * 86_400
 #: A server's address, which is easy to pass as `directory` by mistake. Path turns `//` into `/`.
 _ADDRESS_PATTERN: Final = r"(rediss?|valkeys?|unix):[/\\].*|(localhost|[\d.]*):\d+"
 
@@ -107,7 +107,7 @@ class Server:
         self._creator_pid = os.getpid()
         # These outlast a restart, because they belong to the machine and its network.
         self._clock_offset_ms = 0
-        self._refuses_clients = False
+        self._refuses_clients = self._has_full_disk = False
         self._link_delay: LinkDelay | None = None
         self._relay: Relay | None = None
 
@@ -162,7 +162,8 @@ class Server:
         return self
 
     def _launch(self) -> None:
-        with _gc_disabled():
+        reject_gevent()
+        with gc_disabled():
             from .shape import server_directives, with_absolute_extension_paths
             from .threads import NodeThread
 
@@ -175,6 +176,7 @@ class Server:
             self._node_thread = node = NodeThread(
                 "the server", options, on_prepared=self._apply_clock_and_faults
             )
+            node.disk.set_full(is_full=self._has_full_disk)
             node.wait_until_listening()
         if not node.wait_until_loaded():
             reason = self.log().rstrip().rpartition("\n")[2].partition(" # ")[2]
@@ -182,7 +184,7 @@ class Server:
 
     def _apply_clock_and_faults(self, server: "EmbeddableServer") -> None:
         """Apply the clock and the network faults to a node. This runs in the node's thread."""
-        server.machine.clock.advanced_by_ms = self._clock_offset_ms
+        server.set_clock_offset(self._clock_offset_ms)
         server.set_refusing_clients(self._refuses_clients)
         if self._relay is not None:
             server.route_clients_via_relay(self._relay.relay_connected_sockets)
@@ -194,6 +196,7 @@ class Server:
         script is interrupted after one second.
         """
         atexit.unregister(self.close)
+        self.free_disk()
         node, self._node_thread, self._browser_url = self._node_thread, None, None
         if node is not None and self._creator_pid != os.getpid():
             # In a forked child, the server thread doesn't exist and the files belong to the parent.
@@ -360,6 +363,7 @@ class Server:
     def heal(self) -> None:
         """Remove all injected faults, resuming or restarting the server if necessary."""
         self.clear_injected_errors()
+        self.free_disk()
         self._set_link_delay(None)
         self._set_refusing_clients(False)
         self.resume()
@@ -413,6 +417,12 @@ class Server:
             node.kill()
         return Fault(self, self._restart_if_down)
 
+    def stop(self) -> Fault[Self]:
+        """Shut the server down (SIGTERM), until the end of the `with` block or `restart()`."""
+        if self.is_running:
+            self._require_started().shut_down()
+        return Fault(self, self._restart_if_down)
+
     def _restart_if_down(self) -> None:
         """Restart the server, unless it has been restarted or closed in the meantime."""
         if self._node_thread is not None and not self.is_running:
@@ -425,6 +435,25 @@ class Server:
         """
         self.kill()
         self._launch()
+
+    def fill_disk(self) -> Fault[Self]:
+        """Simulate a full disk, until the end of the `with` block or `free_disk()`.
+
+        Once an AOF write or a snapshot has failed, the server rejects write commands with MISCONF.
+        """
+        fault = Fault(self, partial(self._set_disk_full, self._has_full_disk))
+        self._require_started()
+        self._set_disk_full(True)
+        return fault
+
+    def free_disk(self) -> None:
+        """Undo `fill_disk()`."""
+        self._set_disk_full(False)
+
+    def _set_disk_full(self, is_full: bool) -> None:
+        if self._node_thread is not None:
+            self._has_full_disk = is_full
+            self._node_thread.disk.set_full(is_full=is_full)
 
     def inject_error(
         self,
@@ -488,16 +517,17 @@ class Server:
         `clustrio.Cache` values expire, blocked clients time out, and idle times and TIME increase.
         The clock then keeps running from the new time. Your program's own clock is not affected.
         """
-        seconds = _parse_duration_seconds(duration)
-        if not 0 <= seconds <= _MAX_CLOCK_ADVANCE_S:
-            raise LocalServerError(
-                f"the clock can only move forward, by at most 1000 years; got {duration!r}"
-            )
-        # Add 1 ms, because a key still exists during the last millisecond of its TTL.
-        milliseconds = round(seconds * 1000) + 1
-        self._require_responsive().run_in_thread(lambda server: server.advance_clock(milliseconds))
-        self._clock_offset_ms += milliseconds
-        skip_time(seconds)
+        step_ms = clock_step_ms(duration)
+        self._require_responsive().move_clock(self._clock_offset_ms + step_ms)
+        self._clock_offset_ms += step_ms
+        skip_time(step_ms / 1000)
+
+    def count_changes(self) -> "Changes":
+        """Summarize what has happened to the server so far. Internal to this package."""
+        from .resetting import count_changes
+
+        own_changes = self._node_thread, self._clock_offset_ms
+        return count_changes([self.port], self._options.get("requirepass"), own_changes)
 
     def reset(self) -> None:
         """Restore the server's initial state, keeping its port and disconnecting all clients.
@@ -508,6 +538,7 @@ class Server:
         node = self._require_started()
         if self._directory is not None:
             raise LocalServerError(f"reset() would delete the data in {self.directory}")
+        self.free_disk()
         # A paused node is restarted, or it could execute waiting requests after being cleared.
         is_cleared = node.thread.is_alive() and not node.is_paused and node.reset_to_initial_state()
         if not is_cleared:
@@ -545,24 +576,6 @@ def _validate_directory(directory: object) -> Path:
     return Path(directory)
 
 
-def _parse_duration_seconds(time: object) -> float:
-    """Convert the argument of `advance_clock` to seconds."""
-    if isinstance(time, timedelta):
-        return time.total_seconds()
-    if isinstance(time, int | float):
-        return time
-    if not isinstance(time, str):
-        raise LocalServerError(
-            f'{time!r} is not a duration: pass seconds, a timedelta or a string such as "1h30m"'
-        )
-    from ...node.sources.durations import duration_to_ms
-
-    try:
-        return duration_to_ms(time) / 1000
-    except ValueError as failure:
-        raise LocalServerError(str(failure)) from None
-
-
 @contextlib.contextmanager
 def _lock_directory(directory: Path) -> Iterator[None]:
     """Lock a directory, because two servers sharing it would corrupt each other's files."""
@@ -578,15 +591,3 @@ def _lock_directory(directory: Path) -> Iterator[None]:
                 f"another server uses {directory}: close it first, or choose another directory"
             ) from None
         yield
-
-
-@contextlib.contextmanager
-def _gc_disabled() -> Iterator[None]:
-    """Pause garbage collection, which only slows down startup: there is no garbage to find."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()

@@ -113,6 +113,7 @@ class NodeThread:
                     is_fresh=launch is not None and launch.is_first_start,
                     reports=launch.event_report_address if launch else "",
                 )
+                self._server.set_clock_offset(launch.clock_offset_ms if launch else 0)
                 for callback in (self._before_data_load_callback, *startup_callbacks):
                     callback(self._server)
             except BaseException:
@@ -236,6 +237,13 @@ class NodeThread:
         finally:
             self.stop_and_join(graceful=True)
 
+    def move_clock(self, offset_ms: int) -> None:
+        """Set how far the node's clock is ahead. A paused node does so when it resumes."""
+        if self.is_paused:
+            self.schedule_in_thread(lambda: self._server.move_clock(offset_ms))
+        else:
+            self.run_in_thread(lambda server: server.move_clock(offset_ms))
+
     def set_scripted_reply(self, rule: ScriptedReply | None) -> None:
         """Add a scripted reply, or remove all if `rule` is None."""
         if rule is None:
@@ -274,7 +282,7 @@ class ThreadEngine:
         return os.getpid()
 
     def kill(self, index: int) -> None:
-        self._nodes.pop(index).stop_and_join(graceful=False)
+        self._nodes.pop(index).kill()
 
     def stop(self, index: int) -> None:
         self._nodes.pop(index).stop_and_join(graceful=True)
@@ -293,6 +301,9 @@ class ThreadEngine:
 
     def discard_scripted_reply(self, index: int, rule: ScriptedReply) -> None:
         self._nodes[index].change_scripted_replies(lambda scripts: scripts.discard(rule))
+
+    def move_clock(self, index: int, offset_ms: int) -> None:
+        self._nodes[index].move_clock(offset_ms)
 
     def close(self) -> None:
         """Stop all nodes without saving, because their data is not needed."""

@@ -1,8 +1,7 @@
 """Factories for session-scoped cluster fixtures and per-test client fixtures.
 
-A cluster is started once per session, or once per worker with pytest-xdist. Before each test, it is
-reset to its initial state: no data, all nodes running, no network faults, and the original roles
-and slots.
+A cluster is started once per session, or once per worker with pytest-xdist. Before each test,
+`isolation.py` restores its initial state.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -10,15 +9,16 @@ from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
+from .isolation import Isolation
 from .settings import (
     TEST_CLUSTER_STASH_KEY,
+    TIMELINES_KEY,
     FactoryArguments,
     get_bool_setting,
     get_int_setting,
     get_setting,
     new_cluster,
 )
-from .stash import ALREADY_RESET_CLUSTERS_KEY, CLUSTERS_KEY, TIMELINES_KEY
 
 if TYPE_CHECKING:
     from redis.asyncio.cluster import RedisCluster as AsyncioRedisCluster
@@ -45,15 +45,9 @@ class ClusterLike(Protocol):
 
 def _cluster_of(request: pytest.FixtureRequest, process_fixture: str) -> ClusterLike:
     """Return a client fixture's cluster, and record it for the test's failure report."""
-    cluster: ClusterLike = request.getfixturevalue(process_fixture)
+    cluster: ClusterLike = Isolation.of(request).prepare(request, process_fixture)
     request.node.stash[TEST_CLUSTER_STASH_KEY] = cluster
     return cluster
-
-
-def _reset_unless_already_reset(request: pytest.FixtureRequest, cluster: ClusterLike) -> None:
-    """Reset a cluster, unless `plugin.py` has already done so for this test."""
-    if not any(each is cluster for each in request.node.stash.get(ALREADY_RESET_CLUSTERS_KEY, ())):
-        cluster.reset()
 
 
 def redis_cluster_proc(
@@ -85,10 +79,8 @@ def redis_cluster_proc(
         with new_cluster(request.config, arguments) as cluster, Timeline(cluster) as timeline:
             timelines = request.config.stash.setdefault(TIMELINES_KEY, [])
             timelines.append(timeline)
-            clusters = request.config.stash.setdefault(CLUSTERS_KEY, {})
-            clusters[str(request.fixturename)] = cluster
+            Isolation.of(request).manage(request)
             yield cluster
-            del clusters[str(request.fixturename)]
             timelines.remove(timeline)
 
     return cluster_fixture
@@ -130,7 +122,6 @@ def redis_cluster(
     def client_fixture(request: pytest.FixtureRequest) -> Iterator["RedisCluster"]:
         """A redis-py client for an empty cluster with all nodes running."""
         cluster = _cluster_of(request, process_fixture)
-        _reset_unless_already_reset(request, cluster)
         decode_responses = get_bool_setting(request.config, "decode") if decode is None else decode
         client = cluster.client(decode_responses=decode_responses)
         yield client
@@ -148,7 +139,6 @@ def redis_cluster_url(
     def url_fixture(request: pytest.FixtureRequest) -> str:
         """The URL of a node in an empty cluster, for use with any client or language."""
         cluster = _cluster_of(request, process_fixture)
-        _reset_unless_already_reset(request, cluster)
         return cluster.url
 
     return url_fixture
@@ -170,10 +160,7 @@ def async_redis_cluster(
         request: pytest.FixtureRequest,
     ) -> AsyncIterator["AsyncioRedisCluster"]:
         """An asyncio redis-py client for an empty cluster with all nodes running."""
-        from ..local.off_loop import run_in_worker_thread
-
         cluster = _cluster_of(request, process_fixture)
-        await run_in_worker_thread(lambda: _reset_unless_already_reset(request, cluster))
         decode_responses = get_bool_setting(request.config, "decode") if decode is None else decode
         async with cluster.async_client(decode_responses=decode_responses) as client:
             yield client
@@ -195,10 +182,7 @@ def trio_redis_cluster(
 
     async def client_fixture(request: pytest.FixtureRequest) -> AsyncIterator["TrioClient"]:
         """A minimal trio client for an empty cluster with all nodes running."""
-        from ..local.off_loop import run_in_worker_thread
-
         cluster = _cluster_of(request, process_fixture)
-        await run_in_worker_thread(lambda: _reset_unless_already_reset(request, cluster))
         async with cluster.trio_client() as client:
             yield client
 

@@ -1,7 +1,7 @@
 """The plugin's entry point, which registers the settings and the default fixtures.
 
-Loading the plugin only imports pytest and attrs. The server code is imported, and a cluster
-started, when a test first requests one. Fixture names must not clash with those of pytest-redis.
+Loading the plugin only imports pytest. The server code is imported, and a cluster started,
+when a test first requests one. Fixture names must not clash with those of pytest-redis.
 """
 
 import sys
@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from . import factories, sentinels, session_server, standalone
+from .isolation import ISOLATION_KEY, Isolation
 from .lost_replies import options as lost_replies
 from .rewriting import NoRewriteFinder
-from .settings import TEST_CLUSTER_STASH_KEY, TEST_START_TIME_STASH_KEY, add_settings
-from .stash import ALREADY_RESET_CLUSTERS_KEY, CLUSTERS_KEY, TIMELINES_KEY
+from .settings import TEST_CLUSTER_STASH_KEY, TIMELINES_KEY, add_settings
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
@@ -49,6 +49,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.stash[ISOLATION_KEY] = Isolation()
+    config.pluginmanager.register(config.stash[ISOLATION_KEY])
     lost_replies.add_marker(config)
     if lost_replies.is_enabled(config):
         from .lost_replies.runner import FaultRunner
@@ -81,33 +83,6 @@ def register_async_fixtures(config: pytest.Config) -> None:
     for name, fixture in made.items():
         setattr(fixtures, name, fixture)
     config.pluginmanager.register(fixtures, fixtures.__name__)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Reset the clusters that a test requests, and record the test's start time."""
-    for name, cluster in item.config.stash.get(CLUSTERS_KEY, {}).items():
-        if isinstance(item, pytest.Function) and _should_reset_cluster(item, name):
-            cluster.reset()
-            item.stash.setdefault(ALREADY_RESET_CLUSTERS_KEY, []).append(cluster)
-    # Imported lazily, because loading the plugin must not load any part of a node.
-    from ...node.platforms.clocks import monotonic
-
-    item.stash[TEST_START_TIME_STASH_KEY] = monotonic()
-
-
-def _should_reset_cluster(item: pytest.Function, name: str) -> bool:
-    """Return whether to reset a cluster before a test.
-
-    The test must request the cluster, and must not use a wider-scoped fixture that may have stored
-    data in it.
-    """
-    definitions = item._fixtureinfo.name2fixturedefs.values()
-    return name in item.fixturenames and not any(
-        name in definition.argnames and definition.scope != "function"
-        for each in definitions
-        for definition in each
-    )
 
 
 @pytest.hookimpl(wrapper=True)

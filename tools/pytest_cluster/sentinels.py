@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from .isolation import Isolation
 from .settings import get_bool_setting
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ def redis_sentinel_proc(
     """
 
     @pytest.fixture(scope="session")
-    def servers_fixture() -> Iterator["LocalSentinel"]:
+    def servers_fixture(request: pytest.FixtureRequest) -> Iterator["LocalSentinel"]:
         """A running clustrio.LocalSentinel, shared by the whole test session."""
         from ..local.sentinel import LocalSentinel
         from ..local.server_process import CLUSTRIO_SERVER_COMMAND
@@ -42,6 +43,7 @@ def redis_sentinel_proc(
             server=executable or CLUSTRIO_SERVER_COMMAND,
             options=options,
         ) as servers:
+            Isolation.of(request).manage(request)
             yield servers
 
     return servers_fixture
@@ -55,8 +57,7 @@ def redis_sentinel(
     @pytest.fixture
     def client_fixture(request: pytest.FixtureRequest) -> Iterator["Redis"]:
         """A redis-py client for an empty primary, which follows failovers via the sentinels."""
-        servers: LocalSentinel = request.getfixturevalue(process_fixture)
-        servers.reset()
+        servers: LocalSentinel = Isolation.of(request).prepare(request, process_fixture)
         decode_responses = get_bool_setting(request.config, "decode") if decode is None else decode
         client = servers.client(decode_responses=decode_responses)
         yield client

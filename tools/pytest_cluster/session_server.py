@@ -36,7 +36,10 @@ def start_if_requested(config: pytest.Config) -> None:
     from ..local.errors import LocalServerError, PortInUseError
     from ..local.suite_server import RUN_URL_ENV_VAR, port_in_use_message, suite_server
 
-    if RUN_URL_ENV_VAR in os.environ:
+    if "PYTEST_XDIST_WORKER" in os.environ and lost_replies.is_enabled(config):
+        # A worker can only lose the replies of a server in its own process.
+        port = 0
+    elif RUN_URL_ENV_VAR in os.environ:
         # The parent process has started the server.
         return
     stack = contextlib.ExitStack()

@@ -5,15 +5,15 @@ Factory arguments override the command line, which overrides the ini file. The o
 """
 
 import shlex
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import pytest
-from attrs import frozen
 
 from .lost_replies import options as lost_replies
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
+    from .timeline import Timeline
 
 _SETTING_NAME_PREFIX: Final = "redis_cluster_"
 #: Name, default and help text.
@@ -32,8 +32,9 @@ SETTING_DEFINITIONS: Final = (
     ("host", "127.0.0.1", "host of a cluster that is already running (redis_cluster_noproc)"),
     ("noproc_port", "6379", "port of any node of that cluster (redis_cluster_noproc)"),
 )
-#: The start time of a test, and the cluster that its fixtures use.
-TEST_START_TIME_STASH_KEY: Final = pytest.StashKey[float]()
+#: The timelines of this session's clusters.
+TIMELINES_KEY: Final = pytest.StashKey[list["Timeline"]]()
+#: The cluster that a test's client fixtures use.
 TEST_CLUSTER_STASH_KEY: Final = pytest.StashKey[object]()
 _BOOLEAN_VALUES: Final = {
     "yes": True,
@@ -54,8 +55,7 @@ def add_settings(parser: pytest.Parser) -> None:
         parser.addini(_SETTING_NAME_PREFIX + name, text, default=default)
 
 
-@frozen
-class FactoryArguments:
+class FactoryArguments(NamedTuple):
     """The arguments of a fixture factory. None falls back to the corresponding setting."""
 
     primaries: int | None = None

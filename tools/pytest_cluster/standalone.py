@@ -28,7 +28,6 @@ def redis_server_proc() -> Iterator["Server"]:
 @pytest.fixture
 def redis_server(redis_server_proc: "Server") -> "Server":
     """A freshly reset clustrio.Server, with `.url`, `.client()` and `.advance_clock(seconds)`."""
-    redis_server_proc.reset()
     return redis_server_proc
 
 

@@ -20,7 +20,6 @@ from ..local.shape import slot_ranges
 from ..observe.event_log import EventLog, NewNode
 from ..observe.reports import EventReport, ReportSocket
 from ..observe.sentences import describe_event
-from .settings import TEST_START_TIME_STASH_KEY
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
@@ -100,16 +99,15 @@ class Timeline:
         return (
             f"Redis cluster, seed {seed} (repeat with --redis-cluster-seed {seed})",
             self.format_events(
-                item.stash[TEST_START_TIME_STASH_KEY],
                 f"your test failed here: {statement}  ({reason})",
                 failed_s,
             ),
         )
 
-    def format_events(self, since_s: float, failure: str, failed_s: float) -> str:
-        """Format the events from the start of a test at `since_s` up to its `failure`."""
+    def format_events(self, failure: str, failed_s: float) -> str:
+        """Format the events from the last reset up to the `failure` of a test."""
         time.sleep(_EVENT_ARRIVAL_WAIT_S)
-        started_s = max(since_s, self.cluster.reset_at_s)
+        started_s = self.cluster.reset_at_s
         known = [*self.cluster.history, *self._gossip_events(), (failed_s, failure)]
         entries = sorted(entry for entry in known if entry[0] >= started_s)
         lines = [f"{moment_s - started_s:+7.2f} s  {text}" for moment_s, text in entries]

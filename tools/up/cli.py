@@ -42,6 +42,7 @@ _CLUSTER_ONLY_OPTIONS: Final = (
     "primaries",
     "replicas",
     "durable",
+    "network_faults",
     "join",
     "server",
     "node_timeout",
@@ -87,6 +88,12 @@ def make_parser() -> argparse.ArgumentParser:
     )
     add("--server", metavar="COMMAND", help="run this server, such as redis-server, for every node")
     add("--mix", action="store_true", help="use --server for every other node only")
+    add(
+        "--network-faults",
+        action="store_true",
+        help="relay client connections, which is slower, but lets you use disconnect, partition "
+        "and slow",
+    )
     add(
         "--node-timeout",
         type=int,
@@ -183,7 +190,7 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
                 node_timeout_ms=options.node_timeout,
                 options={"cluster-fast-failover": "auto", **_directives_from_options(options)},
                 _internal=InternalOptions(
-                    clients_bypass_relay=True,
+                    clients_bypass_relay=not options.network_faults,
                     reports_gossip_events=True,
                     default_node_timeout_ms=options.default_node_timeout,
                     on_startup_poll=progress.update_node,

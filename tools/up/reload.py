@@ -77,7 +77,7 @@ def _restart_all_nodes(cluster: RemoteCluster) -> int:
         print(f"restarting node {index + 1} ({step} of {len(ports)})", file=sys.stderr, flush=True)
         _fail_over_before_restart(cluster, ports, index)
         if _wait_until_healthy(cluster, ports)[index].is_replica:
-            cluster.restart(index + 1)
+            cluster.node_action("restart", index + 1)
         else:
             _save_and_restart(cluster, ports, index)
     _wait_until_healthy(cluster, ports)
@@ -93,7 +93,7 @@ def _save_and_restart(cluster: RemoteCluster, ports: Sequence[int], index: int) 
         node.call("CLIENT", "PAUSE", _WRITE_PAUSE_MS, "WRITE")
         try:
             persistent_key_count = _save_and_count_keys(node, index + 1)
-            cluster.restart(index + 1)
+            cluster.node_action("restart", index + 1)
         except BaseException:
             # If the node has already exited, there is no pause to undo.
             with suppress(OSError):
@@ -136,7 +136,7 @@ def _fail_over_before_restart(cluster: RemoteCluster, ports: Sequence[int], inde
         replicas = [n for n, line in enumerate(lines, 1) if line.primary_id == lines[index].node_id]
         if replicas and time.monotonic() >= next_failover_at_s:
             next_failover_at_s = time.monotonic() + _FAILOVER_RETRY_INTERVAL_S
-            cluster.failover(replicas[0])
+            cluster.node_action("failover", replicas[0])
         return f"node {replicas[0]} is still a replica" if replicas else ""
 
     wait_until(f"a replica takes over from node {index + 1}", missing, timeout_s=_WAIT_TIMEOUT_S)

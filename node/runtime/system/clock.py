@@ -25,11 +25,21 @@ def unix_time_us() -> int:
 class SystemClock(Clock):
     """A clock that can read the system time within a pass."""
 
-    __slots__ = ()
+    __slots__ = ("_timers_advanced_by_ms",)
 
     def __init__(self) -> None:
         super().__init__(int(clocks.unix_time() * 1000), int(clocks.monotonic() * 1000))
         self.is_system_clock = True
+        self._timers_advanced_by_ms = 0
+
+    def move_for_test(self, milliseconds: int, *, moves_timers: bool) -> None:
+        """Move `now_ms`. With `moves_timers`, also move `unfrozen_now_ms`, but only forward."""
+        self.advanced_by_ms += milliseconds
+        if moves_timers:
+            self._timers_advanced_by_ms += milliseconds
+        else:
+            self.test_time_shift_ms += milliseconds
+        update_clock(self)
 
     def unix_time_us(self) -> int:
         """Return the current Unix time in microseconds."""
@@ -68,7 +78,7 @@ class EmbeddedClock(SystemClock):
         """Read both `now_ms` and `unfrozen_now_ms`."""
         self.now_ms = self.unix_time_us() // 1000
         self.test_time_shift_ms = (
-            self.now_ms - self.advanced_by_ms - self._unmocked_unix_time_us() // 1000
+            self.now_ms - self._timers_advanced_by_ms - self._unmocked_unix_time_us() // 1000
         )
 
 

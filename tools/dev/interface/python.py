@@ -34,6 +34,7 @@ RETURNED_CLASSES: Final = (
 CLASSES_WITH_PRIVATE_INIT: Final = frozenset(
     {"Budget", "Call", "Fault", "FlaskCache", "Key", "PortInUseError"}
 )
+_CLUSTER_PARTS_PREFIX: Final = "clustrio.tools.local.cluster_"
 _FACTORIES_MODULE: Final = "clustrio.tools.pytest_cluster.factories"
 _PUBLIC_SPECIAL_METHODS: Final = frozenset(
     {"__aenter__", "__bool__", "__call__", "__enter__", "__init_subclass__", "__iter__"}
@@ -80,13 +81,20 @@ def _class_entries(kind: str, name: str, cls: type, *, has_public_init: bool) ->
     yield Entry(kind, name, "", f"extends {', '.join(bases)}" if bases else "", status)
     if status is not Status.STABLE:
         return
-    if has_public_init and inspect.isfunction(init := vars(cls).get("__init__")):
+    # Users only know `LocalCluster`, not the classes that implement its parts.
+    parts = [
+        each
+        for each in cls.__mro__[::-1]
+        if each is cls or each.__module__.startswith(_CLUSTER_PARTS_PREFIX)
+    ]
+    members = {member: value for each in parts for member, value in vars(each).items()}
+    if has_public_init and inspect.isfunction(init := members.get("__init__")):
         docs = dict(_PARAMETER_DOC_PATTERN.findall(inspect.cleandoc(init.__doc__ or "")))
         experimental = {each for each in docs if status_of(docs[each]) is Status.EXPERIMENTAL}
         yield Entry(kind, name, "__init__", _signature(init, without=frozenset(experimental)))
         for parameter in experimental:
             yield Entry(kind, f"{name}({parameter}=...)", status=Status.EXPERIMENTAL)
-    for member, value in vars(cls).items():
+    for member, value in members.items():
         value = getattr(value, "__func__", value)
         is_property = isinstance(value, property | cached_property)
         if (is_property or inspect.isfunction(value)) and (
@@ -96,11 +104,11 @@ def _class_entries(kind: str, name: str, cls: type, *, has_public_init: bool) ->
             yield Entry(kind, name, member, detail, status_of(value.__doc__))
     if issubclass(cls, Exception) and "__init__" not in vars(cls):
         return  # It has no attributes, and reading the source is slow.
-    source = inspect.getsource(cls)
+    source = "".join(map(inspect.getsource, parts))
     comments = {member: text for text, member in _COMMENTED_ATTRIBUTE_PATTERN.findall(source)}
-    (definition,) = ast.parse(source).body
     fields = [
         ast.unparse(statement.target)
+        for definition in ast.parse(source).body
         for statement in ast.iter_child_nodes(definition)
         if isinstance(statement, ast.AnnAssign)
     ]

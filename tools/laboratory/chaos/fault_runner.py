@@ -13,11 +13,12 @@ from functools import partial
 from typing import Final, TypeVar
 
 from ...common.wire import CallError
-from ...local.cluster import CLIENTS_PARTITION_SIDE, LocalCluster
+from ...local.cluster import LocalCluster
+from ...local.cluster_faults import CLIENTS_PARTITION_SIDE
 from ...local.errors import LocalServerError
 from ...local.links import EndpointPair
 from ...local.node import Node
-from ...local.shape import slot_ranges
+from ...local.shape import middle_slots
 from .history import FaultSpan
 from .plan import FAULT_DEFAULTS, FaultPlan, Plan
 from .recorder import HistoryRecorder
@@ -35,9 +36,7 @@ class LiveRoles:
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
-        self._middle_slot_by_shard = [
-            slots[len(slots) // 2] for slots in slot_ranges(cluster.primaries)
-        ]
+        self._middle_slot_by_shard = middle_slots(cluster.primaries)
         self._last_known_primaries = list(range(cluster.primaries))
 
     def primary_of_shard(self, shard: int) -> int:
@@ -114,6 +113,7 @@ class FaultRunner:
             "kill": partial(self._stop_nodes, nodes, self._cluster.kill),
             "stop": partial(self._stop_nodes, nodes, self._cluster.stop),
             "pause": partial(self._pause, nodes),
+            "disconnect": partial(self._disconnect, nodes),
             "isolate": partial(self._isolate, nodes, settings),
             "partition": partial(
                 self._partition, nodes, peers, one_way=bool(settings.get("one_way"))
@@ -146,6 +146,7 @@ class FaultRunner:
         undo: Undo,
     ) -> None:
         cuts_clients = bool(fault.settings.get("clients")) or CLIENTS_PSEUDO_NODE_INDEX in peers
+        cuts_clients |= fault.kind == "disconnect"
         end_ms = self._recorder.now_ms()
         undo()
         self._recorder.history.faults.append(
@@ -206,6 +207,17 @@ class FaultRunner:
             CLIENTS_PARTITION_SIDE if node == CLIENTS_PSEUDO_NODE_INDEX else self._node(node)
             for node in nodes
         ]
+
+    def _disconnect(self, nodes: list[int]) -> Undo:
+        release = self._active_faults.register_fault("disconnected", nodes)
+        for node in map(self._node, nodes):
+            self._cluster.disconnect(node)
+
+        def reconnect() -> None:
+            for index in release():
+                self._cluster.relay.set_node_down(index, is_on=False)
+
+        return reconnect
 
     def _isolate(self, nodes: list[int], settings: dict[str, float | str | bool]) -> Undo:
         clients = [CLIENTS_PSEUDO_NODE_INDEX] if settings["clients"] else []

@@ -11,8 +11,9 @@ from typing import Final, TypeVar
 
 from attrs import Factory, evolve, frozen
 
+from ...local.fault_kinds import PLANS, FaultSetting, faults_of
+
 T = TypeVar("T")
-FaultSetting = float | str | bool
 
 WORKLOAD_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "register": "SET and GET of single values",
@@ -23,32 +24,10 @@ WORKLOAD_DESCRIPTIONS: Final[Mapping[str, str]] = {
 }
 
 #: The parameters of each kind of fault, with their defaults.
-FAULT_DEFAULTS: Final[Mapping[str, Mapping[str, FaultSetting]]] = {
-    "kill": {},
-    "stop": {},
-    "pause": {},
-    "isolate": {"clients": False, "rejects": False, "one_way": False},
-    "partition": {"one_way": False},
-    "ring": {},
-    "slow": {"latency_ms": 0.0, "jitter_ms": 0.0, "loss": 0.0},
-    "fill_disk": {},
-    "migrate": {"slots": 10.0},
-    "failover": {"option": ""},
-}
-FAULT_DESCRIPTIONS: Final[Mapping[str, str]] = {
-    "kill": "SIGKILL, then restart after for_s",
-    "stop": "SIGTERM, then restart after for_s",
-    "pause": "SIGSTOP, then SIGCONT after for_s",
-    "isolate": (
-        "partition the targets from all other nodes (clients: also from clients; rejects: refuse "
-        "connections like a firewall; one_way: only reject incoming packets)"
-    ),
-    "partition": "cut the links between 'targets' and 'peers' (one_way: only outgoing traffic)",
-    "ring": "each primary can reach a different majority",
-    "slow": "add latency_ms, jitter_ms and loss to the targets' links",
-    "fill_disk": "fill the targets' disks",
-    "migrate": "migrate slots and their keys to another primary",
-    "failover": "manual failover to a replica (option: FORCE, TAKEOVER)",
+FAULT_DEFAULTS: Final = {name: kind.settings for name, kind in faults_of(PLANS).items()}
+FAULT_DESCRIPTIONS: Final = {
+    name: kind.summary + (f" ({', '.join(kind.settings)})" if kind.settings else "")
+    for name, kind in faults_of(PLANS).items()
 }
 #: Faults that need a second side, and the hint for a plan that omits it.
 MISSING_OTHER_SIDE_HINTS: Final[Mapping[str, str]] = {

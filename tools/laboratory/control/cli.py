@@ -1,96 +1,168 @@
 """`clustrio kill`, `pause`, `isolate` and other commands that control a `clustrio up` cluster.
 
+Each fault calls the method of `LocalCluster.attach()` that has its name.
+
 Exit codes: 0 on success, 1 on failure, and 2 for a usage error.
 """
 
 import argparse
 import json
+import re
 import sys
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from ...common.argument_parsing import Parser, program_command
 from ...common.interrupts import iterate_interruptibly
+from ...common.wire import CallError
 from ...local.errors import LocalServerError
+from ...local.fault_kinds import FAULT_KINDS, FaultKind
 from ...local.remote import RemoteCluster
-from .requests import DEFAULT_FREEZE_MS, NODE_ACTIONS
 
-#: Further actions besides `NODE_ACTIONS`.
-CLUSTER_ACTION_DESCRIPTIONS: Final[Mapping[str, str]] = {
-    "inject-error": "make a node answer the next requests for a key with a redirect or an error",
-    "events": "print cluster events as JSON lines (experimental)",
+if TYPE_CHECKING:
+    from ...local.attached import AttachedCluster
+
+_KINDS: Final = {
+    **FAULT_KINDS,
+    "heal": FaultKind("remove all injected faults from a node, or from the whole cluster"),
+    "events": FaultKind("print cluster events as JSON lines (experimental)", settings={"after": 0}),
 }
-_PAST_TENSES: Final = {name: f"{name.removesuffix('e')}ed" for name in NODE_ACTIONS}
+#: The positional arguments of the commands that don't just take a node.
+_POSITIONALS: Final = {
+    "partition": ("a", "b"),
+    "inject_error": ("key", "reply"),
+    "lose_reply": (),
+    "advance_clock": ("duration",),
+    "events": (),
+}
+_NODE_IS_OPTIONAL: Final = ("disconnect", "heal")
+_CAN_WAIT_FOR_FAILOVER: Final = ("kill", "stop", "pause", "isolate", "disconnect")
+_CAN_WAIT_FOR_OK: Final = ("heal", "restart")
+_ARGUMENT_HELP: Final = {
+    "node": "its number, HOST:PORT, ID, primary:N or replica:N; see 'clustrio status'",
+    "a": "nodes or 'clients', separated by commas",
+    "b": "the other group",
+    "key": "only affect requests for this key",
+    "reply": "TRYAGAIN, CLUSTERDOWN, LOADING, or a complete error message",
+    "duration": "seconds, or a duration such as 1h30m",
+    "ms": "length of each freeze, which delays replies by up to this time; a freeze longer than "
+    "the node timeout counts as a failure (default: %(default)s)",
+    "clients": "also cut the node off from clients",
+    "rejects": "refuse connections like a firewall, instead of dropping packets",
+    "one_way": "only block one direction: from A to B, or with --rejects, to the node",
+    "latency_ms": "the delay in each direction",
+    "jitter_ms": "the upper bound of an additional random delay",
+    "loss": "the probability of packet loss, from 0 to 1",
+    "command": "only affect requests for this command",
+    "times": "the number of requests (default: %(default)s)",
+    "after": "only print the events after this event number",
+}
+#: What a command prints. `node` is a node's number and address.
+_RESULTS: Final = {
+    "kill": "killed {node}",
+    "stop": "stopped {node}",
+    "restart": "restarted {node}",
+    "wipe": "wiped {node}",
+    "pause": "paused {node}",
+    "throttle": "throttled {node}",
+    "disconnect": "disconnected {node}",
+    "isolate": "isolated {node}",
+    "partition": "cut off {a} from {b}",
+    "slow": "slowed down {node}",
+    "fill_disk": "filled the disk of {node}",
+    "inject_error": "the next {requests} for {key!r} will get {reply}",
+    "lose_reply": "the next {requests} will get no reply",
+    "advance_clock": "advanced the clock by {duration}",
+    "heal": "healed {node}",
+}
 
 
 def make_parser(subcommand: str) -> argparse.ArgumentParser:
-    description = NODE_ACTIONS.get(subcommand) or CLUSTER_ACTION_DESCRIPTIONS[subcommand]
+    name = subcommand.replace("-", "_")
+    summary = _KINDS[name].summary
     parser = Parser(
-        prog=f"clustrio {subcommand}", description=f"{description[0].upper()}{description[1:]}."
+        prog=f"clustrio {subcommand}", description=f"{summary[0].upper()}{summary[1:]}."
     )
     add = parser.add_argument
-    if subcommand in NODE_ACTIONS:
-        add("node", metavar="NODE", help="its number, HOST:PORT or ID; see 'clustrio status'")
-    if subcommand == "throttle":
+    for each in _POSITIONALS.get(name, ("node",)):
+        count = "?" if name in _NODE_IS_OPTIONAL else None
+        add(each, metavar=each.upper(), nargs=count, help=_ARGUMENT_HELP[each])
+    for each, default in _KINDS[name].settings.items():
+        parsing: Any = {"action": "store_true"} if default is False else {"type": type(default)}
+        option = f"--{each.replace('_', '-')}"
         add(
-            "--ms",
-            type=int,
-            default=DEFAULT_FREEZE_MS,
-            help="length of each freeze, which delays replies by up to this time; a freeze longer "
-            "than the node timeout counts as a failure (default: %(default)s)",
+            option, default=None if default == "" else default, help=_ARGUMENT_HELP[each], **parsing
         )
-    if subcommand == "inject-error":
-        add("key")
-        add("reply", help="TRYAGAIN, CLUSTERDOWN, LOADING, or a complete error message")
-        add("--times", type=int, default=1, metavar="N", help="default: %(default)s")
-        add("--command", metavar="NAME", help="only affect requests for this command")
-    if subcommand == "events":
-        add(
-            "--after",
-            type=int,
-            default=0,
-            metavar="N",
-            help="only print events after event number N",
-        )
+    if name in _CAN_WAIT_FOR_FAILOVER:
+        add("--wait", action="store_true", help="wait until a replica has taken over")
+    if name in _CAN_WAIT_FOR_OK:
+        add("--wait", action="store_true", help="wait until the cluster has recovered")
     add("--name", help="name of the cluster, if several are running")
-    add("--json", action="store_true", help="print the event number as JSON")
+    add("--json", action="store_true", help="print the numbers of the event and the node as JSON")
     return parser
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the subcommand named by the first argument."""
     verb, *rest = arguments
-    options = make_parser(verb).parse_args(rest)
+    parser = make_parser(verb)
+    if verb == "stop" and not rest:
+        parser.error("name a node, or run 'clustrio down' to stop the whole cluster")
+    options = parser.parse_args(rest)
+    if verb == "disconnect" and options.wait and options.node is None:
+        parser.error("--wait needs a node, because disconnecting the clients causes no failover")
     try:
-        cluster = RemoteCluster.find(options.name)
+        control = RemoteCluster.find(options.name)
         if verb == "events":
-            return _print_events(cluster, options.after)
-        seq, text = _execute_action(cluster, verb, options)
-    except LocalServerError as failure:
+            return _print_events(control, options.after)
+        # Imported lazily, to keep --help and shell completion fast.
+        from ...local.attached import AttachedCluster
+
+        with AttachedCluster(control) as cluster:
+            _execute(cluster, verb.replace("-", "_"), options)
+    except (LocalServerError, CallError) as failure:
         print(f"clustrio {verb}: {failure}", file=sys.stderr)
         return 1
-    print(json.dumps({"seq": seq}) if options.json else text)
     return 0
 
 
-def _execute_action(
-    cluster: RemoteCluster, subcommand: str, options: argparse.Namespace
-) -> tuple[int, str]:
-    """Return the number of the action's event, and a description of what was done."""
-    if subcommand == "inject-error":
-        seq = cluster.inject_error(
-            options.reply, key=options.key, command=options.command, times=options.times
+def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace) -> None:
+    """Call the cluster's method, print what was done, and wait if that was requested."""
+    values = vars(options)
+    node = cluster.node(_target(cluster, options.node)) if values.get("node") else None
+    arguments = {
+        each: values[each] for each in (*_POSITIONALS.get(name, ()), *_KINDS[name].settings)
+    }
+    for side in arguments.keys() & {"a", "b"}:
+        arguments[side] = [_target(cluster, each) for each in values[side].split(",")]
+    if name == "advance_clock" and re.fullmatch(r"[0-9]+(\.[0-9]+)?", options.duration):
+        arguments["duration"] = float(options.duration)
+    getattr(cluster, name)(*[node] if node else [], **arguments)
+    times = values.get("times", 1)
+    everything = "all clients" if name == "disconnect" else "all nodes"
+    labels = {
+        "node": f"node {node.number} ({node.address})" if node else everything,
+        "requests": "request" if times == 1 else f"{times} requests",
+    }
+    text = _RESULTS[name].format_map(values | labels)
+    if name not in (*_CAN_WAIT_FOR_OK, "wipe", "inject_error", "lose_reply", "advance_clock"):
+        text += f"; to undo this, run: {program_command()} heal"
+        text += (f" {node.number}" if node else "") + (
+            f" --name {options.name}" if options.name else ""
         )
-        requests = "request" if options.times == 1 else f"{options.times} requests"
-        return seq, f"the next {requests} for {options.key!r} will get {options.reply}"
-    number = cluster.node_number(options.node)
-    body = {"ms": options.ms} if subcommand == "throttle" else {}
-    seq = cluster.send_action(f"/nodes/{number}/{subcommand}", **body)
-    text = f"{_PAST_TENSES[subcommand]} node {number} ({cluster.addresses[number - 1]})"
-    if subcommand in ("kill", "pause", "isolate", "throttle"):
-        suffix = f" --name {options.name}" if options.name else ""
-        text += f"; to undo this, run: {program_command()} heal {number}{suffix}"
-    return seq, text
+    numbers = {"seq": cluster.control.last_sequence_number, "node": node and node.number}
+    print(json.dumps(numbers) if options.json else text, flush=True)
+    if values.get("wait"):
+        if node is None or name in _CAN_WAIT_FOR_OK:
+            cluster.wait_for_ok()
+        else:
+            cluster.wait_for_failover(node)
+
+
+def _target(cluster: "AttachedCluster", text: str) -> int | str:
+    """Convert an address or an ID, which only the shell accepts, to a node number."""
+    is_target = text == "clients" or text.startswith(("node:", "primary:", "replica:"))
+    return text if is_target else cluster.control.node_number(text)
 
 
 def _print_events(cluster: RemoteCluster, after: int) -> int:

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -26,6 +26,8 @@ from ...observe.plans import ClusterPlanReply, parse_plan
 from .requests import (
     Action,
     AddNode,
+    CallMethod,
+    EndFault,
     InjectReply,
     MoveSlots,
     NodeAction,
@@ -44,6 +46,9 @@ _FAULT_LABELS: Final[Mapping[str, str]] = {
 }
 #: The maximum number of nodes in a shape, so that a typo can't overload the machine.
 NODES_MAX: Final = 30
+#: Older faults can only be removed by healing their nodes.
+_CALLED_FAULTS_MAX: Final = 1000
+_NETWORK_FAULTS: Final = ("disconnect", "isolate", "partition", "slow")
 _USE_JOIN_HINT: Final = "start it with 'clustrio up --join'"
 
 EventPublisher = Callable[[Callable[[EventLog, float], list[Event]]], int]
@@ -53,7 +58,7 @@ class NodeThrottle:
     """Slows down a node by repeatedly pausing it.
 
     `LocalCluster.slow()` would delay neither replies nor replication, because the client ports of
-    `clustrio up` bypass the relay.
+    `clustrio up` bypass the relay by default.
     """
 
     def __init__(self, cluster: LocalCluster, node: Node, ms: int) -> None:
@@ -101,7 +106,8 @@ class Controller:
         self._publish_events = publish
         self._fault_by_node: dict[int, str] = {}
         self._throttles: dict[int, NodeThrottle] = {}
-        self._injected_errors_by_node: dict[int, list[Fault[Node]]] = {}
+        #: The latest faults that `call` has injected, by their number.
+        self._called_faults: dict[int, Fault[Node | None]] = {}
         self._lock = threading.Lock()
 
     def execute(self, action: Action) -> int:
@@ -127,6 +133,44 @@ class Controller:
                         )
             except (LocalServerError, CallError, OSError) as failure:
                 raise HttpError(409, str(failure), "check 'clustrio status'") from None
+
+    def call(self, request: CallMethod | EndFault) -> dict[str, object]:
+        """Call a method of the cluster or of a fault, and return the response's body."""
+        with self._lock:
+            try:
+                fault = None
+                if isinstance(request, CallMethod):
+                    fault = self._call_method(request.name, dict(request.arguments))
+                elif ended := self._called_faults.get(request.number):
+                    (ended.check_fired if request.checks_fired else ended.undo)()
+            except (LocalServerError, CallError, OSError) as failure:
+                raise HttpError(409, str(failure), "check 'clustrio status'") from None
+            except (TypeError, ValueError, AttributeError) as failure:
+                hint = "pass the arguments of the LocalCluster method"
+                raise HttpError(400, f"invalid arguments: {failure}", hint) from None
+            reply: dict[str, object] = {"seq": self._last_sequence_number()}
+            if fault is not None:
+                number = next(reversed(self._called_faults), 0) + 1
+                self._called_faults[number] = fault
+                self._called_faults.pop(number - _CALLED_FAULTS_MAX, None)
+                reply |= {"fault": number, "node": fault.node and fault.node.number}
+            return reply
+
+    def _call_method(self, name: str, arguments: dict[str, Any]) -> Fault[Node | None] | None:
+        if name in _NETWORK_FAULTS and not self._cluster.relays_clients:
+            text = "this fault needs a relay in front of the nodes' client ports"
+            raise HttpError(409, text, "start the cluster with 'clustrio up --network-faults'")
+        if isinstance(arguments.get("key"), list):
+            arguments["key"] = bytes(arguments["key"])
+        if name == "heal" and arguments.get("b") is None:
+            side = arguments.get("a")
+            for number, fault in list(self._fault_by_node.items()):
+                if side in (None, number) or (isinstance(side, list) and number in side):
+                    self._heal(self._node(number), number, fault)
+        result: Fault[Node | None] | None = getattr(self._cluster, name)(**arguments)
+        if name == "heal":
+            self._renew_isolations()
+        return result
 
     def close(self) -> None:
         """Stop throttling the slowed nodes."""
@@ -156,7 +200,7 @@ class Controller:
                 if fault is not None:
                     self._heal(node, number, fault)
                     if fault == "kill":
-                        return self._publish_events(lambda event_log, now: [])
+                        return self._last_sequence_number()
                 self._inject_fault(node, NodeAction(number, "kill"))
                 return self._heal(node, number, "kill")
             case "failover":
@@ -167,15 +211,18 @@ class Controller:
         return self._inject_fault(node, action)
 
     def _inject_fault(self, node: Node, action: NodeAction) -> int:
-        number, fault = action.node_number, action.kind
+        # To clients and other nodes, a stopped node looks like a killed one.
+        number, fault = action.node_number, "kill" if action.kind == "stop" else action.kind
         more = {"ms": action.freeze_ms} if fault == "throttle" else {}
         seq = self._publish_events(
             lambda event_log, now: event_log.record_fault(now, number, fault, "you", more)
         )
         self._fault_by_node[number] = fault
-        match fault:
+        match action.kind:
             case "kill":
                 self._cluster.kill(node)
+            case "stop":
+                self._cluster.stop(node)
             case "pause":
                 self._cluster.pause(node)
             case "isolate":
@@ -186,17 +233,19 @@ class Controller:
         return seq
 
     def _remove_all_faults(self, node: Node, fault: str | None) -> int:
-        errors = self._injected_errors_by_node.pop(node.number, [])
-        if fault is not None:
-            seq = self._heal(node, node.number, fault)
-        elif errors:
-            seq = self._publish_events(lambda event_log, now: [])
-        else:
-            text = f"nothing is wrong with node {node.number}"
-            raise HttpError(409, text, "there is no fault to remove")
-        for error in errors:
-            error.undo()
+        seq = self._heal(node, node.number, fault) if fault else self._last_sequence_number()
+        self._cluster.heal(node)
+        self._renew_isolations()
         return seq
+
+    def _renew_isolations(self) -> None:
+        """Cut the links of isolated nodes again, after those of another node were restored."""
+        for number, fault in self._fault_by_node.items():
+            if fault == "isolate":
+                self._cluster.isolate(number)
+
+    def _last_sequence_number(self) -> int:
+        return self._publish_events(lambda event_log, now: [])
 
     def _heal(self, node: Node, number: int, fault: str) -> int:
         seq = self._publish_events(
@@ -209,16 +258,9 @@ class Controller:
             case "pause":
                 self._cluster.resume(node)
             case "isolate":
-                others = [
-                    self._cluster.nodes[other - 1]
-                    for other, its_fault in self._fault_by_node.items()
-                    if its_fault == "isolate"
-                ]
                 self._cluster.restore_links(node)
                 _set_replication_allowed(node, is_allowed=True)
-                for other in others:
-                    # The link between two isolated nodes belongs to both faults.
-                    self._cluster.isolate(other)
+                self._renew_isolations()
             case "throttle":
                 self._throttles.pop(number).stop()
         return seq
@@ -408,10 +450,9 @@ class Controller:
         return node.node_id in parse_plan(node.call_list("CLUSTER", "PLAN")).spare_ids
 
     def _inject_reply(self, action: InjectReply) -> int:
-        error = self._cluster.inject_error(
+        self._cluster.inject_error(
             action.reply, key=action.key, times=action.repeat_count, command=action.command
         )
-        self._injected_errors_by_node.setdefault(error.node.number, []).append(error)
         return self._publish_events(
             lambda event_log, now: event_log.record_scripted_reply(
                 now, action.key, action.reply, action.repeat_count

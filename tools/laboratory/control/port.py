@@ -11,6 +11,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import trio
+from attrs import asdict
 
 from ....node.http.conversation import Request, Response, encode_head
 from ....node.platforms import clocks
@@ -103,11 +104,33 @@ class ControlPort(WebServer):
                 return static_file_response(name)
             case requests.DescribeCluster():
                 return json_response(200, self._event_log.full_state_event(self._observer.now_ms()))
+            case requests.DescribeNodes():
+                return json_response(200, await trio.to_thread.run_sync(self._describe_nodes))
+            case requests.CallMethod() | requests.EndFault():
+                reply = await trio.to_thread.run_sync(self._controller.call, parsed_request)
+                return json_response(202, reply)
             case requests.DataViewRequest(name, body):
                 return await self.run_in_thread(self._data_view.handle_request, name, body)
             case _:
                 seq = await trio.to_thread.run_sync(self._controller.execute, parsed_request)
                 return json_response(202, {"seq": seq})
+
+    def _describe_nodes(self) -> dict[str, object]:
+        """Return what `LocalCluster.attach()` needs to know about the nodes."""
+        nodes = [
+            {
+                "id": node.node_id,
+                "ports": asdict(node.launch_plan.ports),
+                "root": str(self._cluster.directory),
+                "command": node.launch_plan.server_command,
+                "pid": node.pid if node.is_started else 0,
+                "is_started": node.is_started,
+                "is_running": node.is_running,
+                "is_paused": node.is_paused,
+            }
+            for node in list(self._cluster.nodes)
+        ]
+        return {"primaries": self._cluster.primaries, "nodes": nodes}
 
     async def _send_events(self, stream: trio.SocketStream, watch: requests.StreamEvents) -> None:
         """Send events until the client disconnects."""

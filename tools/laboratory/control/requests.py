@@ -6,7 +6,7 @@ requires the token, except those for the page's static files. Every error sugges
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
 from attrs import field, frozen
@@ -14,21 +14,21 @@ from attrs import field, frozen
 from ....node.http.conversation import HttpError, Request, encode_headers
 from ....slots.slotset import SlotSet
 from ...common.web import DATA_VIEW_URL_PREFIX, AccessGuard, json_body
+from ...local.fault_kinds import ATTACHED, FAULT_KINDS, faults_of
 
-#: Actions that only require a node number.
-NODE_ACTIONS: Final[Mapping[str, str]] = {
-    "kill": "kill a node to simulate a crash",
-    "pause": "freeze a node so that it stops responding",
-    "isolate": "partition a node from the other nodes; clients can still reach it",
-    "throttle": "slow down a node by freezing it repeatedly",
-    "heal": "remove all injected faults from a node",
-    "restart": "kill a node and start it again",
-    "wipe": "delete a node's data and restart it empty (requires 'clustrio up --join')",
-    "failover": "promote a replica to replace its primary",
-}
-DEFAULT_FREEZE_MS: Final = 200
+#: The actions on one node, whose effect the live page shows.
+NODE_ACTIONS: Final = (
+    *("kill", "stop", "pause", "isolate", "throttle", "heal", "restart", "wipe", "failover"),
+)
+#: The methods of `LocalCluster` that clients can call.
+_CALLABLE_METHODS: Final = (
+    *(name for name in faults_of(ATTACHED) if name not in (*NODE_ACTIONS, "migrate")),
+    *("isolate", "heal", "free_disk", "clear_injected_errors"),
+)
+DEFAULT_FREEZE_MS: Final = int(FAULT_KINDS["throttle"].settings["ms"])
 _FREEZE_MS_MAX: Final = 60_000
 _NODE_ACTION_PATH_PATTERN: Final = re.compile(r"/nodes/(\d{1,5})/([a-z]+)")
+_FAULT_PATH_PATTERN: Final = re.compile(r"/faults/(\d{1,9})/(undo|check)")
 
 
 # --- request types --------------------------------------------------------------------------------
@@ -41,6 +41,22 @@ class NodeAction:
     node_number: int
     kind: str
     freeze_ms: int = DEFAULT_FREEZE_MS
+
+
+@frozen
+class CallMethod:
+    """Call a method of the `LocalCluster`, which validates the arguments."""
+
+    name: str
+    arguments: Mapping[str, Any]
+
+
+@frozen
+class EndFault:
+    """Undo a fault that `CallMethod` has injected, or check that it has fired."""
+
+    number: int
+    checks_fired: bool
 
 
 @frozen
@@ -102,6 +118,11 @@ class DescribeCluster:
 
 
 @frozen
+class DescribeNodes:
+    """Describe the processes of the nodes."""
+
+
+@frozen
 class StaticFileRequest:
     name: str
 
@@ -115,7 +136,16 @@ class DataViewRequest:
 
 
 Action = NodeAction | MoveSlots | AddNode | SetShape | InjectReply | SetContinuousProbing
-ControlRequest = Action | StreamEvents | DescribeCluster | StaticFileRequest | DataViewRequest
+ControlRequest = (
+    Action
+    | CallMethod
+    | EndFault
+    | StreamEvents
+    | DescribeCluster
+    | DescribeNodes
+    | StaticFileRequest
+    | DataViewRequest
+)
 
 
 # --- request parsing ------------------------------------------------------------------------------
@@ -125,9 +155,11 @@ def parse_request_untrusted(request: Request, guard: AccessGuard) -> ControlRequ
     """Parse a request, raising HttpError if it is invalid or unauthorized."""
     guard.check_host_and_origin(request)
     target = urlsplit(request.target)
-    if request.method == "GET" and target.path not in ("/events", "/cluster"):
+    if request.method == "GET" and target.path not in ("/events", "/cluster", "/nodes"):
         return StaticFileRequest(target.path.removeprefix("/") or "index.html")
     guard.check_token(request)
+    if request.method == "GET" and target.path == "/nodes":
+        return DescribeNodes()
     if request.method == "GET":
         return _parse_events_query(target.query) if target.path == "/events" else DescribeCluster()
     if request.method != "POST":
@@ -145,7 +177,12 @@ def _parse_events_query(query: str) -> StreamEvents:
     return StreamEvents(int(after), omits_load_events=parse_qs(query).get("quiet") == ["1"])
 
 
-def _parse_action(path: str, body: Mapping[str, object]) -> Action:
+def _parse_action(path: str, body: Mapping[str, object]) -> Action | CallMethod | EndFault:
+    if path.startswith("/call/") and (name := path.removeprefix("/call/")) in _CALLABLE_METHODS:
+        return CallMethod(name, body)
+    if found := _FAULT_PATH_PATTERN.fullmatch(path):
+        _reject_unknown_fields(body)
+        return EndFault(int(found[1]), checks_fired=found[2] == "check")
     if path == "/nodes":
         _reject_unknown_fields(body, "replica_of", "empty")
         if not isinstance(stays_empty := body.get("empty", False), bool):
@@ -177,7 +214,7 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action:
     found = _NODE_ACTION_PATH_PATTERN.fullmatch(path)
     if found is None or found[2] not in NODE_ACTIONS:
         known = ", ".join(NODE_ACTIONS)
-        others = "/nodes, /slots/move, /shape, /inject-error or /requests"
+        others = "/call/METHOD, /nodes, /slots/move, /shape, /inject-error or /requests"
         hint = f"POST to /nodes/N/VERB ({known}), {others}"
         raise HttpError(404, f"unknown path {path[:100]}", hint)
     number, verb = int(found[1]), found[2]

@@ -5,26 +5,25 @@ import math
 import os
 import re
 import shlex
-import textwrap
 import threading
 import warnings
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Generator, Iterator
 from typing import Any, Final
 
 import pytest
 from _pytest.runner import runtestprotocol
-from _pytest.terminal import TerminalReporter
 
 from ...local import threads
 from ...local.node_server import EmbeddableServer
 from ...local.system_load import timeout_scale_factor
 from .data import SavedData
-from .findings import FINDINGS, Cause, Verdict, cause_of, explain, headline, judge
+from .findings import FINDINGS, Verdict, cause_of, explain, headline, judge
 from .hangs import stopping_workers_on_failure, time_limit
 from .options import ACCEPT_MARKER
-from .origins import Line, Origins
+from .origins import Origins
 from .recording import Recorder, Run, Site, Write
+from .summary import Attempt, Finding, Summary
 
 #: Among hundreds of reruns, a flaky test easily passes a single confirmation by chance.
 _CONFIRMATION_COUNT: Final = 2
@@ -38,8 +37,6 @@ class FaultRunner:
     """The plugin behind `--redis-faults` and `--redis-faults-replay`."""
 
     def __init__(self, config: pytest.Config) -> None:
-        if config.getoption("dist", "no") != "no" and config.getoption("tx", None):
-            raise pytest.UsageError("--redis-faults doesn't support pytest-xdist: add '-n 0'")
         replay = config.option.redis_faults_replay
         self._replay = _REPLAY_PATTERN.fullmatch(replay or "")
         if replay and self._replay is None:
@@ -52,14 +49,8 @@ class FaultRunner:
         #: The run that pytest reports, and the current run, which differs during a rerun.
         self._reported_run = self._run = Run()
         self._initial_data = SavedData()
-        self._verdicts, self._rerun_counts = Counter[Verdict](), Counter[Site]()
-        self._findings: dict[Site, str] = {}
-        self._accepted: set[Site] = set()
-        self._first_test_by_library_bug: dict[tuple[Line | None, Cause], str] = {}
-        self._unrepeatable_tests: list[str] = []
-        self._retried_sites: set[Site] = set()
-        self._unretried_writes: dict[Site, Write] = {}
-        self._over_limit_count = self._test_code_write_count = 0
+        self._summary = Summary(config)
+        config.pluginmanager.register(self._summary)
         threads.startup_callbacks.append(self._observe)
         config.add_cleanup(lambda: threads.startup_callbacks.remove(self._observe))
         for node in list(threads.running_nodes):
@@ -152,18 +143,17 @@ class FaultRunner:
             run.time_limit_s = int(self._replay[2] or 0) or None
         if self._replay or not isinstance(item, pytest.Function):
             return None
-        item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+        self._summary.begin_test(item)
         self._initial_data = SavedData()
         reports = _run_keeping_shared_fixtures(item)
-        self._test_code_write_count += run.test_code_write_count
         if run.writes and all(each.passed and not hasattr(each, "wasxfail") for each in reports):
             if hasattr(item.ihook, "pytest_timeout_cancel_timer"):
                 # The limit of pytest-timeout is meant for a single run.
                 item.ihook.pytest_timeout_cancel_timer(item=item)
             call, final_data = reports[1], SavedData()
             limit_s = math.ceil(3 * call.duration + 3 * timeout_scale_factor())
-            if findings := list(self._explore(item, limit_s)):
-                call.outcome, call.longrepr, call.sections = "failed", "\n\n".join(findings), []
+            for attempt in self._explore(item, limit_s):
+                self._summary.add(attempt)
             final_data.restore()
         teardown = pytest.CallInfo.from_call(
             lambda: item.session._setupstate.teardown_exact(nextitem),
@@ -172,40 +162,32 @@ class FaultRunner:
         )
         if teardown.excinfo is not None:
             reports.append(pytest.TestReport.from_item_and_call(item, teardown))
-        for report in reports:
-            item.ihook.pytest_runtest_logreport(report=report)
-        item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+        self._summary.end_test(item, reports, run.test_code_write_count)
         return True
 
-    def _explore(self, item: pytest.Function, limit_s: int) -> Iterator[str]:
-        """Lose the reply to each of a test's writes in turn, and yield the new findings."""
+    def _explore(self, item: pytest.Function, limit_s: int) -> Iterator[Attempt]:
+        """Lose the reply to each of a test's writes in turn, if the summary still wants that."""
         limit, writes = self._config.option.redis_faults_limit, self._reported_run.writes
         # A loop in one test must not use up all reruns of a source line.
         chosen = _first_and_last_of_each_site(writes, max(2, limit // 3))
         for write in writes:
-            site = write.site
-            if site in self._findings or site in self._accepted:
-                continue
-            if write.fault_id not in chosen or self._rerun_counts[site] >= limit:
-                self._over_limit_count += 1
-                continue
-            run = self._rerun(item, limit_s, write.fault_id)
-            verdict = self._confirm(item, run, limit_s)
-            if verdict is None:
-                self._unrepeatable_tests.append(item.nodeid)
-                return
-            self._rerun_counts[site] += 1
-            self._verdicts[verdict] += 1
-            if run.lost is not None and run.was_resent:
-                self._retried_sites.add(run.lost.site)
-            elif run.lost is not None and not run.lost.is_watched_exec:
-                self._unretried_writes[run.lost.site] = run.lost
-            if run.lost is not None and verdict in FINDINGS:
-                if _is_accepted(item, run.lost):
-                    self._accepted.add(run.lost.site)
-                else:
-                    self._findings[run.lost.site] = headline(run, run.lost)
-                    yield self._describe(item, run, run.lost)
+            attempt = Attempt(site=str(write.site))
+            if write.fault_id in chosen and self._summary.wants_rerun(attempt["site"]):
+                run = self._rerun(item, limit_s, write.fault_id)
+                verdict = self._confirm(item, run, limit_s)
+                if verdict is None:
+                    yield Attempt(site=attempt["site"], unrepeatable_test=item.nodeid)
+                    return
+                attempt["verdict"] = verdict.name
+                if (lost := run.lost) is not None:
+                    attempt["lost_site"], attempt["was_resent"] = str(lost.site), run.was_resent
+                    if not lost.is_watched_exec:
+                        attempt["label"] = (
+                            f"{lost.command} at {lost.origin.line or 'another process'}"
+                        )
+                    if verdict in FINDINGS:
+                        attempt["finding"] = self._describe(item, run, lost)
+            yield attempt
 
     def _confirm(self, item: pytest.Function, run: Run, limit_s: int) -> Verdict | None:
         """Return a rerun's verdict, or None if the test also fails without the fault."""
@@ -221,16 +203,9 @@ class FaultRunner:
 
     # --- reporting --------------------------------------------------------------------------------
 
-    def _describe(self, item: pytest.Item, run: Run, lost: Write) -> str:
+    def _describe(self, item: pytest.Item, run: Run, lost: Write) -> Finding:
         path = os.path.relpath(item.path, self._config.invocation_params.dir).replace(os.sep, "/")
         test = f"{path}::{item.nodeid.partition('::')[2]}"
-        library, cause = bug = lost.origin.library, cause_of(run, lost)
-        if library is not None and bug in self._first_test_by_library_bug:
-            first_test = self._first_test_by_library_bug[bug]
-            details = [f"  library  {library}", f"  cause    The same as in {first_test}"]
-        else:
-            self._first_test_by_library_bug[library, cause] = test
-            details = explain(run, lost, self._origins)
         fault = lost.fault_id + ("" if run.hung_at is None else f":{run.time_limit_s}s")
         server_options = [
             f"--{name.replace('_', '-')}{'' if value is True else f'={value}'}"
@@ -240,56 +215,18 @@ class FaultRunner:
             and value is not False
         ]
         command = shlex.join(["pytest", test, *server_options, f"--redis-faults-replay={fault}"])
-        return "\n".join([headline(run, lost), *details, f"  replay   {command}"])
+        return Finding(
+            test=test,
+            headline=headline(run, lost),
+            details=list(explain(run, lost, self._origins)),
+            library=str(lost.origin.library or ""),
+            cause=cause_of(run, lost).name,
+            replay=command,
+            is_accepted=_is_accepted(item, lost),
+        )
 
     def pytest_report_header(self) -> list[str]:
         return [] if self._replay else ["redis-faults (experimental): each ~ is a rerun"]
-
-    def pytest_terminal_summary(self, terminalreporter: TerminalReporter) -> None:
-        if self._replay or self._config.option.collectonly:
-            return
-        write = terminalreporter.write_line
-        terminalreporter.section("lost replies")
-        for finding in self._findings.values():
-            write(finding, red=True)
-        accepted = f" (and {len(self._accepted)} accepted)" if self._accepted else ""
-        write(f"Findings: {len(self._findings)}{accepted}. Faults tried: {self._verdicts.total()}.")
-        for verdict in Verdict:
-            if self._verdicts[verdict]:
-                write(f"{self._verdicts[verdict]:5} {verdict.value}")
-        if self._findings:
-            write(f'To accept a finding, mark its test: @pytest.mark.{ACCEPT_MARKER}("COMMAND")')
-        for gap in self._coverage_gaps():
-            write(
-                textwrap.fill(gap, 79, break_on_hyphens=False, break_long_words=False), yellow=True
-            )
-
-    def _coverage_gaps(self) -> Iterator[str]:
-        if self._verdicts.total() == self._verdicts[Verdict.NOT_REACHED]:
-            yield (
-                "No fault was injected, so nothing was tested. A passing test must call code that "
-                "writes to a server in pytest's own process: use Clustrio's fixtures, or add "
-                "--clustrio."
-            )
-        elif not self._retried_sites:
-            yield (
-                "The client never retried a command, so little was tested. Use the same retry "
-                "settings as in production: Redis(host) and RedisCluster retry by default, but "
-                "Redis.from_url() doesn't."
-            )
-        elif unretried := [
-            f"Not retried: {write.command} at {write.origin.line or 'another process'}"
-            for site, write in self._unretried_writes.items()
-            if site not in self._retried_sites
-        ]:
-            yield "Some writes were never retried. Check that production doesn't retry them either."
-            yield from unretried
-        if self._test_code_write_count:
-            yield f"Writes skipped because test code sent them: {self._test_code_write_count}"
-        if self._over_limit_count:
-            yield f"Writes skipped because of --redis-faults-limit: {self._over_limit_count}"
-        for test in self._unrepeatable_tests:
-            yield f"Skipped because it also fails when rerun without a fault: {test}"
 
 
 def _run_keeping_shared_fixtures(item: pytest.Item) -> list[pytest.TestReport]:

@@ -27,7 +27,7 @@ SCHEDULING_SLACK_MS: Final = 500.0
 RESYNC_ALLOWANCE_MS: Final = 3000.0
 
 PROCESS_FAULTS: Final = ("kill", "stop", "pause")
-PARTITION_FAULTS: Final = ("isolate", "partition", "ring")
+PARTITION_FAULTS: Final = ("disconnect", "isolate", "partition", "ring")
 
 
 @frozen

@@ -1,0 +1,189 @@
+"""`LocalCluster.attach()`: the methods of `LocalCluster`, for a cluster that `clustrio up` runs.
+
+Queries and waits connect to the nodes directly. Faults go through the control port, because only
+the process of `clustrio up` can inject them.
+"""
+
+import inspect
+from collections.abc import Callable, Iterable, Iterator
+from datetime import timedelta
+from functools import partial, wraps
+from pathlib import Path
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+from attrs import evolve
+
+from .cluster_access import ClusterAccess, NodeLike
+from .cluster_faults import CLIENTS_PARTITION_SIDE, ClusterFaults
+from .faults import Fault
+from .node import Node
+from .remote import Event, RemoteCluster
+from .shape import Ports, plan_added_node
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _forwarded(
+    method: Callable[Concatenate[ClusterFaults, P], T],
+) -> Callable[Concatenate["AttachedCluster", P], T]:
+    """Return a method that makes `clustrio up` call a method of its own `LocalCluster`."""
+
+    @wraps(method)
+    def forward(self: "AttachedCluster", /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        arguments = inspect.signature(method).bind(self, *args, **kwargs).arguments
+        del arguments["self"]
+        return self._call(method.__name__, arguments)
+
+    return forward
+
+
+class AttachedCluster(ClusterAccess):
+    """A cluster of `clustrio up`. It keeps running after `close()`. (Experimental.)"""
+
+    def __init__(self, control: RemoteCluster) -> None:
+        super().__init__()
+        self.control, self.password = control, control.address.password
+        self._nodes: list[Node] = []
+        self._states: list[Any] = []
+
+    def close(self) -> None:
+        """Close the clients and connections that this object has opened."""
+        for node in self._nodes:
+            node.close_connection()
+        self._exit_stack.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()
+
+    def events(self, after: int = 0, timeout_s: float | None = None) -> Iterator[Event]:
+        """Yield the cluster's events after a sequence number, as `clustrio events` does."""
+        return self.control.events(after, timeout_s)
+
+    # --- the state of the nodes -------------------------------------------------------------------
+
+    @property
+    def nodes(self) -> list[Node]:  # type: ignore[override]
+        """All nodes. They are queried each time, because other programs may inject faults too."""
+        return self._refresh_nodes()
+
+    def _refresh_nodes(self) -> list[Node]:
+        states = self.control.get("/nodes")["nodes"]
+        del self._nodes[len(states) :]
+        for index, state in enumerate(states):
+            plan = plan_added_node(index, Ports(**state["ports"]), Path(state["root"]), None, 0)
+            if index == len(self._nodes):
+                self._nodes.append(Node(plan, self, self))
+            elif state != self._states[index]:
+                self._nodes[index].close_connection()
+            node = self._nodes[index]
+            node.launch_plan = evolve(plan, node_id=state["id"], server_command=state["command"])
+            node.is_started, node.is_paused = state["is_started"], state["is_paused"]
+        self._states = states
+        return self._nodes
+
+    @property
+    def primaries(self) -> int:
+        """The number of primaries that the cluster started with; see `current_primaries()`."""
+        return int(self.control.get("/nodes")["primaries"])
+
+    def is_alive(self, index: int) -> bool:
+        self._refresh_nodes()
+        return bool(self._states[index]["is_running"])
+
+    def pid(self, index: int) -> int:
+        return int(self._states[index]["pid"])
+
+    # --- faults that the live page shows ----------------------------------------------------------
+
+    def _act(self, verb: str, node: Node, **body: object) -> Node:
+        self.control.node_action(verb, node.number, **body)
+        self._refresh_nodes()
+        return node
+
+    def _inject(self, verb: str, node: NodeLike, **body: object) -> Fault[Node]:
+        node = self._act(verb, self._prepare_fault_target(node), **body)
+        return Fault(node, partial(self._act, "heal", node))
+
+    def kill(self, node: NodeLike) -> Fault[Node]:
+        """Simulate a crash (SIGKILL), until the end of the `with` block or `restart()`."""
+        return self._inject("kill", node)
+
+    def stop(self, node: NodeLike) -> Fault[Node]:
+        """Shut a node down (SIGTERM), until the end of the `with` block or `restart()`."""
+        return self._inject("stop", node)
+
+    def pause(self, node: NodeLike) -> Fault[Node]:
+        """Freeze a node (SIGSTOP), until the end of the `with` block or `resume()`."""
+        return self._inject("pause", node)
+
+    def throttle(self, node: NodeLike, ms: int = 200) -> Fault[Node]:
+        """Slow down a node by freezing it repeatedly, for `ms` milliseconds at a time."""
+        return self._inject("throttle", node, ms=ms)
+
+    def isolate(
+        self, node: NodeLike, *, clients: bool = False, rejects: bool = False, one_way: bool = False
+    ) -> Fault[Node]:
+        """Partition a node from all other nodes, as `LocalCluster.isolate()` does."""
+        if clients or rejects or one_way:
+            return self._isolate(node, clients=clients, rejects=rejects, one_way=one_way)
+        return self._inject("isolate", node)
+
+    def resume(self, node: NodeLike) -> Node:
+        """Resume a paused node (SIGCONT)."""
+        node = self.node(node)
+        return self._act("heal", node) if node.is_paused else node
+
+    def restart(self, node: NodeLike) -> Node:
+        """Restart a node with its existing files, killing it first if it is running."""
+        return self._act("restart", self._prepare_fault_target(node))
+
+    def wipe(self, node: NodeLike) -> Node:
+        """Delete a node's data and restart it with a new ID. Requires `clustrio up --join`."""
+        return self._act("wipe", self._prepare_fault_target(node))
+
+    def add_node(self) -> Node:
+        """Start an empty node without slots, add it to the cluster, and return it."""
+        self.control.send_action("/nodes", empty=True)
+        return self.nodes[-1]
+
+    # --- other faults -----------------------------------------------------------------------------
+
+    _isolate = _forwarded(ClusterFaults.isolate)
+    partition = _forwarded(ClusterFaults.partition)
+    disconnect = _forwarded(ClusterFaults.disconnect)
+    slow = _forwarded(ClusterFaults.slow)
+    fill_disk = _forwarded(ClusterFaults.fill_disk)
+    free_disk = _forwarded(ClusterFaults.free_disk)
+    inject_error = _forwarded(ClusterFaults.inject_error)
+    lose_reply = _forwarded(ClusterFaults.lose_reply)
+    clear_injected_errors = _forwarded(ClusterFaults.clear_injected_errors)
+    advance_clock = _forwarded(ClusterFaults.advance_clock)
+    heal = _forwarded(ClusterFaults.heal)
+
+    def _call(self, method: str, arguments: dict[str, Any]) -> Fault[Node | None] | None:
+        for name, value in arguments.items():
+            if isinstance(value, timedelta):
+                arguments[name] = value.total_seconds()
+            elif isinstance(value, bytes):
+                arguments[name] = list(value)
+            elif name in ("node", "target", "peers", "a", "b") and value is not None:
+                arguments[name] = self._to_numbers(value, is_new_fault=method != "heal")
+        reply = self.control.post(f"/call/{method}", arguments)
+        nodes = self._refresh_nodes()
+        if "fault" not in reply:
+            return None
+        post = partial(self.control.post, body={})
+        path = f"/faults/{reply['fault']}"
+        node = nodes[reply["node"] - 1] if reply["node"] else None
+        return Fault(node, partial(post, f"{path}/undo"), partial(post, f"{path}/check"))
+
+    def _to_numbers(self, side: Any, *, is_new_fault: bool) -> object:
+        if side == CLIENTS_PARTITION_SIDE:
+            return side
+        if isinstance(side, Iterable) and not isinstance(side, str):
+            return [self._to_numbers(each, is_new_fault=is_new_fault) for each in side]
+        return (self._prepare_fault_target(side) if is_new_fault else self.node(side)).number

@@ -1,0 +1,342 @@
+"""The operations on a cluster that only require connections to its nodes.
+
+They work the same for a `LocalCluster` and for a cluster of `clustrio up`.
+"""
+
+import contextlib
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ...node.client.nodes import myself_line
+from ...slots.hashing import key_slot
+from ...slots.slotset import SlotSet
+from ..common.wire import CallError
+from .errors import LocalServerError
+from .faults import Fault
+from .migration import count_keys, current_node_id, migrate_slots_atomically, move_keys
+from .node import Node
+from .redis_py import import_redis_class
+from .shape import HOST, middle_slots
+from .views import (
+    NodeViewsSnapshot,
+    failover_pending_reason,
+    owned_slots,
+    planner_pending_reason,
+    summarize_nodes,
+    take_snapshot,
+    unhealthy_reason,
+    wait_until,
+)
+
+if TYPE_CHECKING:
+    from redis.asyncio.cluster import RedisCluster as AsyncioRedisCluster
+    from redis.cluster import RedisCluster
+
+    from .clients import TrioClient
+
+NOT_RUNNING_MESSAGE: Final = "the cluster is not running: use `with`, or call start()"
+_TARGET_PATTERN: Final = re.compile(r"(node|primary|replica):([0-9]{1,5})")
+
+NodeLike = Node | int | str | Fault[Node]
+PartitionSide = NodeLike | Iterable[NodeLike]
+
+
+class ClusterAccess(ABC):
+    """Finds a cluster's nodes, creates clients, waits, and changes roles and slots."""
+
+    #: All nodes, in the order of their numbers.
+    nodes: list[Node]
+    #: The value of the `requirepass` option, or None. `url` and the clients include it.
+    password: str | None
+
+    def __init__(self) -> None:
+        self._exit_stack = contextlib.ExitStack()
+        #: The slots that nodes owned when their latest fault began, until they have failed over.
+        self._slots_awaiting_failover: dict[Node, SlotSet] = {}
+
+    @property
+    @abstractmethod
+    def primaries(self) -> int:
+        """The number of primaries that the cluster started with; see `current_primaries()`."""
+
+    @property
+    def _no_node_message(self) -> str:
+        return "no node is running"
+
+    def _record_change(self, description: str) -> None:  # noqa: B027
+        """Record that the cluster is no longer in its initial state, if it can be reset."""
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}: {summarize_nodes(self.nodes) or 'not running'}>"
+
+    def __iter__(self) -> Iterator[Node]:
+        return iter(self.nodes)
+
+    # --- nodes, addresses and clients ---------------------------------------------------------
+
+    def node(self, node: NodeLike) -> Node:
+        """Return the node with the given number, starting at 1. A `Node` is returned as is.
+
+        As in chaos plans, "primary:1" is the current primary of the first shard, and "replica:1" is
+        one of its replicas.
+        """
+        if isinstance(node, Fault):
+            node = node.node
+        if node is None:
+            raise LocalServerError(
+                "expected a node, not None or a partition, which has no single node: to wait for "
+                "a failover, pass the primary that was cut off"
+            )
+        if isinstance(node, Node):
+            return node
+        if not self.nodes:
+            raise LocalServerError(NOT_RUNNING_MESSAGE)
+        if isinstance(node, str) and (target := _TARGET_PATTERN.fullmatch(node)):
+            return self._resolve_target(target[1], int(target[2]))
+        if not isinstance(node, int) or not 1 <= node <= len(self.nodes):
+            raise LocalServerError(
+                f"there is no node {node!r}: the nodes are 1 to {len(self.nodes)}, primary:N and "
+                "replica:N"
+            )
+        return self.nodes[node - 1]
+
+    def _resolve_target(self, kind: str, number: int) -> Node:
+        if kind == "node":
+            return self.node(number)
+        if not 1 <= number <= self.primaries:
+            raise LocalServerError(f"there is no shard {number}: use 1 to {self.primaries}")
+        primary = self.primary_of_slot(middle_slots(self.primaries)[number - 1])
+        nodes = [primary] if kind == "primary" else self.replicas_of(primary)
+        if not nodes:
+            raise LocalServerError(f"shard {number} has no healthy replica")
+        return nodes[0]
+
+    @property
+    def url(self) -> str:
+        """The URL of a running node, from which cluster clients can discover the others."""
+        return self._first_running_node().url
+
+    @property
+    def addresses(self) -> list[str]:
+        """The `host:port` addresses of all nodes."""
+        return [node.address for node in self.nodes]
+
+    def _first_running_node(self) -> Node:
+        """Return a running node that clients can use as their startup node."""
+        for node in self.nodes:
+            if node.is_up:
+                return node
+        raise LocalServerError(self._no_node_message)
+
+    def _client_options(self) -> dict[str, object]:
+        return {"host": HOST, "port": self._first_running_node().port, "password": self.password}
+
+    def client(self, **options: object) -> "RedisCluster":
+        """Return a redis-py cluster client, which is closed together with the cluster.
+
+        Keyword arguments are passed to `redis.cluster.RedisCluster`.
+        """
+        make: Callable[..., RedisCluster] = import_redis_class("redis.cluster", "RedisCluster")
+        client = make(**self._client_options() | options)
+        self._exit_stack.callback(client.close)
+        return client
+
+    def async_client(self, **options: object) -> "AsyncioRedisCluster":
+        """Return a redis-py cluster client for asyncio.
+
+        Use it with `async with`, or await its `aclose()` method when you are done. Keyword
+        arguments are passed to `redis.asyncio.cluster.RedisCluster`.
+        """
+        make: Callable[..., AsyncioRedisCluster] = import_redis_class(
+            "redis.asyncio.cluster", "RedisCluster"
+        )
+        return make(**self._client_options() | options)
+
+    def trio_client(self, timeout_s: float = 30.0) -> "TrioClient":
+        """Return a minimal cluster client for trio. Use it with `async with`."""
+        from .clients import TrioClient
+
+        return TrioClient([node.port for node in self.nodes], timeout_s, password=self.password)
+
+    # --- inspecting the cluster -------------------------------------------------------------------
+
+    def topology_snapshot(self) -> NodeViewsSnapshot:
+        """Return every node's current view of the cluster."""
+        return take_snapshot(self.nodes)
+
+    def primary_of(self, key: str | bytes) -> Node:
+        """Return the primary that serves a key.
+
+        If several nodes claim the key's slot, the highest config epoch wins.
+        """
+        if not isinstance(key, str | bytes):
+            raise LocalServerError(
+                f"key must be str or bytes, not {key!r}; for a slot, use primary_of_slot()"
+            )
+        return self.primary_of_slot(slot_of(key))
+
+    def primary_of_slot(self, slot: int) -> Node:
+        """Return the primary that serves a slot."""
+        claims = []
+        for node in self.nodes:
+            if not node.is_up:
+                continue
+            own = node.myself()
+            if slot in own.slots:
+                claims.append((own.config_epoch, node))
+        if not claims:
+            raise LocalServerError(f"no node serves slot {slot}:\n{self.topology_snapshot()}")
+        return max(claims, key=lambda claim: claim[0])[1]
+
+    def current_primaries(self) -> list[Node]:
+        """Return the primaries that own slots and are not killed, stopped or paused."""
+        slots = owned_slots([node for node in self.nodes if node.is_up], self.nodes)
+        return [node for node in slots if slots[node]]
+
+    def replicas_of(self, primary: NodeLike) -> list[Node]:
+        """Return the healthy replicas of a primary, according to that primary."""
+        primary = self.node(primary)
+        known = primary.cluster_nodes()
+        own_id = myself_line(known).node_id
+        addresses = {
+            str(line.address)
+            for line in known.values()
+            if line.primary_id == own_id and not line.failure_flag
+        }
+        return [node for node in self.nodes if node.address in addresses]
+
+    def _prepare_fault_target(self, node: NodeLike) -> Node:
+        """Return the node for a new fault, and record its slots for `wait_for_failover()`."""
+        node = self.node(node)
+        self._slots_awaiting_failover |= owned_slots([node], self.nodes)
+        return node
+
+    # --- waiting ----------------------------------------------------------------------------
+
+    def wait_for(
+        self, condition: Callable[[], object], description: str = "", timeout_s: float = 30.0
+    ) -> float:
+        """Wait until `condition()` returns a true value, and return the elapsed seconds.
+
+        On timeout, raise a WaitTimeoutError that includes each node's view of the cluster.
+        """
+        name = description or getattr(condition, "__name__", "a condition")
+        return wait_until(name, lambda: "" if condition() else "not yet", self.nodes, timeout_s)
+
+    def wait_for_ok(self, timeout_s: float = 30.0) -> float:
+        """Wait until all running nodes serve requests, are in sync, and agree on the topology."""
+        return wait_until(
+            "the cluster is ready", lambda: unhealthy_reason(self.nodes), self.nodes, timeout_s
+        )
+
+    def wait_for_shape(self, timeout_s: float = 30.0) -> float:
+        """Wait until all nodes have joined and no repairs are pending. Requires `join=True`.
+
+        (Experimental.)
+        """
+        return wait_until(
+            "the planner has finished",
+            lambda: planner_pending_reason(self.nodes),
+            self.nodes,
+            timeout_s,
+        )
+
+    def wait_for_failover(self, lost: NodeLike, timeout_s: float = 30.0) -> float:
+        """Wait until the slots of a killed, paused or isolated node have failed over.
+
+        Raises LocalServerError if there is no failover to wait for: the node owned no slots when
+        its latest fault began, or an earlier call has already waited for that failover.
+        """
+        node = self.node(lost)
+        slots = self._slots_awaiting_failover.get(node) or owned_slots([node], self.nodes)[node]
+        if not slots:
+            raise LocalServerError(
+                f"there is no failover to wait for: {node} owned no slots when the fault began, or "
+                "its failover is already over. Roles change with each failover, so choose the node "
+                "with primary_of() or current_primaries()"
+            )
+        missing = partial(failover_pending_reason, node, slots, self.nodes)
+        seconds = wait_until(f"failover of {node}", missing, self.nodes, timeout_s)
+        self._slots_awaiting_failover.pop(node, None)
+        return seconds
+
+    # --- roles and slots --------------------------------------------------------------------
+
+    def failover(self, replica: NodeLike, option: str = "", timeout_s: float = 30.0) -> float:
+        """Promote a replica with CLUSTER FAILOVER, and return the elapsed seconds.
+
+        `option` can be "FORCE" or "TAKEOVER".
+        """
+        replica = self.node(replica)
+        self._record_change(f"node {replica.number} was asked to take over")
+        replica.call("CLUSTER", "FAILOVER", *([option] if option else []))
+
+        def missing() -> str:
+            return "" if replica.myself().slots else f"{replica} is a {replica.role}"
+
+        return wait_until(f"{replica} is promoted", missing, self.nodes, timeout_s)
+
+    def open_slot(self, slot: int, to: NodeLike) -> Node:
+        """Mark a slot as MIGRATING on its owner and IMPORTING on `to`, and return the owner."""
+        target, source = self.node(to), self.primary_of_slot(slot)
+        self._record_change(
+            f"slot {slot} started migrating from node {source.number} to node {target.number}"
+        )
+        if source is not target:
+            target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", current_node_id(source))
+            try:
+                source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", current_node_id(target))
+            except CallError:
+                # If the slot was already open, the target must keep serving the moved keys.
+                is_open = slot in source.myself().migrating
+                if not (is_open or target.call("CLUSTER", "COUNTKEYSINSLOT", slot)):
+                    target.call("CLUSTER", "SETSLOT", slot, "STABLE")
+                raise
+        return source
+
+    def migrate(self, slots: int | Iterable[int], to: NodeLike) -> int:
+        """Move slots and their keys to a node, and return the number of keys moved."""
+        if isinstance(slots, str | bytes):
+            slot = slot_of(slots)
+            raise LocalServerError(
+                f"migrate() takes slot numbers, not {slots!r}: the slot of that key is {slot}"
+            )
+        target = self.node(to)
+        slots = [slots] if isinstance(slots, int) else [*slots]
+        if "durable" in target.info("replication"):
+            return self._migrate_atomically(SlotSet.of(slots), target)
+        moved = 0
+        for slot in slots:
+            source = self.open_slot(slot, target)
+            if source is target:
+                continue
+            moved += move_keys(source, target, slot, self.password)
+            owner = current_node_id(target)
+            # Update the target first, because the other nodes redirect clients to it as soon as
+            # they are updated.
+            others = [node for node in self.nodes if node not in (source, target) and node.is_up]
+            for node in (target, source, *others):
+                if node in (target, source) or node.role == "primary":
+                    node.call("CLUSTER", "SETSLOT", slot, "NODE", owner)
+        return moved
+
+    def _migrate_atomically(self, slots: SlotSet, target: Node) -> int:
+        """Move slots atomically, which is the only method that durable shards support."""
+        moved = 0
+        while slots:
+            source = self.primary_of_slot(slots.minimum())
+            own = slots & source.myself().slots
+            slots -= own
+            if own and source is not target:
+                self._record_change(f"slots {own.text()} started migrating to node {target.number}")
+                moved += count_keys(source, own)
+                migrate_slots_atomically(source, target, own)
+        return moved
+
+
+def slot_of(key: str | bytes) -> int:
+    """Return the slot of a key."""
+    return key_slot(key if isinstance(key, bytes) else key.encode())

@@ -1,0 +1,150 @@
+"""Decide whether a node can be reset with commands, which is much faster than restarting it.
+
+A node's command statistics show everything that its clients have done since the last reset. Only
+commands that are known to be harmless are accepted, so that a new command causes a restart instead
+of leaking state into the next test. This works for Redis and Valkey nodes too.
+"""
+
+import contextlib
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from ...node.client.nodes import parse_info_fields
+from ..common.wire import CallError, LocalConnection
+from .system_load import timeout_scale_factor
+
+SCRIPT_RESET_REQUESTS: Final = ("SCRIPT FLUSH SYNC", "FUNCTION FLUSH SYNC")
+STATISTICS_RESET_REQUESTS: Final = (
+    *("SLOWLOG RESET", "LATENCY RESET", "ACL LOG RESET", "CONFIG RESETSTAT"),
+)
+#: Follows our own CONFIG RESETSTAT. If it is missing, a client has erased the statistics.
+_MARKER_COMMAND: Final = "slowlog|help"
+#: Commands in these ACL categories only affect keys, scripts and their own connection.
+_HARMLESS_CATEGORIES: Final = (
+    "connection",
+    "keyspace",
+    "pubsub",
+    "read",
+    "scripting",
+    "transaction",
+)
+#: Other commands that change nothing that a reset wouldn't undo, with all their subcommands.
+_HARMLESS_COMMANDS: Final = frozenset(
+    """
+    info time role lastsave memory slowlog latency psync replconf config|get client|list client|kill
+    acl|cat acl|getuser acl|list acl|log acl|users acl|whoami module|list
+    cluster|countkeysinslot cluster|getkeysinslot cluster|info cluster|keyslot cluster|links
+    cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|shards cluster|slots
+    ft.aggregate ft.info ft.search ft._list
+    """.split()  # noqa: SIM905
+)
+#: A reset undoes these commands, but they would affect tests that share data.
+_DESTRUCTIVE_COMMANDS: Final = (
+    *("flushall", "flushdb", "swapdb", "script|flush"),
+    *("function|delete", "function|flush", "function|load", "function|restore"),
+)
+#: A node that takes longer to reply is restarted. It may be in CLIENT PAUSE, for example.
+_REPLY_TIMEOUT_S: Final = 2.0
+
+Call = Callable[..., Any]
+
+
+class Changes(NamedTuple):
+    """What has happened to some nodes. The values only have a meaning when they are compared."""
+
+    #: Increases when clients write keys or load scripts.
+    data: int
+    #: Differs after any other change, such as CONFIG SET or a restart.
+    other: object
+
+
+def is_undone_by_reset(name: str, categories: Collection[str], *, has_keys: bool) -> bool:
+    """Return whether a reset without a restart is certain to undo all effects of a command."""
+    if name in _HARMLESS_COMMANDS or name.partition("|")[0] in _HARMLESS_COMMANDS:
+        return True
+    if "admin" in categories or name.startswith("ft."):
+        return False
+    return has_keys or any(each in categories for each in _HARMLESS_CATEGORIES)
+
+
+@contextlib.contextmanager
+def _connect(port: int, password: str | None) -> Iterator[Call]:
+    timeout_s = _REPLY_TIMEOUT_S * timeout_scale_factor()
+    with contextlib.closing(LocalConnection(port, timeout_s, password)) as connection:
+        yield connection.call
+
+
+def _executed_commands(call: Call) -> Iterator[tuple[str, int, list[str], bool]]:
+    """Yield each command's name, calls and categories, and whether a reset undoes its effects."""
+    calls = {
+        name.removeprefix("cmdstat_"): int(fields.partition(",")[0].removeprefix("calls="))
+        for name, fields in parse_info_fields(call("INFO", "commandstats").decode()).items()
+    }
+    if calls.pop(_MARKER_COMMAND, 0):
+        calls.pop("config|resetstat", None)
+    names = [name for name in calls if calls[name]]
+    for name, info in zip(names, call("COMMAND", "INFO", *names) if names else (), strict=True):
+        categories = [each.decode().lstrip("@") for each in info[6]] if info else ["admin"]
+        has_keys = bool(info) and (info[3] > 0 or b"movablekeys" in info[2])
+        yield name, calls[name], categories, is_undone_by_reset(name, categories, has_keys=has_keys)
+
+
+def count_changes(ports: Sequence[int], password: str | None, other: object) -> Changes:
+    """Count the commands that have changed some nodes. `other` stands for the caller's changes."""
+    data_count = other_count = 0
+    try:
+        for port in ports:
+            with _connect(port, password) as call:
+                for name, calls, categories, is_undone in _executed_commands(call):
+                    if not is_undone or name in _DESTRUCTIVE_COMMANDS:
+                        other_count += calls
+                    elif "write" in categories or name == "script|load":
+                        data_count += calls
+    except (OSError, CallError):
+        return Changes(0, object())  # This is unequal to any other result.
+    return Changes(data_count, (other_count, other))
+
+
+def reset_with_commands(ports: Sequence[int], password: str | None) -> bool:
+    """Remove the clients, data and statistics of some nodes. Return False if they must restart."""
+    try:
+        with contextlib.ExitStack() as stack:
+            calls = [stack.enter_context(_connect(port, password)) for port in ports]
+            for call in calls:
+                _disconnect_clients(call)
+            executed = [each for call in calls for each in _executed_commands(call)]
+            if not all(is_undone for _, _, _, is_undone in executed):
+                return False
+            has_scripts = any("scripting" in categories for _, _, categories, _ in executed)
+            if not all(_delete_data(call, has_scripts=has_scripts) for call in calls):
+                return False
+            for call in calls:
+                for request in STATISTICS_RESET_REQUESTS:
+                    call(*request.split())
+                call(*_MARKER_COMMAND.split("|"))
+    except (OSError, CallError):
+        return False
+    return True
+
+
+def _disconnect_clients(call: Call) -> None:
+    """Close all other connections, except those of replication and of sentinels."""
+    own_id = b"%d" % call("CLIENT", "ID")
+    for line in call("CLIENT", "LIST").splitlines():
+        client = dict(field.partition(b"=")[::2] for field in line.split())
+        is_node = set(client[b"flags"]) & set(b"MS") or client[b"name"].startswith(b"sentinel-")
+        if client[b"id"] != own_id and not is_node:
+            call("CLIENT", "KILL", "ID", client[b"id"])
+
+
+def _delete_data(call: Call, *, has_scripts: bool) -> bool:
+    """Delete a node's keys and scripts. Return False if its replicas don't follow in time."""
+    role = call("ROLE")
+    if role[0] != b"master":
+        # Scripts aren't replicated.
+        if has_scripts:
+            call("SCRIPT", "FLUSH", "SYNC")
+        return True
+    for request in ("FLUSHALL SYNC", *(SCRIPT_RESET_REQUESTS if has_scripts else ())):
+        call(*request.split())
+    return bool(call("WAIT", len(role[2]), int(_REPLY_TIMEOUT_S * 500)) >= len(role[2]))
