@@ -14,6 +14,7 @@ from attrs import evolve
 from ...gossip import views
 from ...gossip.core import GossipCore
 from ...gossip.model.commands import CommandResult, PublishToNodes, Refused, Request
+from ...gossip.model.config import TICK_MS
 from ...gossip.model.events import AssertionFailed, WaitExpired
 from ...gossip.model.failover_state import Phase
 from ...gossip.model.inputs import ConfigChanged, Input, MessageReceived, WallClockChanged
@@ -38,12 +39,13 @@ from ...gossip.model.outputs import (
     UnpauseWrites,
 )
 from ...gossip.model.state import bitmap_to_mask, slots_in
-from ...gossip.protocol.messages import NodeId
+from ...gossip.protocol.messages import NodeId, Ping, Pong
 from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
 from ...slots.randomness import RandomGenerator
 from ...slots.table import SlotTable
+from ..data.timers import Timer
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.gate import Gate
@@ -54,6 +56,7 @@ from ..durable.slots import ShardSlots
 from ..formats.rdb.writer import NODE_ID_AUX_FIELD
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
+from ..replication.primary import ConnectedReplica
 from ..replication.replica import PrimaryAddress, ReplicaDataState
 from ..replication.state import Replication
 from . import log as cluster_log
@@ -150,6 +153,10 @@ class Cluster:
         slot_parts = self.routing, self.record_stream, self.data_guard, self.outdated_keys
         self.moving_slots = MovingSlots(context, self.core.view, *slot_parts, self.run_command)
         self._heartbeat_due_ms = self._last_heartbeat_ms = 0
+        self._timer: Timer | None = None
+        #: The replication links when the current quiet period started.
+        self._replicas_while_quiet: list[ConnectedReplica] = []
+        self.migration_steps.on_wait = self.core.quiet.end
         self._apply_stored_state()
         if stored is not None and len(stored.nodes) > 1:
             self.outdated_keys.schedule_check()
@@ -264,11 +271,66 @@ class Cluster:
 
     # --- driving the gossip core -------------------------------------------------------------
 
-    def tick(self) -> None:
-        """Run periodic work.
+    def start_timer(self) -> None:
+        """Tick every 100 ms from now on, except while the cluster is quiet (`gossip/quiet.py`)."""
+        self._timer = self._context.timers.add(
+            "gossip", self._on_timer, self._next_timer_ms, is_essential=True
+        )
+        self.core.quiet.on_end = self._timer.update
+        self._timer.update()
 
-        Call this every 100 ms, and after any pause during which this node may have been replaced.
-        """
+    def _next_timer_ms(self) -> int:
+        if self.core.state.heartbeats.is_quiet:
+            return self.core.quiet.due_at
+        return self._context.timers.next_tick_ms(TICK_MS)
+
+    def _on_timer(self) -> None:
+        core, clock = self.core, self._context.clock
+        if core.state.heartbeats.is_quiet and not self._has_other_work():
+            for link_id, frame in core.quiet.send_pings(clock.monotonic_ms):
+                self._runtime.send_frame(link_id, frame)
+            if core.state.heartbeats.is_quiet and clock.monotonic_ms < core.quiet.core_tick_at:
+                clock.cluster_tick_deadline_ms = core.may_serve_until
+                return
+        else:
+            core.quiet.end()
+        self._tick()
+        self._replicas_while_quiet = list(self._replication.replicas)
+        if self._has_other_work() or self._now_ms() > clock.monotonic_ms:
+            core.quiet.end()
+        else:
+            core.quiet.try_start(core.turn_at(clock.monotonic_ms))
+            clock.cluster_tick_deadline_ms = core.may_serve_until
+
+    def _has_other_work(self) -> bool:
+        """Return whether the node needs regular ticks for a reason that the core can't see."""
+        return (
+            # A new replica could be elected, so the lease depends on it.
+            self._replication.replicas != self._replicas_while_quiet
+            or self._switches.cron_is_paused
+            or self._runtime.owes_sync
+            or self._context.clock.is_loading_data
+            or self.migration_steps.is_waiting
+            or self.outdated_keys.is_check_scheduled
+            or (self.planning is not None and self.planning.next_tick_ms <= self._now_ms())
+        )
+
+    def receive_repeated_heartbeat(self, link_id: int, frame: bytes) -> bytes | None:
+        """Process data from the bus without the core if possible. See `QuietPeriod.receive`."""
+        clock = self._context.clock
+        reply = self.core.quiet.receive(link_id, frame, clock.monotonic_ms)
+        if reply is not None and self._timer is not None:
+            clock.cluster_tick_deadline_ms = self.core.may_serve_until
+            if self._timer.due_ms != self.core.quiet.due_at:
+                self._timer.update()
+        return reply
+
+    def tick(self) -> None:
+        """Run periodic work, for example after a pause in which the node may have been replaced."""
+        self.core.quiet.end()
+        self._tick()
+
+    def _tick(self) -> None:
         now_ms, timeout_ms = self._now_ms(), self._context.config.cluster_node_timeout
         self._heartbeat_due_ms = now_ms + timeout_ms // 4
         if self._switches.cron_is_paused:
@@ -310,9 +372,12 @@ class Cluster:
         """
         return max(self._context.clock.monotonic_ms, self._last_heartbeat_ms)
 
-    def process_bus_input(self, event: Input) -> None:
-        """Process an input from the bus."""
-        self._apply_outputs(self.core.step(event, self._now_ms()))
+    def process_bus_input(self, event: Input, frame: bytes = b"") -> None:
+        """Process an input from the bus. `frame` is the encoding of a received message."""
+        outputs = self.core.step(event, self._now_ms())
+        if frame and isinstance(event, MessageReceived) and isinstance(event.message, Ping | Pong):
+            self.core.quiet.learn(event.link_id, frame, event.message, outputs)
+        self._apply_outputs(outputs)
         if isinstance(event, MessageReceived):
             self.migration_steps.advance()
 

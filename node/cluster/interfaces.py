@@ -26,6 +26,13 @@ class ClusterRuntime(Protocol):
     def send(self, order: Send) -> None:
         """Send a packet on a link, or drop it if the link is gone."""
 
+    @property
+    def owes_sync(self) -> bool:
+        """Whether the last attempt to sync nodes.conf has failed."""
+
+    def send_frame(self, link_id: int, frame: bytes) -> None:
+        """Send an encoded packet immediately, or drop it if the link is gone."""
+
     def apply_link_action(self, action: LinkAction) -> None:
         """Open or close a link."""
 
@@ -74,6 +81,10 @@ class Planning(Protocol):
         """Return whether a node that hasn't sent its status may soon do so."""
 
     def tick(self) -> None: ...
+
+    @property
+    def next_tick_ms(self) -> int:
+        """The monotonic time before which `tick` does nothing, unless `wake` is called."""
 
     def wake(self) -> None:
         """Notify the planner of bus activity other than heartbeats."""

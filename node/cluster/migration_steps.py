@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
+from ..callbacks import do_nothing
 from ..dispatch.context import NodeContext
 from ..persistence.status import Persistence
 from ..replication.state import Replication
@@ -24,8 +25,15 @@ class MigrationSteps:
         self._waiting_since_ms = 0
         #: The description of a long wait, or an empty string.
         self.reported_wait = ""
+        #: Called when a step starts to wait.
+        self.on_wait: Callable[[], object] = do_nothing
         replication.ack_listeners.append(self.advance)
         persistence.background_fsync_listeners.append(self.advance)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a step is waiting for something."""
+        return bool(self._current_wait)
 
     def add(self, step: Callable[[], str | None]) -> None:
         """Add a function that does what it can, and returns a description of its wait, if any."""
@@ -43,6 +51,7 @@ class MigrationSteps:
         wait, now_ms = waits[0] if waits else "", self._context.clock.monotonic_ms
         if wait != self._current_wait:
             self._current_wait, self._waiting_since_ms, self.reported_wait = wait, now_ms, ""
+            self.on_wait()
         elif (
             wait != self.reported_wait and now_ms - self._waiting_since_ms >= _REPORT_WAIT_AFTER_MS
         ):

@@ -203,6 +203,11 @@ class OutdatedKeys:
         """Schedule a check for keys in other nodes' slots, to run once ownership has settled."""
         self._check_due_ms = self._context.clock.monotonic_ms + _OWNERSHIP_SETTLE_MS
 
+    @property
+    def is_check_scheduled(self) -> bool:
+        """Whether `on_tick` has a check to run."""
+        return self._check_due_ms is not None
+
     def on_tick(self) -> None:
         """Run the scheduled check if it is due."""
         if self._check_due_ms is None or self._context.clock.monotonic_ms < self._check_due_ms:

@@ -14,7 +14,7 @@ A timer's function must do nothing if it is called early, which tests and simula
 server, the data plane runs the timers between two passes.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from operator import attrgetter
 from typing import Final
 
@@ -54,10 +54,12 @@ class Timer:
         """Recompute the deadline. A timer that is already due stays due."""
         timers = self._timers
         if self.due_ms > timers.clock.monotonic_ms:
-            self.due_ms = self.compute_due_ms()
+            was_next, self.due_ms = self.due_ms == timers.next_due_ms, self.compute_due_ms()
             if self.due_ms < timers.next_due_ms:
                 timers.next_due_ms = self.due_ms
                 timers.on_earlier_deadline()
+            elif was_next and self.due_ms > timers.next_due_ms:
+                timers.next_due_ms = min(map(_DUE_MS, timers.all))
 
 
 class Timers:
@@ -75,7 +77,7 @@ class Timers:
         self.is_suspended: Callable[[], bool] = bool
         #: Called after each burst of requests.
         self.burst_listeners: list[Callable[[], object]] = [self.request_checks]
-        self._timers: list[Timer] = []
+        self.all: list[Timer] = []
         self._checks: list[Callable[[], object]] = []
         self._are_checks_requested = True
         #: Ticks are counted from here, so that the nodes on a host don't all wake up together.
@@ -83,9 +85,6 @@ class Timers:
         self._wall_offset_ms = clock.now_ms - clock.monotonic_ms
         self._check_timer = self.add("checks", self._run_checks, self._checks_due_ms)
         self._check_timer.update()
-
-    def __iter__(self) -> Iterator[Timer]:
-        return iter(self._timers)
 
     # --- adding work ------------------------------------------------------------------------------
 
@@ -99,7 +98,7 @@ class Timers:
     ) -> Timer:
         """Register a timer, which has no deadline until its first `update`. See `Timer`."""
         timer = Timer(self, name, run, compute_due_ms, is_essential)
-        self._timers.append(timer)
+        self.all.append(timer)
         return timer
 
     def add_ticker(
@@ -158,7 +157,7 @@ class Timers:
         """Recompute all deadlines, for example after a change of the configuration."""
         self._all_updated_at_ms = self.clock.monotonic_ms
         self._wall_offset_ms = self.clock.now_ms - self.clock.monotonic_ms
-        for timer in self._timers:
+        for timer in self.all:
             timer.update()
 
     def update_if_clock_has_jumped(self) -> None:
@@ -173,7 +172,7 @@ class Timers:
         if now_ms >= self._all_updated_at_ms + _UPDATE_ALL_INTERVAL_MS:
             self.update_all()
         self.update_if_clock_has_jumped()
-        for timer in self._timers:
+        for timer in self.all:
             if timer.due_ms > now_ms and not includes_early:
                 continue
             if timer.is_essential or not self.is_suspended():
@@ -181,7 +180,7 @@ class Timers:
                 timer.due_ms = max(timer.compute_due_ms(), now_ms + 1)
             else:
                 timer.due_ms = self.next_tick_ms()
-        self.next_due_ms = min(map(_DUE_MS, self._timers))
+        self.next_due_ms = min(map(_DUE_MS, self.all))
 
     def _run_checks(self) -> None:
         self._are_checks_requested = False

@@ -105,6 +105,10 @@ class NodePlanning:
         self._next_tick_ms = now_ms + planner.max_tick_delay_ms
         self._log_plan(now_ms)
 
+    @property
+    def next_tick_ms(self) -> int:
+        return self._next_tick_ms
+
     def wake(self) -> None:
         self._next_tick_ms = 0
 

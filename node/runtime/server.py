@@ -258,7 +258,7 @@ class Server:
                 f"Unrecoverable error: corrupted cluster config file {nodes_file.path}: "
                 f"{corruption}"
             ) from None
-        self.bus.cluster = cluster
+        self.bus.cluster, self.bus.plane = cluster, self.plane
         THREAD_STATE.import_module = partial(
             import_with_heartbeats, cluster.send_heartbeats_while_busy
         )
@@ -476,13 +476,7 @@ class Server:
 
     def _add_cluster_timers(self, cluster: Cluster) -> None:
         timers, shard = self.machine.timers, cluster.durable_shard
-        timers.add_ticker(
-            "gossip",
-            cluster.tick,
-            lambda: True,
-            interval_ms=gossip_config.TICK_MS,
-            is_essential=True,
-        ).update()
+        cluster.start_timer()
         is_tick_requested = False
 
         def tick_shard() -> None:

@@ -30,6 +30,14 @@ class SilentBus:
     def send(self, order: Send) -> None:
         """Discard the packet."""
 
+    @property
+    def owes_sync(self) -> bool:
+        """Return False, because nothing is saved."""
+        return False
+
+    def send_frame(self, link_id: int, frame: bytes) -> None:
+        """Drop the packet."""
+
     def apply_link_action(self, order: LinkAction) -> None:
         """Do nothing, because there are no peers to connect to."""
 

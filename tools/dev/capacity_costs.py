@@ -27,7 +27,7 @@ from .bench.results import RESULTS_PATH, read_results
 from .bench.servers import CLUSTRIO
 from .bench.settings.deployment import Deployment
 from .bench.settings.scenarios import PRODUCTION_WORKLOAD, Scenario
-from .bench.settings.section import write_certificates
+from .workloads.light_load import write_certificates
 
 MEASURED_COSTS_PATH: Final = REPOSITORY_ROOT / "tools" / "capacity" / "measured.toml"
 _KEY_BYTES: Final = 16

@@ -5,10 +5,12 @@ packets via `Bus.apply_link_action` and `Bus.send`, and receives packets as inpu
 doesn't read is disconnected at `cluster-link-sendbuf-limit`. Unknown peers share a small budget
 until they identify themselves (see `bus_budget`). With `cluster-secret`, no data passes between a
 peer and the core until the peer has authenticated (see `bus_secret`).
+
+While a link only carries repeated heartbeats (see `gossip/quiet.py`), the data plane reads it, and
+both tasks sleep. Any other data is handed back to the reading task.
 """
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -34,6 +36,7 @@ from ...core import TlsCodec
 from ...features.pending_logins import TLS_HANDSHAKE_BYTES, PendingLogins
 from ...machine import Machine
 from ...platforms import sockets
+from ..clients.dataplane import DataPlane
 from ..clients.listeners import AcceptErrorLogger, unmap_ipv4
 from ..system.clock import update_clock
 from ..system.import_reserve import IMPORT_RESERVE
@@ -45,6 +48,8 @@ from .bus_secret import ONLY_PEER_HAS_SECRET_REASON, BusAuthenticator
 from .host_check import is_host_silent
 
 _CHUNK_BYTES: Final = 64 * 1024
+#: Enough for a heartbeat in a cluster that can be quiet.
+_REPEAT_READ_BYTES: Final = 8 * 1024
 #: The maximum number of links from peers that have not identified themselves as members. A new one
 #: replaces the oldest.
 UNIDENTIFIED_LINKS_MAX: Final = 256
@@ -74,6 +79,7 @@ class BusLink:
         self.closed = False
         #: The socket, while the link carries packets.
         self.tcp_socket: trio.socket.SocketType | None = None
+        self.descriptor = -1
         self.tls_codec: TlsCodec | None = None
         #: The output that precedes `outgoing_packets`. With TLS, it is already encrypted.
         self.unsent = b""
@@ -93,9 +99,10 @@ class BusLink:
             self.unsent += data if self.tls_codec is None else self.tls_codec.encrypt(data)
         except OSError:
             self.cancel_scope.cancel()
-        # If there is an error, the link's task will handle it.
-        with suppress(OSError):
-            self.unsent = self.unsent[sockets.write(self.tcp_socket.fileno(), self.unsent) :]
+        try:
+            self.unsent = self.unsent[sockets.write(self.descriptor, self.unsent) :]
+        except OSError:
+            self.output_event.set()  # The link's task waits for the socket, or handles the error.
         self.outgoing_bytes = len(self.unsent)
 
 
@@ -127,6 +134,7 @@ class Bus:
         #: Returns how many unidentified links the available file descriptors allow.
         self.unidentified_links_max: Callable[[], int] = lambda: UNIDENTIFIED_LINKS_MAX
         self.cluster: Cluster | None = None
+        self.plane: DataPlane | None = None
         #: Called after each input, so that its effects reach the clients.
         self.after_gossip_input = machine.keyspace.effects.deliver
 
@@ -187,7 +195,27 @@ class Bus:
             return
         if self._last_message_and_encoding[0] is not message:
             self._last_message_and_encoding = (message, encode(message))
-        data = self._last_message_and_encoding[1]
+        self._queue(link, self._last_message_and_encoding[1])
+
+    @property
+    def owes_sync(self) -> bool:
+        """Whether packets are being sent `without_commitments`."""
+        return self._owes_sync
+
+    def send_frame(self, link_id: int, frame: bytes) -> None:
+        """Send an encoded packet to a member, without waking the link's task if possible."""
+        link = self._links.get(link_id)
+        if link is None or link.closed:
+            return
+        if link.outgoing_bytes or link.tcp_socket is None:
+            self._queue(link, frame)
+            return
+        link.outgoing_packets.append(frame if link.signer is None else link.signer.sign(frame))
+        link.flush()
+        if link.unsent:
+            link.output_event.set()
+
+    def _queue(self, link: BusLink, data: bytes) -> None:
         if link.signer is not None:
             data = link.signer.sign(data)
         limit = self._machine.config.cluster_link_sendbuf_limit
@@ -455,7 +483,7 @@ class Bus:
         have already been read.
         """
         link.reader = FrameReader(self._frame_limits(link))
-        link.tcp_socket = transport.socket
+        link.tcp_socket, link.descriptor = transport.socket, transport.socket.fileno()
         link.tls_codec = stream.codec if isinstance(stream, TlsStream) else None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write, link, transport, nursery.cancel_scope)
@@ -501,6 +529,10 @@ class Bus:
                 return
             if link.signer is not None and not (data := link.signer.verify_and_unwrap(data)):
                 continue
+            update_clock(self._machine.clock)
+            is_repeat = not reader.buffered_bytes and self._try_answer_repeat(link, data)
+            if is_repeat and not (data := await self._read_repeats_in_data_plane(link)):
+                continue
             if not reader.buffered_bytes and _has_only_host_probes(data):
                 # If these counted as replies, a node that can only send would never time out.
                 continue
@@ -520,6 +552,56 @@ class Bus:
                 self.after_gossip_input()  # For the messages that were delivered without a step.
             reader.limits = self._frame_limits(link)
 
+    def _try_answer_repeat(self, link: BusLink, data: bytes) -> bool:
+        """Process and answer data if it is a repeated heartbeat, and return whether it is."""
+        assert self.cluster is not None
+        reply = self.cluster.receive_repeated_heartbeat(link.link_id, data)
+        if reply:
+            self.send_frame(link.link_id, reply)
+        return reply is not None
+
+    async def _read_repeats_in_data_plane(self, link: BusLink) -> bytes:
+        """Return the first verified data that isn't a repeated heartbeat.
+
+        The result is empty if the task has to find out what happened, such as the end of the link.
+        """
+        plane, descriptor = self.plane, link.descriptor
+        if plane is None:
+            return b""
+        is_done = trio.Event()
+        result: bytes | Exception = b""
+
+        def on_readable() -> None:
+            nonlocal result
+            if plane.is_in_long_command:
+                return
+            try:
+                data = sockets.read(descriptor, _REPEAT_READ_BYTES)
+                if link.tls_codec is not None:
+                    data = link.tls_codec.decrypt(data)
+                if link.signer is not None:
+                    data = link.signer.verify_and_unwrap(data)
+                if self._try_answer_repeat(link, data):
+                    return
+                result = data
+            except BlockingIOError:
+                return
+            except OSError:
+                link.cancel_scope.cancel()
+            except Exception as failure:
+                result = failure  # As in the task, this closes the link instead of the node.
+            plane.remove_reader(descriptor)
+            is_done.set()
+
+        plane.add_reader(descriptor, on_readable)
+        try:
+            await is_done.wait()
+        finally:
+            plane.remove_reader(descriptor)
+        if isinstance(result, Exception):
+            raise result
+        return result
+
     def _on_frame(self, link: BusLink, frame: bytes) -> None:
         try:
             message = decode_untrusted(frame)
@@ -532,16 +614,16 @@ class Bus:
         if type(message) is Publish and cluster.core.try_accept_publish(link.link_id, message):
             cluster.deliver_published_message(message.channel, message.message, message.sharded)
         else:
-            self._feed_gossip_core(inputs.MessageReceived(link.link_id, message))
+            self._feed_gossip_core(inputs.MessageReceived(link.link_id, message), frame)
 
     # --- inputs to the gossip core ----------------------------------------------------------------
 
-    def _feed_gossip_core(self, event: inputs.Input) -> None:
+    def _feed_gossip_core(self, event: inputs.Input, frame: bytes = b"") -> None:
         """Pass an input to the gossip core, with the current time."""
         cluster = self.cluster
         assert cluster is not None
         update_clock(self._machine.clock)
-        cluster.process_bus_input(event)
+        cluster.process_bus_input(event, frame)
         self.after_gossip_input()
 
     def _is_unidentified(self, link: BusLink) -> bool:

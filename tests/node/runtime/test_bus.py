@@ -55,6 +55,7 @@ async def test_bus_flush_sends_in_order_regardless_of_writer_task_state(tmp_path
     ours, theirs = sockets.open_pair()
     theirs.setblocking(False)
     with theirs, trio.socket.from_stdlib_socket(ours) as link.tcp_socket:
+        link.descriptor = link.tcp_socket.fileno()
         async with trio.open_nursery() as nursery:
             stream = trio.SocketStream(link.tcp_socket)
             nursery.start_soon(bus._write, link, stream, nursery.cancel_scope)

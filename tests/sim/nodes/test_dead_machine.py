@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from clustrio.gossip.serving.lease import SHORT_LEASE_MS
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.history import Workload, linearizability_violations
 from clustrio.tools.laboratory.sim.nodes.system.tcp import BUS_PORT, Socket
@@ -183,8 +184,8 @@ def test_partitioned_primary_stops_reads_and_writes_before_its_successor_starts(
     cluster.heal()
     assert cluster.run_until(lambda: primary.primary)
     assert cluster.run_until_healthy()
-    lost = workload.lost_writes()
-    assert all(kind == "ordinary" and abs(each.ended_s - cut_s) < 0.6 for each in lost)
+    lost, lease_s = workload.lost_writes(), SHORT_LEASE_MS / 1000
+    assert all(kind == "ordinary" and abs(each.ended_s - cut_s) < lease_s for each in lost)
 
 
 @pytest.mark.ci_cases("ordinary")

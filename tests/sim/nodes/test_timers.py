@@ -7,8 +7,9 @@ from .conftest import SimulatedClusterFactory
 
 @pytest.mark.parametrize("hz", [1, 7, 50])
 def test_hz_sets_rate_of_machine_ticks_but_not_of_gossip_ticks(
-    simulate: SimulatedClusterFactory, hz: int
+    simulate: SimulatedClusterFactory, hz: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("clustrio.gossip.quiet.is_quiet", lambda turn: False)
     cluster = simulate(shards=1, replicas=0, hz=hz)
     (node,) = cluster.nodes
     ticks: list[None] = []

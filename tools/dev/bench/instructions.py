@@ -25,6 +25,7 @@ from ....node.core import IS_COMPILED
 from ...common.wire import encode
 from ...local.server_process import StartError
 from ...local.shape import HOST
+from ..workloads.light_load import write_certificates
 from .counted_node import ACCEPT_PRIMARY, ACCEPT_TLS, DUMP_COUNTS, PEER_ID, SERVE
 from .features import INSTRUCTION_COUNT_BATCHES
 from .measure import require_program
@@ -41,7 +42,6 @@ from .settings.scenarios import (
     Scenario,
     encode_requests,
 )
-from .settings.section import write_certificates
 from .workloads import KEY_COUNT, WORKLOADS, Workload
 
 BASELINE_PATH: Final = Path(__file__).with_name("instructions.json")

@@ -24,6 +24,7 @@ from ....local.ports import Ports
 from ....local.processes import ProcessEngine
 from ....local.shape import plan_added_node, slot_ranges
 from ....local.views import wait_until
+from ...workloads.light_load import write_certificates
 from ...workloads.network_namespace import (
     drop_packets,
     dropping_packets,
@@ -31,7 +32,6 @@ from ...workloads.network_namespace import (
     routed_machine,
 )
 from ..servers import CLUSTRIO
-from ..settings.section import write_certificates
 
 PORT: Final = 6379
 PASSWORD: Final = "secret"

@@ -1,19 +1,18 @@
 """The `settings` section: CPU time with TLS, ACLs, replicas, open slots and persistence."""
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-import trustme
-
 from .....node.platforms import children
 from ....common.wire import LocalConnection
 from ....local.server_process import ServerProcess, StartError
-from ....local.shape import HOST
+from ...workloads import light_load
+from ...workloads.light_load import LightLoad, write_certificates
 from ..comparison import format_cost, ratio_to_best
 from ..measure import (
     QUICK_SCALE,
@@ -32,6 +31,16 @@ _SERVERS: Final = (REDIS, VALKEY, CLUSTRIO)
 #: Whether each case uses TLS, and its number of connections.
 _LOGINS: Final = {"Connect and log in": (False, 1000), "Connect and log in over TLS": (True, 150)}
 _RECOVERY_KEY_COUNT: Final = 50_000
+#: The layout, the requests per second, and whether there is background work.
+_LIGHT_LOADS: Final = {
+    "An idle standalone server": (light_load.STANDALONE, 0, False),
+    "An idle cluster with the defaults": (light_load.DEFAULT_CLUSTER, 0, False),
+    "An idle production cluster": (light_load.PRODUCTION_CLUSTER, 0, False),
+    "200 requests per second": (light_load.PRODUCTION_CLUSTER, 200, False),
+    "2,000 requests per second": (light_load.PRODUCTION_CLUSTER, 2000, False),
+    "The same with background work": (light_load.PRODUCTION_CLUSTER, 2000, True),
+}
+_LIGHT_LOAD_S: Final = 10
 
 
 def _measure_recovery(
@@ -58,12 +67,35 @@ def _measure_recovery(
     return {"cpu_us": used_s / count * 1e6}
 
 
-def write_certificates(directory: Path, hosts: Sequence[str] = (HOST,)) -> None:
-    """Write a new CA to `ca.pem`, and a key and certificate for the hosts to `node.pem`."""
-    authority = trustme.CA()
-    authority.cert_pem.write_to_path(directory / "ca.pem")
-    certificate = authority.issue_cert(*hosts)
-    certificate.private_key_and_cert_chain_pem.write_to_path(directory / "node.pem")
+def _measure_light_load(requests_per_s: int, seconds: float, nodes: LightLoad) -> BenchmarkStats:
+    """Return the CPU time per second and node, and the 99th percentile of the latency."""
+    before_s = sum(each.cpu_seconds() for each in nodes.servers)
+    latencies_s = sorted(nodes.run(requests_per_s, seconds))
+    used_s = sum(each.cpu_seconds() for each in nodes.servers) - before_s
+    stats = {"cpu_us": used_s / seconds / len(nodes.servers) * 1e6}
+    if latencies_s:
+        stats["p99_us"] = latencies_s[len(latencies_s) * 99 // 100] * 1e6
+    return stats
+
+
+def _sample_light_load(
+    commands: Mapping[str, Sequence[str]], directory: Path, name: str, scale: float
+) -> list[Sample]:
+    """Run one server at a time, because idle clusters would disturb each other."""
+    layout, requests_per_s, has_background_work = _LIGHT_LOADS[name]
+    samples = []
+    for server, command in commands.items():
+        with ExitStack() as stack:
+            has_secret = server == CLUSTRIO and layout.has_production_settings
+            options = ["--cluster-secret", "the-secret-of-the-benchmark"] if has_secret else []
+            nodes = LightLoad(stack, command, layout, directory, options)
+            nodes.fill()
+            if has_background_work:
+                nodes.add_background_work()
+            nodes.run(requests_per_s, _LIGHT_LOAD_S * scale)  # Let the nodes settle.
+            run = partial(_measure_light_load, requests_per_s, _LIGHT_LOAD_S * scale)
+            samples += sample_alternately({server: nodes}, run, 1)
+    return samples
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
@@ -72,6 +104,9 @@ def _cases(setup: Setup) -> Iterator[Case]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
         write_certificates(directory)
+        # These come first, while no other server is running or pinned to a CPU.
+        for name in _LIGHT_LOADS:
+            yield Case(name, partial(_sample_light_load, commands, directory, name, scale))
         processors = children.pinnable_processors()
         if (cpu := reserve_server_cpu()) is not None:
             stack.callback(children.set_cpu_affinity, os.getpid(), processors)
@@ -106,14 +141,16 @@ def _cases(setup: Setup) -> Iterator[Case]:
             yield Case(name, partial(recover, *step))
 
 
-def _table(name: str, results: SectionResults, heading: str, cases: dict[str, str]) -> Table:
+def _table(
+    name: str, results: SectionResults, heading: str, cases: dict[str, str], metric: str = "cpu_us"
+) -> Table:
     rows = [[heading, *map(results.label, _SERVERS), "Ratio"]]
     for label, case in cases.items():
         if case not in results.cases:
             rows.append([label, *["-"] * len(_SERVERS), "not measured"])
             continue
-        costs = [format_cost(results.median(case, server, "cpu_us")) for server in _SERVERS]
-        rows.append([label, *costs, f"{ratio_to_best(results, case, 'cpu_us'):.2f}"])
+        costs = [format_cost(results.median(case, server, metric)) for server in _SERVERS]
+        rows.append([label, *costs, f"{ratio_to_best(results, case, metric):.2f}"])
     return Table(name, rows)
 
 
@@ -131,6 +168,10 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
         yield _table(name, results, heading, cases)
     cases = {name: name for name in (*_LOGINS, *RECOVERY_STEPS)}
     yield _table("settings-recovery", results, "µs per connection or key", cases)
+    cases = {name: name for name in _LIGHT_LOADS}
+    yield _table("settings-light", results, "µs per second and node", cases)
+    cases = {name: name for name, (_, rate, _) in _LIGHT_LOADS.items() if rate}
+    yield _table("settings-light-latency", results, "p99 latency in µs", cases, "p99_us")
 
 
-SETTINGS: Final = Section("settings", "CPU time with production settings", 4, _cases, _publish)
+SETTINGS: Final = Section("settings", "CPU time with production settings", 13, _cases, _publish)

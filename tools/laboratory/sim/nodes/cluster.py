@@ -23,7 +23,7 @@ from .....node.runtime.clients.listeners import CannotListenError
 from .....node.runtime.server import Server
 from .....node.runtime.system.config_files import DiskFiles
 from .....slots.hashing import SLOT_COUNT, key_slot
-from .checks.timers import check_timers
+from .checks.quiet import check_skipped_work
 from .clients import PORT, Argument, Client, SimCoroutine, Task
 from .configuration import DEFAULT_DIRECTIVES, DNS_NAME, MergedLog
 from .system.disk import DATA_DIRECTORY, Disk
@@ -63,7 +63,7 @@ class Node(Host):
             return 1
         self._server = server
         server.machine.observers.append(partial(self._on_event, self.process))
-        server.machine.timers.add_check(partial(check_timers, server.machine))
+        check_skipped_work(server.machine)
         return await server.run()
 
     def _on_event(self, process: Process, event: ProtocolEvent) -> None:

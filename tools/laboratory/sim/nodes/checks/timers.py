@@ -27,7 +27,7 @@ def check_timers(machine: Machine) -> None:
     if machine.clock.has_earlier_expiry:
         machine.update_expiry_timers()
     timers.update_if_clock_has_jumped()
-    for timer in timers:
+    for timer in timers.all:
         needed_ms = max(timer.compute_due_ms(), machine.clock.monotonic_ms)
         assert timers.next_due_ms <= timer.due_ms, f"the node would sleep through '{timer.name}'"
         assert timer.due_ms <= needed_ms + _ROUNDING_MS, (

@@ -1,0 +1,45 @@
+"""The Python calls of real nodes at light load, including trio and the data plane."""
+
+import json
+import os
+import signal
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from clustrio.node.core import IS_COMPILED
+from clustrio.tools.dev.workloads.call_counter import COMMAND, REPORT_FILE
+from clustrio.tools.dev.workloads.light_load import (
+    PRODUCTION_CLUSTER,
+    LightLoad,
+    write_certificates,
+)
+
+from ..support.platforms import IS_LINUX
+from ..support.waiting import wait_for
+
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.posix]
+
+
+def calls_of_first_primary(nodes: LightLoad, requests_per_s: int) -> float:
+    report = nodes.servers[0].directory / REPORT_FILE
+    report.unlink(missing_ok=True)
+    os.kill(nodes.servers[0].pid, signal.SIGUSR1)
+    nodes.run(requests_per_s, 6, only_shard=0)
+    os.kill(nodes.servers[0].pid, signal.SIGUSR2)
+    wait_for(report.exists)
+    return float(sum(json.loads(report.read_bytes()).values()))
+
+
+def test_primary_stays_within_its_budget_of_calls(tmp_path: Path) -> None:
+    if not (IS_COMPILED and IS_LINUX) or os.environ.get("CLUSTRIO_PORTABLE"):
+        pytest.skip("only the compiled core serves requests without Python, and it needs epoll")
+    write_certificates(tmp_path)
+    with ExitStack() as stack:
+        nodes = LightLoad(stack, COMMAND, PRODUCTION_CLUSTER, tmp_path)
+        nodes.fill()
+        # On a busy machine, a late heartbeat ends a quiet period, so one good attempt is enough.
+        assert any(calls_of_first_primary(nodes, 0) <= 800 for _ in range(10))
+        # The replicas serve a fifth of the reads, which leaves the primary 700 requests per second.
+        assert any(calls_of_first_primary(nodes, 860) <= 1500 for _ in range(10))

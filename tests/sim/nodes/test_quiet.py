@@ -1,0 +1,101 @@
+"""Quiet periods of the gossip core, and the Python calls of an idle node."""
+
+import sys
+from collections import Counter
+from pathlib import Path
+from types import FrameType
+
+import pytest
+
+import clustrio.gossip
+import clustrio.node
+from clustrio.tools.laboratory.sim.nodes import cluster as sim_cluster
+from clustrio.tools.laboratory.sim.nodes.checks import quiet
+from clustrio.tools.laboratory.sim.nodes.cluster import Cluster
+
+from .conftest import SimulatedClusterFactory
+
+_SERVER_DIRECTORIES = tuple(
+    str(Path(each.__path__[0])) for each in (clustrio.node, clustrio.gossip)
+)
+
+
+def are_all_quiet(cluster: Cluster) -> bool:
+    return all(node.gossip_state.heartbeats.is_quiet for node in cluster.nodes if node.is_up)
+
+
+def quiet_cluster(simulate: SimulatedClusterFactory, *replicas: int, **options: object) -> Cluster:
+    cluster = simulate.classic(*replicas, **{"cluster_node_timeout": 15_000, **options})
+    assert cluster.run_until(lambda: are_all_quiet(cluster), seconds=20)
+    cluster.run(3)
+    return cluster
+
+
+def server_calls_per_second(cluster: Cluster, seconds: int) -> Counter[str]:
+    """Return the calls of the average node. The simulator replaces trio's loop, so skip that."""
+    calls: Counter[str] = Counter()
+
+    def count(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code.co_filename.startswith(_SERVER_DIRECTORIES):
+            calls[frame.f_code.co_qualname] += 1
+
+    sys.setprofile(count)
+    try:
+        cluster.run(seconds)
+    finally:
+        sys.setprofile(None)
+    return Counter({name: each / seconds / len(cluster.nodes) for name, each in calls.items()})
+
+
+@pytest.mark.parametrize(
+    ("kind", "budget"),
+    [
+        ("classic", 800),
+        pytest.param("managed", 2500, marks=pytest.mark.nightly),
+        pytest.param("durable", 9000, marks=pytest.mark.nightly),
+    ],
+)
+def test_idle_node_stays_within_its_budget_of_calls(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, kind: str, budget: int
+) -> None:
+    monkeypatch.setattr(sim_cluster, "check_skipped_work", lambda _: None)
+    options = {"cluster_node_timeout": 15_000, "appendonly": "yes", "maxmemory": "1gb"}
+    if kind == "classic":
+        cluster = simulate.classic(2, 2, 2, **options)
+    else:
+        is_durable = "yes" if kind == "durable" else "no"
+        cluster = simulate(shards=3, replicas=2, cluster_durable=is_durable, **options)
+    cluster.write_keys(30)
+    cluster.run(15)
+    calls = server_calls_per_second(cluster, 10)
+    assert calls.total() <= budget, calls.most_common(30)
+
+
+@pytest.mark.parametrize("timeout_ms", [1000, 15_000])
+def test_skipped_heartbeats_and_ticks_would_have_changed_nothing(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, timeout_ms: int
+) -> None:
+    monkeypatch.setattr(quiet, "HEARTBEATS_PER_CHECK", 2)
+    cluster = quiet_cluster(simulate, 1, 0, 0, cluster_node_timeout=timeout_ms)
+    for number in range(5):
+        cluster.write_keys(10, prefix=f"round{number}")
+        cluster.run(0.3)
+        assert are_all_quiet(cluster)
+
+
+def test_quiet_primary_holds_writes_once_its_lease_ends(simulate: SimulatedClusterFactory) -> None:
+    cluster = quiet_cluster(simulate, 1, 0, 0)
+    primary = next(node for node in cluster.nodes if node.replicas)
+    cluster.isolate(primary)
+    cluster.run(0.91)
+    assert primary.gossip_state.availability.phase.name == "FENCED"
+
+
+def test_quiet_replica_replaces_a_dead_machine_as_fast_as_usual(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = quiet_cluster(simulate, 1, 0, 0)
+    primary = next(node for node in cluster.nodes if node.replicas)
+    (replica,) = primary.replicas
+    primary.suspend_machine()
+    assert cluster.run_until(lambda: replica.is_primary, seconds=2.2)
