@@ -9,7 +9,6 @@ from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import ClientFeature, ClientKind, Session
 from ..dispatch.transaction import ClientWatchState
 from ..errors import SYNTAX_ERROR, CommandError, subcommand_syntax_error
-from ..features.blocking import parse_milliseconds_timeout
 from ..features.client_eviction import NoEvict, client_bytes, queued_transaction_bytes
 from ..features.pubsub import Subscriptions
 from ..features.tracking import TrackingState
@@ -17,6 +16,7 @@ from ..replication.rejections import RedirectCapability
 from ..replication.replica import LinkState
 from ..replication.state import Replication
 from ..resp.encoder import OK, bulk, integer
+from ..values.timeouts import parse_milliseconds_timeout
 from .client_filters import CLIENT_FILTER_SYNTAX, client_capabilities, client_flags, select_clients
 from .container_commands import declare_container_command
 

@@ -23,10 +23,10 @@ from ..errors import (
     subcommand_syntax_error,
     wrong_arity,
 )
-from ..features.blocking import parse_milliseconds_timeout
 from ..replication.state import Replication
 from ..resp.encoder import OK, bulk, bulk_array, integer
 from ..values.numbers import parse_integer
+from ..values.timeouts import parse_milliseconds_timeout
 from .arguments import parse_options, parse_slot
 from .cluster_requests import (
     CLUSTER_ADMIN_FLAGS,

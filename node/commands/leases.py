@@ -6,9 +6,10 @@ from ...slots.keyspec import single_key_spec
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR
-from ..features.blocking import BlockedClients, parse_milliseconds_timeout
+from ..features.blocking import BlockedClients
 from ..features.leases import Leases
 from ..resp.encoder import ONE, ZERO, array, bulk, integer
+from ..values.timeouts import parse_milliseconds_timeout
 from .container_commands import declare_container_command
 from .strings import parse_expiry_ms
 

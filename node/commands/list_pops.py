@@ -1,8 +1,8 @@
 """Commands that pop or move list elements, including the blocking variants.
 
-Each blocking command has a fast path in the core, which handles the request if elements are
-available and otherwise produces no reply. Blocking commands are propagated in a non-blocking form:
-BLPOP, BRPOP and BLMPOP (and also LMPOP) as LPOP or RPOP, and BLMOVE as LMOVE.
+Blocking commands are propagated in a non-blocking form: BLPOP, BRPOP and BLMPOP (and also LMPOP) as
+LPOP or RPOP, and BLMOVE as LMOVE. They parse their timeout last, because syntax errors take
+precedence.
 """
 
 from typing import Final
@@ -12,7 +12,6 @@ from ..core import ListValue, in_core
 from ..core.call.call import Call, slice_length
 from ..core.types.lists import list_at
 from ..dispatch.registry import READ_DELETE_KEY_SPECS, command_group, since
-from ..dispatch.session import Session
 from ..errors import (
     COUNT_NOT_POSITIVE,
     MUST_BE_POSITIVE,
@@ -20,9 +19,6 @@ from ..errors import (
     SYNTAX_ERROR,
     wrong_arity,
 )
-from ..features.blocking import BlockedClients
-from ..values.numbers import parse_integer
-from .blocking_pops import run_or_block
 
 command = command_group("list")
 
@@ -37,8 +33,6 @@ _MOVE_COUNT_SYNTAX: Final = (
 )
 _LPOP_ARITY_ERROR: Final = wrong_arity("lpop")
 _RPOP_ARITY_ERROR: Final = wrong_arity("rpop")
-#: The longest timeout that the fast path accepts. Python handles longer and fractional timeouts.
-_FAST_PATH_TIMEOUT_MAX_S: Final = 1_000_000_000
 
 
 def _parse_is_left(call: Call, index: int) -> bool:
@@ -130,7 +124,7 @@ def _pop_from_first_nonempty(
     return False
 
 
-def _run_lmpop(call: Call, position: int) -> bool:
+def _run_lmpop(call: Call, position: int) -> None:
     """Read `numkeys key... end [COUNT count]`, and pop from the first list that exists."""
     key_count = call.non_negative_int_arg(position)
     if key_count < 1:
@@ -148,9 +142,10 @@ def _run_lmpop(call: Call, position: int) -> bool:
             raise COUNT_NOT_POSITIVE
         if call.arg_count > end + 3:
             raise SYNTAX_ERROR
-    if position == 2 and not _is_fast_path_timeout(call, 1):
-        return False
-    return _pop_from_first_nonempty(call, position + 1, end, count, at_head)
+    if position == 2:
+        _pop_or_block(call, 3, end, 1, count, at_head)
+    elif not _pop_from_first_nonempty(call, 2, end, count, at_head):
+        call.reply_null_array()
 
 
 @command(
@@ -162,8 +157,7 @@ def _run_lmpop(call: Call, position: int) -> bool:
 @in_core
 def lmpop(call: Call) -> None:
     """Removes and returns elements from the first non-empty list."""
-    if not _run_lmpop(call, 1):
-        call.reply_null_array()
+    _run_lmpop(call, 1)
 
 
 # --- moving --------------------------------------------------------------------------------------
@@ -236,8 +230,8 @@ def _run_lmovem(call: Call, options_index: int) -> bool:
         count = call.non_negative_int_arg(options_index + 1)
         if count < 1:
             raise COUNT_NOT_POSITIVE
-    if options_index == 6 and not _is_fast_path_timeout(call, 5):
-        return False
+    if options_index == 6:
+        call.timeout_arg_ms(5)  # An invalid timeout must fail before anything is moved.
     source = list_at(call, 1)
     if not source.size or (is_exact and source.size < count):
         return False
@@ -303,115 +297,85 @@ def lmovem(call: Call) -> None:
 # --- blocking -------------------------------------------------------------------------------------
 
 
-def _is_fast_path_timeout(call: Call, index: int) -> bool:
-    return 0 <= call.int_arg(index) <= _FAST_PATH_TIMEOUT_MAX_S
+def _pop_or_block(
+    call: Call, first_key: int, end: int, timeout_index: int, count: int, at_head: bool
+) -> None:
+    timeout_ms = call.timeout_arg_ms(timeout_index)
+    if not _pop_from_first_nonempty(call, first_key, end, count, at_head):
+        call.block(first_key, end, timeout_ms, ListValue)
 
 
-@in_core
-def _blpop_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.arg_count - 1):
-        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, True)
-
-
-@command(
-    "BLPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS, fast_path=_blpop_fast_path
-)
+@command("BLPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS)
 @since("2.0.0", "O(N) in the number of keys")
-def blpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
+@in_core
+def blpop(call: Call) -> None:
     """Removes and returns the first element of the first non-empty list, or waits for one."""
-    return run_or_block(session, args, blocked, _blpop_fast_path, ListValue, args[1:-1], -1)
+    _pop_or_block(call, 1, call.arg_count - 1, call.arg_count - 1, 0, True)
 
 
-@in_core
-def _brpop_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.arg_count - 1):
-        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, False)
-
-
-@command(
-    "BRPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS, fast_path=_brpop_fast_path
-)
+@command("BRPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS)
 @since("2.0.0", "O(N) in the number of keys")
-def brpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
-    """Removes and returns the last element of the first non-empty list, or waits for one."""
-    return run_or_block(session, args, blocked, _brpop_fast_path, ListValue, args[1:-1], -1)
-
-
 @in_core
-def _blmpop_fast_path(call: Call) -> None:
-    _run_lmpop(call, 2)
+def brpop(call: Call) -> None:
+    """Removes and returns the last element of the first non-empty list, or waits for one."""
+    _pop_or_block(call, 1, call.arg_count - 1, call.arg_count - 1, 0, False)
 
 
 @command(
     "BLMPOP timeout numkeys key... where:oneof(LEFT|RIGHT) [COUNT count]",
     "write blocking",
     (keynum_spec(2, "RW", "ACCESS", "DELETE"),),
-    fast_path=_blmpop_fast_path,
 )
 @since("7.0.0", "O(N+M) in the number of keys and of elements returned")
-def blmpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
-    """Removes and returns elements from the first non-empty list, or waits for some."""
-    keys = args[3 : 3 + (parse_integer(args[2]) or 0)]
-    return run_or_block(session, args, blocked, _blmpop_fast_path, ListValue, keys, 1)
-
-
 @in_core
-def _blmove_fast_path(call: Call) -> None:
-    from_left, to_left = _parse_is_left(call, 3), _parse_is_left(call, 4)
-    if _is_fast_path_timeout(call, 5) and _move_one_element(call, from_left, to_left):
-        call.propagate_as(b"LMOVE", 4)
-        for index in range(1, 5):
+def blmpop(call: Call) -> None:
+    """Removes and returns elements from the first non-empty list, or waits for some."""
+    _run_lmpop(call, 2)
+
+
+def _move_or_block(call: Call, from_left: bool, to_left: bool) -> None:
+    """Run BLMOVE or BRPOPLPUSH, and propagate it without its timeout."""
+    timeout_index = call.arg_count - 1
+    timeout_ms = call.timeout_arg_ms(timeout_index)
+    if _move_one_element(call, from_left, to_left):
+        call.propagate_as(b"RPOPLPUSH" if timeout_index == 3 else b"LMOVE", timeout_index - 1)
+        for index in range(1, timeout_index):
             call.propagate_arg(call.arg(index))
+    elif call.client.may_block:
+        call.block(1, 2, timeout_ms, ListValue)
+    else:
+        # Reply like the non-blocking variant, whose null differs from the timeout reply.
+        call.reply_null()
 
 
 @command(
     f"BLMOVE source:key destination:key {_DIRECTIONS_SYNTAX} timeout",
     "write denyoom blocking",
     _MOVE_KEY_SPECS,
-    fast_path=_blmove_fast_path,
 )
 @since("6.2.0")
-def blmove(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
+@in_core
+def blmove(call: Call) -> None:
     """Moves an element from one list to another and returns it, or waits for one."""
-    return run_or_block(
-        session, args, blocked, _blmove_fast_path, ListValue, args[1:2], 5, is_single_move=True
-    )
+    _move_or_block(call, _parse_is_left(call, 3), _parse_is_left(call, 4))
 
 
-@in_core
-def _brpoplpush_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, 3) and _move_one_element(call, False, True):
-        call.propagate_as(b"RPOPLPUSH", 2)
-        call.propagate_arg(call.arg(1))
-        call.propagate_arg(call.arg(2))
-
-
-@command(
-    "BRPOPLPUSH source:key destination:key timeout",
-    "write denyoom blocking",
-    _MOVE_KEY_SPECS,
-    fast_path=_brpoplpush_fast_path,
-)
+@command("BRPOPLPUSH source:key destination:key timeout", "write denyoom blocking", _MOVE_KEY_SPECS)
 @since("2.2.0", deprecated=("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments"))
-def brpoplpush(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
-    """Moves the last element of a list to the head of another one, or waits for one."""
-    return run_or_block(
-        session, args, blocked, _brpoplpush_fast_path, ListValue, args[1:2], 3, is_single_move=True
-    )
-
-
 @in_core
-def _blmovem_fast_path(call: Call) -> None:
-    _run_lmovem(call, 6)
+def brpoplpush(call: Call) -> None:
+    """Moves the last element of a list to the head of another one, or waits for one."""
+    _move_or_block(call, False, True)
 
 
 @command(
     f"BLMOVEM source:key destination:key {_DIRECTIONS_SYNTAX} timeout {_MOVE_COUNT_SYNTAX}",
     "write denyoom blocking",
     _MOVE_KEY_SPECS,
-    fast_path=_blmovem_fast_path,
 )
 @since("8.10.0", "O(N) in the number of elements moved")
-def blmovem(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
+@in_core
+def blmovem(call: Call) -> None:
     """Moves elements from one list to another and returns them, or waits for them."""
-    return run_or_block(session, args, blocked, _blmovem_fast_path, ListValue, args[1:2], 5)
+    if not _run_lmovem(call, 6):
+        call.block(1, 2, call.timeout_arg_ms(5), ListValue)

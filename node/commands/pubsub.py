@@ -9,7 +9,14 @@ from collections.abc import Sized
 
 from ...slots.keyspec import key_range_spec, single_key_spec
 from ..cluster_mode import Cluster, ask
-from ..core import Subscriptions, in_core, publish_message
+from ..core import (
+    Subscriptions,
+    add_subscription,
+    count_subscriptions,
+    in_core,
+    publish_message,
+    remove_subscription,
+)
 from ..core.call.call import Call, slice_to_bytes
 from ..dispatch.clients import NoReply
 from ..dispatch.parts import NodeParts
@@ -47,10 +54,37 @@ def _reject_in_script_or_multi(session: Session, name: bytes, *, also_in_transac
         raise CommandError(b"ERR %b isn't allowed for a DENY BLOCKING client" % name)
 
 
+def _change_subscriptions(call: Call, is_subscribing: bool) -> None:
+    """Subscribe to or unsubscribe from the given channels. Without any, Python takes over."""
+    shared: Subscriptions = call.client.all_subscriptions
+    for index in range(1, call.arg_count):
+        channel = slice_to_bytes(call.arg(index))
+        call.reply_raw(b">3\r\n" if call.is_resp3 else b"*3\r\n")
+        if is_subscribing:
+            add_subscription(shared, call.client, shared.channel_table, channel)
+            call.reply_raw(b"$9\r\nsubscribe\r\n")
+        else:
+            remove_subscription(shared, call.client, shared.channel_table, channel)
+            call.reply_raw(b"$11\r\nunsubscribe\r\n")
+        call.reply_bulk(call.arg(index))
+        call.reply_integer(count_subscriptions(call.client, shared.channel_table))
+
+
+@in_core
+def _subscribe_fast_path(call: Call) -> None:
+    _change_subscriptions(call, True)
+
+
+@in_core
+def _unsubscribe_fast_path(call: Call) -> None:
+    _change_subscriptions(call, False)
+
+
 @command(
     "SUBSCRIBE channel...",
     _SUBSCRIBE_FLAGS,
     traits=(Trait.ALLOWED_WHILE_SUBSCRIBED, Trait.SUBSCRIBES),
+    fast_path=_subscribe_fast_path,
 )
 @since("2.0.0", "O(N) in the number of channels")
 def subscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
@@ -59,7 +93,12 @@ def subscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     return _deliver_subscribe_replies(session, pubsub.subscribe(session, pubsub.channels, args[1:]))
 
 
-@command("UNSUBSCRIBE [channel...]", _SUBSCRIBE_FLAGS, traits=(Trait.ALLOWED_WHILE_SUBSCRIBED,))
+@command(
+    "UNSUBSCRIBE [channel...]",
+    _SUBSCRIBE_FLAGS,
+    traits=(Trait.ALLOWED_WHILE_SUBSCRIBED,),
+    fast_path=_unsubscribe_fast_path,
+)
 @since("2.0.0", "O(N) in the number of channels")
 def unsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
     """Unsubscribes from these channels, or from all."""

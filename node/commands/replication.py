@@ -8,7 +8,6 @@ from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import ClientKind, Session
 from ..errors import LOADING, MUST_BE_POSITIVE, NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
-from ..features.blocking import parse_milliseconds_timeout
 from ..observe.replication_section import role_reply
 from ..persistence.status import AofState, Persistence
 from ..replication.failover import FailoverState
@@ -17,6 +16,7 @@ from ..replication.state import Replication
 from ..replication.waiting import NO_LOCAL_AOF_ERROR
 from ..resp.encoder import OK, simple_string
 from ..values.numbers import parse_integer
+from ..values.timeouts import parse_milliseconds_timeout
 from .arguments import parse_options
 from .cluster_requests import decode_node_id
 

@@ -6,13 +6,13 @@ from ...slots.keyspec import key_range_spec, single_key_spec
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
-from ..features.blocking import parse_milliseconds_timeout
 from ..features.leases import Leases
 from ..resp.encoder import OK, ONE, ZERO, array, bulk, integer
 from ..sources.loads import SourceLoads, declare_source_from_client
 from ..sources.write_behind import WriteBehindQueue
 from ..sources.write_through import SaveConfirmations
 from ..values.numbers import parse_integer
+from ..values.timeouts import parse_milliseconds_timeout
 from .container_commands import declare_container_command
 from .strings import parse_expiry_ms
 

@@ -32,8 +32,9 @@ from ..core.types.stream_calls import (
 from ..dispatch.registry import UPDATE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
-from ..features.blocking import BlockedClients, parse_milliseconds_timeout
+from ..features.blocking import BlockedClients
 from ..values.streamids import StreamId, format_stream_id
+from ..values.timeouts import parse_milliseconds_timeout
 from .stream_options import parse_xread_options
 from .stream_support import build_createconsumer_command, get_or_create_consumer
 

@@ -1,21 +1,17 @@
 """Commands that pop or move sorted set members, including the blocking variants.
 
-The non-blocking path of each command runs in the core. Changes are propagated as non-blocking
-commands that all versions support: ZPOPMIN, ZPOPMAX, or a ZREM followed by a ZADD.
+Changes are propagated as non-blocking commands that all versions support: ZPOPMIN, ZPOPMAX, or a
+ZREM followed by a ZADD. Timeouts are parsed last, because syntax errors take precedence.
 """
 
 from typing import Final
 
 from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import ZSetValue, in_core
-from ..core.call.call import Call, slice_length, substring
+from ..core.call.call import Call, slice_length, slices_equal, substring
 from ..core.types.zsets import new_zset, parse_score_bound, reply_members, starts_with_byte, zset_at
 from ..dispatch.registry import READ_DELETE_KEY_SPECS, command_group, since
-from ..dispatch.session import Session
 from ..errors import COUNT_NOT_POSITIVE, MUST_BE_POSITIVE, NUMKEYS_NOT_POSITIVE, SYNTAX_ERROR
-from ..features.blocking import BlockedClients
-from ..values.numbers import parse_integer
-from .blocking_pops import run_or_block
 
 command = command_group("sorted-set")
 
@@ -25,8 +21,6 @@ _MOVE_KEY_SPECS: Final = (
     single_key_spec(2, "RW", "UPDATE"),
 )
 _MIN_MAX_SYNTAX: Final = "where:oneof(MIN|MAX)"
-#: Longer and fractional timeouts are handled in Python.
-_FAST_PATH_TIMEOUT_MAX_S: Final = 1_000_000_000
 _EXCLUSIVE_BOUND_PREFIX: Final = 40
 
 
@@ -127,7 +121,7 @@ def _pop_from_first_nonempty(
     return False
 
 
-def _run_zmpop(call: Call, position: int) -> bool:
+def _run_zmpop(call: Call, position: int) -> None:
     """Parse `numkeys key... where [COUNT count]` and pop from the first non-empty set."""
     key_count = call.non_negative_int_arg(position)
     if key_count < 1:
@@ -137,9 +131,10 @@ def _run_zmpop(call: Call, position: int) -> bool:
     end = position + 1 + key_count
     is_max = _parse_is_max(call, end)
     count = _parse_count_option(call, end + 1)
-    if position == 2 and not _is_fast_path_timeout(call, 1):
-        return False
-    return _pop_from_first_nonempty(call, position + 1, end, count, is_max)
+    if position == 2:
+        _pop_or_block(call, 3, end, 1, count, is_max)
+    elif not _pop_from_first_nonempty(call, 2, end, count, is_max):
+        call.reply_null_array()
 
 
 @command(
@@ -152,8 +147,7 @@ def _run_zmpop(call: Call, position: int) -> bool:
 @in_core
 def zmpop(call: Call) -> None:
     """Removes and returns members from the first sorted set that is not empty."""
-    if not _run_zmpop(call, 1):
-        call.reply_null_array()
+    _run_zmpop(call, 1)
 
 
 # --- moving members ------------------------------------------------------------------------------
@@ -287,49 +281,28 @@ def zmovemember(call: Call) -> None:
 # --- blocking -------------------------------------------------------------------------------------
 
 
-def _is_fast_path_timeout(call: Call, index: int) -> bool:
-    return 0 <= call.int_arg(index) <= _FAST_PATH_TIMEOUT_MAX_S
+def _pop_or_block(
+    call: Call, first_key: int, end: int, timeout_index: int, count: int, is_max: bool
+) -> None:
+    timeout_ms = call.timeout_arg_ms(timeout_index)
+    if not _pop_from_first_nonempty(call, first_key, end, count, is_max):
+        call.block(first_key, end, timeout_ms, ZSetValue)
 
 
-@in_core
-def _bzpopmin_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.arg_count - 1):
-        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, False)
-
-
-@command(
-    "BZPOPMIN key... timeout",
-    "write fast blocking",
-    _BLOCKING_POP_KEY_SPECS,
-    fast_path=_bzpopmin_fast_path,
-)
+@command("BZPOPMIN key... timeout", "write fast blocking", _BLOCKING_POP_KEY_SPECS)
 @since("5.0.0", "O(log(N))")
-def bzpopmin(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
+@in_core
+def bzpopmin(call: Call) -> None:
     """Removes and returns the member with the lowest score, or waits for one."""
-    return run_or_block(session, args, blocked, _bzpopmin_fast_path, ZSetValue, args[1:-1], -1)
+    _pop_or_block(call, 1, call.arg_count - 1, call.arg_count - 1, 0, False)
 
 
-@in_core
-def _bzpopmax_fast_path(call: Call) -> None:
-    if _is_fast_path_timeout(call, call.arg_count - 1):
-        _pop_from_first_nonempty(call, 1, call.arg_count - 1, 0, True)
-
-
-@command(
-    "BZPOPMAX key... timeout",
-    "write fast blocking",
-    _BLOCKING_POP_KEY_SPECS,
-    fast_path=_bzpopmax_fast_path,
-)
+@command("BZPOPMAX key... timeout", "write fast blocking", _BLOCKING_POP_KEY_SPECS)
 @since("5.0.0", "O(log(N))")
-def bzpopmax(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
-    """Removes and returns the member with the highest score, or waits for one."""
-    return run_or_block(session, args, blocked, _bzpopmax_fast_path, ZSetValue, args[1:-1], -1)
-
-
 @in_core
-def _bzmpop_fast_path(call: Call) -> None:
-    _run_zmpop(call, 2)
+def bzpopmax(call: Call) -> None:
+    """Removes and returns the member with the highest score, or waits for one."""
+    _pop_or_block(call, 1, call.arg_count - 1, call.arg_count - 1, 0, True)
 
 
 @command(
@@ -337,32 +310,28 @@ def _bzmpop_fast_path(call: Call) -> None:
     "write blocking",
     (keynum_spec(2, "RW", "ACCESS", "DELETE"),),
     arity=-5,
-    fast_path=_bzmpop_fast_path,
 )
 @since("7.0.0", "O(K)+O(M*log(N)), K keys, M members taken")
-def bzmpop(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
-    """Removes and returns members from the first non-empty sorted set, or waits for one."""
-    keys = args[3 : 3 + (parse_integer(args[2]) or 0)]
-    return run_or_block(session, args, blocked, _bzmpop_fast_path, ZSetValue, keys, 1)
-
-
 @in_core
-def _bzmove_fast_path(call: Call) -> None:
-    is_max = _parse_is_max(call, 3)
-    count = _parse_count_option(call, 5)
-    if _is_fast_path_timeout(call, 4):
-        source = zset_at(call, 1)
-        _move_range(call, source, 0, source.size, count, is_max)
+def bzmpop(call: Call) -> None:
+    """Removes and returns members from the first non-empty sorted set, or waits for one."""
+    _run_zmpop(call, 2)
 
 
 @command(
     "BZMOVE source:key destination:key where:oneof(MIN|MAX) timeout [COUNT count]",
     "write denyoom blocking",
     _MOVE_KEY_SPECS,
-    fast_path=_bzmove_fast_path,
 )
 @since("8.12.0", "O(K*(log(N)+log(M))), K members moved")
-def bzmove(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
+@in_core
+def bzmove(call: Call) -> None:
     """Moves the lowest or highest members to another sorted set, or waits for one."""
-    keys = args[1:2] if args[1] != args[2] else ()
-    return run_or_block(session, args, blocked, _bzmove_fast_path, ZSetValue, keys, 4)
+    is_max = _parse_is_max(call, 3)
+    count = _parse_count_option(call, 5)
+    timeout_ms = call.timeout_arg_ms(4)
+    source = zset_at(call, 1)
+    if slices_equal(call.arg(1), call.arg(2)):
+        call.reply_null_array()
+    elif not _move_range(call, source, 0, source.size, count, is_max):
+        call.block(1, 2, timeout_ms, ZSetValue)

@@ -9,7 +9,7 @@ import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from . import plain, sources
+from . import plain, sources, waiters
 from .loop import frames, messages, tls_codec, write_through
 from .state import *
 from .store import adaptive, reuse
@@ -20,7 +20,7 @@ _STALE_BUILD_WARNING: Final = (
 )
 _pure_python_exports: Final = {
     name: getattr(each, name)
-    for each in (plain, frames, messages, tls_codec, write_through, adaptive, reuse)
+    for each in (plain, frames, messages, tls_codec, waiters, write_through, adaptive, reuse)
     for name in each.__all__
 }
 _selected_exports: dict[str, Any] = _pure_python_exports
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from .plain import *
     from .store.adaptive import *
     from .store.reuse import *
+    from .waiters import *
 elif os.environ.get("CLUSTRIO_PURE") != "1":
     # The module is missing if the package was installed without a compiler.
     with suppress(ImportError):

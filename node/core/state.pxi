@@ -23,7 +23,8 @@ cdef class EffectsBase:
     cdef public int64_t dirty
     cdef public bint has_consumers, has_propagation_consumers, wants_events
     cdef public bint wants_miss_and_new_events, wants_full_effects
-    cdef public bint has_pending_effects, has_untracked_writes
+    cdef public bint has_pending_effects, has_untracked_writes, buffers_nested_changes
+    cdef public WaiterTable waiter_table
     cdef public int nesting_depth, propagation_target
     cdef uint32_t marks[SLOT_COUNT]
     cdef int64_t mark_count
@@ -127,7 +128,7 @@ cdef class CommandBase:
     cdef public int64_t min_args, ungated_max_args, max_args, untimed_max_args
     cdef public int first_key, last_key, key_step
     cdef public bint keeps_asking, can_queue_in_multi, is_allowed_in_scripts
-    cdef public bint is_write, accesses_data
+    cdef public bint is_write, accesses_data, is_allowed_while_subscribed
     cdef public bint is_exec, is_read, may_write, has_plain_routing, may_use_any_key, runs_script
 
 

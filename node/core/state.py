@@ -88,6 +88,7 @@ class EffectsBase:
     """The part of the effects that the core reads and updates."""
 
     __slots__ = (
+        "buffers_nested_changes",
         "dirty",
         "event_prefixes",
         "has_consumers",
@@ -98,6 +99,7 @@ class EffectsBase:
         "propagation_target",
         "readers_by_key",
         "touched_keys",
+        "waiter_table",
         "wants_all_evictions",
         "wants_all_expirations",
         "wants_events",
@@ -138,6 +140,11 @@ class EffectsBase:
         self.has_pending_effects = False
         #: Whether any write was propagated whose keys the compiled loop doesn't know.
         self.has_untracked_writes = False
+        #: Whether the compiled loop collects and propagates the changes of the running script or
+        #: transaction itself. `Loop.hand_changes_to_python` ends that.
+        self.buffers_nested_changes = False
+        #: The node's `WaiterTable`.
+        self.waiter_table: Any = None
         #: The nesting depth of transactions and scripts.
         self.nesting_depth = 0
         #: The `PropagationTarget` that receives the changes. Scripts can restrict it.

@@ -35,7 +35,10 @@ _EXCEPT_CLAUSES = {
 _UNCHANGED_TYPES = {
     *("bytes", "dict", "list", "tuple", "ArgumentReader", "Subscriptions", "SessionBase"),
     *("ExtensionFrame", "CachedScript", "LuaState", "ScriptState", "EffectsBase", "NumberArray"),
+    *("ClientsBase", "WaiterTable"),
 }
+#: The modules from which translated classes may import at run time, besides the node's own.
+_RUNTIME_IMPORT_MODULES = ("collections", "heapq", "sys")
 #: Python always performs these checks, but the rest of the core disables them.
 _SAFETY_CHECK_DECORATORS = [
     f"@cython.{check}(True)" for check in ("boundscheck", "wraparound", "nonecheck")
@@ -298,6 +301,8 @@ def translate_shared_module(text: str) -> str:
             # Imports from within the core are dropped. The others lose a level, because the
             # compiled core is one directory higher.
             node.level -= 1
+            lines.append(ast.unparse(node))
+        elif isinstance(node, ast.ImportFrom) and node.module in _RUNTIME_IMPORT_MODULES:
             lines.append(ast.unparse(node))
         elif isinstance(node, ast.AnnAssign) and node.value is not None:
             lines.append(f"cdef int64_t {ast.unparse(node.target)} = {ast.unparse(node.value)}")

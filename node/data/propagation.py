@@ -48,12 +48,11 @@ class CommandStream:
         return join_small_chunks([_MULTI, *chunks, _EXEC] if is_atomic else chunks)
 
     def prepend_select(self, database: int, encoded: bytes) -> bytes:
-        """Add a SELECT, if necessary, to independent commands that are already encoded."""
-        return (
-            encoded
-            if database == self.selected_database
-            else self._select_if_needed(database) + encoded
-        )
+        """Add a SELECT, if necessary, to commands and transactions that are already encoded."""
+        if database == self.selected_database:
+            return encoded
+        start = len(_MULTI) if encoded.startswith(_MULTI) else 0
+        return encoded[:start] + self._select_if_needed(database) + encoded[start:]
 
     def _select_if_needed(self, index: int) -> bytes:
         if index == self.selected_database:

@@ -1,15 +1,19 @@
 """The clients of a node: connections, timeouts of blocked clients, and pending output."""
 
 from collections.abc import Callable
-from heapq import heappop, heappush
+from heapq import heappop
+from typing import Final
 
-from ..core import DEPENDS_ON_ALL_WRITES
+from ..core import DEPENDS_ON_ALL_WRITES, ClientsBase
 from ..data.timers import NEVER_MS
 from ..errors import CommandError
 from ..resp.stream import RequestStream
 from .acl.users import User
 from .context import NodeContext
-from .session import ClientFeature, ClientKind, Session, Wait
+from .session import ClientFeature, ClientKind, Session
+
+#: The heap of deadlines is rebuilt after at least this many waits.
+_WAITS_PER_HEAP_REBUILD_MIN: Final = 1024
 
 
 class NoReply(ClientFeature):
@@ -26,21 +30,19 @@ class NoReply(ClientFeature):
         return True
 
 
-class Clients:
+class Clients(ClientsBase):
     """All sessions, by ID."""
 
     def __init__(self, context: NodeContext, default_user: User) -> None:
-        self._context = context
+        self._context, self._clock = context, context.clock
         #: The user that new clients start as.
         self.default_user = default_user
         self.sessions: dict[int, Session] = {}
-        #: Sessions that the runtime must process because they have output or changed state.
         self.sessions_to_process: list[Session] = []
         #: The memory of the tracking table, which all clients share.
         self.tracking_table_bytes = 0
         self._next_id = 1
-        #: The timeouts of waiting sessions: (Unix milliseconds, session ID, wait).
-        self._wait_deadlines: list[tuple[int, int, Wait]] = []
+        self._wait_deadlines, self._wait_deadline_count_max = [], _WAITS_PER_HEAP_REBUILD_MIN
         self._timeout_timer = context.timers.add(
             "waits", self.expire_waits, self._next_timeout_ms, is_essential=True
         )
@@ -88,19 +90,6 @@ class Clients:
 
     # --- waiting -----------------------------------------------------------------------------
 
-    def park(self, session: Session, wait: Wait) -> bytes:
-        """Stop reading requests until `unpark`. A blocking command returns this method's result."""
-        session.current_wait = wait
-        if wait.deadline_ms is not None:
-            clock = self._context.clock
-            # The system's time is rounded down, so the wait could end up to a millisecond early.
-            deadline_ms = (
-                wait.deadline_ms - clock.test_time_shift_ms + (1 if clock.is_system_clock else 0)
-            )
-            heappush(self._wait_deadlines, (deadline_ms, session.id, wait))
-            self._timeout_timer.update()
-        return b""
-
     def unpark(
         self, session: Session, reply: bytes | CommandError, ahead: int | None = None
     ) -> None:
@@ -127,21 +116,38 @@ class Clients:
             session.outbox.insert(len(session.outbox) if ahead is None else ahead, reply)
         session.notify_runtime()
 
+    def _on_wait_deadlines_changed(self) -> None:
+        if len(self._wait_deadlines) > self._wait_deadline_count_max:
+            self._wait_deadlines = sorted(set(filter(self._is_still_waiting, self._wait_deadlines)))
+            self._wait_deadline_count_max = (
+                2 * len(self._wait_deadlines) + _WAITS_PER_HEAP_REBUILD_MIN
+            )
+        self._timeout_timer.update()
+
+    def _is_still_waiting(self, entry: tuple[int, int]) -> bool:
+        """Return whether an entry in the heap of deadlines belongs to a current wait."""
+        deadline_ms, session_id = entry
+        session = self.sessions.get(session_id)
+        return (
+            session is not None
+            and session.current_wait is not None
+            and session.wait_deadline_ms == deadline_ms
+        )
+
     def _next_timeout_ms(self) -> int:
         """Return the monotonic time of the next timeout."""
         while self._wait_deadlines:
-            deadline_ms, session_id, wait = self._wait_deadlines[0]
-            session = self.sessions.get(session_id)
-            if session is not None and session.current_wait is wait:
-                return self._context.timers.from_unfrozen_ms(deadline_ms)
+            if self._is_still_waiting(self._wait_deadlines[0]):
+                return self._context.timers.from_unfrozen_ms(self._wait_deadlines[0][0])
             heappop(self._wait_deadlines)
         return NEVER_MS
 
     def expire_waits(self) -> None:
         """End all waits that have timed out."""
         while self._next_timeout_ms() <= self._context.clock.monotonic_ms:
-            _, session_id, wait = heappop(self._wait_deadlines)
-            self.unpark(self.sessions[session_id], wait.on_timeout())
+            session = self.sessions[heappop(self._wait_deadlines)[1]]
+            assert session.current_wait is not None
+            self.unpark(session, session.current_wait.on_timeout())
 
     def close_idle(self) -> None:
         """Close clients that exceed the idle `timeout`, except listeners such as subscribers."""

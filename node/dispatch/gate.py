@@ -24,7 +24,7 @@ from ..errors import (
     unknown_subcommand,
     wrong_arity,
 )
-from ..resp.encoder import QUEUED
+from ..resp.encoder import QUEUED, RESP2
 from .bypass import SERVES_ALL, key_rules_allow, may_be_held, slot_permits
 from .checks import (
     ACL_CHECK,
@@ -145,7 +145,12 @@ class Gate(GateHooks):
         Every shortcut must use this rule or its compiled twin of the same name.
         """
         allowed_commands, slots = session.always_allowed_commands, self.slot_permissions
-        if session.must_use_gate and not omitted_checks & CLIENT_CHECK:
+        is_denied_to_subscriber = (
+            session.is_subscribed
+            and not command.is_allowed_while_subscribed
+            and session.push_encoder is RESP2
+        )
+        if (session.must_use_gate or is_denied_to_subscriber) and not omitted_checks & CLIENT_CHECK:
             return False
         if (
             not command.min_args <= len(args) <= command.max_args

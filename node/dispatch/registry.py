@@ -511,6 +511,7 @@ class Command(CommandBase):
         self.runs_script = spec.variant_selector is not None
         self.can_queue_in_multi = spec.can_queue_in_multi
         self.is_allowed_in_scripts = spec.is_allowed_in_scripts
+        self.is_allowed_while_subscribed = Trait.ALLOWED_WHILE_SUBSCRIBED in spec.traits
         self.accesses_data = spec.accesses_data
         self.function, self.core_implementation = spec.function, spec.core_implementation
         self.variant_selector = spec.variant_selector

@@ -82,7 +82,8 @@ class RequestRunner:
     def resume_after_core(self, session: Session, reply: bytes, data: bytes) -> bytes:
         """Continue where the core stopped, and return `reply` plus any further output."""
         self._save_unprocessed_input(session, reply, data)
-        return self._finish_turn(session, [reply] if reply else [])
+        # If the core stopped at a blocking command, another client may have woken it since.
+        return self._finish_turn(session, [*filter(None, (reply, *self._take_outbox(session)))])
 
     def run_backlog(self, session: Session) -> bytes:
         """Run the requests in the session's backlog, unless the session is waiting."""
@@ -314,6 +315,10 @@ class RequestRunner:
         """Deliver a command's effects, and retry blocked clients."""
         self._effects.finish_command_and_deliver(session.db.index, args, dirty_before)
         session.last_write_offset = self._effects.replication_offset
+        self._gate.wake_blocked_clients()
+
+    def wake_blocked_clients(self) -> None:
+        """Retry the blocked clients that the core can't wake."""
         self._gate.wake_blocked_clients()
 
     def run_transaction_request(

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from enum import Enum, IntEnum
 from typing import Any, ClassVar, Final, TypeVar
 
-from ..core import SessionBase
+from ..core import SessionBase, Waiter
 from ..errors import NO_MEMORY_FOR_REPLY
 from ..resp.encoder import RESP2, RESP3, Resp2
 from ..resp.stream import RequestStream
@@ -59,9 +59,9 @@ OPEN, PEER_CLOSED, BROKEN, DRAINING, CLOSED = map(int, ConnectionState)
 class Wait:
     """The state of a session that is blocked or postponed, and doesn't read further requests.
 
-    Blocking commands subclass this or set its fields. `deadline_ms` is a Unix time, or None for no
-    timeout. `on_timeout` returns the reply to send after a timeout, and `on_release` frees all
-    resources.
+    Blocking commands subclass this or set its fields, unless they wait for keys with a `Waiter`.
+    `deadline_ms` is a Unix time, or None for no timeout. `on_timeout` returns the reply to send
+    after a timeout, and `on_release` frees all resources.
     """
 
     __slots__ = (
@@ -94,10 +94,6 @@ class Wait:
         #: command hasn't run yet.
         self.waiting_request: tuple[Command, list[bytes]] | None = None
         self.command_run_time_ns = 0
-
-    def __lt__(self, other: "Wait") -> bool:
-        # The timeout heap requires this method. The order of ties doesn't matter.
-        return False
 
 
 class ClientFeature:
@@ -166,8 +162,10 @@ class Session(SessionBase):
         "name",
         "request_interceptor",
         "spooled_replication_bytes",
+        "subscriber_state",
         "transport",
         "uses_tls",
+        "wait_deadline_ms",
     )
 
     def __init__(
@@ -249,7 +247,11 @@ class Session(SessionBase):
         self.is_in_script, self.script_clock_us = False, 0
         #: Whether the client has any subscriptions, and the subscriptions of all clients.
         self.is_subscribed, self.all_subscriptions = False, context.subscriptions
-        self.current_wait: Wait | None = None
+        #: The state of the pub/sub feature. It is kept for reuse after the last unsubscription.
+        self.subscriber_state: Any = None
+        self.current_wait: Wait | Waiter | None = None
+        #: The `Clock.unfrozen_now_ms` at which `current_wait` times out.
+        self.wait_deadline_ms: int | None = None
         self.reply_depends_on_pass = 0
         self.last_held_reply_awaited_pass = 0
         self.held_reply_bytes = 0

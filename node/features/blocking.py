@@ -9,12 +9,15 @@ to consume.
 A successful retry counts as a separate command: it has effects, is propagated in its non-blocking
 form, and may make more keys ready. While clients are paused, keys remain ready and are served when
 the pause ends.
+
+Blocking pops call `Call.block` instead of `block_on_keys`. The compiled core blocks them, marks
+their keys and usually wakes them by itself, using the same tables; see `core/loop/waking.pxi`.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from ..core import Waiter, WaiterTable
 from ..data.effects import ConsumerInterest, EffectBatch
 from ..data.timers import NEVER_MS
 from ..dispatch.checks import CheckStep
@@ -22,26 +25,13 @@ from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.holds import RequestHolds
-from ..dispatch.session import Session, Wait
-from ..errors import (
-    TIMEOUT_NEGATIVE,
-    TIMEOUT_NOT_A_FLOAT,
-    TIMEOUT_NOT_AN_INTEGER,
-    TIMEOUT_OUT_OF_RANGE,
-    CommandError,
-)
-from ..values.numbers import INTEGER_MAXIMUM, parse_integer, parse_long_double
+from ..dispatch.session import Session
+from ..errors import CommandError
 
 #: Retries the command when `key` is ready; returns the reply, or None if there is still nothing.
 RetryCallback = Callable[[bytes], bytes | None]
 DbKey = tuple[int, bytes]
 
-_MILLISECONDS_PER_SECOND: Final = 1000
-#: A timeout in seconds with at most this many digits can't overflow, even in milliseconds.
-_SAFE_TIMEOUT_DIGITS_MAX: Final = 9
-_LONG_DOUBLE_MANTISSA_BITS: Final = 64
-#: With a larger binary exponent, any number is out of range or practically zero.
-_TIMEOUT_BINARY_EXPONENT_MAX: Final = 256
 #: Checks that are repeated, because their result may have changed during the wait.
 _CHECKS_REPEATED_AFTER_WAIT: Final = (
     CheckStep.RIGHTS,
@@ -51,85 +41,25 @@ _CHECKS_REPEATED_AFTER_WAIT: Final = (
 )
 
 
-def parse_seconds_timeout_as_ms(text: bytes, now_ms: int) -> int:
-    """Parse a timeout in seconds, which may have a fraction; 0 means no timeout.
+class CallbackWaiter(Waiter):
+    """A waiter that isn't a blocking pop. Only Python can wake it."""
 
-    Fractions of milliseconds are rounded up, so that a tiny timeout doesn't become 0. Redis
-    computes in the `long double` of x86, where 0.001 times 1000 is exactly 1; so does this
-    function.
-    """
-    if text.isdigit() and len(text) <= _SAFE_TIMEOUT_DIGITS_MAX:
-        return int(text) * _MILLISECONDS_PER_SECOND
-    seconds = parse_long_double(text)
-    if seconds is None:
-        raise TIMEOUT_NOT_A_FLOAT
-    mantissa, exponent = seconds.mantissa, seconds.exponent
-    if seconds.is_infinite or (mantissa and exponent > _TIMEOUT_BINARY_EXPONENT_MAX):
-        raise TIMEOUT_NEGATIVE if mantissa < 0 else TIMEOUT_OUT_OF_RANGE
-    product = abs(mantissa) * _MILLISECONDS_PER_SECOND
-    excess = product.bit_length() - _LONG_DOUBLE_MANTISSA_BITS
-    if excess > 0:
-        rounded, rest = divmod(product, 1 << excess)
-        half = 1 << (excess - 1)
-        rounded += rest > half or (rest == half and rounded & 1)
-        product, exponent = rounded, exponent + excess
-    if mantissa < 0:
-        product = -product
-    timeout_ms = product << exponent if exponent >= 0 else -(-product >> -exponent)
-    if timeout_ms < 0:
-        raise TIMEOUT_NEGATIVE
-    if timeout_ms > INTEGER_MAXIMUM - now_ms:
-        raise TIMEOUT_OUT_OF_RANGE
-    return timeout_ms
+    #: Called to retry the command, and when the wait ends.
+    retry_callback: RetryCallback
+    release_callback: Callable[["CallbackWaiter"], None]
+    timeout_reply: bytes
+
+    def on_timeout(self) -> bytes:
+        """Return the reply to send after a timeout."""
+        return self.timeout_reply
+
+    def on_release(self) -> None:
+        """Leave the queues, because the wait has ended."""
+        self.release_callback(self)
+        super().on_release()
 
 
-def parse_milliseconds_timeout(text: bytes, now_ms: int) -> int:
-    """Parse a timeout in whole milliseconds."""
-    timeout_ms = parse_integer(text)
-    if timeout_ms is None:
-        raise TIMEOUT_NOT_AN_INTEGER
-    if timeout_ms < 0:
-        raise TIMEOUT_NEGATIVE
-    if timeout_ms > INTEGER_MAXIMUM - now_ms:
-        raise TIMEOUT_OUT_OF_RANGE
-    return timeout_ms
-
-
-class Waiter:
-    """A session that is waiting for some keys."""
-
-    __slots__ = (
-        "db_keys",
-        "is_write",
-        "retries_every_tick",
-        "retry_callback",
-        "session",
-        "wakes_on_delete",
-    )
-
-    def __init__(
-        self,
-        session: Session,
-        db_keys: Sequence[DbKey],
-        attempt: RetryCallback,
-        is_write: bool,
-        wakes_on_delete: bool,
-        retries_every_tick: bool,
-    ) -> None:
-        self.session = session
-        self.db_keys = db_keys
-        self.retry_callback = attempt
-        #: Whether the command modifies data, and therefore must not run on a replica or a paused
-        #: node.
-        self.is_write = is_write
-        #: Whether to also retry when the key is deleted or changes type, which XREADGROUP reports
-        #: as an error.
-        self.wakes_on_delete = wakes_on_delete
-        #: Whether to retry on every tick, because the result also depends on the time.
-        self.retries_every_tick = retries_every_tick
-
-
-class BlockedClients:
+class BlockedClients(WaiterTable):
     """All waiting sessions of one node, by key."""
 
     wanted_effects: Final = ConsumerInterest(wants_only_watched_keys=True)
@@ -137,30 +67,31 @@ class BlockedClients:
     def __init__(
         self, context: NodeContext, clients: Clients, gate: Gate, holds: RequestHolds
     ) -> None:
+        super().__init__(clients)
         self._context = context
+        self._effects = context.keyspace.effects
+        self._effects.waiter_table = self
         self._clients = clients
         self._gate = gate
         self._request_holds = holds
-        #: Dicts serve as ordered sets, so waiters are served in order of arrival.
-        self._waiters: dict[DbKey, dict[Waiter, None]] = {}
-        self._ready_keys: OrderedDict[DbKey, None] = OrderedDict()
         self._is_serving_ready_keys = False
-        #: The number of waiters that must be notified if their key is deleted.
-        self._wake_on_delete_waiter_count = 0
-        #: The number of waiters that retry on every tick.
-        self._every_tick_waiter_count = 0
+        #: The waiters that also retry when their key is deleted or changes type, which XREADGROUP
+        #: reports as an error.
+        self._deletion_waiters: set[Waiter] = set()
+        #: The waiters that retry on every tick, because their result also depends on the time.
+        self._every_tick_waiters: dict[Waiter, None] = {}
         self._ticker = context.timers.add_ticker(
             "blocked_clients",
             self._on_tick,
-            lambda: self._every_tick_waiter_count or self._ready_keys,
+            lambda: self._every_tick_waiters or self.ready_keys,
         )
 
     def __len__(self) -> int:
-        return len({waiter for waiters in self._waiters.values() for waiter in waiters})
+        return len(self.waiters())
 
     def waiters(self) -> list[Waiter]:
         """Return all waiters without duplicates, in FIFO order for each key."""
-        return list(dict.fromkeys(w for waiters in self._waiters.values() for w in waiters))
+        return list(dict.fromkeys(w for waiters in self.waiters_by_key.values() for w in waiters))
 
     def count_blocking_keys(self, *, only_wakes_on_delete: bool = False) -> int:
         """Return the number of keys with waiters.
@@ -168,8 +99,8 @@ class BlockedClients:
         If `only_wakes_on_delete` is true, only count waiters that are notified of deletions.
         """
         if not only_wakes_on_delete:
-            return len(self._waiters)
-        return sum(any(w.wakes_on_delete for w in waiters) for waiters in self._waiters.values())
+            return len(self.waiters_by_key)
+        return len({db_key for waiter in self._deletion_waiters for db_key in waiter.db_keys})
 
     def block_on_keys(
         self,
@@ -190,74 +121,74 @@ class BlockedClients:
         """
         if not session.may_block:
             return timeout_reply
-        index = session.db.index
-        db_keys = list(dict.fromkeys((index, key) for key in keys))
-        waiter = Waiter(session, db_keys, attempt, is_write, wakes_on_delete, retries_every_tick)
-        if not self._waiters:
-            self._context.keyspace.effects.add_consumer(self)
-            self._gate.set_after_command_listener(self.serve_ready)
-        self._wake_on_delete_waiter_count += wakes_on_delete
+        waiter = CallbackWaiter(session, list(keys), timeout_ms, None)
+        waiter.retry_callback, waiter.release_callback = attempt, self._release_callback_waiter
+        waiter.timeout_reply, waiter.is_write = timeout_reply, is_write
+        if wakes_on_delete:
+            self._deletion_waiters.add(waiter)
         if retries_every_tick:
-            self._every_tick_waiter_count += 1
+            self._every_tick_waiters[waiter] = None
             self._ticker.update()
-        for db_key in db_keys:
-            self._waiters.setdefault(db_key, {})[waiter] = None
-            self._context.keyspace.effects.adjust_key_watch_count(db_key[1], 1)
-        deadline_ms = self._context.clock.now_ms + timeout_ms if timeout_ms else None
-        return self._clients.park(
-            session,
-            Wait("blocked", deadline_ms, lambda: timeout_reply, lambda: self._remove(waiter)),
-        )
+        # The core leaves all changes to a watched key to Python, including its expiration.
+        for _, key in waiter.db_keys:
+            self._effects.adjust_key_watch_count(key, 1)
+        return self.add_waiter(waiter)
 
-    def _remove(self, waiter: Waiter) -> None:
-        self._wake_on_delete_waiter_count -= waiter.wakes_on_delete
-        self._every_tick_waiter_count -= waiter.retries_every_tick
-        for db_key in waiter.db_keys:
-            waiters = self._waiters.get(db_key)
-            if waiters is None:
-                continue
-            if waiter in waiters:
-                del waiters[waiter]
-                self._context.keyspace.effects.adjust_key_watch_count(db_key[1], -1)
-            if not waiters:
-                del self._waiters[db_key]
-        if not self._waiters:
-            self._context.keyspace.effects.remove_consumer(self)
+    def _release_callback_waiter(self, waiter: CallbackWaiter) -> None:
+        self._deletion_waiters.discard(waiter)
+        self._every_tick_waiters.pop(waiter, None)
+        for _, key in waiter.db_keys:
+            self._effects.adjust_key_watch_count(key, -1)
+
+    def start_consuming_effects(self) -> None:
+        """Start receiving effects, because the first client is about to block."""
+        self.is_consuming_effects = True
+        self._effects.add_consumer(self)
+        self._gate.set_after_command_listener(self.serve_ready)
+
+    def stop_consuming_effects_if_unused(self) -> None:
+        """Stop receiving effects if there are no waiters."""
+        if not self.waiters_by_key:
+            self.is_consuming_effects = False
+            self._effects.remove_consumer(self)
             self._gate.set_after_command_listener(None)
-            self._ready_keys.clear()
+            self.ready_keys.clear()
 
     # --- becoming ready --------------------------------------------------------------------------
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Mark changed keys with waiters as ready."""
+        # The core doesn't call this when it wakes the last waiter, which usually blocks again soon.
+        self.stop_consuming_effects_if_unused()
         for db_key in batch.touched_keys:
-            if db_key in self._waiters:
-                self._ready_keys[db_key] = None
+            if db_key in self.waiters_by_key:
+                self.ready_keys[db_key] = None
         if batch.flushed_databases:
-            for db_key in self._waiters:
+            for db_key in self.waiters_by_key:
                 if -1 in batch.flushed_databases or db_key[0] in batch.flushed_databases:
-                    self._ready_keys[db_key] = None
-        if self._ready_keys and self._ticker.due_ms == NEVER_MS:
+                    self.ready_keys[db_key] = None
+        if self.ready_keys and self._ticker.due_ms == NEVER_MS:
             self._ticker.update()  # The change may not have been made by a client's command.
 
     def _on_tick(self) -> None:
         """Retry the waiters whose command depends on the time, and those of ready keys."""
-        if self._every_tick_waiter_count:
-            for db_key, waiters in self._waiters.items():
-                if any(waiter.retries_every_tick for waiter in waiters):
-                    self._ready_keys[db_key] = None
+        for waiter in self._every_tick_waiters:
+            self.ready_keys.update(dict.fromkeys(waiter.db_keys))
         self.serve_ready()
 
     def serve_ready(self) -> None:
         """Retry the waiters of ready keys; called after each command, and on every tick."""
-        if not self._ready_keys or self._is_serving_ready_keys or self._request_holds.is_active:
-            return  # The keys may be migrating to another node; retry on the next tick.
+        if not self.ready_keys or self._is_serving_ready_keys:
+            return
+        if self._request_holds.is_active:
+            self._ticker.update()  # The keys may be migrating to another node, so retry later.
+            return
         self._is_serving_ready_keys = True
         # Update the clock, because keys may have expired during a slow command.
         self._context.clock.refresh_time()
         try:
-            while self._ready_keys:
-                db_key, _ = self._ready_keys.popitem(last=False)
+            while self.ready_keys:
+                db_key, _ = self.ready_keys.popitem(last=False)
                 self._serve_key_waiters(db_key)
         finally:
             self._is_serving_ready_keys = False
@@ -265,20 +196,16 @@ class BlockedClients:
     def _serve_key_waiters(self, db_key: DbKey) -> None:
         index, key = db_key
         database = self._context.keyspace.database(index)
-        for waiter in list(self._waiters.get(db_key, ())):
+        for waiter in list(self.waiters_by_key.get(db_key, ())):
             session = waiter.session
-            if (
-                session.current_wait is None
-                or session.current_wait.reason != "blocked"
-                or session.is_closing_now
-            ):
+            if session.current_wait is not waiter or session.is_closing_now:
                 # The waiter is no longer waiting, or its client is being closed and would lose the
                 # data.
                 continue
             if not database.is_unexpired(key):
-                if not self._wake_on_delete_waiter_count:
+                if not self._deletion_waiters:
                     return
-                if not waiter.wakes_on_delete:
+                if waiter not in self._deletion_waiters:
                     continue
             messages_before_reply = len(session.outbox)
             reply = self._retry_command(waiter, index, key)
@@ -290,40 +217,39 @@ class BlockedClients:
 
         The order matters, because effects are no longer recorded once the last client is unblocked.
         """
-        session = waiter.session
-        wait, gate = session.current_wait, self._gate
-        assert wait is not None
+        session, gate, effects = waiter.session, self._gate, self._effects
         # Attribute the changes to the blocked client, not to the client that woke it.
         previous_session = gate.swap_running_session(session)
-        effects = self._context.keyspace.effects
         dirty_before = effects.dirty
         started = self._context.timer_ns()
         try:
-            self._repeat_gate_checks(session, wait)
-            return waiter.retry_callback(key)
+            self._repeat_gate_checks(waiter)
+            if isinstance(waiter, CallbackWaiter):
+                return waiter.retry_callback(key)
+            return _retry_pop(waiter, key)
         except CommandError as failure:
             return failure
         finally:
-            wait.command_run_time_ns += self._context.timer_ns() - started
+            waiter.command_run_time_ns += self._context.timer_ns() - started
             effects.finish_command(index, (), dirty_before)
             effects.deliver()
             session.last_write_offset = effects.replication_offset
-            if gate.after_each_command is not None and wait.waiting_request is not None:
-                gate.after_each_command(session, *wait.waiting_request)
+            if gate.after_each_command is not None and waiter.waiting_request is not None:
+                gate.after_each_command(session, *waiter.waiting_request)
             gate.swap_running_session(previous_session)
 
-    def _repeat_gate_checks(self, session: Session, wait: Wait) -> None:
+    def _repeat_gate_checks(self, waiter: Waiter) -> None:
         """Repeat the checks in `_CHECKS_REPEATED_AFTER_WAIT`, and raise CommandError if one
         fails.
         """
-        if wait.waiting_request is None:
+        if waiter.waiting_request is None:
             return
-        gate, (command, args) = self._gate, wait.waiting_request
+        command, args = waiter.waiting_request
         try:
-            gate.rerun_checks(_CHECKS_REPEATED_AFTER_WAIT, session, command, args)
+            self._gate.rerun_checks(_CHECKS_REPEATED_AFTER_WAIT, waiter.session, command, args)
         except CommandError:
             command.statistics.rejected += 1
-            wait.waiting_request = None
+            waiter.waiting_request = None
             raise
 
     # --- forced unblocking ------------------------------------------------------------------------
@@ -333,3 +259,17 @@ class BlockedClients:
         for waiter in self.waiters():
             if waiter.is_write or not only_writes:
                 self._clients.unpark(waiter.session, reply)
+
+
+def _retry_pop(waiter: Waiter, key: bytes) -> bytes | None:
+    """Run a blocking pop again, and return its reply or None.
+
+    A key of the wrong type doesn't wake the client. However, if the command encounters such a key
+    before the awaited one, it fails, just as it would have on the first attempt.
+    """
+    if type(waiter.session.db.lookup_no_touch(key)) is not waiter.awaited_type:
+        return None
+    assert waiter.waiting_request is not None
+    command, args = waiter.waiting_request
+    reply: bytes = command.spec.function(waiter.session, args)
+    return reply or None

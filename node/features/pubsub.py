@@ -1,20 +1,28 @@
 """Pub/sub: a node's subscriptions to channels, patterns and shard channels.
 
-This module maintains the subscriber lists and the `subscribed` state of sessions, and delivers
-messages. A message is encoded once per protocol and appended to each subscriber's outbox, and each
-subscriber is woken once. All lists preserve insertion order, so the output is deterministic.
+The functions that change the subscriber lists and deliver messages are in `core/loop/messages.py`.
+A message is encoded once per protocol and appended to each subscriber's outbox, and each subscriber
+is woken once. All lists preserve insertion order, so the output is deterministic.
 """
 
 from collections.abc import Callable, Collection, Iterable
+from operator import attrgetter
 from typing import Final
 
 from ...slots.hashing import key_slot
-from ..core import Loop, deliver_to_subscribers, publish_message
+from ..core import (
+    Loop,
+    add_subscription,
+    count_subscriptions,
+    deliver_to_subscribers,
+    publish_message,
+    remove_subscription,
+)
 from ..dispatch.acl.selectors import is_channel_allowed
 from ..dispatch.acl.users import User
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
-from ..dispatch.registry import Command, Trait
+from ..dispatch.registry import Command
 from ..dispatch.session import ClientFeature, ClientKind, Session
 from ..errors import CommandError
 from ..resp.encoder import RESP2, bulk, integer, pack_bulk_array
@@ -41,13 +49,9 @@ class Subscriptions(ClientFeature):
         """The number of subscriptions."""
         return len(self.channels) + len(self.patterns) + len(self.shard_channels)
 
-    def needs_gate(self, session: Session) -> bool:
-        """Return True for RESP2, where the client would mistake most replies for messages."""
-        return session.push_encoder is RESP2
-
     def check_command_allowed(self, session: Session, command: Command) -> None:
-        """Reject commands that RESP2 doesn't allow while subscribed."""
-        if session.encoder is RESP2 and Trait.ALLOWED_WHILE_SUBSCRIBED not in command.traits:
+        """Reject commands whose replies a RESP2 client would mistake for messages."""
+        if session.encoder is RESP2 and not command.is_allowed_while_subscribed:
             raise CommandError(
                 b"ERR Can't execute '%b': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
                 b"RESET are allowed in this context" % command.full_name.encode(),
@@ -67,12 +71,8 @@ class Subscriptions(ClientFeature):
     def on_stop(self, session: Session) -> None:
         """Remove all subscriptions without confirmations."""
         for table in self._pubsub.subscriber_tables:
-            for name in table.get_subscribed_names(self):
-                table.remove(session, name)
-            table.get_subscribed_names(self).clear()
-        session.is_subscribed = False
-        if session.kind is ClientKind.PUBSUB:
-            session.kind = ClientKind.NORMAL
+            for name in list(table.get_subscribed_names(self)):
+                remove_subscription(session.all_subscriptions, session, table, name)
 
 
 class SubscriberTable:
@@ -80,41 +80,19 @@ class SubscriberTable:
 
     __slots__ = (
         "get_subscribed_names",
-        "get_subscription_count",
         "subscribe_reply_type",
         "subscribers_by_name",
         "unsubscribe_reply_type",
     )
 
-    def __init__(
-        self,
-        prefix: bytes,
-        names_of: Callable[[Subscriptions], dict[bytes, None]],
-        counts: Callable[[Subscriptions], int],
-    ) -> None:
+    def __init__(self, prefix: bytes, names_attribute: str) -> None:
         self.subscribe_reply_type = prefix + b"subscribe"
         self.unsubscribe_reply_type = prefix + b"unsubscribe"
         self.subscribers_by_name: dict[bytes, SubscriberSet] = {}
         #: Returns the names that a session has subscribed to in this table.
-        self.get_subscribed_names = names_of
-        #: Returns the subscription count to report in this table's confirmations.
-        self.get_subscription_count = counts
-
-    def add(self, session: Session, name: bytes) -> None:
-        """Subscribe `session` to `name`."""
-        self.subscribers_by_name.setdefault(name, {})[session] = None
-
-    def remove(self, session: Session, name: bytes) -> None:
-        """Unsubscribe `session` from `name`."""
-        listeners = self.subscribers_by_name[name]
-        del listeners[session]
-        if not listeners:
-            del self.subscribers_by_name[name]
-
-
-def _count_channels_and_patterns(subscriptions: Subscriptions) -> int:
-    """Count channels and patterns together. Shard channels are counted separately."""
-    return len(subscriptions.channels) + len(subscriptions.patterns)
+        self.get_subscribed_names: Callable[[Subscriptions], dict[bytes, None]] = attrgetter(
+            names_attribute
+        )
 
 
 class PubSub:
@@ -122,17 +100,9 @@ class PubSub:
 
     def __init__(self, context: NodeContext, clients: Clients, loop: Loop) -> None:
         self._loop = loop
-        self.channels = SubscriberTable(
-            b"", lambda subscriptions: subscriptions.channels, _count_channels_and_patterns
-        )
-        self.patterns = SubscriberTable(
-            b"p", lambda subscriptions: subscriptions.patterns, _count_channels_and_patterns
-        )
-        self.shard_channels = SubscriberTable(
-            b"s",
-            lambda subscriptions: subscriptions.shard_channels,
-            lambda subscriptions: len(subscriptions.shard_channels),
-        )
+        self.channels = SubscriberTable(b"", "channels")
+        self.patterns = SubscriberTable(b"p", "patterns")
+        self.shard_channels = SubscriberTable(b"s", "shard_channels")
         self.subscriber_tables: Final = (self.channels, self.patterns, self.shard_channels)
         self._matchers: dict[bytes, Callable[[bytes], bool]] = {}
         shared = self._core_subscriptions = context.subscriptions
@@ -142,6 +112,9 @@ class PubSub:
         shared.deliver_to_pattern_subscribers = self._deliver_to_pattern_subscribers
         shared.forward_to_cluster = None
         shared.clients_with_output, shared.resp2_encoder = clients.sessions_to_process, RESP2
+        shared.channel_table = self.channels
+        shared.create_subscriber_state = lambda: Subscriptions(self)
+        shared.normal_kind, shared.subscriber_kind = ClientKind.NORMAL, ClientKind.PUBSUB
 
     def set_cluster_publisher(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:
         """Forward published messages to the other nodes of a cluster."""
@@ -156,84 +129,33 @@ class PubSub:
 
     def subscribe(self, session: Session, table: SubscriberTable, names: Iterable[bytes]) -> bytes:
         """Subscribe a session and return one confirmation per name."""
-        subscriptions = session.feature_state(Subscriptions)
-        if subscriptions is None:
-            subscriptions = Subscriptions(self)
-            session.start_feature(subscriptions)
-            session.is_subscribed = True
-            if session.kind is ClientKind.NORMAL:
-                session.kind = ClientKind.PUBSUB
-        subscribed = table.get_subscribed_names(subscriptions)
         confirmations: list[bytes] = []
         for name in names:
-            if name not in subscribed:
-                subscribed[name] = None
-                table.add(session, name)
-                if table is self.patterns and name not in self._matchers:
-                    self._matchers[name] = compile_glob(name)
-            confirmations.append(
-                _encode_subscription_reply(
-                    session,
-                    table.subscribe_reply_type,
-                    name,
-                    table.get_subscription_count(subscriptions),
-                )
-            )
+            add_subscription(self._core_subscriptions, session, table, name)
+            if table is self.patterns and name not in self._matchers:
+                self._matchers[name] = compile_glob(name)
+            confirmations.append(_confirmation(session, table, table.subscribe_reply_type, name))
         return b"".join(confirmations)
 
     def unsubscribe(
         self, session: Session, table: SubscriberTable, names: Collection[bytes]
     ) -> bytes:
         """Unsubscribe a session from these names, or from all if none are given."""
-        subscriptions = session.feature_state(Subscriptions) or Subscriptions(self)
-        subscribed = table.get_subscribed_names(subscriptions)
+        if not names and session.is_subscribed:
+            names = list(table.get_subscribed_names(session.subscriber_state))
         reply_type = table.unsubscribe_reply_type
         confirmations: list[bytes] = []
-        for name in names or list(subscribed):
-            if name in subscribed:
-                self._remove_subscription(session, table, subscribed, name)
-            confirmations.append(
-                _encode_subscription_reply(
-                    session, reply_type, name, table.get_subscription_count(subscriptions)
-                )
-            )
-        if not confirmations:
-            confirmations.append(
-                _encode_subscription_reply(
-                    session, reply_type, None, table.get_subscription_count(subscriptions)
-                )
-            )
-        self._leave_pubsub_mode_if_empty(session, subscriptions)
-        return b"".join(confirmations)
-
-    def _remove_subscription(
-        self, session: Session, table: SubscriberTable, subscribed: dict[bytes, None], name: bytes
-    ) -> None:
-        del subscribed[name]
-        table.remove(session, name)
-
-    def _leave_pubsub_mode_if_empty(self, session: Session, subscriptions: Subscriptions) -> None:
-        """Turn a session back into a normal client if it has no subscriptions left."""
-        if not subscriptions.registration_count:
-            session.stop_feature(Subscriptions)
+        for name in names:
+            remove_subscription(self._core_subscriptions, session, table, name)
+            confirmations.append(_confirmation(session, table, reply_type, name))
+        return b"".join(confirmations) or _confirmation(session, table, reply_type, None)
 
     def on_slots_lost(self, slots: Collection[int]) -> None:
         """Unsubscribe clients from shard channels in slots that have moved to another shard."""
         table = self.shard_channels
         for name in [name for name in table.subscribers_by_name if key_slot(name) in slots]:
             for session in list(table.subscribers_by_name[name]):
-                subscriptions = session.feature_state(Subscriptions)
-                assert subscriptions is not None
-                self._remove_subscription(session, table, subscriptions.shard_channels, name)
-                session.push(
-                    _encode_subscription_reply(
-                        session,
-                        table.unsubscribe_reply_type,
-                        name,
-                        table.get_subscription_count(subscriptions),
-                    )
-                )
-                self._leave_pubsub_mode_if_empty(session, subscriptions)
+                session.push(self.unsubscribe(session, table, [name]))
 
     # --- publishing --------------------------------------------------------------------------
 
@@ -269,9 +191,9 @@ class PubSub:
             self.publish(channel, message)
 
 
-def _encode_subscription_reply(
-    session: Session, reply_type: bytes, name: bytes | None, count: int
+def _confirmation(
+    session: Session, table: SubscriberTable, reply_type: bytes, name: bytes | None
 ) -> bytes:
-    encoder = session.encoder
+    encoder, count = session.encoder, count_subscriptions(session, table)
     shown = encoder.null if name is None else bulk(name)
     return b"".join((encoder.push_header(3), bulk(reply_type), shown, integer(count)))

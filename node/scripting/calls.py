@@ -131,6 +131,7 @@ class ScriptCommandRunner:
         session = running.session
         assert session is not None
         try:
+            running.hand_changes_to_python()
             if not args:
                 raise _BAD_ARG_TYPE_ERROR if args is None else _NO_ARGS_ERROR
             command, min_args, max_args, may_write = self._command_cache.get(

@@ -247,6 +247,7 @@ class Interpreter(LuaState):
                 session.encoder = RESP3 if args[0] == 3 else RESP2
             return None
         if request_name == b"set_repl":
+            self._running_script.hand_changes_to_python()
             self._effects.propagation_target = int(args[0])
             return None
         log = self._context.log

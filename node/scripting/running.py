@@ -8,7 +8,7 @@ written anything.
 from collections.abc import Callable
 from typing import Final
 
-from ..core import ScriptState
+from ..core import Loop, ScriptState
 from ..dispatch.checks import CheckStep
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
@@ -33,9 +33,11 @@ class RunningScript(ScriptState):
     _node_context: NodeContext
     _command_gate: Gate
 
-    def __init__(self, context: NodeContext, gate: Gate, process: Process) -> None:
+    def __init__(self, context: NodeContext, gate: Gate, process: Process, loop: Loop) -> None:
         super().__init__(context, gate)
         self._process = process
+        #: Must be called before the script runs a command in Python, or affects other clients.
+        self.hand_changes_to_python = loop.hand_changes_to_python
         #: Callbacks that periodically receive the script's run time in milliseconds.
         self.elapsed_time_callbacks: list[Callable[[int], None]] = []
 
@@ -67,6 +69,7 @@ class RunningScript(ScriptState):
         if session is None:
             return False
         try:
+            self.hand_changes_to_python()
             for listener in self.elapsed_time_callbacks:
                 listener(self.elapsed_ms)
             threshold_ms = self._node_context.config.busy_reply_threshold

@@ -6,6 +6,7 @@ from libc.stdlib cimport llabs as abs
 from ..errors import CommandError, INCREMENT_OVERFLOW, NOT_A_FLOAT, NOT_AN_INTEGER
 
 from ..values.conditions import is_digest_of as digest_fits
+from ..values.timeouts import parse_seconds_timeout_as_ms
 
 cdef int64_t INTEGER_MINIMUM = NO_EXPIRY, INTEGER_MAXIMUM = 9223372036854775807
 
@@ -117,6 +118,12 @@ cdef class CallBase:
             raise NOT_A_FLOAT
         return number
 
+    cdef int64_t timeout_arg_ms(self, int index) except -1:
+        cdef int64_t timeout_ms = read_plain_timeout_ms(self.args[index])
+        if timeout_ms >= 0:
+            return timeout_ms
+        return parse_seconds_timeout_as_ms(copy_to_bytes(&self.args[index]), self.now_ms)
+
     cdef inline int64_t checked_add(self, int64_t one, int64_t other) except? -1:
         if not add_checked(&one, other):
             raise INCREMENT_OVERFLOW
@@ -167,6 +174,16 @@ cdef class CallBase:
 
     cdef inline int reply_null_array(self) except -1:
         return self.reply_raw(b"_\r\n" if self.is_resp3 else b"*-1\r\n")
+
+    cdef int block(self, int first_key, int end, int64_t timeout_ms, awaited_type) except -1:
+        cdef int index
+        if not self.client.may_block:
+            return self.reply_null_array()
+        if self.client.current_wait is None:
+            keys = [copy_to_bytes(&self.args[index]) for index in range(first_key, end)]
+            self.store.effects.waiter_table.add_waiter_in_c(
+                Waiter(self.client, keys, timeout_ms, awaited_type))
+        return 0
 
     cdef inline int reply_array(self, int64_t size) except -1:
         return add_number_line(self.replies, c"*", size)

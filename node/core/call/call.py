@@ -25,6 +25,8 @@ from ...errors import INCREMENT_OVERFLOW, NOT_A_FLOAT, NOT_AN_INTEGER, STRING_TO
 from ...resp.encoder import CRLF, OK, bulk
 from ...values.conditions import is_digest_of as is_digest_of
 from ...values.numbers import format_double_shortest, parse_float, parse_integer
+from ...values.timeouts import parse_seconds_timeout_as_ms
+from ..waiters import Waiter
 
 #: A byte string: an argument of a request, or part of a value.
 Slice = bytes
@@ -170,6 +172,10 @@ class Call:
             raise NOT_A_FLOAT
         return number
 
+    def timeout_arg_ms(self, index: int) -> int:
+        """Parse an argument as a timeout in seconds, or raise CommandError."""
+        return parse_seconds_timeout_as_ms(self.args[index], self.now_ms)
+
     def checked_add(self, one: int, other: int) -> int:
         """Add two integers. Raise CommandError on 64-bit overflow."""
         total = one + other
@@ -228,6 +234,19 @@ class Call:
     def reply_null_array(self) -> None:
         """Add a null array."""
         self._replies.append(self.client.encoder.null_array)
+
+    def block(self, first_key: int, end: int, timeout_ms: int, awaited_type: type) -> None:
+        """Block the client instead of replying, or reply with a null array if it may not block.
+
+        The command runs again when a key in `range(first_key, end)` holds an `awaited_type`. If it
+        still has nothing to return, it calls this method again, and the client keeps waiting.
+        """
+        client = self.client
+        if not client.may_block:
+            self.reply_null_array()
+        elif client.current_wait is None:
+            waiter = Waiter(client, self.args[first_key:end], timeout_ms, awaited_type)
+            self._store.effects.waiter_table.add_waiter(waiter)
 
     def reply_array(self, size: int) -> None:
         """Add an array header. The caller adds the elements."""

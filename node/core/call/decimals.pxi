@@ -1,6 +1,6 @@
 """Parse and format floating-point numbers, and add them as INCRBYFLOAT does."""
 
-from libc.math cimport INFINITY, copysign, fabs, floor, frexp
+from libc.math cimport INFINITY, ceill, copysign, fabs, floor, frexp
 from libc.stdio cimport snprintf
 
 from ..values.numbers import parse_float
@@ -23,6 +23,8 @@ cdef enum:
     SUM_LENGTH_MAX = 64
     # The buffer size for any double in its shortest form.
     DOUBLE_LENGTH_MAX = 40
+    # The `long double` of x86 represents all integers with this many digits.
+    EXACT_LONG_DOUBLE_DIGITS = 19
 
 cdef struct Decimal:
     # Represents `number` * 10 ** `exponent`, where `number` has no trailing zeros.
@@ -85,6 +87,24 @@ cdef bint read_double(Slice arg, double *number) except -1:
         return False
     number[0] = found
     return True
+
+
+cdef int64_t read_plain_timeout_ms(Slice text) noexcept:
+    """Convert seconds such as 5 or 0.25, as `timeouts.py` does. Return -1 for unusual input."""
+    cdef char digits[DECIMAL_LENGTH_MAX]
+    cdef long double significand = 0, power = 1, milliseconds
+    cdef bint has_point = False
+    cdef size_t index
+    if text.size > EXACT_LONG_DOUBLE_DIGITS or not copy_decimal(&text, digits) or digits[0] == c"-":
+        return -1
+    for index in range(text.size):
+        if digits[index] == c".":
+            has_point = True
+        else:
+            significand = 10 * significand + (digits[index] - c"0")
+            power *= 10 if has_point else 1
+    milliseconds = significand / power * 1000
+    return <int64_t>ceill(milliseconds) if milliseconds < 1e12 else -1
 
 
 def bytes_to_float(bytes text not None):

@@ -123,13 +123,15 @@ cdef Outcome run_in_core(Loop loop, Store store, CommandEntry *found, int count)
         loop._record_prefix_change(store, <CommandBase>found.command)
         return CHANGED
     if store.effects.dirty == dirty and not loop.call.has_replacements:
-        # No reply means that the command has to block, or needs Python for another reason.
+        # No reply means that the command has blocked, or needs Python for another reason.
         if loop.replies.size == start and not loop.replies.bounds.is_exceeded:
             store.hits, store.misses = hits, misses
             return NOT_RUN
         return READ
     if store.effects.wants_events and store.effects.dirty != dirty:
         loop._record_prefix_change(store, <CommandBase>found.command)
+        if store.effects.waiter_table.waiters_by_key:
+            mark_ready_keys(loop, store, <CommandBase>found.command, count)
     if loop.call.has_replacements:
         if store.effects.has_propagation_consumers:
             add(&loop.changes, loop.call.replacements.at, loop.call.replacements.size)

@@ -29,7 +29,8 @@ cdef inline bint can_skip_gate(
         Loop loop, SessionBase client, CommandBase command, int count, int omitted) except -1:
     """Return whether `loop.args` may run without the gate. The twin of `Gate.can_skip_gate`."""
     return (
-        (omitted & CLIENT_CHECK or not client.must_use_gate)
+        (omitted & CLIENT_CHECK or not (client.must_use_gate or (
+            client.is_subscribed and is_denied_to_subscriber(client, command))))
         and (omitted & ARITY_CHECK or command.min_args <= count <= command.max_args)
         and (omitted & ACL_CHECK or client.always_allowed_commands is None
              or user_allows(loop, client, command, count))
@@ -42,6 +43,10 @@ cdef inline bint can_skip_gate(
         and (omitted & SNAPSHOT_CHECK or client.db.saver is None
              or not loop._may_wait_for_snapshot(client.db, command, count))
         and (omitted & MEMORY_CHECK or has_memory_for(loop, client, command)))
+
+
+cdef bint is_denied_to_subscriber(SessionBase client, CommandBase command) except -1:
+    return not command.is_allowed_while_subscribed and client.push_encoder.protocol == 2
 
 
 cdef inline bint accepts_writes(Loop loop) noexcept:

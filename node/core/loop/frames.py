@@ -278,6 +278,8 @@ class ExecCommand:
 def propagate_nested_commands(session: SessionBase, dirty_before: int) -> None:
     """Propagate the commands that a request has run, instead of the request itself."""
     effects: EffectsBase = session.db.effects
+    if effects.buffers_nested_changes:
+        return
     if effects.has_consumers and (effects.has_pending_effects or effects.dirty != dirty_before):
         session.db.effects.propagate_instead(session.db.index)
 

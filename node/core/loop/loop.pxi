@@ -86,6 +86,11 @@ cdef int64_t count_calls(CommandBase command, int64_t started, int64_t calls) no
     return now
 
 
+cdef inline void count_calls_if_any(CommandBase command, int64_t started, int64_t calls) noexcept:
+    if calls:
+        count_calls(command, started, calls)
+
+
 cdef class Loop(Requests):
     """The request loop. Everything that needs Python goes to `owner`; see `RequestRunner`."""
 
@@ -101,6 +106,8 @@ cdef class Loop(Requests):
     cdef Buffer changes
     cdef Store changed
     cdef list writers
+    # The commands of the running script or transaction, while `buffers_nested_changes` is set.
+    cdef Buffer nested_changes
     # Set while changes bypass Python, whose view of the AOF and the stream is then out of date.
     cdef WriteThrough write_through
     # Whether `before_sending_replies` has run since Python could last add anything to the AOF.
@@ -149,9 +156,11 @@ cdef class Loop(Requests):
     def __dealloc__(self):
         free(self.replies.at)
         free(self.changes.at)
+        free(self.nested_changes.at)
 
     def __sizeof__(self):
-        return object.__sizeof__(self) + self.replies.capacity + self.changes.capacity
+        return (object.__sizeof__(self) + self.replies.capacity + self.changes.capacity
+                + self.nested_changes.capacity)
 
     # --- requests ---------------------------------------------------------------------------------
 
@@ -218,7 +227,6 @@ cdef class Loop(Requests):
         cdef CommandBase command = None
         cdef int64_t started = 0, began = 0, calls = 0
         cdef int count, number = 0
-        cdef bint may_continue
         cdef Outcome outcome
         cdef size_t slot, before = 0
         cdef ReplyLimits outer = self._begin_turn(client, limit)
@@ -234,8 +242,7 @@ cdef class Loop(Requests):
             client.request_count += 1
             found = self._find(count)
             if client.must_use_gate or found == NULL:  # Inside MULTI, for example.
-                if calls:
-                    count_calls(command, started, calls)
+                count_calls_if_any(command, started, calls)
                 command, calls = None, 0
                 if not self._run_gated(client, found, count):
                     break
@@ -255,22 +262,22 @@ cdef class Loop(Requests):
             if slot != SLOT_COUNT:
                 before, began = self.replies.size, now_ns()
             outcome = self._try_in_core(client, found, command, count)
+            if outcome == NOT_RUN and self._has_blocked(client, command, count):
+                break
             if outcome == NOT_RUN and self._return_to_gate(client, found, command, count):
                 if not self._run_in_python(client, count):
                     break
                 continue
             # Potentially slow commands are timed individually, for the slow log.
             if outcome == NOT_RUN and count > command.untimed_max_args:
-                if calls:
-                    started = count_calls(command, started, calls)
-                may_continue = self._call_timed(client, command, count, started)
-                started, calls = now_ns(), 0
+                started, calls = count_calls(command, started, calls) if calls else started, 0
+                if not self._call_timed(client, command, count, started):
+                    break
+                started = now_ns()
             else:
                 calls += 1
-                may_continue = (outcome != NOT_RUN
-                                or self._call(client, command, self._arguments(count)))
-            if not may_continue:
-                break
+                if outcome == NOT_RUN and not self._call(client, command, self._arguments(count)):
+                    break
             # Buffer writes made in the core for the replicas and the AOF.
             if outcome > READ and self.effects.has_propagation_consumers:
                 self._buffer_change(client, outcome, start, at - start)
@@ -279,14 +286,22 @@ cdef class Loop(Requests):
             if slot != SLOT_COUNT and self.slot_usage is not None:
                 self._count_slot_usage(
                     slot, now_ns() - began, at - start, self.replies.size - before)
-        if calls:
-            count_calls(command, started, calls)
+            if self.has_ready_keys:
+                serve_ready_keys(self, client)
+        count_calls_if_any(command, started, calls)
         self._end_turn(client, outer)
         return at - data
 
     cdef bint _redirect_or_run_in_python(
             self, SessionBase client, CommandBase command, int count) except -1:
         return try_redirect(self, client, command, count) or self._run_in_python(client, count)
+
+    cdef bint _has_blocked(self, SessionBase client, CommandBase command, int count) except -1:
+        """Return whether a command has blocked in the core. If so, save its request for later."""
+        if client.current_wait is None:
+            return False
+        client.current_wait.waiting_request = command, self._arguments(count)
+        return True
 
     cdef bint _return_to_gate(
             self, SessionBase client, CommandEntry *found, CommandBase command, int count) noexcept:
@@ -341,12 +356,18 @@ cdef class Loop(Requests):
             return NOT_RUN
         if client.tracks_reads and command.is_read:
             return self._try_tracked_read(client, found, command, count)
-        if self.write_through is not None and not command.first_key:
-            self._close_write_through()  # PUBLISH uses the bus, whose messages contain the offset.
+        if self.write_through is not None:
+            self._prepare_to_publish(command)
         cdef Outcome outcome = run_in_core(self, client.db, found, count)
         if not command.first_key and outcome != NOT_RUN and client.outbox:
             self._add_outbox(client)  # The client has published a message to itself.
         return outcome
+
+    cdef inline int _prepare_to_publish(self, CommandBase command) except -1:
+        """Update the replication offset before PUBLISH uses the bus, whose messages contain it."""
+        if not command.first_key and command.may_write and self.served is not None:
+            self._close_write_through()
+        return 0
 
     cdef Outcome _try_tracked_read(
             self, SessionBase client, CommandEntry *found, CommandBase command,
@@ -549,11 +570,17 @@ cdef class Loop(Requests):
         if client.current_wait is not None:
             client.current_wait.waiting_request = command, args
             client.current_wait.command_run_time_ns = nanoseconds
-            return may_continue
+        else:
+            self._count_call(client, command, args, nanoseconds)
+        return may_continue
+
+    cdef int _count_call(
+            self, SessionBase client, CommandBase command, list args, int64_t nanoseconds
+    ) except -1:
         command.statistics.count(nanoseconds, 1)
         if nanoseconds >= SLOW_NS:
             self.owner.on_slow_command(client, command, args, nanoseconds)
-        return may_continue
+        return 0
 
     cdef int64_t _count_slow(
             self, SessionBase client, CommandBase command, int count, int64_t started, int64_t calls
@@ -568,10 +595,13 @@ cdef class Loop(Requests):
     cdef bint _call(self, SessionBase client, CommandBase command, list args) except -1:
         """Call the Python function of a command."""
         cdef int64_t dirty = self.effects.dirty
-        self._propagate_changes()
+        cdef bint is_script = type(command.function) is EvalCommand
+        if can_start_without_python(self, client, command, args):
+            self.effects.buffers_nested_changes = True
+        else:
+            self._propagate_changes()
         # Scripts, value commands and EXEC can only wake a task by having effects or by calling back
         # into Python, and both of those set `has_called_python`.
-        cdef bint is_script = type(command.function) is EvalCommand
         if not (is_script or isinstance(command.function, (SingleValueCommandBase, ExecCommand))):
             self.has_called_python = True
         if command.accesses_data:
@@ -581,10 +611,12 @@ cdef class Loop(Requests):
                      else command.function(client, args))
         except Exception as failure:
             reply = self.owner.on_failure(client, command, args, failure)
-        if self.effects.has_consumers and (
+        if not finish_nested_changes(self, client, dirty) and self.effects.has_consumers and (
                 self.effects.has_pending_effects or self.effects.dirty != dirty):
             self.has_called_python = True
             self.owner.on_effects(client, args, dirty)
+        if self.has_ready_keys:
+            serve_ready_keys(self, client)
         if command.is_exec and client.must_use_gate:
             reply = self.owner.output_after_transaction(client, reply)
         return self._reply(client, reply)
@@ -615,6 +647,9 @@ cdef class Loop(Requests):
     def make_script_caller(self, ScriptState state, calls, owner):
         """Return a `ScriptCaller`, which runs scripts and their commands in one Lua state."""
         return ScriptCaller(self, state, calls, owner)
+
+    def hand_changes_to_python(self):
+        hand_changes_to_python(self)
 
     def run_transaction(self, SessionBase client, list queue not None):
         """Run the requests of a transaction, and return the array of their replies."""

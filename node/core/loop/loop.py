@@ -25,6 +25,7 @@ class CommandBase:
         "function",
         "has_plain_routing",
         "is_allowed_in_scripts",
+        "is_allowed_while_subscribed",
         "is_exec",
         "is_read",
         "is_write",
@@ -70,6 +71,8 @@ class CommandBase:
     #: Whether scripts can call it, and whether it changes data.
     is_allowed_in_scripts: bool
     is_write: bool
+    #: Whether a client with subscriptions can call it, even with RESP2.
+    is_allowed_while_subscribed: bool
     #: Whether its replies may have to be held. See `held_replies.py`.
     accesses_data: bool
     #: Whether it is EXEC.
@@ -225,6 +228,9 @@ class LoopCallbacks(Protocol):
 
     def on_effects(self, session: Any, args: list[bytes], dirty_before: int) -> None:
         """Deliver the effects of a command."""
+
+    def wake_blocked_clients(self) -> None:
+        """Retry the waiters of the ready keys."""
 
     def on_slow_command(
         self, session: Any, command: Any, args: list[bytes], nanoseconds: int
@@ -402,6 +408,13 @@ class Loop:
         if limit and size > limit:
             self._callbacks.on_output_limit_exceeded(session)
         return b"".join(replies)
+
+    def hand_changes_to_python(self) -> None:
+        """Let Python record the changes of the running script or transaction, and all later ones.
+
+        This also propagates the writes of earlier requests. A script or transaction must call this
+        before it runs any Python code that may have effects, or use the AOF or the stream.
+        """
 
     def serve_until_python_needed(
         self, plane: DataPlaneBase, clients: list[Any], deadline_ns: int, wait_s: float

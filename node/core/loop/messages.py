@@ -1,16 +1,23 @@
-"""Deliver Pub/Sub messages to local subscribers. Both cores share this, like `frames.py`."""
+"""Subscribe clients and deliver their messages. Both cores share this, like `frames.py`."""
 
 from collections.abc import Callable
 from typing import Any
 
-__all__ = ["Subscriptions", "deliver_to_subscribers", "publish_message"]
+__all__ = [
+    "Subscriptions",
+    "add_subscription",
+    "count_subscriptions",
+    "deliver_to_subscribers",
+    "publish_message",
+    "remove_subscription",
+]
 
 #: A session. The compiled core reads the fields of its base class directly.
 SessionBase = Any
 
 
 class Subscriptions:
-    """The subscription state that PUBLISH needs."""
+    """The subscription state that the core needs."""
 
     #: The subscribers of each channel, shard channel and pattern.
     by_channel: dict[bytes, Any]
@@ -24,6 +31,54 @@ class Subscriptions:
     clients_with_output: list[Any]
     #: The encoder of clients that receive messages as ordinary arrays rather than pushes.
     resp2_encoder: Any
+    #: The `SubscriberTable` for channels.
+    channel_table: Any
+    #: Returns a new `Session.subscriber_state`.
+    create_subscriber_state: Callable[[], Any]
+    #: The values of `Session.kind` for ordinary clients without and with subscriptions.
+    normal_kind: Any
+    subscriber_kind: Any
+
+
+def add_subscription(shared: Subscriptions, session: SessionBase, table: Any, name: bytes) -> None:
+    """Subscribe a session to a name in a `SubscriberTable`, and enter subscriber mode."""
+    if session.subscriber_state is None:
+        session.subscriber_state = shared.create_subscriber_state()
+    state = session.subscriber_state
+    table.get_subscribed_names(state)[name] = None
+    table.subscribers_by_name.setdefault(name, {})[session] = None
+    session.features[type(state)], session.is_subscribed = state, True
+    if session.kind is shared.normal_kind:
+        session.kind = shared.subscriber_kind
+
+
+def remove_subscription(
+    shared: Subscriptions, session: SessionBase, table: Any, name: bytes
+) -> None:
+    """Remove a subscription if it exists, and leave subscriber mode after the last one."""
+    state = session.subscriber_state
+    if state is None or name not in table.get_subscribed_names(state):
+        return
+    del table.get_subscribed_names(state)[name]
+    listeners = table.subscribers_by_name[name]
+    del listeners[session]
+    if not listeners:
+        del table.subscribers_by_name[name]
+    if not (state.channels or state.patterns or state.shard_channels):
+        session.features.pop(type(state), None)
+        session.is_subscribed = False
+        if session.kind is shared.subscriber_kind:
+            session.kind = shared.normal_kind
+
+
+def count_subscriptions(session: SessionBase, table: Any) -> int:
+    """Return the count for a confirmation, in which channels and patterns are counted together."""
+    state = session.subscriber_state
+    if state is None:
+        return 0
+    if table.get_subscribed_names(state) is state.shard_channels:
+        return len(state.shard_channels)
+    return len(state.channels) + len(state.patterns)
 
 
 def deliver_to_subscribers(

@@ -92,6 +92,8 @@ cdef class Requests:
     cdef EffectsBase effects
     # Whether `_record_prefix_change` has added keys that no transaction or script will deliver.
     cdef bint has_touched_keys
+    # Whether `mark_ready_keys` has found waiters, which must be served after the request.
+    cdef bint has_ready_keys
     cdef CommandEntry names[COMMAND_TABLE_SIZE]
     cdef list commands
     cdef Slice args[ARGS_MAX]
@@ -270,7 +272,10 @@ cdef class Requests:
             if (self._is_watched(key) or has_prefix(key, self.effects.event_prefixes)
                     or (not has_one_key(command) and has_prefix(key, self.effects.watched_prefixes))
                     or (self.effects.watches_extension_values
-                        and holds_extension_type(store, key))):
+                        and holds_extension_type(store, key))
+                    # Only Python wakes clients between two replayed writes.
+                    or (store.clock.is_replaying and (store.index, copy_to_bytes(key))
+                        in self.effects.waiter_table.waiters_by_key)):
                 return True
             index += step
         return False

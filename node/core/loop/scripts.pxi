@@ -151,7 +151,6 @@ cdef class ScriptCaller:
                 raise NO_MEMORY_FOR_REPLY
             return push_reply(L, loop.replies.at + start, size)
         else:
-            loop.has_called_python = True
             reply = self.calls.run(args_from_stack(L, count))
         return push_reply(L, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
 
@@ -190,6 +189,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
         return False
     started = now_ns()
     loop._use_client(client)
+    loop._prepare_to_publish(command)
     # The client's output limit doesn't apply to replies that its script receives.
     loop.replies.bounds = ReplyLimits(start, 0, start + SCRIPT_REPLY_MAX_BYTES, False)
     try:
@@ -202,7 +202,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
     if command.is_write:
         state.has_written = True
     if outcome != READ and loop.effects.has_propagation_consumers:
-        record_change(loop, client, outcome, loop._arguments(count))
+        record_change(loop, client, outcome, count, None)
     command.statistics.count(now_ns() - started, 1)
     if is_exceeded:
         loop.replies.size = start

@@ -45,19 +45,20 @@ cdef int run_queue(Loop loop, SessionBase client, list queue) except -1:
                 and loop._can_run_in_core(client.db, command, len(args))):
             found = loop._lookup_name(&loop.args[0])
             if found != NULL and found.command == <PyObject *>command and found.run != NULL:
+                loop._prepare_to_publish(command)
                 outcome = run_in_core(loop, client.db, found, <int>len(args))
         if outcome == NOT_RUN:
             if calls:
                 count_calls(previous, started, calls)
             calls, previous = 0, None
-            loop.has_called_python = True
+            hand_changes_to_python(loop)
             reply = loop.owner.run_transaction_request(client, command, args)
             add(&loop.replies, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
             loop._use_client(client)
             continue
         calls += 1
         if outcome != READ and loop.effects.has_propagation_consumers:
-            record_change(loop, client, outcome, args)
+            record_change(loop, client, outcome, <int>len(args), args)
     if calls:
         count_calls(previous, started, calls)
     return 0
@@ -104,20 +105,85 @@ cdef bint may_use_queued_keys(Loop loop, SessionBase client) except -1:
     return may_use
 
 
-cdef int record_change(Loop loop, SessionBase client, Outcome outcome, list args) except -1:
-    """Record a core command's change on behalf of a script or transaction."""
-    cdef bytes data
-    cdef const char *at
-    cdef const char *end
-    cdef int count
-    if outcome == CHANGED:
-        loop.owner.on_nested_change(client, args)
-        return 0
-    data = PyBytes_FromStringAndSize(loop.changes.at, loop.changes.size)
-    loop.changes.size = 0
-    at, end = PyBytes_AS_STRING(data), PyBytes_AS_STRING(data) + PyBytes_GET_SIZE(data)
-    while at < end:
-        count = loop._parse(&at, end)
-        assert count > 0
-        loop.owner.on_nested_change(client, loop._arguments(count))
+# --- the changes of scripts and transactions ------------------------------------------------------
+
+
+cdef bint can_start_without_python(
+        Loop loop, SessionBase client, CommandBase command, list args) except -1:
+    """Return whether the request is a script or EXEC that has no effects before its commands run.
+
+    Checking a script's flags may evict keys, and checking watched keys may delete expired ones.
+    """
+    if loop.effects.watched_prefixes:
+        return False  # Python delivers the changed keys, which it must not mix with earlier ones.
+    if type(command.function) is EvalCommand:
+        return (<EvalCommand>command.function).is_cached_without_flags_in_c(args[1])
+    return type(command.function) is ExecCommand and not client.is_watching
+
+
+cdef int record_change(
+        Loop loop, SessionBase client, Outcome outcome, int count, list args) except -1:
+    """Record the change of `loop.args` for a script or transaction. `args` is a copy, or None."""
+    cdef Buffer *changes = &loop.nested_changes
+    cdef Buffer *replacements = &loop.call.replacements
+    cdef size_t size = 0
+    cdef int index
+    if outcome == REWRITTEN:
+        size = replacements.size
+        loop.changes.size -= size  # Undo `run_in_core`: the transaction is propagated as a whole.
+    else:
+        for index in range(count):
+            size += loop.args[index].size
+    if not loop.effects.buffers_nested_changes or changes.size + size > RETAINED_BUFFER_BYTES:
+        requests = (decode_requests(replacements, []) if outcome == REWRITTEN
+                    else [args or loop._arguments(count)])
+        hand_changes_to_python(loop)
+        for request in requests:
+            loop.owner.on_nested_change(client, request)
+    elif outcome == REWRITTEN:
+        add(changes, replacements.at, size)
+    else:
+        add_number_line(changes, c"*", count)
+        for index in range(count):
+            add_bulk(changes, loop.args[index].at, loop.args[index].size)
     return 0
+
+
+cdef int hand_changes_to_python(Loop loop) except -1:
+    """See `Loop.hand_changes_to_python` in `loop.py`."""
+    loop.has_called_python = True
+    if not loop.effects.buffers_nested_changes:
+        return 0
+    cdef list requests = decode_requests(&loop.nested_changes, [])
+    loop.effects.buffers_nested_changes, loop.nested_changes.size = False, 0
+    loop._propagate_changes()
+    for args in requests:
+        loop.owner.on_nested_change(loop.client, args)
+    return 0
+
+
+cdef bint finish_nested_changes(Loop loop, SessionBase client, int64_t dirty_before) except -1:
+    """Buffer the changes of a script or transaction. Return False if Python must deliver them."""
+    cdef Buffer *changes = &loop.nested_changes
+    cdef const char *first_end = changes.at
+    if not loop.effects.buffers_nested_changes:
+        return False
+    if loop.effects.has_pending_effects:
+        hand_changes_to_python(loop)
+        propagate_nested_commands(client, dirty_before)
+        return False
+    loop.effects.buffers_nested_changes = False
+    if not changes.size:
+        return True
+    loop._parse(&first_end, changes.at + changes.size)
+    if first_end == changes.at + changes.size:
+        add(&loop.changes, changes.at, changes.size)
+    else:
+        # Reserve first, so that running out of memory can't leave an open MULTI in the stream.
+        reserve(&loop.changes, 15 + changes.size + 14)
+        add(&loop.changes, b"*1\r\n$5\r\nMULTI\r\n", 15)
+        add(&loop.changes, changes.at, changes.size)
+        add(&loop.changes, b"*1\r\n$4\r\nEXEC\r\n", 14)
+    changes.size, loop.effects.has_untracked_writes = 0, True
+    loop._buffer_change(client, REWRITTEN, NULL, 0)
+    return True

@@ -340,11 +340,14 @@ cdef inline bint starts_with_byte(Slice text, int byte) noexcept:
 
 
 cdef double parse_score_bound(Slice text) except? -1:
+    cdef char digits[DECIMAL_LENGTH_MAX]
     cdef double score = 0
     if text.size == 4 and not memcmp(text.at + 1, b"inf", 3) and text.at[0] in (c"-", c"+"):
         return -INFINITY if text.at[0] == c"-" else INFINITY
     if read_decimal(&text, &score):
         return score
+    if copy_decimal(&text, digits):  # Timestamps often have too many digits for `read_decimal`.
+        return PyOS_string_to_double(digits, NULL, NULL)
     found = parse_float_loosely(copy_to_bytes(&text))
     if found is None:
         raise BAD_SCORE_BOUND

@@ -18,9 +18,9 @@ from ...config import Config
 from ...data.clock import Clock
 from ...dispatch.context import Log
 from ...dispatch.registry import Command
-from ...features.blocking import parse_seconds_timeout_as_ms
 from ...machine import Machine
 from ...resp.encoder import Resp2, integer
+from ...values.timeouts import parse_seconds_timeout_as_ms
 from .splitting import NULL_REPLY_PREFIXES, Args, RequestPart, RequestPlan, merger_with_error_check
 
 _MULTI_KEY_READ_COMMANDS: Final = frozenset(

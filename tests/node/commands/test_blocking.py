@@ -7,7 +7,8 @@ import pytest
 from clustrio.node.data.database import Database
 from clustrio.node.dispatch.holds import PauseMode, RequestHolds
 from clustrio.node.errors import CommandError
-from clustrio.node.features.blocking import BlockedClients, parse_seconds_timeout_as_ms
+from clustrio.node.features.blocking import BlockedClients
+from clustrio.node.values.timeouts import parse_seconds_timeout_as_ms
 
 from ...support.memory_node import (
     START_MS,
@@ -30,11 +31,7 @@ def node() -> Iterator[MemoryNode]:
     for session in list(node.machine.clients.sessions.values()):
         node.machine.clients.disconnect(session)
     blocked = node.machine.parts[BlockedClients]
-    assert (blocked._waiters, blocked._ready_keys, blocked._wake_on_delete_waiter_count) == (
-        {},
-        {},
-        0,
-    )
+    assert not any((blocked.waiters_by_key, blocked.ready_keys, blocked._deletion_waiters))
     assert blocked not in node.machine.keyspace.effects.consumers
     assert node.machine.gate.after_top_level_command is None
 
@@ -451,9 +448,12 @@ def test_serving_last_blocked_client_leaves_no_pending_effects() -> None:
     node.call("RPUSH", "a", 1)
     assert client.take_pushed() == [b"1"]
     effects = node.machine.keyspace.effects
-    assert not effects.has_consumers
     assert effects.take_batch() is None
     assert effects._replacement_commands is None
+    # If the core woke the client, the recording of effects ends with the next write in Python.
+    node.call("MOVE", "b", 1)
+    assert not effects.has_consumers
+    assert effects.take_batch() is None
     node.set_effect_recording(True)
     node.call("SET", "k", "v")
     assert node.take_propagated() == [[b"SET", b"k", b"v"]]

@@ -47,7 +47,7 @@ def test_core_only_starts_transaction_once_it_is_complete() -> None:
         assert replica.replayer.apply_in_core(data[:size], 0) == 0
     assert replica.replayer.apply_in_core(data, 0) == len(data)
     assert replica.node.call("GET", "n") == b"1"
-    assert replica.aof.drain() == [encode("SELECT 0") + data]
+    assert replica.aof.drain() == [data.replace(encode("MULTI"), encode("MULTI", "SELECT 0"))]
 
 
 def test_transaction_that_python_finishes_is_propagated_as_a_whole() -> None:

@@ -90,6 +90,17 @@ def test_before_sending_hook_also_precedes_replies_to_unblocked_clients(
     assert waiting.read_available() == b"*2\r\n$4\r\nlist\r\n$1\r\na\r\n"
 
 
+def test_replies_stay_in_order_if_client_blocks_and_wakes_in_one_pass(
+    plane: DataPlane, clients: list[SocketPairClient]
+) -> None:
+    waiting, pushing, _ = clients
+    plane.machine.gate.require_gate_for_all_clients("test", False)
+    waiting.send(encode_command([b"BLPOP", b"list", b"0"]) + encode_command([b"PING"]))
+    pushing.send(encode_command([b"RPUSH", b"list", b"a"]))
+    run_pass(plane)
+    assert waiting.read_available() == b"*2\r\n$4\r\nlist\r\n$1\r\na\r\n+PONG\r\n"
+
+
 def test_quit_reply_is_sent_before_connection_closes(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:

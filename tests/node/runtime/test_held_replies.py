@@ -212,12 +212,14 @@ def test_unblocked_clients_reply_is_held_even_if_writer_disabled_replies(
     assert b"element" in blocked.read_available()
 
 
+# The compiled core wakes the client of BLPOP, and Python that of BLMPOP.
+@pytest.mark.parametrize("pop", ["BLPOP key 0", "BLMPOP 0 1 key LEFT"])
 def test_blpop_reply_is_held_for_write_even_after_pipelined_ping_reply(
-    plane: DataPlane, clients: list[SocketPairClient], log: FakeDurableLog
+    plane: DataPlane, clients: list[SocketPairClient], log: FakeDurableLog, pop: str
 ) -> None:
     """Sending the reply to PING clears the dependency that BLPOP recorded when it blocked."""
     writer, blocked, _ = clients
-    assert send_and_run_pass(plane, blocked, "PING", "BLPOP key 0") == b"+PONG\r\n"
+    assert send_and_run_pass(plane, blocked, "PING", pop) == b"+PONG\r\n"
     assert send_and_run_pass(plane, writer, "RPUSH key element") == b""
     plane.flush_woken_clients()
     assert blocked.read_available() == b""

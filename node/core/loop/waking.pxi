@@ -1,0 +1,94 @@
+"""Wake the clients of blocking pops without calling Python.
+
+This is a shortcut for `BlockedClients.serve_ready`, which takes over at the first waiter that needs
+anything else.
+"""
+
+
+cdef int mark_ready_keys(Loop loop, Store store, CommandBase command, int count) except -1:
+    """Mark the keys that a write in the core may have filled, if clients are waiting for them."""
+    cdef EffectsBase effects = loop.effects
+    cdef int last = 0, step = 0, index = loop._find_keys(command, count, &last, &step)
+    cdef Slice *key
+    while 0 < index <= last and index < count:
+        key, index = &loop.args[index], index + step
+        db_key = store.index, copy_to_bytes(key)
+        if (db_key not in effects.waiter_table.waiters_by_key
+                or store.find(key.at, key.size).entry == NULL):
+            continue
+        if effects.nesting_depth and effects.touched_keys:
+            # The keys that Python has changed earlier in this transaction must become ready first.
+            effects.touched_keys[db_key] = None
+        else:
+            effects.waiter_table.ready_keys[db_key], loop.has_ready_keys = None, True
+    return 0
+
+
+cdef int serve_ready_keys(Loop loop, SessionBase running) except -1:
+    """Serve the waiters of all ready keys, after a request of the client `running`."""
+    ready_keys = loop.effects.waiter_table.ready_keys
+    while ready_keys:
+        db_key = next(iter(ready_keys))
+        if not serve_waiters(loop, db_key):
+            loop.has_called_python = True
+            loop._propagate_changes()
+            loop.owner.wake_blocked_clients()
+            break
+        ready_keys.pop(db_key, None)
+    loop.has_ready_keys = False
+    return loop._use_client(running)
+
+
+cdef bint serve_waiters(Loop loop, tuple db_key) except -1:
+    """Serve a key's waiters in order until it is empty. Return False if Python must continue."""
+    cdef dict waiters_by_key = loop.effects.waiter_table.waiters_by_key
+    cdef Slice key = bytes_to_slice(db_key[1])
+    cdef Waiter waiter
+    cdef EntryRef found
+    while db_key in waiters_by_key:
+        waiter = next(iter(waiters_by_key[db_key]))
+        if waiter.awaited_type is None:
+            return False
+        found = waiter.session.db.find(key.at, key.size)
+        if found.entry == NULL:
+            # The waiters that have to be told about a deletion all watch their keys.
+            return not loop._is_watched(&key)
+        if (type(waiter.session.db.value_object(found.entry)) is not waiter.awaited_type
+                or not try_to_wake(loop, waiter)):
+            return False
+    return True
+
+
+cdef bint try_to_wake(Loop loop, Waiter waiter) except -1:
+    """Run a waiter's request again, and unblock its client. Return False if nothing was done."""
+    cdef SessionBase client = waiter.session
+    cdef CommandBase command = waiter.waiting_request[0]
+    cdef list args = waiter.waiting_request[1]
+    cdef int count = <int>len(args)
+    cdef size_t start = loop.replies.size
+    cdef int64_t started = now_ns()
+    # The current output limit is that of the running client.
+    if (client.connection_state or loop.slot_usage is not None or loop.replies.bounds.limit
+            or not load_args(loop, args)):
+        return False
+    cdef CommandEntry *found = loop._lookup_name(&loop.args[0])
+    if not (found != NULL and found.command == <PyObject *>command and found.run != NULL
+            and can_skip_gate(loop, client, command, count, 0)
+            and loop._can_run_in_core(client.db, command, count)):
+        return False
+    if loop.held_replies is not None:
+        loop.held_replies.track_keys(loop, client, found, count)
+    loop._use_client(client)
+    cdef Outcome outcome = run_in_core(loop, client.db, found, count)
+    if outcome == NOT_RUN:
+        return False
+    # A blocking command is never propagated as it is.
+    if outcome == REWRITTEN and loop.effects.has_propagation_consumers:
+        loop._buffer_change(client, outcome, NULL, 0)
+    client.outbox.append(
+        PyBytes_FromStringAndSize(loop.replies.at + start, loop.replies.size - start))
+    loop.replies.size, client.current_wait = start, None
+    loop.effects.waiter_table.remove_waiter_in_c(waiter)
+    loop.effects.waiter_table.clients.sessions_to_process.append(client)
+    loop._count_call(client, command, args, waiter.command_run_time_ns + now_ns() - started)
+    return True
