@@ -12,6 +12,7 @@ exist. The few calls from a lower to a higher layer are connected here as well.
 """
 
 from collections.abc import Callable
+from typing import Final
 from typing import TYPE_CHECKING
 
 from ..slots.randomness import RandomGenerator
@@ -78,6 +79,9 @@ if TYPE_CHECKING:
     from ..gossip.model.nodes_conf import StoredCluster
     from .cluster.cluster import Cluster
     from .cluster.interfaces import ClusterRuntime
+
+#: With less input, such as acknowledgments and health checks, a node counts as idle.
+_ACTIVITY_INPUT_BYTES: Final = 16 * 1024
 
 
 class Machine:
@@ -257,22 +261,29 @@ class Machine:
 
     def _add_checks(self) -> None:
         parts, timers = self.parts, self.timers
-        for check in (
-            self._field_expiry.untrack_deleted_hashes,
-            self._expire_stream_producers,
-            self.clients.close_idle,
-            parts[AutoMaxmemory].check,
-            parts[Eviction].check,
-            parts[MissRatioEstimator].check,
-            parts[ClientTracking].enforce_table_limit,
-            parts[ClientEviction].check,
-            parts[PendingLogins].check,
-            self.persistence.check,
-            self.replication.check,
-            parts[TrafficStats].check,
-            self.chores.wake_those_with_backlog,
+        traffic, stats = parts[TrafficStats], self._context.request_stats
+        for check, is_measurement in (
+            (self._field_expiry.untrack_deleted_hashes, True),
+            (self._expire_stream_producers, False),
+            (self.clients.close_idle, False),
+            (parts[AutoMaxmemory].check, False),
+            (parts[Eviction].check, True),
+            (parts[MissRatioEstimator].check, True),
+            (parts[ClientTracking].enforce_table_limit, True),
+            (parts[ClientEviction].check, True),
+            (parts[PendingLogins].check, False),
+            (self.persistence.check, False),
+            (self.replication.check, False),
+            (traffic.sample_rates, False),
+            (traffic.measure_peak_memory, True),
+            (self.chores.wake_those_with_backlog, True),
         ):
-            timers.add_check(check)
+            timers.add_check(check, is_measurement=is_measurement)
+        timers.get_activity = lambda: (
+            self.keyspace.effects.dirty,
+            self.keyspace.budget.used_bytes,
+            stats.input_bytes // _ACTIVITY_INPUT_BYTES,
+        )
         timers.is_suspended = lambda: self.loading.is_active or self._debug_switches.cron_is_paused
         self.config.after_any_change = self._on_config_change
         self._on_config_change()
@@ -299,7 +310,10 @@ class Machine:
     def _expire_stream_producers(self) -> None:
         # This modifies streams without accessing their keys, so a running snapshot would miss the
         # change.
-        if self.snapshots.current_snapshot is None:
+        if (
+            self._context.encoding_limits.stream_producers
+            and self.snapshots.current_snapshot is None
+        ):
             self._stream_producer_expiry.run(self.clock.now_ms)
 
     def _may_run_active_expiry(self) -> bool:

@@ -9,6 +9,7 @@ There are three ways to run periodic work:
 * `add_ticker` runs on every *tick* (`hz` times per second) while something is in progress.
 * `add_check` is for measurements that no single event triggers, such as memory usage. All checks
   run together once per second, and on the next tick after `request_checks` or a burst of requests.
+  Those that only measure the effects of requests are mostly skipped while the node is idle.
 
 A timer's function must do nothing if it is called early, which tests and simulations verify. In a
 server, the data plane runs the timers between two passes.
@@ -22,6 +23,8 @@ from ..callbacks import do_nothing
 from .clock import Clock
 
 CHECK_INTERVAL_MS: Final = 1000
+#: A node is idle after this many checks without activity, and then measures once in as many checks.
+_CHECKS_UNTIL_IDLE: Final = 5
 #: All deadlines are recomputed this often, so that a missing `update` can't hang a client forever.
 _UPDATE_ALL_INTERVAL_MS: Final = 10_000
 #: Smaller differences can result from reading the two clocks one after the other.
@@ -78,7 +81,14 @@ class Timers:
         #: Called after each burst of requests.
         self.burst_listeners: list[Callable[[], object]] = [self.request_checks]
         self.all: list[Timer] = []
-        self._checks: list[Callable[[], object]] = []
+        #: Returns a value that changes with the data, and with a noticeable amount of requests.
+        self.get_activity: Callable[[], object] = do_nothing
+        #: Whether the latest checks have skipped the measurements.
+        self.is_idle = False
+        self._last_activity: object = None
+        self._checks_without_activity = 0
+        #: The functions, and whether each is a measurement.
+        self._checks: list[tuple[Callable[[], object], bool]] = []
         self._are_checks_requested = True
         #: Ticks are counted from here, so that the nodes on a host don't all wake up together.
         self._origin_ms = self._all_updated_at_ms = clock.monotonic_ms
@@ -118,9 +128,9 @@ class Timers:
             is_essential=is_essential,
         )
 
-    def add_check(self, run: Callable[[], object]) -> None:
-        """Register a function that runs at least once per second."""
-        self._checks.append(run)
+    def add_check(self, run: Callable[[], object], *, is_measurement: bool = False) -> None:
+        """Register a function that runs once per second. An idle node skips most measurements."""
+        self._checks.append((run, is_measurement))
 
     def request_checks(self) -> None:
         """Run the checks on the next tick."""
@@ -172,6 +182,7 @@ class Timers:
         if now_ms >= self._all_updated_at_ms + _UPDATE_ALL_INTERVAL_MS:
             self.update_all()
         self.update_if_clock_has_jumped()
+        self._are_checks_requested |= includes_early
         for timer in self.all:
             if timer.due_ms > now_ms and not includes_early:
                 continue
@@ -183,6 +194,13 @@ class Timers:
         self.next_due_ms = min(map(_DUE_MS, self.all))
 
     def _run_checks(self) -> None:
+        activity = self.get_activity()
+        if self._are_checks_requested or activity != self._last_activity:
+            self._last_activity, self._checks_without_activity = activity, 0
         self._are_checks_requested = False
-        for check in self._checks:
-            check()
+        self._checks_without_activity += 1
+        periods, remainder = divmod(self._checks_without_activity, _CHECKS_UNTIL_IDLE)
+        self.is_idle = bool(periods and remainder)
+        for check, is_measurement in self._checks:
+            if not (is_measurement and self.is_idle):
+                check()

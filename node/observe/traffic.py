@@ -113,12 +113,16 @@ class TrafficStats:
         )
         self._memory_measured_at_ms = self._next_memory_measure_ms = now_ms
 
-    def check(self) -> None:
-        """Sample the totals, and measure the memory usage if that is due."""
+    def sample_rates(self) -> None:
+        """Record the current totals."""
         self._context.request_stats.event_loop_cycles += 1
         now_ms = self._context.clock.unfrozen_now_ms
         for rate in self._rates:
             rate.sample(now_ms)
+
+    def measure_peak_memory(self) -> None:
+        """Measure the memory usage if that is due."""
+        now_ms = self._context.clock.unfrozen_now_ms
         if now_ms >= self._next_memory_measure_ms or now_ms < self._memory_measured_at_ms:
             databases = len(self._context.keyspace.existing_databases())
             self._memory_measured_at_ms = now_ms
