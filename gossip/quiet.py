@@ -9,8 +9,9 @@ produced nothing but heartbeats for a second. During it:
 * Pings are only frequent where that speeds up a failover: within a shard, and between voters. Other
   pairs wait for half the node timeout, like Redis.
 
-Any other input ends the period. So does a reply that takes longer than a tick, a silent primary, or
-a late timer. The core then ticks every 100 ms again, and makes all decisions.
+Any input that could change the state ends the period. So does a reply that takes longer than a
+tick, a silent primary, or a late timer. The core then ticks every 100 ms again, and makes all
+decisions.
 
 **A rule that depends on time must make `is_quiet` return False while it is pending.** Simulations
 give the skipped ticks and heartbeats to a copy of the core, and check that they change nothing.
@@ -27,7 +28,7 @@ from .failure_detection.host_checks import SILENCE_BEFORE_CHECK_MS
 from .model.config import TICK_MS
 from .model.failover_state import Phase, ShardNodeDataReport
 from .model.inputs import LinkId
-from .model.outputs import Outputs
+from .model.outputs import DeliverPlanMessage, Outputs
 from .model.state import FAILING_FLAGS, ClusterState, Link, Node
 from .model.turn import GossipTurn
 from .ownership import unannounced_winners
@@ -42,6 +43,7 @@ from .protocol.messages import (
     MessageType,
     NodeFlag,
     Ping,
+    PlanMessage,
     Pong,
     Publish,
 )
@@ -113,11 +115,14 @@ def is_quiet(turn: GossipTurn) -> bool:
 
 
 def is_uneventful(outputs: Outputs) -> bool:
-    """Return whether a step has done nothing but send heartbeats and Pub/Sub messages."""
-    if outputs.state_to_save or outputs.node_state_changes or outputs.link_actions:
+    """Return whether a step has done nothing but send heartbeats, and pass on others' messages."""
+    if outputs.state_to_save or outputs.link_actions:
         return False
+    for change in outputs.node_state_changes:
+        if type(change) is not DeliverPlanMessage:
+            return False
     for packet in outputs.packets_to_send:
-        if type(packet.message) not in (Ping, Pong, Publish):
+        if type(packet.message) not in (Ping, Pong, Publish, PlanMessage):
             return False
     return not outputs.events
 

@@ -12,8 +12,7 @@ exist. The few calls from a lower to a higher layer are connected here as well.
 """
 
 from collections.abc import Callable
-from typing import Final
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ..slots.randomness import RandomGenerator
 from .commands import load_families

@@ -280,12 +280,22 @@ class Cluster:
         self._timer.update()
 
     def _next_timer_ms(self) -> int:
-        if self.core.state.heartbeats.is_quiet:
+        timers = self._context.timers
+        if not self.core.state.heartbeats.is_quiet:
+            return timers.next_tick_ms(TICK_MS)
+        if self.planning is None or self.planning.next_tick_ms >= self.core.quiet.due_at:
             return self.core.quiet.due_at
-        return self._context.timers.next_tick_ms(TICK_MS)
+        return min(self.core.quiet.due_at, timers.next_tick_ms(TICK_MS, self.planning.next_tick_ms))
+
+    def update_timer(self) -> None:
+        """Recompute when to tick. Call this when the planner has work."""
+        if self._timer is not None:
+            self._timer.update()
 
     def _on_timer(self) -> None:
         core, clock = self.core, self._context.clock
+        if self.planning is not None and core.state.heartbeats.is_quiet:
+            self.planning.tick()
         if core.state.heartbeats.is_quiet and not self._has_other_work():
             for link_id, frame in core.quiet.send_pings(clock.monotonic_ms):
                 self._runtime.send_frame(link_id, frame)

@@ -255,6 +255,10 @@ class NodePlannerHost:
             commands.MeetNode(address.host, address.port, address.port, node_id)
         )
 
+    def on_planner_woken(self) -> None:
+        """Make the cluster tick soon, even if it is quiet."""
+        self._cluster.update_timer()
+
     def send(self, link_ids: Sequence[int], message: Message) -> None:
         self._cluster.run_command(commands.SendPlanMessage(tuple(link_ids), encode(message)))
 

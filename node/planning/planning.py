@@ -111,6 +111,7 @@ class NodePlanning:
 
     def wake(self) -> None:
         self._next_tick_ms = 0
+        self._host.on_planner_woken()
 
     def other_primaries_histories(self) -> list[History]:
         return [

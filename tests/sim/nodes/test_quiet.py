@@ -51,7 +51,7 @@ def server_calls_per_second(cluster: Cluster, seconds: int) -> Counter[str]:
     ("kind", "budget"),
     [
         ("classic", 800),
-        pytest.param("managed", 2500, marks=pytest.mark.nightly),
+        pytest.param("managed", 900, marks=pytest.mark.nightly),
         pytest.param("durable", 9000, marks=pytest.mark.nightly),
     ],
 )
