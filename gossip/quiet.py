@@ -80,7 +80,8 @@ def is_quiet(turn: GossipTurn) -> bool:
             or (node.ping_sent_at is not None and now - node.ping_sent_at >= TICK_MS)
         ):
             return False
-    may_migrate = state.myself.replica_of and config.migrates_replicas
+    primary = state.primary_of(state.myself) if elections.may_have_orphaned_primaries else None
+    may_migrate = primary and config.migrates_replicas and len(state.replicas_of(primary)) > 1
     return (
         state.availability.phase is Phase.SERVING
         and state.has_slot_coverage
@@ -105,7 +106,7 @@ def is_quiet(turn: GossipTurn) -> bool:
             or elections.deferred_vote_requests
             or elections.former_voters
             or elections.promise_request.pending_id
-            or (may_migrate and elections.may_have_orphaned_primaries)
+            or may_migrate
             or ownership.withheld_slots
             or ownership.unconfirmed_claims
             or ownership.epoch_collision

@@ -154,7 +154,7 @@ class Cluster:
         self.moving_slots = MovingSlots(context, self.core.view, *slot_parts, self.run_command)
         self._heartbeat_due_ms = self._last_heartbeat_ms = 0
         self._timer: Timer | None = None
-        #: The replication links when the current quiet period started.
+        #: The online replicas when the current quiet period started.
         self._replicas_while_quiet: list[ConnectedReplica] = []
         self.migration_steps.on_wait = self.core.quiet.end
         self._apply_stored_state()
@@ -305,7 +305,7 @@ class Cluster:
         else:
             core.quiet.end()
         self._tick()
-        self._replicas_while_quiet = list(self._replication.replicas)
+        self._replicas_while_quiet = [each for each in self._replication.replicas if each.is_online]
         if self._has_other_work() or self._now_ms() > clock.monotonic_ms:
             core.quiet.end()
         else:
@@ -315,7 +315,7 @@ class Cluster:
     def _has_other_work(self) -> bool:
         """Return whether the node needs regular ticks for a reason that the core can't see."""
         return (
-            # A new replica could be elected, so the lease depends on it.
+            # A new or syncing replica could soon be elected, so the lease depends on it.
             self._replication.replicas != self._replicas_while_quiet
             or self._switches.cron_is_paused
             or self._runtime.owes_sync

@@ -99,3 +99,19 @@ def test_quiet_replica_replaces_a_dead_machine_as_fast_as_usual(
     (replica,) = primary.replicas
     primary.suspend_machine()
     assert cluster.run_until(lambda: replica.is_primary, seconds=2.2)
+
+
+def test_quiet_primary_stops_renewing_its_own_lease_once_it_has_a_replica(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = quiet_cluster(simulate, 1, 0, 0, repl_diskless_sync_delay=1)
+    replica = next(node for node in cluster.nodes if node.primary)
+    primary = next(node for node in cluster.nodes if node.is_primary and not node.replicas)
+    # The primary only sees the replication link, because the new role is held back on the bus.
+    for node in cluster.nodes:
+        if node is not primary:
+            cluster.hold_packets(node, primary, 10, is_bus=True)
+    assert replica.call("CLUSTER", "REPLICATE", primary.node_id) == b"OK"
+    assert cluster.run_until(primary.cluster_part.connected_replica_ids, seconds=4)
+    cluster.run(0.91)
+    assert primary.gossip_state.availability.phase.name == "FENCED"

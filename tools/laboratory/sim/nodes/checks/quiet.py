@@ -23,8 +23,11 @@ from .timers import check_timers
 
 #: Copying the gossip core takes as long as dozens of heartbeats.
 HEARTBEATS_PER_CHECK = 101
-#: Links are compared separately, and the other two are updated lazily.
-_IGNORED_FIELDS = ("outbound_link", "inbound_link", "cached_stored_node", "replicated_us_at")
+#: Links are compared separately, and the others are updated lazily.
+_IGNORED_FIELDS = (
+    *("outbound_link", "inbound_link"),
+    *("cached_stored_node", "replicated_us_at", "orphaned_at"),
+)
 _NODE_FIELDS = [each.name for each in fields(Node) if each.name not in _IGNORED_FIELDS]
 
 
