@@ -125,6 +125,11 @@ class StreamApplier:
         replication.unapplied_bytes += size_bytes
 
     @property
+    def is_following_its_primary(self) -> bool:
+        """False once the node has another primary or none, so that the link is about to close."""
+        return self._machine.replication.primary is self._primary
+
+    @property
     def has_held_input(self) -> bool:
         """Whether input is waiting for a snapshot, or has piled up behind one."""
         return self._is_waiting_for_snapshot or bool(self._held_input)
@@ -354,13 +359,13 @@ class DirectStreamReader:
 
     async def run(self) -> None:
         """Apply the stream until the link fails with LinkError, OSError or ReplayError."""
-        while True:
+        while self._failure is None:
             self._failure_or_pause_event = trio.Event()
             with self.attached():
                 await self._failure_or_pause_event.wait()
-            if self._failure is not None:
-                raise self._failure
-            await self._applier.pause_for_compression(self._compression_pause_ms)
+            if self._failure is None:
+                await self._applier.pause_for_compression(self._compression_pause_ms)
+        raise self._failure
 
     @contextmanager
     def attached(self) -> Iterator[None]:
@@ -387,14 +392,14 @@ class DirectStreamReader:
         try:
             self._after_read(len(data), wants_ack=self._applier.finish_read(data, replayed_bytes))
         except _STREAM_ERROR_TYPES as failure:
-            self._fail(failure)
+            self.fail(failure)
 
     def on_replay_failure(self, failure: Exception) -> None:
         """Close the link, because the core has only applied a part of a read."""
         self._plane.machine.replication.on_stream_partly_applied()
         if not isinstance(failure, _STREAM_ERROR_TYPES):
             raise failure
-        self._fail(failure)
+        self.fail(failure)
 
     def _on_readable(self) -> None:
         if self._plane.is_in_long_command or self._failure_or_pause_event.is_set():
@@ -408,7 +413,7 @@ class DirectStreamReader:
         except BlockingIOError:
             return
         except _STREAM_ERROR_TYPES as failure:
-            self._fail(failure)
+            self.fail(failure)
 
     def _after_read(self, size_bytes: int, *, wants_ack: bool) -> None:
         if wants_ack:
@@ -427,6 +432,19 @@ class DirectStreamReader:
         elif duration_ns < _CATCH_UP_READ_NS:
             self.read_bytes = min(self.read_bytes * 2, _CATCH_UP_READ_BYTES)
 
-    def _fail(self, failure: Exception) -> None:
-        self._failure = failure
+    def apply_pending_and_acknowledge(self) -> None:
+        """Apply any input that a pause has held back, and acknowledge the stream."""
+        # After a promotion, the offset would acknowledge writes that this node has never received.
+        if self._failure is not None or not self._applier.is_following_its_primary:
+            return
+        try:
+            self._applier.apply_pending()
+        except _STREAM_ERROR_TYPES as failure:
+            self.fail(failure)
+        else:
+            self._send_ack()
+
+    def fail(self, failure: Exception) -> None:
+        """Stop reading, and make `run` raise the first failure."""
+        self._failure = self._failure or failure
         self._failure_or_pause_event.set()

@@ -9,7 +9,7 @@ sync has failed because of this node's disk.
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -51,7 +51,8 @@ _PRIMARY_ADDRESS_TAKEN_MESSAGE: Final = (
     "with CLUSTER FAILOVER FORCE. To discard its data, send it CLUSTER REPLICATE <node-id>."
 )
 _RECONNECT_DELAY_S: Final = 1.0
-_ACK_INTERVAL_S: Final = 1.0
+_ACK_INTERVAL_MS: Final = 1000
+_KEEPALIVE_INTERVAL_S: Final = 1.0
 _VERIFY_PRIMARY_POLL_INTERVAL_S: Final = 0.05
 _RECEIVE_BYTES: Final = 64 * 1024
 _LINE_MAX_BYTES: Final = 2048
@@ -120,6 +121,11 @@ class _PrimaryConnection:
         except OSError:
             return  # The next read or blocking send will report the error.
 
+    @property
+    def has_unsent_output(self) -> bool:
+        """Whether the socket hasn't accepted all the data of `send_nowait`."""
+        return bool(self._unsent)
+
     def set_timeout(self, timeout_s: float) -> None:
         """Apply a new value of `repl-timeout`, also to the current wait."""
         self._timeout_s = timeout_s
@@ -182,7 +188,17 @@ class ReplicaLink:
         self._primary_changed_event = trio.Event()
         self._connect_cancel_scope: trio.CancelScope | None = None
         self._connection: _PrimaryConnection | None = None
-        self._is_applying_stream = False
+        #: Set while the stream is being applied.
+        self._stream_reader: DirectStreamReader | None = None
+        #: When a periodic acknowledgment last left this node.
+        self._ack_sent_ms = 0
+        self._ack_timer = self._machine.timers.add_ticker(
+            "replica_acks",
+            self._check_link_and_send_ack,
+            lambda: self._stream_reader,
+            interval_ms=_ACK_INTERVAL_MS,
+            is_essential=True,
+        )
         #: Whether the latest link was opened without the handshake for `cluster-secret`.
         self._skipped_secret_handshake = False
         #: The displaced primary that has been reported in the log.
@@ -202,7 +218,7 @@ class ReplicaLink:
 
     def send_request(self, request: bytes) -> None:
         """Send a request to the primary immediately, if its stream is being applied."""
-        if self._connection is not None and self._is_applying_stream and request:
+        if self._connection is not None and self._stream_reader is not None and request:
             self._connection.send_nowait(request)
 
     def _on_cluster_secret_change(self) -> None:
@@ -442,20 +458,22 @@ class ReplicaLink:
         rest = b""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_repeat_every_second, lambda: self._send_keepalive(connection))
+                nursery.start_soon(self._send_keepalives, connection)
                 rest = await self._full_sync_receiver.load(transfer, connection.read_chunk, resync)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
             raise _first_leaf_exception(group) from None
         connection.push_back_input(rest)
 
-    async def _send_keepalive(self, connection: _PrimaryConnection) -> None:
-        try:
-            await connection.send(b"\n")
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError):
-            # A complete snapshot can be loaded without the primary.
-            if not self._full_sync_receiver.is_snapshot_on_disk:
-                raise
+    async def _send_keepalives(self, connection: _PrimaryConnection) -> None:
+        while True:
+            try:
+                await connection.send(b"\n")
+            except (OSError, trio.BrokenResourceError, trio.TooSlowError):
+                # A complete snapshot can be loaded without the primary.
+                if not self._full_sync_receiver.is_snapshot_on_disk:
+                    raise
+            await trio.sleep(_KEEPALIVE_INTERVAL_S)
 
     # --- the stream ------------------------------------------------------------------------------
 
@@ -468,50 +486,53 @@ class ReplicaLink:
         session.authenticated = True
         session.may_block = False
         applier = StreamApplier(self._plane, session)
+        reader = self._stream_reader = DirectStreamReader(
+            self._plane,
+            connection.descriptor,
+            connection.read_nowait,
+            applier,
+            lambda: connection.send_nowait(self._encode_ack(applier)),
+        )
+        self._ack_sent_ms = machine.clock.unfrozen_now_ms
+        self._ack_timer.update()
         try:
             async with trio.open_nursery() as nursery:
-                self._is_applying_stream = True
-                nursery.start_soon(
-                    _repeat_every_second,
-                    lambda: self._check_timeout_and_send_ack(connection, applier),
-                )
                 for loop in applier.run_resume_after_snapshot_loop, applier.run_disk_ack_loop:
                     nursery.start_soon(loop, lambda: connection.send(self._encode_ack(applier)))
+                pause_ms = 0
                 if connection.has_read_ahead:
                     data = await connection.read_chunk()
                     update_clock(machine.clock)
-                    wants_ack = applier.apply(data)
+                    applier.apply(data)
                     self._plane.flush_woken_clients()
-                    if wants_ack:
-                        await connection.send(self._encode_ack(applier))
-                    if pause_ms := applier.compression_pause_ms(len(data)):
-                        await applier.pause_for_compression(pause_ms)
-                await DirectStreamReader(
-                    self._plane,
-                    connection.descriptor,
-                    connection.read_nowait,
-                    applier,
-                    lambda: connection.send_nowait(self._encode_ack(applier)),
-                ).run()
+                    pause_ms = applier.compression_pause_ms(len(data))
+                # After a full sync, the primary only starts its stream once it gets this.
+                await connection.send(self._encode_ack(applier))
+                if pause_ms:
+                    await applier.pause_for_compression(pause_ms)
+                await reader.run()
         except BaseExceptionGroup as group:
             failure = _first_leaf_exception(group)
             if isinstance(failure, _LINK_ERROR_TYPES):
                 applier.apply_remaining_input()
             raise failure from None
         finally:
-            self._is_applying_stream = False
+            self._stream_reader = None
             replication.unapplied_bytes = 0
             machine.clients.disconnect(session)
 
-    async def _check_timeout_and_send_ack(
-        self, connection: _PrimaryConnection, applier: StreamApplier
-    ) -> None:
-        # Apply any input that was held back by a pause that has since ended.
-        applier.apply_pending()
-        silence_ms = self._machine.clock.unfrozen_now_ms - self._replication.last_primary_io_ms
+    def _check_link_and_send_ack(self) -> None:
+        """Acknowledge the stream, and close the link if either direction has timed out."""
+        reader, connection = self._stream_reader, self._connection
+        if reader is None or connection is None:
+            return
+        reader.apply_pending_and_acknowledge()
+        now_ms = self._machine.clock.unfrozen_now_ms
+        if not connection.has_unsent_output:
+            self._ack_sent_ms = now_ms
+        silence_ms = now_ms - min(self._replication.last_primary_io_ms, self._ack_sent_ms)
         if silence_ms > self._machine.config.repl_timeout * 1000:
-            raise trio.TooSlowError
-        await connection.send(self._encode_ack(applier))
+            reader.fail(trio.TooSlowError())
 
     def _encode_ack(self, applier: StreamApplier) -> bytes:
         args = [b"REPLCONF", b"ACK", b"%d" % self._replication.offset]
@@ -529,13 +550,6 @@ class ReplicaLink:
         state = self._machine.persistence
         is_fully_synced = state.fsynced_aof_position >= state.files.aof_total_appended_bytes()
         return self._replication.offset if is_fully_synced else state.fsynced_repl_offset
-
-
-async def _repeat_every_second(action: Callable[[], Awaitable[None]]) -> None:
-    """Call a function immediately, and then every second."""
-    while True:
-        await action()
-        await trio.sleep(_ACK_INTERVAL_S)
 
 
 def _first_leaf_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:

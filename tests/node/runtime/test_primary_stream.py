@@ -102,6 +102,15 @@ async def test_replica_applies_stream_in_next_pass_and_answers_getack(
     assert [str(each) for each in failures] == ["Connection with master lost."]
 
 
+def test_promoted_replica_does_not_acknowledge_its_own_writes(replica: ReplicaWithLink) -> None:
+    replica.reader.apply_pending_and_acknowledge()
+    assert replica.acks == [0]
+    assert replica.node.call("REPLICAOF", "NO", "ONE") == "OK"
+    assert replica.node.call("SET", "own", "write") == "OK"
+    replica.reader.apply_pending_and_acknowledge()
+    assert replica.acks == [0]
+
+
 def test_replica_reads_more_at_once_only_while_it_is_behind_and_reads_are_quick(
     replica: ReplicaWithLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
