@@ -98,13 +98,17 @@ class OutdatedKeys:
         self._check_due_ms: int | None = None
 
     def _transition(self, event: KeyEvent, slots: Iterable[int]) -> None:
-        states = self._key_states
-        if event not in KEY_TRANSITIONS[KeyState.CURRENT]:
-            slots = states.keys() & slots
-        for slot in slots:
-            old = states.pop(slot, KeyState.CURRENT)
+        # PERFORMANCE: a migration changes thousands of slots, and hashing an enum calls Python.
+        states, slots = self._key_states, set(slots)
+        known = slots & states.keys()
+        groups = {old: [slot for slot in known if states[slot] is old] for old in KeyState}
+        groups[KeyState.CURRENT] += slots - known
+        for old, group in groups.items():
             if (new := KEY_TRANSITIONS[old].get(event, old)) is not KeyState.CURRENT:
-                states[slot] = new
+                states |= dict.fromkeys(group, new)
+            elif old is not KeyState.CURRENT:
+                for slot in group:
+                    del states[slot]
 
     def _outdated_among(self, slots: Iterable[int]) -> list[int]:
         states = self._key_states

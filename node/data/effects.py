@@ -187,6 +187,14 @@ class Effects(EffectsBase):
         if count := self._watch_counts_by_slot.pop(slot, 0) + more:
             self._watch_counts_by_slot[slot] = count
 
+    def unwatch_slots(self, slots: Iterable[int]) -> None:
+        """Remove one mark from each slot, without a Python call for each."""
+        adjust, counts = super().adjust_slot_watch_count, self._watch_counts_by_slot
+        for slot in slots:
+            adjust(slot, -1)
+            if count := counts.pop(slot) - 1:
+                counts[slot] = count
+
     def adjust_key_watch_count(self, key: bytes, more: int) -> None:
         """Add or remove (-1) a reason to report the changes to a key, in any database."""
         if count := self.watch_counts_by_key.pop(key, 0) + more:
@@ -290,6 +298,15 @@ class Effects(EffectsBase):
             self.deliver(is_one=False)
             self.propagate_encoded(database, pack_many_strings(args))
         self.deliver(is_one=False)
+
+    def propagate_many(self, database: int, commands: Sequence[tuple[bytes, ...]]) -> None:
+        """Propagate independent commands after the pending effects, encoding them only once."""
+        if self.wants_full_effects or self.nesting_depth:
+            for args in commands:
+                self.propagate_before_current(database, args)
+        elif commands and self.has_propagation_consumers:
+            self.deliver(is_one=False)
+            self.propagate_encoded(database, b"".join(map(pack_bulk_array, commands)))
 
     def record_removal(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record that a key has expired or was evicted, and propagate a DEL."""

@@ -64,7 +64,7 @@ def check_importable(cluster: Cluster, job: SlotMigrationJob) -> None:
     if job.slot_mask & (record.released_slots | record.arriving_slots):
         raise try_again_error("An earlier handover of these slots is still in progress")
     disagreement = CommandError(b"ERR Target node does not agree about current slot ownership")
-    if any(cluster.routing_state.table.owner(slot) != job.source_id for slot in job.slots):
+    if job.slot_mask & ~cluster.routing_state.table.slots_of(job.source_id).mask:
         raise disagreement
     shard = cluster.durable_shard
     if not shard.is_durable_mode_on:

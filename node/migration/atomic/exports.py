@@ -112,8 +112,7 @@ class SlotExport:
             effects.remove_consumer(self)
             # Both refer to this object, and a server leaks long-lived reference cycles.
             self._round, self._large_values = None, {}
-            for slot in filter(self._started_slots_mask.__getitem__, self._slots):
-                effects.adjust_slot_watch_count(slot, -1)
+            effects.unwatch_slots(filter(self._started_slots_mask.__getitem__, self._slots))
 
     def on_effects(self, batch: EffectBatch) -> None:
         """Record changed keys in the slots that have been started."""

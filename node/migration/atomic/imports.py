@@ -6,7 +6,7 @@ any others. Their slots are hidden (`Keyspace.hide_slots`) for as long as the im
 
 from collections.abc import Collection
 from io import BytesIO
-from itertools import islice, zip_longest
+from itertools import islice, starmap, zip_longest
 from typing import Final
 
 from ....slots.hashing import SLOT_COUNT, key_slot
@@ -200,18 +200,11 @@ class SlotImport:
         effects.dirty += count
         if strings:
             effects.propagate_bulk_write(database.index, (b"MSET", *strings))
-        for key, at_ms, type_number, body in others:
-            if type_number == opcodes.STRING:
-                self._propagate(b"SET", key, body, b"PXAT", b"%d" % at_ms)
-            else:
-                self._propagate_restore(key, at_ms, payload_from_body(type_number, body))
+        effects.propagate_many(database.index, [*starmap(_command_to_create, others)])
         if effects.wants_events:
             for key in strings[::2] + [each[0] for each in others]:
                 effects.record_change(database.index, key, "g", b"")
         return end
-
-    def _propagate_restore(self, key: bytes, at_ms: int, payload: bytes) -> None:
-        self._propagate(b"RESTORE", key, b"%d" % at_ms, payload, b"REPLACE", b"ABSTTL")
 
     def _store_triple(self, key: bytes, expiry: bytes, payload: bytes) -> None:
         if expiry[:1] == RAW_STRING_MARKER:
@@ -241,10 +234,21 @@ class SlotImport:
         if type(value) is bytes:
             self._propagate(b"SET", key, value, *((b"PXAT", b"%d" % at_ms) if at_ms else ()))
         elif payload and is_readable_by_redis_7_0(payload):
-            self._propagate_restore(key, at_ms, payload)
+            self._propagate(*_restore_command(key, at_ms, payload))
         else:
             for args in commands_to_replace_key(key, value, at_ms):
                 self._propagate(*args)
+
+
+def _command_to_create(key: bytes, at_ms: int, type_number: int, body: bytes) -> tuple[bytes, ...]:
+    """Return the command for a key that `load_rdb_keys` has reported."""
+    if type_number == opcodes.STRING:
+        return b"SET", key, body, b"PXAT", b"%d" % at_ms
+    return _restore_command(key, at_ms, payload_from_body(type_number, body))
+
+
+def _restore_command(key: bytes, at_ms: int, payload: bytes) -> tuple[bytes, ...]:
+    return b"RESTORE", key, b"%d" % at_ms, payload, b"REPLACE", b"ABSTTL"
 
 
 def _unpack_command(lengths: bytes, payload: bytes) -> list[bytes]:

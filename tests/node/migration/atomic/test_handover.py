@@ -1,17 +1,22 @@
 """Packet-by-packet tests of the handover between two ordinary shards with one node each."""
 
+import sys
+from collections import Counter
+
 import pytest
 
 from clustrio.gossip.model.commands import SendShardMessage, SetSlotRecord
 from clustrio.gossip.model.slot_record import SlotRecord
 from clustrio.gossip.protocol.messages import ShardMessage
 from clustrio.node.cluster.moving_slots import HANDOVER_MESSAGE_PREFIX
+from clustrio.node.core import IS_COMPILED
 from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection
 
 from ....support.memory_node import info
 from ....support.migration_pair import (
     ClusteredNode,
     MigrationPair,
+    add_migrating_keys,
     migrating_key,
     pair_with_keys_sent,
 )
@@ -59,6 +64,24 @@ def test_source_redirects_after_claim_but_keeps_keys_until_commit(pair: Migratio
         (JobState.CLAIMED, [pair.b], "MOVED", True),
         (JobState.SUCCESS, [pair.b], "MOVED", False),
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not IS_COMPILED, reason="the pure-Python store is called for each slot")
+def test_handover_makes_no_python_call_for_each_slot_while_clients_wait() -> None:
+    pair = MigrationPair()
+    add_migrating_keys(pair.a, 10)
+    pair.begin(0, 7999)
+    pair.send_all_chunks()
+    calls: Counter[str] = Counter()
+    sys.setprofile(
+        lambda frame, event, _: calls.update([frame.f_code.co_qualname] * (event == "call"))
+    )
+    try:
+        pair.hand_over()
+    finally:
+        sys.setprofile(None)
+    assert [name for name, count in calls.items() if count > 1000] == []
 
 
 def test_repeated_offer_is_accepted_again_if_answer_was_lost(pair: MigrationPair) -> None:
