@@ -1,5 +1,6 @@
 """The simulator's invariant checks accept correct behavior, and verify the excuses for the rest."""
 
+from contextlib import nullcontext
 from typing import cast
 
 import pytest
@@ -8,6 +9,7 @@ from attrs import evolve
 from clustrio.gossip.elections import election
 from clustrio.gossip.model.reasons import NoElectionReason
 from clustrio.node.protocol_events import HandoverAbandoned, ReplicaSkipped
+from clustrio.node.runtime.cluster import bus
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
@@ -21,7 +23,7 @@ from clustrio.tools.laboratory.sim.nodes.load import ClientLoad
 from clustrio.tools.laboratory.sim.nodes.operators import _is_migration_complete
 from clustrio.tools.laboratory.sim.nodes.run import Run
 from clustrio.tools.laboratory.sim.nodes.swarm import ClusterKind, settings_from_seed
-from clustrio.tools.laboratory.sim.verdict import NotConverged
+from clustrio.tools.laboratory.sim.verdict import NotConverged, Violation
 
 from .conftest import SimulatedClusterFactory
 from .durable import durable
@@ -351,3 +353,19 @@ def test_shard_with_a_majority_and_a_copy_may_only_stay_down_for_a_documented_re
     monkeypatch.setattr(election, "_no_election_reason", lambda *_: NoElectionReason.BEHIND)
     with pytest.raises(NotConverged, match=r"haven't served \{b\} for 4\.5 s"):
         availability.require_service()
+
+
+@pytest.mark.parametrize("is_sent", [True, False])
+def test_vote_that_a_full_disk_cannot_save_is_only_a_violation_if_it_is_sent(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, is_sent: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, appendonly="no")
+    primary, voter, _, replica = cluster.nodes
+    start_checks(cluster)
+    if is_sent:
+        monkeypatch.setattr(bus, "without_commitments", lambda message: message)
+    primary.pause()
+    voter.disk.is_full = True
+    with pytest.raises(Violation, match="wasn't saved") if is_sent else nullcontext():
+        replica.call("CLUSTER", "FAILOVER", "FORCE")
+        cluster.run(0.5)

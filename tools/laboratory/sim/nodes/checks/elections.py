@@ -20,6 +20,8 @@ class ElectionChecks:
         self._report_violation = report.fail_job
         #: The candidate that each voter has chosen, by epoch and voter.
         self._votes: dict[int, dict[str, str]] = {}
+        #: The voters and epochs of the votes that couldn't be saved, and so must not be sent.
+        self._unsaved_votes: set[tuple[str, int | None]] = set()
         self._eligible_voter_counts: dict[tuple[str, int], int] = {}
         #: The slots for which each candidate stands in an epoch, and their last config epoch.
         self._candidate_slot_claims: dict[tuple[str, int], tuple[int, int]] = {}
@@ -81,6 +83,14 @@ class ElectionChecks:
             case events.VoteGranted(candidate_id, epoch):
                 self._check_claim_not_stale(node, candidate_id, epoch)
                 self._on_vote(node, candidate_id, epoch)
+            case events.VoteReceived(voter_id):
+                # The node may have won in the same step, and has then taken the election's epoch.
+                state = node.gossip_state
+                election = state.elections.candidacy
+                asked_in = state.myself.config_epoch if election is None else election.epoch
+                if (voter_id, asked_in) in self._unsaved_votes:
+                    text = f"{node} received a vote in epoch {asked_in} that wasn't saved"
+                    self._report_violation("vote on disk", text)
             case events.ManualFailoverStarted():
                 self._manual_failover_started_at[node] = node.world.now
             case events.ElectionWon(epoch):
@@ -98,9 +108,14 @@ class ElectionChecks:
             )
 
     def _on_vote(self, node: Node, candidate_id: str, epoch: int) -> None:
+        is_saved = int(synced_nodes_conf_variable(node.disk, "lastVoteEpoch")) >= epoch
+        if not is_saved and (node.disk.is_full or node.disk.is_failing):
+            self._unsaved_votes.add((node.node_id, epoch))
+            return
+        self._unsaved_votes.discard((node.node_id, epoch))
         if self._votes.setdefault(epoch, {}).setdefault(node.node_id, candidate_id) != candidate_id:
             self._report_violation("one vote per epoch", f"{node} voted twice in epoch {epoch}")
-        if int(synced_nodes_conf_variable(node.disk, "lastVoteEpoch")) < epoch:
+        if not is_saved:
             self._report_violation(
                 "vote on disk", f"{node} sent its vote in epoch {epoch} before saving it"
             )
