@@ -12,7 +12,6 @@ from ...slots.keyspec import BeginAtIndex
 from .registry import Command
 
 _MAX_TRACKED_KEYS: Final = 1000
-_KEYS_BEGIN_AT_FIRST_ARG: Final = BeginAtIndex(1)
 
 
 class HotKeys:
@@ -30,9 +29,11 @@ class HotKeys:
         command = find(lines[2])
         if command is None or not command.spec.key_specs:
             return
+        begin = command.spec.key_specs[0].begin_search
         # Ignore WATCH, which doesn't access the key. The live page uses it to probe nodes.
         if (
-            command.spec.key_specs[0].begin_search != _KEYS_BEGIN_AT_FIRST_ARG
+            not isinstance(begin, BeginAtIndex)
+            or begin.position != 1
             or lines[2].upper() == b"WATCH"
         ):
             return

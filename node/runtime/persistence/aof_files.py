@@ -561,7 +561,7 @@ class AofFiles:
 
     def on_written_through(self, through: WriteThrough) -> None:
         """Account for the core's writes. Only the last one can have been slow or incomplete."""
-        state = self._persistence_state
+        state, was_synced = self._persistence_state, self._is_synced
         size_bytes = through.file_bytes - self._checksum.size_bytes
         self.buffer.on_written_through(size_bytes, through.offset)
         self._checksum.size_bytes, self._checksum.value = through.file_bytes, through.checksum
@@ -571,14 +571,15 @@ class AofFiles:
         self._incremental_file_bytes += size_bytes - self._unwritten_bytes
         state.aof_bytes += size_bytes - self._unwritten_bytes
         failure = through.last_failure
-        self._finish_write(
+        is_written = self._finish_write(
             through.descriptor,
             state.fsync_policy,
             through.last_written_bytes,
             "" if failure is None else failure.strerror or str(failure),
             through.last_duration_ns,
         )
-        self.buffer.on_pending_data()
+        if was_synced or not is_written:
+            self.buffer.on_pending_data()
 
     def _on_short_write(self, descriptor: int, written: int, error: str, policy: str) -> None:
         if written:
