@@ -249,6 +249,7 @@ lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--u
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
 	@$(LOCK) $(LOCKS)/capacity.txt --constraints $(LOCKS)/dev.txt --group capacity
+	@$(LOCK) $(LOCKS)/queues.txt --constraints $(LOCKS)/dev.txt --group queues
 	@$(LOCK) $(LOCKS)/uv.txt --group uv
 
 release: install ## build wheels for all systems into dist/ and test them (needs Linux and gcc)

@@ -40,6 +40,7 @@ RESULTS = SectionResults(
     _CasesWithDefault(
         {
             "TIME -P 16": _samples({"redis": 4.0, "valkey": 2.0, "clustrio": 3.0}),
+            "RQ": _samples({"redis": 4.0, "valkey": 2.0, "clustrio": 2.5}),
             "XACK -P 16": _samples({"redis": 1.0, "valkey": 2.0, "clustrio": 1.1}),
         }
     ),
@@ -52,6 +53,7 @@ def test_command_table_adds_every_workload_that_is_slower_than_best_server() -> 
     assert rows["TIME -P 16"] == ["-", "4.00", "2.00", "3.00", "1.50"]
     assert rows["GET"] == ["1.00"] * 5
     assert "XACK -P 16" not in rows
+    assert tables["job-queues"].rows[1] == ["RQ", "-", "4.00", "2.00", "2.50", "1.25"]
     assert tables["commands-summary"].rows[1][2:] == ["2", "1", "1.00"]
 
 

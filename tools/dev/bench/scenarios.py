@@ -28,6 +28,7 @@ _SET_COMMAND: Final = ("SET", "key:__rand_int__", _VALUE)
 #: These keys rarely repeat, so every write evicts a key, regardless of the server's capacity.
 _SET_NEW_KEY_COMMAND: Final = ("SET", "__rand_int__:__rand_int__", _VALUE)
 _FULL_SYNC_TIMEOUT_S: Final = 30.0
+AOF_AND_REPLICA_OPTIONS: Final = ("--appendonly", "yes", "--repl-diskless-sync-delay", "0")
 
 
 @frozen
@@ -53,7 +54,7 @@ SCENARIOS: Final = (
     _eviction_scenario("volatile-ttl", "EX", "1000"),
     Scenario(
         Workload("SET with a replica and an AOF -P 16", _SET_COMMAND, 50, 16, 200_000),
-        (*CACHE_OPTIONS, "--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
+        (*CACHE_OPTIONS, *AOF_AND_REPLICA_OPTIONS),
         has_replica=True,
     ),
 )
@@ -71,8 +72,7 @@ def measure_scenario(scenario: Scenario, scale: float, command: Sequence[str]) -
             pinned_servers({"primary": command}, scenario.server_options)
         ).values()
         if scenario.has_replica:
-            replicaof = ("--replicaof", HOST, str(server.port))
-            _wait_for_full_sync(stack.enter_context(ServerProcess(command, replicaof)))
+            start_replica(server, stack)
         # Fill the cache. In a quick run too, or nothing would be evicted.
         run_workload_without_setup(server, evolve(workload, pipeline=16, requests=KEY_COUNT), 1.0)
         before_s = server.main_thread_cpu_seconds()
@@ -84,7 +84,10 @@ def measure_scenario(scenario: Scenario, scale: float, command: Sequence[str]) -
     }
 
 
-def _wait_for_full_sync(replica: ServerProcess) -> None:
+def start_replica(primary: ServerProcess, stack: ExitStack) -> None:
+    """Start a replica that runs until `stack` is closed, and wait for its full sync."""
+    replicaof = ("--replicaof", HOST, str(primary.port))
+    replica = stack.enter_context(ServerProcess(primary.command, replicaof))
     deadline_s = monotonic() + _FULL_SYNC_TIMEOUT_S
     with closing(LocalConnection(replica.port)) as caller:
         while "master_link_status:up" not in str(caller.call("INFO", "replication")):

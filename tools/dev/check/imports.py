@@ -119,6 +119,8 @@ BANNED_IMPORTS: Final[Mapping[str, str]] = {
 _BANNED_IMPORT_EXEMPTIONS: Final = (
     # The cache runs in its user's event loop, and anyio can't start a task without a task group.
     ("tools/cache/event_loops.py", "asyncio"),
+    # channels_redis only supports asyncio.
+    ("tools/dev/bench/job_clients.py", "asyncio"),
     # These inspect the tasks of a user's tests.
     ("tools/pytest_cluster/lost_replies/hangs.py", "asyncio"),
     ("tools/pytest_cluster/lost_replies/origins.py", "asyncio"),
