@@ -37,8 +37,10 @@ def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeRe
     turn.state.fencing.own_replica_stands_until = 0
     lease, status = turn.state.lease, turn.state.availability
     if reason is not reasons.RoleChangeReason.COMMAND and lease.starts_at is not None:
-        # A primary that an operator replaces is still serving, with a valid lease.
-        turn.state.elections.has_returned = turn.now >= lease.ends_at or not status.serves_clients
+        # A primary that an operator replaces is still serving, and has its lease or has voted.
+        has_voted = myself.we_voted_to_replace_in_epoch == primary.config_epoch
+        was_away = turn.now >= lease.ends_at and not has_voted
+        turn.state.elections.has_returned = was_away or not status.serves_clients
     succession.end_data_comparison(turn.state)
     set_replica_of(turn, myself, primary.node_id)
     open_slots.stop_migrating(turn, leaves_shard=primary.shard_id != myself.shard_id)

@@ -207,6 +207,22 @@ def test_replies_to_pings_from_before_a_stall_do_not_release_writes(ping_count: 
     assert measure_writable_ms(world, 500) == 0
 
 
+def test_reply_that_was_sent_before_an_election_does_not_renew_the_lease_afterward() -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    late = next(
+        message
+        for _, receiver, message in reversed(world.sims["D"].sent)
+        if receiver == "A" and isinstance(message, messages.Pong) and message.header.ping_time
+    )
+    world.drop = lambda sender, receiver, message: "A" in (sender, receiver)
+    world.sims["D"].run_command_ok(Failover(force=True))
+    world.run(SHORT_LEASE_MS)
+    assert world.sims["D"].myself.is_primary
+    primary.receive_from("D", late)
+    assert measure_writable_ms(world, 500) == 0
+
+
 def test_restarted_primary_holds_reads_although_it_has_not_heard_from_every_node() -> None:
     world = make_cluster()
     primary = world.sims["A"]
@@ -255,3 +271,46 @@ def test_node_must_tick_before_it_serves_a_request_after_the_end_of_its_lease() 
     assert primary.core.may_serve_until == ends_at - 1
     assert PhaseChanged(Phase.FENCED) in primary.core.tick(ends_at).node_state_changes
     assert primary.core.may_serve_until > ends_at
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_primary_that_voted_for_its_replica_does_not_resume_without_the_result(force: bool) -> None:
+    """A and B elect D, but a partition keeps A and C from hearing that. They are a majority."""
+    world = make_cluster(require_full_coverage=False)
+    primary, winner = world.sims["A"], world.sims["D"]
+    # B's vote is slow, so D still answers A as a replica after it has received A's vote.
+    world.freeze("B")
+    world.cut_pair("C", "D")
+    winner.run_command_ok(Failover(force=force))
+    world.run(200)
+    world.cut("B", "D", "E")
+    world.thaw("B")
+    world.run_until(lambda: winner.may_write(0), 500)
+    assert measure_writable_ms(world, 7_000) == 0
+    world.heal()
+    world.run_until(lambda: primary.myself.is_replica)
+
+
+@pytest.mark.parametrize("primaries", [1, 3])
+def test_primary_resumes_if_the_replica_it_voted_for_dies(primaries: int) -> None:
+    world = make_cluster(primaries)
+    primary, replica = world.sims["A"], world.sims["ABCD"[primaries]]
+    world.drop = lambda sender, receiver, message: isinstance(message, messages.FailoverAuthAck)
+    replica.run_command_ok(Failover())
+    world.run_until(lambda: bool(world.events(events.VoteGranted, "A")), 500)
+    world.kill(replica.name)
+    world.run_until(lambda: primary.may_write(0), 6_000)
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_primary_has_not_returned_if_its_lease_ends_during_a_manual_failover(force: bool) -> None:
+    """Otherwise, it would undo an operator's failover on a slow network or disk."""
+    world = make_cluster()
+    primary, replica = world.sims["A"], world.sims["D"]
+    world.freeze("B")
+    world.freeze("C")
+    replica.run_command_ok(Failover(force=force))
+    world.run(1_000)
+    world.thaw("B")
+    world.run_until(lambda: primary.myself.is_replica, 1_000)
+    assert not primary.core.state.elections.has_returned
