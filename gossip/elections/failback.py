@@ -13,6 +13,8 @@ failover, if that is part of a layout without such a domain (see `slots.planner.
 With `cluster-join`, the planner spreads the primaries instead. Durable shards elect their own.
 """
 
+from collections import Counter
+from itertools import takewhile
 from typing import Final
 
 from ...slots.planner import survival
@@ -114,4 +116,7 @@ def count_single_points_of_failure(state: ClusterView) -> int:
         for each in domains.intersection(next(filter(None, shard), ()))
         if not survival.count_survivors(shard, each)
     }
-    return sum(each in lost or not survival.has_majority(voters, each) for each in domains)
+    # PERFORMANCE: INFO calls this, so don't count the voters once for every machine.
+    vote_counts = Counter(each for voter in voters for each in voter)
+    ranked = sorted(domains, key=vote_counts.__getitem__, reverse=True)
+    return len(lost.union(takewhile(lambda each: not survival.has_majority(voters, each), ranked)))

@@ -59,9 +59,12 @@ def test_returned_primary_takes_over_again_without_errors_or_lost_writes(
     cluster.run(QUIET_MS / 1000 - 3)
     assert not first.is_primary
     workload = Workload(cluster, ["b"], per_second=50)
+    blocked = cluster.spawn(cluster.new_client(30).call("BLPOP", "{b}queue", 0))
     assert cluster.run_until(lambda: first.is_primary, 10)
+    assert first.call("RPUSH", "{b}queue", "job") == 1
     cluster.run(1)
     workload.stop()
+    assert blocked.result == [b"{b}queue", b"job"]
     last = workload.acknowledged_writes[-1]
     assert last.appended_or_read_bytes == b"%d," % len(workload.records), "a write has failed"
     assert workload.lost_writes() == []
