@@ -14,7 +14,14 @@ import pytest
 import redis
 import trustme
 
-from clustrio import LocalCluster, LocalServerError, NodeDownError, NodeStartError, Server
+from clustrio import (
+    LocalCluster,
+    LocalSentinel,
+    LocalServerError,
+    NodeDownError,
+    NodeStartError,
+    Server,
+)
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.ports import reserve_port
@@ -302,9 +309,9 @@ def test_server_rejects_writes_while_its_disk_is_full(tmp_path: Path) -> None:
         assert server.client().get("key") == b"value"
 
 
-@pytest.mark.parametrize("kind", [Server, LocalCluster])
+@pytest.mark.parametrize("kind", [Server, LocalCluster, LocalSentinel])
 def test_start_fails_with_advice_after_gevent_has_patched_the_process(
-    monkeypatch: pytest.MonkeyPatch, kind: type[Server | LocalCluster]
+    monkeypatch: pytest.MonkeyPatch, kind: type[Server | LocalCluster | LocalSentinel]
 ) -> None:
     monkey = SimpleNamespace(is_anything_patched=lambda: True)
     monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)

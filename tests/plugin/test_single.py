@@ -86,3 +86,14 @@ def test_clustrio_port_option_rejects_port_in_use(pytester: pytest.Pytester) -> 
         result = pytester.runpytest_subprocess(f"--clustrio-port={other.getsockname()[1]}")
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     result.stderr.fnmatch_lines(["*is already in use*--clustrio-port 0*"])
+
+
+def test_clustrio_option_fails_with_advice_if_conftest_applies_gevent(
+    pytester: pytest.Pytester,
+) -> None:
+    pytester.makeconftest("""
+        import sys, types
+        sys.modules["gevent.monkey"] = types.SimpleNamespace(is_anything_patched=lambda: True)
+    """)
+    result = pytester.runpytest_subprocess("--clustrio-port=0")
+    result.stderr.fnmatch_lines(["*gevent*clustrio run -- pytest*"])

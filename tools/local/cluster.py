@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve
 
 from ...node.platforms.clocks import monotonic
+from .background_gc import gc_disabled
 from .cluster_faults import ClusterFaults
 from .cluster_lifecycle import PROCESSES_MODE as PROCESSES_MODE
 from .cluster_lifecycle import THREADS_MODE as THREADS_MODE
-from .errors import LocalServerError
+from .errors import LocalServerError, reject_gevent
 from .resetting import Changes, count_changes, reset_with_commands
 from .system_load import busy_machine_hint
 from .views import is_in_initial_state
@@ -72,6 +73,7 @@ class LocalCluster(ClusterFaults):
         and the clock. If clients have done more than read and write data, or a node has failed, the
         nodes are restarted on the same ports with empty directories.
         """
+        reject_gevent()
         if self._has_shrunk:
             raise LocalServerError(
                 "cannot reset after removing one of the original nodes: start a new cluster"
@@ -104,6 +106,7 @@ class LocalCluster(ClusterFaults):
         self._move_clocks(0)
         return is_in_initial_state(self.nodes, self._node_plans)
 
+    @gc_disabled()
     def _restart_empty(self) -> None:
         for node in self.nodes:
             if node.is_running:

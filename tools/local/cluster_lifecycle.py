@@ -16,6 +16,7 @@ from attrs import evolve
 from ...node.platforms import sockets
 from ...node.platforms.clocks import monotonic
 from ..observe.reports import ReportSocket
+from .background_gc import gc_disabled
 from .cluster_access import NOT_RUNNING_MESSAGE, ClusterAccess, NodeLike
 from .directories import ClusterDirectory, delete_data
 from .engine import (
@@ -169,6 +170,7 @@ class ClusterLifecycle(ClusterAccess):
 
     # --- starting and stopping --------------------------------------------------------------------
 
+    @gc_disabled()
     def start(self) -> Self:
         """Start all nodes, and wait until they serve requests and agree on the topology."""
         if self._engine is not None:

@@ -44,6 +44,8 @@ if TYPE_CHECKING:
 #: When the server is being closed or reset, scripts that have run this long are stopped.
 _SCRIPT_STOP_AFTER_MS: Final = 1000
 _TCP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
+#: Bypasses TLS, and still works if gevent replaces the socket class while a server is running.
+_SHUT_DOWN: Final = socket.socket.shutdown
 _CALL_COUNT_GETTER: Final = attrgetter("statistics.calls")
 _OTHER_OS_USER_ERROR: Final = (
     "-DENIED This server has no password, so it only accepts connections from the OS user who "
@@ -78,7 +80,7 @@ def _shut_down_socket(each: socket.socket) -> None:
     """Shut down a socket. Closing it isn't enough if a forked child holds a copy."""
     # The socket may already be disconnected.
     with contextlib.suppress(OSError):
-        socket.socket.shutdown(each, socket.SHUT_RDWR)
+        _SHUT_DOWN(each, socket.SHUT_RDWR)
 
 
 def _disconnect(session: Session) -> None:

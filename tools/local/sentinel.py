@@ -14,7 +14,7 @@ from ...node.config.syntax import quote_arg
 from ...node.platforms import children
 from ..common.wire import Argument, LocalConnection, Reply
 from .directories import ClusterDirectory, delete_data
-from .errors import LocalServerError, NodeDownError, NodeStartError
+from .errors import LocalServerError, NodeDownError, NodeStartError, reject_gevent
 from .ports import ReservedClusterPorts
 from .replicas import wait_for_replicas
 from .resetting import Changes, count_changes, reset_with_commands
@@ -164,6 +164,7 @@ class LocalSentinel:
 
     def start(self) -> Self:
         """Start all servers, and wait until the sentinels have discovered them."""
+        reject_gevent()
         count, sentinel_count = self._node_and_sentinel_counts
         try:
             files = ClusterDirectory(None, prefix="clustrio-sentinel-")

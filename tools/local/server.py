@@ -535,6 +535,7 @@ class Server:
         This resets keys, scripts, functions, indexes, users, the configuration and the clock, and
         removes all faults. Raises LocalServerError if the server was created with a `directory`.
         """
+        reject_gevent()
         node = self._require_started()
         if self._directory is not None:
             raise LocalServerError(f"reset() would delete the data in {self.directory}")

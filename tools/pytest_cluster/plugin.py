@@ -39,13 +39,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     lost_replies.add_options(parser)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, None, None]:
     """Install the import hook and handle `--clustrio`, before any conftest.py is imported."""
     finder = NoRewriteFinder()
     sys.meta_path.insert(0, finder)
     early_config.add_cleanup(lambda: sys.meta_path.remove(finder))
     session_server.start_if_requested(early_config)
+    try:
+        return (yield)
+    finally:
+        # While the server's thread is running, patching can also fail with an unrelated error.
+        session_server.check_not_patched(early_config)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    session_server.check_not_patched(session.config)
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -9,6 +9,7 @@ import pytest
 from .lost_replies import options as lost_replies
 
 _DEFAULT_PORT: Final = 6379
+_IS_STARTED_KEY: Final = pytest.StashKey[bool]()
 
 
 def add_options(parser: pytest.Parser) -> None:
@@ -25,6 +26,17 @@ def add_options(parser: pytest.Parser) -> None:
         help="like --clustrio, but on this port; 0 picks a free port",
     )
     add("--clustrio-cluster", action="store_true", help="like --clustrio, but run a cluster")
+
+
+def check_not_patched(config: pytest.Config) -> None:
+    """Stop the session if gevent has patched the process after the server started."""
+    if _IS_STARTED_KEY in config.stash:
+        from ..local.errors import LocalServerError, reject_gevent
+
+        try:
+            reject_gevent()
+        except LocalServerError as failure:
+            raise pytest.UsageError(str(failure)) from None
 
 
 def start_if_requested(config: pytest.Config) -> None:
@@ -56,6 +68,7 @@ def start_if_requested(config: pytest.Config) -> None:
         raise pytest.UsageError(port_in_use_message(failure, "--clustrio-port")) from None
     except LocalServerError as failure:
         raise pytest.UsageError(f"Clustrio failed to start: {failure}") from None
+    config.stash[_IS_STARTED_KEY] = True
     patch = stack.enter_context(pytest.MonkeyPatch.context())
     for name, value in variables.items():
         patch.setenv(name, value)
