@@ -69,7 +69,7 @@ def test_common_changes_to_a_cluster_do_not_reach_the_next_test(
 
 
 SHARED_DATA: Final = """
-import pytest
+import clustrio, pytest
 
 setups = []
 
@@ -98,9 +98,28 @@ def test_other_tests_do_not_see_the_data(app):
 
 def test_data_is_loaded_again(app, catalog):
     assert (app.keys(), setups) == ([b"item"], ["app", "catalog", "catalog"])
+
+class TestOverride:
+    @pytest.fixture(scope="session")
+    @classmethod
+    def redis_server_proc(cls):
+        with clustrio.Server() as server:
+            yield server
+
+    def test_has_its_own_server(self, redis_client):
+        assert redis_client.incr("visits") == 1
+
+@pytest.mark.parametrize("repeat", [1, 2])
+def test_dynamic_request_after_an_override_is_isolated(request, repeat):
+    assert request.getfixturevalue("redis_client").incr("visits") == 1
+
+@pytest.mark.parametrize("repeat", [1, 2])
+def test_dynamically_requested_data_is_kept(request, repeat):
+    request.getfixturevalue("catalog")
+    assert request.getfixturevalue("redis_client").keys() == [b"item"]
 """
 
 
 def test_wider_fixture_is_only_set_up_again_if_its_data_was_lost(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(SHARED_DATA)
-    pytester.runpytest_subprocess().assert_outcomes(passed=5)
+    pytester.runpytest_subprocess().assert_outcomes(passed=10)

@@ -37,8 +37,8 @@ class _SharedServers:
         self._data_fixtures: dict[pytest.FixtureDef[Any], Any] = {}
         self._other_changes: object = None
 
-    def restore(self, item: pytest.Item) -> None:
-        """Remove what earlier tests have left behind."""
+    def restore(self, used: set[pytest.FixtureDef[Any]]) -> None:
+        """Remove what earlier tests have left behind, for a test that uses these fixtures."""
         if self._data_fixtures:
             from ..local.errors import LocalServerError
 
@@ -46,9 +46,8 @@ class _SharedServers:
             # as changed below.
             with contextlib.suppress(LocalServerError):
                 self.servers.heal()
-            names = getattr(item, "fixturenames", ())
             if (
-                all(each.cached_result and each.argname in names for each in self._data_fixtures)
+                all(each.cached_result and each in used for each in self._data_fixtures)
                 and self.servers.count_changes().other == self._other_changes
             ):
                 return
@@ -71,58 +70,78 @@ class _SharedServers:
             self._data_fixtures[definition] = request
 
 
+def _fixtures_of(request: Any) -> set[pytest.FixtureDef[Any]]:
+    """Return the fixtures that a test declares, and those that it has requested dynamically."""
+    declared = request._arg2fixturedefs.values()
+    return {*request._fixture_defs.values(), *(each for chain in declared for each in chain)}
+
+
 class Isolation:
     """The hooks that keep one test from affecting the next."""
 
     def __init__(self) -> None:
-        self._managed_names = set[str]()
-        self._shared: dict[str, _SharedServers] = {}
-        #: The names of the fixtures that are ready for the current test.
-        self._prepared_names: set[str] = set()
+        self._factory_fixtures: set[pytest.FixtureDef[Any]] = set()
+        #: Names aren't unique, because a module can override a fixture that is still running.
+        self._shared: dict[pytest.FixtureDef[Any], _SharedServers] = {}
+        #: The servers that are ready for the current test.
+        self._prepared: list[Servers] = []
 
     @staticmethod
     def of(request: pytest.FixtureRequest) -> "Isolation":
         """Return the instance of a request's session."""
         return request.config.stash[ISOLATION_KEY]
 
-    def manage(self, request: pytest.FixtureRequest) -> None:
+    def manage(self, request: Any) -> None:
         """Restore the value of the fixture that is being set up, before each test that uses it."""
-        self._managed_names.add(str(request.fixturename))
+        self._factory_fixtures.add(request._fixturedef)
 
     def prepare(self, request: pytest.FixtureRequest, name: str) -> Any:
         """Return the value of a fixture, after restoring it unless that was done for this test."""
         servers = request.getfixturevalue(name)
-        if name not in self._prepared_names:
-            self._prepared_names.add(name)
-            (self._shared.get(name) or _SharedServers(servers)).restore(request.node)
+        self._restore_used_servers(request)
+        if servers not in self._prepared:
+            # This is an external cluster, or comes from a project's own fixture.
+            self._prepared.append(servers)
+            servers.reset()
         return servers
+
+    def _restore_used_servers(self, request: Any) -> None:
+        used = _fixtures_of(request) if self._shared else set()
+        for definition, shared in list(self._shared.items()):
+            if definition in used and shared.servers not in self._prepared:
+                self._prepared.append(shared.servers)
+                shared.restore(used)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, None, None]:
         """Restore the servers before any of the test's fixtures can use them."""
-        self._prepared_names = self._shared.keys() & getattr(item, "fixturenames", ())
-        for name in self._prepared_names:
-            self._shared[name].restore(item)
+        self._prepared = []
+        if request := getattr(item, "_request", None):
+            self._restore_used_servers(request)
         return (yield)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(
         self, fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
     ) -> Generator[None, Any, Any]:
-        name = fixturedef.argname
+        # The test may have requested more servers with `getfixturevalue()`.
+        self._restore_used_servers(request)
         with contextlib.ExitStack() as stack:
-            if request.scope != "function":
-                for each in self._prepared_names & self._shared.keys():
-                    stack.enter_context(self._shared[each].watching(fixturedef, request))
+            for shared in {*self._shared.values()} if request.scope != "function" else ():
+                if shared.servers in self._prepared:
+                    stack.enter_context(shared.watching(fixturedef, request))
             value = yield
-        is_override = name in _DEFAULT_FIXTURE_NAMES and name not in self._managed_names
-        if (is_override or name in self._managed_names) and hasattr(value, "count_changes"):
-            if is_override:
-                # Otherwise, only the first test would see what the fixture has stored.
+        is_from_factory = fixturedef in self._factory_fixtures
+        if is_from_factory or (
+            fixturedef.argname in _DEFAULT_FIXTURE_NAMES and hasattr(value, "count_changes")
+        ):
+            known = [each for each in self._shared.values() if each.servers is value]
+            self._shared[fixturedef] = known[0] if known else _SharedServers(value)
+            self._prepared.append(value)
+            request.addfinalizer(lambda: self._shared.pop(fixturedef))
+            if not (is_from_factory or known):
+                # Otherwise, only the first test would see what an overriding fixture has stored.
                 value.reset()
-            self._shared[name] = _SharedServers(value)
-            self._prepared_names.add(name)
-            request.addfinalizer(lambda: self._shared.pop(name, None))
         return value
 
 
