@@ -6,6 +6,7 @@ from clustrio.gossip.actions.packets import send_ping
 from clustrio.gossip.model import events
 from clustrio.gossip.model.commands import Failover
 from clustrio.gossip.model.failover_state import Phase
+from clustrio.gossip.model.inputs import MessageReceived
 from clustrio.gossip.model.outputs import BecomeReplica, PhaseChanged
 from clustrio.gossip.protocol import messages
 from clustrio.gossip.serving.lease import SHORT_LEASE_MS
@@ -221,6 +222,25 @@ def test_reply_that_was_sent_before_an_election_does_not_renew_the_lease_afterwa
     assert world.sims["D"].myself.is_primary
     primary.receive_from("D", late)
     assert measure_writable_ms(world, 500) == 0
+
+
+def test_report_of_a_successor_holds_reads_and_writes_although_the_lease_is_valid() -> None:
+    world = make_cluster()
+    primary = world.sims["A"]
+    world.drop = lambda sender, receiver, message: {sender, receiver} == {"A", "D"}
+    state, link = primary.core.state, primary.view_of("B").inbound_link
+    assert link is not None
+    update = messages.Update(
+        world.sims["B"].header(current_epoch=20),
+        node_id=primary.view_of("D").node_id,
+        config_epoch=20,
+        slots=primary.myself.slots,
+    )
+    primary.receive(MessageReceived(link.link_id, update))
+    world.run(400)
+    assert world.now < state.lease.ends_at
+    assert not primary.may_write(0)
+    assert state.fencing.holds_reads
 
 
 def test_restarted_primary_holds_reads_although_it_has_not_heard_from_every_node() -> None:
