@@ -27,6 +27,7 @@ Links to a node's client port start with the same handshake; see `node/cluster/a
 
 import hmac
 from collections.abc import Sequence
+from hashlib import sha256
 from typing import Final
 
 MAGIC: Final = b"CLs1"
@@ -64,8 +65,8 @@ class Signer:
         own_role, peer_role = (b">", b"<") if is_outbound else (b"<", b">")
         self._own_key_derivation_label = MAGIC + own_role + nonces + context
         self._peer_key_derivation_label = MAGIC + peer_role + nonces + context
-        self._own_key = b""
-        self._peer_keys: list[bytes] = []
+        self._own_key: _MacKey | None = None
+        self._peer_keys: list[_MacKey] = []
         self._sent_count = 0
         self._received_count = 0
         self._buffer = bytearray()
@@ -76,18 +77,17 @@ class Signer:
         Call this before the first record, and again whenever the secrets change.
         """
         keys = [secret.encode() for secret in secrets if secret]
-        self._own_key = hmac.digest(keys[0], self._own_key_derivation_label, "sha256")
-        self._peer_keys = [
-            hmac.digest(key, self._peer_key_derivation_label, "sha256") for key in keys
-        ]
+        self._own_key = _MacKey(keys[0], self._own_key_derivation_label)
+        self._peer_keys = [_MacKey(key, self._peer_key_derivation_label) for key in keys]
 
     def sign(self, data: bytes) -> bytes:
         """Return `data` as signed records. Empty data produces the initial proof."""
+        assert self._own_key is not None, "call set_secrets first"
         parts: list[bytes] = []
         for start in range(0, len(data) or 1, MAX_RECORD_CONTENT_BYTES):
             content = data[start : start + MAX_RECORD_CONTENT_BYTES]
             record = len(content).to_bytes(_LENGTH_BYTES) + content
-            parts += (record, _mac(self._own_key, self._sent_count, record))
+            parts += (record, self._own_key.mac(self._sent_count, record))
             self._sent_count += 1
         return b"".join(parts)
 
@@ -126,11 +126,25 @@ class Signer:
     def _verify_next_record(self, record: bytes, mac: bytes) -> bool:
         """Return whether this is the peer's next record, and if so, advance the counter."""
         for key in self._peer_keys:
-            if hmac.compare_digest(mac, _mac(key, self._received_count, record)):
+            if hmac.compare_digest(mac, key.mac(self._received_count, record)):
                 self._received_count += 1
                 return True
         return False
 
 
-def _mac(key: bytes, number: int, record: bytes) -> bytes:
-    return hmac.digest(key, number.to_bytes(8) + record, "sha256")[:_MAC_BYTES]
+class _MacKey:
+    """An HMAC-SHA256 key (RFC 2104) whose two padded blocks have already been hashed.
+
+    `hmac.digest` repeats that work, and looks up the algorithm, for every record.
+    """
+
+    def __init__(self, secret: bytes, label: bytes) -> None:
+        block = hmac.digest(secret, label, "sha256").ljust(sha256().block_size, b"\0")
+        self._inner = sha256(bytes(byte ^ 0x36 for byte in block))
+        self._outer = sha256(bytes(byte ^ 0x5C for byte in block))
+
+    def mac(self, number: int, record: bytes) -> bytes:
+        inner, outer = self._inner.copy(), self._outer.copy()
+        inner.update(number.to_bytes(8) + record)
+        outer.update(inner.digest())
+        return outer.digest()[:_MAC_BYTES]

@@ -82,9 +82,12 @@ class ReplicationCron:
     def _enforce_replica_limits(self, replica: ConnectedReplica, now_ms: int) -> None:
         """Disconnect a replica that has timed out, or exceeds its output limit."""
         log, silence_ms = self._context.log, replica.idle_ms(now_ms)
+        has_timed_out = silence_ms > self._context.config.repl_timeout * 1000
+        if self._context.timers.is_idle and not has_timed_out:
+            return
         name = self._replication.replica_log_name(replica)
         replica.exempt_from_output_limit(self._sizing.exempt_bytes(replica.spilled_bytes))
-        if replica.is_online and silence_ms > self._context.config.repl_timeout * 1000:
+        if replica.is_online and has_timed_out:
             if not replica.uses_legacy_sync:
                 log.warning(f"Disconnecting timedout replica (streaming sync): {name}")
                 replica.session.close(after_reply=False)

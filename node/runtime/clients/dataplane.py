@@ -144,6 +144,8 @@ class DataPlane(DataPlaneBase):
         self.is_waiting_for_trio = False
         #: The session whose long-running command has called `serve_during_long_command`.
         self._long_command_session: Session | None = None
+        #: Whether other clients are being served from within a long-running command.
+        self.is_in_long_command = False
         #: Called in each pass during a long-running command, when no chore can run.
         self.long_command_callbacks: list[Callable[[], object]] = []
         #: Called with each new connection. An embedded server uses it to inject latency.
@@ -206,11 +208,6 @@ class DataPlane(DataPlaneBase):
             self._paused_listeners.remove(descriptor)
         else:
             self.poller.forget(descriptor)
-
-    @property
-    def is_in_long_command(self) -> bool:
-        """Whether other clients are being served from within a long-running command."""
-        return self._long_command_session is not None
 
     def add_client(self, client: sockets.Socket, handler: ProtocolHandler | None = None) -> Session:
         """Start serving a connected client, using RESP unless `handler` is given."""
@@ -452,6 +449,7 @@ class DataPlane(DataPlaneBase):
         the node's clock doesn't advance.
         """
         outer_session, self._long_command_session = self._long_command_session, session
+        self.is_in_long_command = True
         try:
             # Finish the outer pass first, so that requests and replies stay in order.
             unfinished, unsent = self._request_loop.take_pending_work(session)
@@ -468,6 +466,7 @@ class DataPlane(DataPlaneBase):
             self.flush_woken_clients()
         finally:
             self._long_command_session = outer_session
+            self.is_in_long_command = outer_session is not None
             self._ensure_next_pass()
 
     def _finish_pass_in_python(

@@ -530,8 +530,7 @@ class Bus:
             if link.signer is not None and not (data := link.signer.verify_and_unwrap(data)):
                 continue
             update_clock(self._machine.clock)
-            is_repeat = not reader.buffered_bytes and self._try_answer_repeat(link, data)
-            if is_repeat and not (data := await self._read_repeats_in_data_plane(link)):
+            if not reader.buffered_bytes and not (data := await self._answer_repeats(link, data)):
                 continue
             if not reader.buffered_bytes and _has_only_host_probes(data):
                 # If these counted as replies, a node that can only send would never time out.
@@ -552,22 +551,19 @@ class Bus:
                 self.after_gossip_input()  # For the messages that were delivered without a step.
             reader.limits = self._frame_limits(link)
 
-    def _try_answer_repeat(self, link: BusLink, data: bytes) -> bool:
-        """Process and answer data if it is a repeated heartbeat, and return whether it is."""
-        assert self.cluster is not None
-        reply = self.cluster.receive_repeated_heartbeat(link.link_id, data)
-        if reply:
-            self.send_frame(link.link_id, reply)
-        return reply is not None
-
-    async def _read_repeats_in_data_plane(self, link: BusLink) -> bytes:
-        """Return the first verified data that isn't a repeated heartbeat.
+    async def _answer_repeats(self, link: BusLink, first_data: bytes) -> bytes:
+        """Return the first verified data that isn't a repeated heartbeat, reading more if needed.
 
         The result is empty if the task has to find out what happened, such as the end of the link.
         """
-        plane, descriptor = self.plane, link.descriptor
+        cluster, plane, descriptor = self.cluster, self.plane, link.descriptor
+        assert cluster is not None
         if plane is None:
-            return b""
+            return first_data
+        if (first_reply := cluster.receive_repeated_heartbeat(link.link_id, first_data)) is None:
+            return first_data
+        if first_reply:
+            self.send_frame(link.link_id, first_reply)
         is_done = trio.Event()
         result: bytes | Exception = b""
 
@@ -581,7 +577,9 @@ class Bus:
                     data = link.tls_codec.decrypt(data)
                 if link.signer is not None:
                     data = link.signer.verify_and_unwrap(data)
-                if self._try_answer_repeat(link, data):
+                if (reply := cluster.receive_repeated_heartbeat(link.link_id, data)) is not None:
+                    if reply:
+                        self.send_frame(link.link_id, reply)
                     return
                 result = data
             except BlockingIOError:

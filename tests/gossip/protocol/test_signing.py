@@ -1,5 +1,6 @@
 """Tests for the signed records on a bus link with a shared secret, including attacks on them."""
 
+import hmac
 import random
 
 import pytest
@@ -88,3 +89,11 @@ def test_bus_secret_can_be_rotated_on_open_link() -> None:
     ends[0].set_secrets(["secret"])
     with pytest.raises(SignatureError):
         ends[1].verify_and_unwrap(ends[0].sign(b"frame"))
+
+
+def test_record_is_signed_with_standard_hmac_sha256() -> None:
+    signer = Signer(b"a" * 16, b"b" * 16, is_outbound=True)
+    signer.set_secrets(["secret"])
+    key = hmac.digest(b"secret", b"CLs1>" + b"a" * 16 + b"b" * 16, "sha256")
+    record = b"\0\0\0\4ping"
+    assert signer.sign(b"ping") == record + hmac.digest(key, bytes(8) + record, "sha256")[:16]
