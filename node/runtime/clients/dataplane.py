@@ -364,9 +364,10 @@ class DataPlane(DataPlaneBase):
         scheduler, timers = self.scheduler, self._timers
         if self._clock.has_earlier_expiry:
             self.machine.update_expiry_timers()
-        until_timer_ns = timers.next_due_ms * 1_000_000 - clocks.monotonic_ns()
-        deadline_ns = min(deadline_ns, timers.next_due_ms * 1_000_000)
-        wait_s = max(0, min(wait_s, until_timer_ns / 1e9 + _TIMER_MARGIN_S))
+        if self.is_running:  # Otherwise, the caller drives the clock and the timers.
+            until_timer_ns = timers.next_due_ms * 1_000_000 - clocks.monotonic_ns()
+            deadline_ns = min(deadline_ns, timers.next_due_ms * 1_000_000)
+            wait_s = max(0, min(wait_s, until_timer_ns / 1e9 + _TIMER_MARGIN_S))
         wants_gap = bool(scheduler.waiting_chores)
         if wants_gap:
             # Return as soon as the clients pause or a chore is due.
@@ -379,7 +380,7 @@ class DataPlane(DataPlaneBase):
             )
             if pending_work is not None:
                 self._finish_pass_in_python(*pending_work)
-            if clocks.monotonic_ns() >= timers.next_due_ms * 1_000_000:
+            if self.is_running and clocks.monotonic_ns() >= timers.next_due_ms * 1_000_000:
                 self._run_timers()
             has_chores = wants_gap and bool(scheduler.waiting_chores)
             if has_chores:

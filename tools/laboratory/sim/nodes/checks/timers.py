@@ -5,6 +5,8 @@ from ......node.machine import Machine
 
 #: Converting between the two clocks can be off by a millisecond each time.
 _ROUNDING_MS = 2
+#: These timers round a Unix time up to a tick, so a small difference can move them by a whole tick.
+_TIMERS_ROUNDED_TO_TICKS = ("expiry", "field_expiry")
 
 
 def _observable_state(machine: Machine) -> tuple[object, ...]:
@@ -29,6 +31,8 @@ def check_timers(machine: Machine) -> None:
     timers.update_if_clock_has_jumped()
     for timer in timers.all:
         needed_ms = max(timer.compute_due_ms(), machine.clock.monotonic_ms)
+        if timer.name in _TIMERS_ROUNDED_TO_TICKS:
+            needed_ms += timers.tick_ms
         assert timers.next_due_ms <= timer.due_ms, f"the node would sleep through '{timer.name}'"
         assert timer.due_ms <= needed_ms + _ROUNDING_MS, (
             f"the timer '{timer.name}' is {timer.due_ms - needed_ms} ms late, so a call of its "
