@@ -67,22 +67,27 @@ def is_undone_by_reset(name: str, categories: Collection[str], *, has_keys: bool
     return has_keys or any(each in categories for each in _HARMLESS_CATEGORIES)
 
 
-@contextlib.contextmanager
-def _connect(port: int, password: str | None) -> Iterator[Call]:
+def _connect(port: int, password: str | None) -> contextlib.closing[LocalConnection]:
     timeout_s = _REPLY_TIMEOUT_S * timeout_scale_factor()
-    with contextlib.closing(LocalConnection(port, timeout_s, password)) as connection:
-        yield connection.call
+    return contextlib.closing(LocalConnection(port, timeout_s, password))
+
+
+def _call_all(connections: Sequence[LocalConnection], *requests: str) -> list[list[Any]]:
+    """Send requests to several nodes in one round trip, and return the replies of each node."""
+    for connection in connections:
+        connection.send(*(request.split() for request in requests))
+    return [[connection.read() for _ in requests] for connection in connections]
 
 
 def _executed_commands(call: Call) -> Iterator[tuple[str, int, list[str], bool]]:
-    """Yield each command's name, calls and categories, and whether a reset undoes its effects."""
+    """Yield the name, calls and categories of each relevant command, and whether it is undone."""
     calls = {
         name.removeprefix("cmdstat_"): int(fields.partition(",")[0].removeprefix("calls="))
         for name, fields in parse_info_fields(call("INFO", "commandstats").decode()).items()
     }
     if calls.pop(_MARKER_COMMAND, 0):
         calls.pop("config|resetstat", None)
-    names = [name for name in calls if calls[name]]
+    names = [name for name in calls if calls[name] and name not in _HARMLESS_COMMANDS]
     for name, info in zip(names, call("COMMAND", "INFO", *names) if names else (), strict=True):
         categories = [each.decode().lstrip("@") for each in info[6]] if info else ["admin"]
         has_keys = bool(info) and (info[3] > 0 or b"movablekeys" in info[2])
@@ -94,8 +99,8 @@ def count_changes(ports: Sequence[int], password: str | None, other: object) -> 
     data_count = other_count = 0
     try:
         for port in ports:
-            with _connect(port, password) as call:
-                for name, calls, categories, is_undone in _executed_commands(call):
+            with _connect(port, password) as connection:
+                for name, calls, categories, is_undone in _executed_commands(connection.call):
                     if not is_undone or name in _DESTRUCTIVE_COMMANDS:
                         other_count += calls
                     elif "write" in categories or name == "script|load":
@@ -109,31 +114,29 @@ def reset_with_commands(ports: Sequence[int], password: str | None) -> bool:
     """Remove the clients, data and statistics of some nodes. Return False if they must restart."""
     try:
         with contextlib.ExitStack() as stack:
-            calls = [stack.enter_context(_connect(port, password)) for port in ports]
-            for call in calls:
-                _disconnect_clients(call)
+            connections = [stack.enter_context(_connect(port, password)) for port in ports]
+            calls = [each.call for each in connections]
+            clients = _call_all(connections, "CLIENT ID", "CLIENT LIST")
+            for call, (own_id, client_list) in zip(calls, clients, strict=True):
+                _disconnect_clients(call, own_id, client_list)
             executed = [each for call in calls for each in _executed_commands(call)]
             if not all(is_undone for _, _, _, is_undone in executed):
                 return False
             has_scripts = any("scripting" in categories for _, _, categories, _ in executed)
             if not all(_delete_data(call, has_scripts=has_scripts) for call in calls):
                 return False
-            for call in calls:
-                for request in STATISTICS_RESET_REQUESTS:
-                    call(*request.split())
-                call(*_MARKER_COMMAND.split("|"))
+            _call_all(connections, *STATISTICS_RESET_REQUESTS, _MARKER_COMMAND.replace("|", " "))
     except (OSError, CallError):
         return False
     return True
 
 
-def _disconnect_clients(call: Call) -> None:
+def _disconnect_clients(call: Call, own_id: int, client_list: bytes) -> None:
     """Close all other connections, except those of replication and of sentinels."""
-    own_id = b"%d" % call("CLIENT", "ID")
-    for line in call("CLIENT", "LIST").splitlines():
+    for line in client_list.splitlines():
         client = dict(field.partition(b"=")[::2] for field in line.split())
         is_node = set(client[b"flags"]) & set(b"MS") or client[b"name"].startswith(b"sentinel-")
-        if client[b"id"] != own_id and not is_node:
+        if int(client[b"id"]) != own_id and not is_node:
             call("CLIENT", "KILL", "ID", client[b"id"])
 
 
