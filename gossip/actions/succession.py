@@ -11,6 +11,8 @@ against a rollback:
 * A replica doesn't wait if it, or another reachable replica, was connected when the primary failed.
 * Otherwise, a node waits until each member has reported its tip or has been silent for the node
   timeout. If the last report of a silent member outranks the node, it waits for ten timeouts.
+* A primary that has loaded every write up to its shutdown, and hasn't been replaced since, only
+  waits a second for silent members. They can only be ahead if an operator has intervened.
 * No wait lasts longer than ten timeouts, even if a member answers pings but never finishes loading,
   or a replica with newer data can't get elected.
 * With `cluster-give-up never`, it waits until every member has reported.
@@ -40,6 +42,8 @@ _FAIL_RESEND_INTERVAL_MS: Final = 500
 _FAILURE_DETECTION_MARGIN_MS: Final = 1_000
 #: Shorter waits are part of every restart, and aren't reported.
 _REPORT_WAIT_AFTER_MS: Final = 1_000
+#: How long a primary that should have the newest data waits for its members' first replies.
+_FIRST_REPLY_WAIT_MS: Final = 1_000
 #: The variable in nodes.conf that lists the nodes of this shard that support data histories.
 _HISTORY_PEERS_VAR: Final = "history-peers"
 
@@ -191,7 +195,7 @@ def has_report_wait_expired(turn: GossipTurn, node: Node) -> bool:
     """
     if node.is_failed and not node.is_confirmed_failed:
         # The flag is from nodes.conf, and the member may have returned since then.
-        return node.connect_failures > 0
+        return node.connect_failures > 0 or not node.has_address
     return node.has_timed_out and (node.is_failed or turn.state.myself.is_replica)
 
 
@@ -254,8 +258,17 @@ def report_members_not_waited_for(turn: GossipTurn) -> None:
 # ---- a restarted primary -------------------------------------------------------------------------
 
 
-def compare_data(turn: GossipTurn) -> PhaseEvent:
-    """Continue comparing a restarted primary's data with its shard, and return the outcome."""
+def has_all_writes_until_shutdown(turn: GossipTurn) -> bool:
+    """Return whether this primary was shut down, and has loaded the data that it had then."""
+    last, loaded = turn.state.availability.tip_at_shutdown, turn.local_data.history_tip()
+    return last is not None and loaded is not None and not history.is_ahead(last, loaded)
+
+
+def compare_data(turn: GossipTurn, *, is_newest: bool) -> PhaseEvent:
+    """Continue comparing a restarted primary's data with its shard, and return the outcome.
+
+    `is_newest` means that the cluster itself can't have produced a newer copy.
+    """
     state, myself = turn.state, turn.state.myself
     if state.availability.has_verified_data:
         return PhaseEvent.DATA_VERIFIED
@@ -270,11 +283,18 @@ def compare_data(turn: GossipTurn) -> PhaseEvent:
         if state.actions.data_wait is None or (newer and not myself.requests_replacement):
             state.actions.data_wait = DataWait(turn.now)
         if not _is_past_deadline(turn, state.actions.data_wait.started_at):
-            _report_wait(turn, state.actions.data_wait, newer or _awaited_members(turn))
+            awaited, waited_ms = (
+                _awaited_members(turn),
+                turn.now - state.actions.data_wait.started_at,
+            )
+            is_strict = turn.config.waits_for_all_shard_nodes
+            if is_newest and waited_ms >= _FIRST_REPLY_WAIT_MS and not is_strict:
+                awaited = [node for node in awaited if node.data_received_at is not None]
+            _report_wait(turn, state.actions.data_wait, newer or awaited)
             if newer:
                 _request_own_replacement(turn)
                 return PhaseEvent.NEWER_REPLICA_FOUND
-            if must_wait_for_newer_data(turn):
+            if awaited:
                 return PhaseEvent.DATA_REPORTS_PENDING
         elif newer:
             turn.emit(events.WaitExpired(tuple(node.node_id for node in newer)))

@@ -11,12 +11,19 @@ out of date, because recoveries aren't synced to disk. If a stored FAIL were tru
 restarting together with the same stale flag could turn a third node's suspicion into a majority.
 """
 
+from contextlib import suppress
+from typing import Final
+
+from ...slots.history import last_tip, parse_history
 from ...slots.randomness import RandomGenerator
 from ..protocol.messages import NodeFlag, NodeId, Placement
 from .config import Config
 from .failover_state import Availability, DataState
 from .nodes_conf import StoredCluster, StoredNode, StoredVote
 from .state import FAILING_FLAGS, ClusterState, Node, bitmap_to_mask, mask_to_bitmap
+
+#: The variable with a primary's last write. It only exists between a shutdown and the next start.
+TIP_AT_SHUTDOWN_VAR: Final = "history-at-shutdown"
 
 _PERSISTED_FLAGS = (
     NodeFlag.PRIMARY
@@ -171,6 +178,10 @@ def load_state(
         state.ownership.withheld_slots = set(state.migrating_to)
         if state.is_responsible_for_keys(myself):
             state.availability = Availability(data_state=DataState.UNVERIFIED)
+    if text := state.extra_vars.pop(TIP_AT_SHUTDOWN_VAR, ""):
+        # A malformed value only means that this node waits as it would after a crash.
+        with suppress(ValueError):
+            state.availability.tip_at_shutdown = last_tip(parse_history(text))
     apply_config(state, config)
     return state
 

@@ -3,6 +3,8 @@
 from typing import Final
 
 from ...gossip.core import GossipCore
+from ...gossip.model.storage import TIP_AT_SHUTDOWN_VAR
+from ...slots.history import NO_TIP, BranchTip, encode_history
 from ..persistence.stored_history import HistoryRecord
 from .history import SAVED_HISTORY_VAR
 from .interfaces import ClusterRuntime
@@ -38,6 +40,18 @@ class NodesConf:
     def record_saved_history(self, record: HistoryRecord) -> None:
         """Record the history in the data files, to detect at startup that they were replaced."""
         self._record(SAVED_HISTORY_VAR, record.encode().decode())
+
+    def record_shutdown(self, tip: BranchTip | None) -> None:
+        """Record a primary's last write as it exits. Without it, the next start may wait longer."""
+        state = self._core.view
+        if (
+            tip
+            and tip != NO_TIP
+            and state.myself.slot_mask
+            and state.availability.has_verified_data
+        ):
+            state.extra_vars[TIP_AT_SHUTDOWN_VAR] = encode_history((tip,))
+            self.try_save()
 
     def _record(self, name: str, value: str) -> None:
         """Save a variable. Unlike `save`, this doesn't stop a node whose disk is full."""

@@ -417,8 +417,10 @@ class Server:
             listener.close()
         self._compression_training_thread.close(wait=False)
         self.plane.close_all()
-        if self.machine.cluster is not None:
-            self.machine.cluster.durable_shard.close()
+        if (cluster := self.machine.cluster) is not None:
+            cluster.durable_shard.close()
+            if not self.exit_code:
+                cluster.nodes_conf.record_shutdown(cluster.history_tip())
         self.persistence.close()
         if self._unix_listener is not None and self.config.unixsocket:
             self._remove_file("unix socket", self.config.unixsocket)

@@ -1,5 +1,7 @@
 """Everyday operations don't stop a shard for longer than they would with Redis."""
 
+from collections.abc import Callable
+
 import pytest
 
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
@@ -25,6 +27,12 @@ def serves_within(cluster: Cluster, node: Node, seconds: float) -> bool:
         return node.has_opened_ports and node.is_primary and node.not_ready_reason is None
 
     return cluster.run_until(is_serving, seconds) and node.call("APPEND", KEY, "") == 3
+
+
+def shut_down(cluster: Cluster, node: Node) -> None:
+    assert node.call("CONFIG", "SET", "shutdown-timeout", 0) == b"OK"
+    node.terminate()
+    assert cluster.run_until(lambda: not node.is_up, 1)
 
 
 def test_old_primary_serves_if_its_successor_does_not_return(
@@ -117,3 +125,56 @@ def test_primaries_resume_promptly_after_firewalls_have_rejected_all_packets(
     cluster.heal()
     assert serves_within(cluster, primary, 1)
     assert all(voter.is_primary for voter in voters)
+
+
+@pytest.mark.parametrize("replica_fault", [Node.terminate, Node.pause, Node.power_off])
+def test_primary_that_was_shut_down_with_its_data_does_not_wait_for_a_silent_replica(
+    simulate: SimulatedClusterFactory, replica_fault: Callable[[Node], None]
+) -> None:
+    cluster, primary, replica = start(simulate, cluster_node_timeout=8000, appendonly="yes")
+    replica_fault(replica)
+    cluster.run(0.3)
+    shut_down(cluster, primary)
+    primary.start()
+    assert serves_within(cluster, primary, 2)
+
+
+@pytest.mark.parametrize("save_points", ["", "3600 1"])
+def test_primary_waits_for_its_replica_if_it_has_lost_writes_since_a_shutdown(
+    simulate: SimulatedClusterFactory, save_points: str
+) -> None:
+    cluster, primary, replica = start(
+        simulate, cluster_node_timeout=8000, appendonly="no", save=save_points
+    )
+    assert primary.call("SAVE") == b"OK"
+    if save_points:
+        replica.pause()
+        shut_down(cluster, primary)
+        primary.start()
+        assert serves_within(cluster, primary, 2)
+        replica.resume()
+        assert cluster.run_until_healthy()
+    assert primary.call("SET", KEY, "new") == b"OK"
+    cluster.run(0.5)
+    replica.pause()
+    if save_points:
+        primary.kill()
+    else:
+        shut_down(cluster, primary)
+    primary.start()
+    assert not serves_within(cluster, primary, 4)
+    replica.resume()
+    assert cluster.run_until_healthy()
+    assert cluster.call("GET", KEY) == b"new"
+
+
+def test_restarted_primary_does_not_wait_for_a_failed_replica_whose_address_is_taken(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, primary, replica = start(simulate, cluster_node_timeout=4000, appendonly="yes")
+    old_id = replica.node_id
+    replica.swap_disk()
+    cluster.run(9)
+    assert not primary.gossip_state.nodes[old_id].has_address
+    primary.restart()
+    assert serves_within(cluster, primary, 2)
