@@ -248,6 +248,10 @@ class Shard:
             end=end,
             may_have_lost_tail=self._storage.has_machine_crashed,
         )
+        if history and self._cluster.owns_slots():
+            # Don't wait for a primary: unless it has been replaced, that is this node. If it has,
+            # the voters refuse the pre-vote.
+            member.start_election(self.read_monotonic_ms())
         self._driver = MemberDriver(
             member,
             self,

@@ -8,6 +8,7 @@ from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.system.tcp import Socket
 
 from .conftest import SimulatedClusterFactory
+from .durable import durable
 
 #: A key of the first shard.
 KEY = "b"
@@ -178,3 +179,19 @@ def test_restarted_primary_does_not_wait_for_a_failed_replica_whose_address_is_t
     assert not primary.gossip_state.nodes[old_id].has_address
     primary.restart()
     assert serves_within(cluster, primary, 2)
+
+
+@pytest.mark.parametrize("replica_returns", [False, True])
+def test_restarted_durable_primary_does_not_wait_for_the_node_timeout(
+    simulate: SimulatedClusterFactory, replica_returns: bool
+) -> None:
+    cluster = durable(simulate, 2, 1, cluster_node_timeout=8000)
+    assert cluster.call("SET", KEY, "old") == b"OK"
+    primary = cluster.owner_of_key(KEY)
+    (replica,) = primary.replicas
+    replica.kill()
+    cluster.run(3)
+    primary.restart()
+    if replica_returns:
+        replica.start()
+    assert serves_within(cluster, primary, 2.5)
