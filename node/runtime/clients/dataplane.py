@@ -59,9 +59,9 @@ from .scheduler import Scheduler
 
 #: With fewer ready clients, waking another thread costs more than it saves.
 _IO_THREADS_MIN_CLIENTS: Final = 4
-#: A burst is this much input, or 8 ms of commands. Memory usage can't grow much with less work, so
-#: it is only measured once per second.
-_BURST_BYTES: Final = 1 << 20
+#: A burst is this much input, or 16 ms of commands, since the last checks. Memory usage can't grow
+#: much with less work, so it is only measured once per second.
+_BURST_BYTES: Final = 2 << 20
 #: Added to the wait for a timer, which would otherwise end just too early after rounding.
 _TIMER_MARGIN_S: Final = 0.00001
 
@@ -110,6 +110,7 @@ class DataPlane(DataPlaneBase):
         self._wait_scope: trio.CancelScope | None = None
         self.command_totals = machine.parts[TrafficStats].command_totals
         self.burst_limit_bytes = self._burst_end_bytes = _BURST_BYTES
+        self._timers.add_check(self._restart_burst)
         #: Clients that the core has handed back in this pass, each with its replies so far and its
         #: unprocessed input.
         self._input_returned_by_core: deque[tuple[Session, bytes | None, bytes]] = deque()
@@ -515,10 +516,14 @@ class DataPlane(DataPlaneBase):
         work_bytes = stats.input_bytes + (self.command_totals.nanoseconds >> 3)
         # The totals only decrease after CONFIG RESETSTAT.
         if not 0 <= self._burst_end_bytes - work_bytes <= _BURST_BYTES:
-            self._burst_end_bytes = work_bytes + _BURST_BYTES
+            self._restart_burst()
             for listener in self._timers.burst_listeners:
                 listener()
         self.burst_limit_bytes = self._burst_end_bytes - stats.input_bytes
+
+    def _restart_burst(self) -> None:
+        self.burst_limit_bytes = (self.command_totals.nanoseconds >> 3) + _BURST_BYTES
+        self._burst_end_bytes = self._stats.input_bytes + self.burst_limit_bytes
 
     def _process_unfinished_input(self) -> None:
         """Process the input that the core has read but not executed.

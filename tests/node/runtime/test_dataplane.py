@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from clustrio.node.core import IS_COMPILED
+from clustrio.node.core import IS_COMPILED, CommandStats
 from clustrio.node.dispatch.session import Session
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
 from clustrio.node.platforms import sockets
@@ -455,3 +455,16 @@ def test_client_woken_twice_gets_replies_before_quit_closes_it(
     run_pass(plane)
     assert blocked.read_available() == b"*2\r\n$4\r\nlist\r\n$1\r\nv\r\n" + OK
     assert blocked.session.transport is None
+
+
+def test_only_a_burst_of_input_triggers_measurements(
+    plane: DataPlane, clients: list[SocketPairClient]
+) -> None:
+    bursts: list[None] = []
+    plane.machine.timers.burst_listeners.append(lambda: bursts.append(None))
+    plane.command_totals = CommandStats()  # The run time would depend on the machine.
+    for count in range(1, 151):
+        clients[0].send(b"SET key %b\r\n" % (b"v" * 16_000))
+        assert plane.serve_until(0)
+        assert clients[0].read_available() == b"+OK\r\n"
+        assert len(bursts) == count * 16_010 // (2 << 20)
