@@ -82,9 +82,6 @@ class _PrimaryConnection:
         self._send_lock = trio.Lock()
         #: Output that must be sent before everything else.
         self._unsent = b""
-        read = partial(sockets.read, self.descriptor)
-        #: Takes a size, and returns about that much at most. See `StreamReader.read`.
-        self.read_nowait = read if codec is None else partial(codec.receive, read)
 
     @property
     def descriptor(self) -> int:
@@ -135,6 +132,11 @@ class _PrimaryConnection:
     def has_read_ahead(self) -> bool:
         """Whether there is input that was read ahead."""
         return bool(self._read_ahead)
+
+    def make_read_function(self) -> Callable[[int], bytes]:
+        """Return a function for `StreamReader.read`, which runs no Python code."""
+        read = partial(sockets.read, self.descriptor)
+        return read if self._tls_codec is None else partial(self._tls_codec.receive, read)
 
     async def read_chunk(self, size: int = _RECEIVE_BYTES) -> bytes:
         """Return the next chunk. Raise LinkError on EOF, or TooSlowError on timeout."""
@@ -489,7 +491,7 @@ class ReplicaLink:
         reader = self._stream_reader = DirectStreamReader(
             self._plane,
             connection.descriptor,
-            connection.read_nowait,
+            connection.make_read_function(),
             applier,
             lambda: connection.send_nowait(self._encode_ack(applier)),
         )

@@ -140,7 +140,7 @@ async def test_replica_finishes_loading_rdb_even_if_primary_dies_or_changes(
     """
     # Make the replica detect a dead primary immediately.
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(replica_link, "_ACK_INTERVAL_S", 0.0)
+    monkeypatch.setattr(replica_link, "_KEEPALIVE_INTERVAL_S", 0.0)
     primary = FakePrimary(primary_snapshot())
     progress, seen = LoadingState.add_loaded_bytes, []
 
