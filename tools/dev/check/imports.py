@@ -26,7 +26,7 @@ _PATHS_BY_LAYER: Final = (
     ("gossip",),
     ("node/callbacks", "node/errors", "node/protocol_events", "node/version", "node/values"),
     ("node/config", "node/resp"),
-    ("node/core/state",),
+    ("node/core/state", "node/core/waiters"),
     ("node/core/call",),
     ("node/core/store",),
     ("node/core/types",),
