@@ -86,21 +86,7 @@ def make_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="with --dir: delete the existing cluster and start over",
     )
-    add("--server", metavar="COMMAND", help="run this server, such as redis-server, for every node")
-    add("--mix", action="store_true", help="use --server for every other node only")
-    add(
-        "--network-faults",
-        action="store_true",
-        help="relay client connections, which is slower, but lets you use disconnect, partition "
-        "and slow",
-    )
-    add(
-        "--node-timeout",
-        type=int,
-        metavar="MS",
-        help="how long a node can be unreachable before it is considered failed; default: 2000, "
-        "or more if the cluster is large for this machine",
-    )
+    _add_node_options(parser)
     add(
         "--name",
         help="name of the cluster, for running several side by side; "
@@ -125,6 +111,26 @@ def make_parser() -> argparse.ArgumentParser:
         "repeated",
     )
     return parser
+
+
+def _add_node_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options for what the nodes of a cluster run, and how they are connected."""
+    add = parser.add_argument
+    add("--server", metavar="COMMAND", help="run this server, such as redis-server, for every node")
+    add("--mix", action="store_true", help="use --server for every other node only")
+    add(
+        "--network-faults",
+        action="store_true",
+        help="relay client connections, which is slower, but lets you use disconnect, partition "
+        "and slow",
+    )
+    add(
+        "--node-timeout",
+        type=int,
+        metavar="MS",
+        help="how long a node can be unreachable before it is considered failed; default: 2000, "
+        "or more if the cluster is large for this machine",
+    )
 
 
 def _validate_options(options: argparse.Namespace, parser: argparse.ArgumentParser) -> None:
