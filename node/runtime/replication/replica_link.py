@@ -10,7 +10,6 @@ sync has failed because of this node's disk.
 
 import contextlib
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 import trio
@@ -43,6 +42,7 @@ from ..system.garbage import collect_young_garbage
 from ..system.log import RedisLog
 from ..system.tls import TlsContexts, negotiate_codec
 from .full_sync_receiver import FullSyncReceiver
+from .primary_connection import PrimaryConnection
 from .primary_stream import DirectStreamReader, StreamApplier, is_blocked_by_full_aof_buffer
 
 _PRIMARY_ADDRESS_TAKEN_MESSAGE: Final = (
@@ -54,8 +54,6 @@ _RECONNECT_DELAY_S: Final = 1.0
 _ACK_INTERVAL_MS: Final = 1000
 _KEEPALIVE_INTERVAL_S: Final = 1.0
 _VERIFY_PRIMARY_POLL_INTERVAL_S: Final = 0.05
-_RECEIVE_BYTES: Final = 64 * 1024
-_LINE_MAX_BYTES: Final = 2048
 _LINK_ERROR_TYPES: Final = (LinkError, OSError, trio.BrokenResourceError, trio.TooSlowError)
 _DEFAULT_TIMEOUT_MESSAGE: Final = "MASTER timeout: no data nor PING received..."
 _TIMEOUT_MESSAGES: Final = {
@@ -66,108 +64,6 @@ _TIMEOUT_MESSAGES: Final = {
         "'repl-timeout' parameter in redis.conf to a larger value."
     ),
 }
-
-
-class _PrimaryConnection:
-    """A connection to a primary, read by lines and by chunks."""
-
-    def __init__(self, stream: trio.SocketStream, codec: TlsCodec | None, timeout_s: float) -> None:
-        self._stream = stream
-        self._tls_codec = codec
-        self._timeout_s = timeout_s
-        #: The cancel scope of the current read, and when that read started.
-        self._read_cancel_scope = trio.CancelScope()
-        self._read_started_s = 0.0
-        self._read_ahead = b""
-        self._send_lock = trio.Lock()
-        #: Output that must be sent before everything else.
-        self._unsent = b""
-
-    @property
-    def descriptor(self) -> int:
-        """The descriptor of the socket."""
-        return self._stream.socket.fileno()
-
-    def _encrypt(self, data: bytes) -> bytes:
-        return data if self._tls_codec is None else self._tls_codec.encrypt(data)
-
-    def _decrypt(self, received: bytes) -> bytes:
-        """Return the plaintext of a read, which may be empty. Raise LinkError on EOF."""
-        codec = self._tls_codec
-        data = received if codec is None else codec.decrypt(received)
-        if not data and (codec is None or codec.is_at_eof or not received):
-            raise LinkError("Connection with master lost.")
-        return data
-
-    async def send(self, data: bytes) -> None:
-        """Send bytes. Safe to call from several tasks concurrently."""
-        async with self._send_lock:
-            self._unsent += self._encrypt(data)
-            with trio.fail_after(self._timeout_s):
-                # Other tasks may add more data while this one is sending.
-                while self._unsent:
-                    data, self._unsent = self._unsent, b""
-                    await sockets.send_all(self._stream, data)
-
-    def send_nowait(self, data: bytes) -> None:
-        """Send bytes without blocking. If a task is sending, queue them behind its data."""
-        try:
-            self._unsent += self._encrypt(data)
-            if not self._send_lock.locked():
-                self._unsent = self._unsent[sockets.write(self.descriptor, self._unsent) :]
-        except OSError:
-            return  # The next read or blocking send will report the error.
-
-    @property
-    def has_unsent_output(self) -> bool:
-        """Whether the socket hasn't accepted all the data of `send_nowait`."""
-        return bool(self._unsent)
-
-    def set_timeout(self, timeout_s: float) -> None:
-        """Apply a new value of `repl-timeout`, also to the current wait."""
-        self._timeout_s = timeout_s
-        self._read_cancel_scope.deadline = self._read_started_s + timeout_s
-
-    @property
-    def has_read_ahead(self) -> bool:
-        """Whether there is input that was read ahead."""
-        return bool(self._read_ahead)
-
-    def make_read_function(self) -> Callable[[int], bytes]:
-        """Return a function for `StreamReader.read`, which runs no Python code."""
-        read = partial(sockets.read, self.descriptor)
-        return read if self._tls_codec is None else partial(self._tls_codec.receive, read)
-
-    async def read_chunk(self, size: int = _RECEIVE_BYTES) -> bytes:
-        """Return the next chunk. Raise LinkError on EOF, or TooSlowError on timeout."""
-        if self._read_ahead:
-            held, self._read_ahead = self._read_ahead, b""
-            return held
-        self._read_started_s = trio.current_time()
-        data = b""
-        with trio.CancelScope(
-            deadline=self._read_started_s + self._timeout_s
-        ) as self._read_cancel_scope:
-            while not data:
-                data = self._decrypt(bytes(await self._stream.receive_some(size)))
-        if not data:
-            raise trio.TooSlowError
-        return data
-
-    def push_back_input(self, data: bytes) -> None:
-        """Push back input that was read ahead."""
-        self._read_ahead = data + self._read_ahead
-
-    async def read_line(self) -> bytes:
-        """Return the next line, without its line ending."""
-        data = b""
-        while b"\n" not in data:
-            if len(data) > _LINE_MAX_BYTES:
-                raise LinkError("Bad protocol from MASTER: line too long")
-            data += await self.read_chunk()
-        line, _, rest = data.partition(b"\n")
-        self.push_back_input(rest)
-        return line.rstrip(b"\r")
 
 
 class ReplicaLink:
@@ -189,7 +85,7 @@ class ReplicaLink:
         self._full_sync_receiver = FullSyncReceiver(plane, persistence, log)
         self._primary_changed_event = trio.Event()
         self._connect_cancel_scope: trio.CancelScope | None = None
-        self._connection: _PrimaryConnection | None = None
+        self._connection: PrimaryConnection | None = None
         #: Set while the stream is being applied.
         self._stream_reader: DirectStreamReader | None = None
         #: When a periodic acknowledgment last left this node.
@@ -294,7 +190,7 @@ class ReplicaLink:
             self._log.warning(f"Error condition on socket for SYNC: {failure}")
             self._replication.failover.on_rejected(str(failure))
             return
-        connection = self._connection = _PrimaryConnection(
+        connection = self._connection = PrimaryConnection(
             stream, codec, self._machine.config.repl_timeout
         )
         try:
@@ -331,7 +227,7 @@ class ReplicaLink:
             codec = None if contexts is None else await negotiate_codec(stream, contexts.outgoing)
             return stream, codec
 
-    async def _authenticate(self, connection: _PrimaryConnection, primary: PrimaryAddress) -> None:
+    async def _authenticate(self, connection: PrimaryConnection, primary: PrimaryAddress) -> None:
         """With `cluster-secret`, exchange proofs with the primary before anything else is sent."""
         nodes = node_auth_if_required(self._machine.parts)
         self._skipped_secret_handshake = nodes is None
@@ -351,7 +247,7 @@ class ReplicaLink:
                 nodes.start_handshake(primary_id, address, LOGIN_AS_NODE),
             )
 
-    async def _sync_and_apply_stream(self, connection: _PrimaryConnection) -> None:
+    async def _sync_and_apply_stream(self, connection: PrimaryConnection) -> None:
         replication = self._replication
         result = await self._run_handshake(connection)
         member = replication.durable_hooks
@@ -385,7 +281,7 @@ class ReplicaLink:
         self._log.notice("MASTER <-> REPLICA sync: Finished with success")
         await self._apply_stream(connection)
 
-    async def _run_handshake(self, connection: _PrimaryConnection) -> PartialResync | FullResync:
+    async def _run_handshake(self, connection: PrimaryConnection) -> PartialResync | FullResync:
         config, replication = self._machine.config, self._replication
         cluster = self._machine.cluster
         own_port = (config.replicates_over_tls and config.tls_port) or config.port
@@ -452,7 +348,7 @@ class ReplicaLink:
 
     # --- a full sync -----------------------------------------------------------------------------
 
-    async def _full_sync(self, connection: _PrimaryConnection, resync: FullResync) -> None:
+    async def _full_sync(self, connection: PrimaryConnection, resync: FullResync) -> None:
         while (transfer := parse_snapshot_header(await connection.read_line())) is None:
             self._replication.stats.record_full_sync_received(
                 0, self._machine.clock.unfrozen_now_ms
@@ -467,7 +363,7 @@ class ReplicaLink:
             raise _first_leaf_exception(group) from None
         connection.push_back_input(rest)
 
-    async def _send_keepalives(self, connection: _PrimaryConnection) -> None:
+    async def _send_keepalives(self, connection: PrimaryConnection) -> None:
         while True:
             try:
                 await connection.send(b"\n")
@@ -479,7 +375,7 @@ class ReplicaLink:
 
     # --- the stream ------------------------------------------------------------------------------
 
-    async def _apply_stream(self, connection: _PrimaryConnection) -> None:
+    async def _apply_stream(self, connection: PrimaryConnection) -> None:
         machine, replication = self._machine, self._replication
         primary = replication.primary
         assert primary is not None

@@ -19,6 +19,7 @@ from clustrio.node.persistence.loading import LoadingState
 from clustrio.node.replication.primary import ReplicaState
 from clustrio.node.replication.replica import LinkState, ReplicaDataState
 from clustrio.node.runtime.replication import replica_link
+from clustrio.node.runtime.replication.primary_connection import PrimaryConnection
 from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.disk import Disk
 
@@ -298,7 +299,7 @@ async def test_replica_connects_from_configured_source_address(tmp_path: Path) -
 
 async def test_lowering_replica_link_timeout_applies_to_pending_read() -> None:
     ours, _theirs = trio.testing.memory_stream_pair()
-    wire = replica_link._PrimaryConnection(cast("trio.SocketStream", ours), None, 3600)
+    wire = PrimaryConnection(cast("trio.SocketStream", ours), None, 3600)
 
     async def read_until_timeout() -> None:
         with pytest.raises(trio.TooSlowError):
@@ -321,7 +322,7 @@ async def test_replica_link_sends_data_queued_during_send_right_after_it() -> No
             wire.send_nowait(answers.pop())
 
     ours = trio.testing.MemorySendStream(interrupt)
-    wire = replica_link._PrimaryConnection(cast("trio.SocketStream", ours), None, 9)
+    wire = PrimaryConnection(cast("trio.SocketStream", ours), None, 9)
     await wire.send(b"regular")
     assert ours.get_data_nowait() == b"regular answer"
 

@@ -268,7 +268,8 @@ def test_core_applies_no_stream_that_python_would_hold_back(start: Starter, comm
 
 
 def test_passes_that_only_read_do_not_flush_the_aof_again(start: Starter) -> None:
-    primary, flushes = start(True), []
+    primary = start(True)
+    flushes: list[None] = []
     primary.plane.before_sending_replies = lambda: flushes.append(None)
     primary.run(["GET k"] * 5)
     assert len(flushes) == 1

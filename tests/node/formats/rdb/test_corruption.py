@@ -145,7 +145,8 @@ def test_restore_in_core_has_same_results_as_python_for_mutated_payloads(
     # A node that records all effects runs no write in the core.
     in_python, in_core = MemoryNode(), node_without_effect_recording()
     restore = in_core.machine.gate.commands_by_name[b"RESTORE"]
-    restore_in_python, python_calls = restore.function, []
+    restore_in_python = restore.function
+    python_calls: list[None] = []
 
     def count_and_restore(session: object, args: list[bytes]) -> bytes:
         python_calls.append(None)
