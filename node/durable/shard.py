@@ -248,7 +248,7 @@ class Shard:
             end=end,
             may_have_lost_tail=self._storage.has_machine_crashed,
         )
-        if history and self._cluster.owns_slots():
+        if history and self._cluster.core.view.myself.slot_mask:
             # Don't wait for a primary: unless it has been replaced, that is this node. If it has,
             # the voters refuse the pre-vote.
             member.start_election(self.read_monotonic_ms())

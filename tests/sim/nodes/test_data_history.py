@@ -205,10 +205,10 @@ def test_restarted_replica_without_keys_is_not_elected(simulate: SimulatedCluste
     assert cluster.missing_keys(keys) == []
 
 
-def test_restarted_replica_without_cluster_join_waits_for_its_primary(
-    simulate: SimulatedClusterFactory,
+@pytest.mark.parametrize("may_run_redis", [False, True])
+def test_restarted_replica_only_replaces_a_primary_that_would_set_its_newer_writes_aside(
+    simulate: SimulatedClusterFactory, may_run_redis: bool
 ) -> None:
-    # The primary would discard its newer writes when it returns, instead of setting them aside.
     cluster = simulate.classic(1, 0, 0, cluster_node_timeout=TIMEOUT_MS)
     primary, *_, replica = cluster.nodes
     cluster.write_keys(3, "{b}old")
@@ -216,9 +216,15 @@ def test_restarted_replica_without_cluster_join_waits_for_its_primary(
     keys = cluster.write_keys(3, "{b}")
     primary.kill()
     replica.start()
-    assert not cluster.run_until(lambda: replica.is_primary, 15)
+    assert cluster.run_until(lambda: replica.has_opened_ports)
+    if may_run_redis:
+        # Redis doesn't write this variable, and Clustrio doesn't list a Redis node in it.
+        del replica.gossip_state.extra_vars["history-peers"]
+    assert cluster.run_until(lambda: replica.is_primary, 15) != may_run_redis
     primary.start()
-    assert cluster.missing_keys(keys) == []
+    assert cluster.run_until_healthy()
+    assert cluster.missing_keys(keys) == ([] if may_run_redis else keys)
+    assert primary.info("cluster")["cluster_set_aside_files"] == str(int(not may_run_redis))
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["from the backlog", "from the AOF"])
