@@ -87,6 +87,21 @@ def test_replication_offset_resets_when_replica_moves_to_another_shard() -> None
     assert world.sims["C"].view_of("D").replication_offset == 0
 
 
+@pytest.mark.slow
+def test_sibling_is_elected_if_the_candidate_dies_after_the_votes() -> None:
+    world = World().cluster(3, 2)
+    world.drop = lambda source, target, message: isinstance(message, FailoverAuthAck)
+    world.kill("A")
+    world.run_until(lambda: len(world.events(VoteGranted)) == 2)
+    (candidate,) = [name for name in "DG" if world.events(VotesAsked, name)]
+    world.kill(candidate)
+    world.drop = lambda source, target, message: False
+    world.run_until(
+        lambda: world.perceived_owners(0) == {"D", "G"} - {candidate},
+        7 * world.sims["B"].config.node_timeout_ms,
+    )
+
+
 def test_manual_failover_waits_until_replica_has_last_write() -> None:
     world = World().cluster(3, 1)
     primary, replica = world.sims["A"], world.sims["D"]

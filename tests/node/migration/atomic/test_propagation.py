@@ -137,6 +137,15 @@ def test_migrated_keys_are_deleted_before_their_slots_are_imported_back() -> Non
     assert pair.a.take_propagated()
 
 
+def test_migrated_keys_are_deleted_before_their_slot_is_opened_for_an_import() -> None:
+    pair = pair_with_keys_sent()
+    pair.hand_over()
+    assert pair.a.cluster.slot_trimmer.pending_key_count == 10
+    for slot in list(pair.a.machine.keyspace.discarded_slots):
+        assert pair.a.call("CLUSTER", "SETSLOT", slot, "IMPORTING", pair.b.id) == "OK"
+    assert pair.a.cluster.slot_trimmer.pending_key_count == 0
+
+
 def test_source_deletes_no_moved_keys_while_its_writes_are_paused() -> None:
     """After a manual failover, it would be ahead of its successor, and need a full sync."""
     pair = pair_with_keys_sent()
