@@ -26,10 +26,11 @@ from .....slots.hashing import SLOT_COUNT, key_slot
 from .checks.quiet import check_skipped_work
 from .clients import PORT, Argument, Client, SimCoroutine, Task
 from .configuration import DEFAULT_DIRECTIVES, DNS_NAME, MergedLog
+from .network import FaultyNetwork
 from .system.disk import DATA_DIRECTORY, Disk
 from .system.tcp import Socket
 from .system.trio_process import TrioProcess, seed_trio
-from .system.world import CurrentProcess, FirewallAction, Host, Process, ProcessKilled, World
+from .system.world import CurrentProcess, Host, Process, ProcessKilled
 
 T = TypeVar("T")
 
@@ -324,7 +325,7 @@ class Node(Host):
             return data_digest(machine.keyspace)
 
 
-class Cluster(World):
+class Cluster(FaultyNetwork):
     """Starts nodes with `cluster-join`. Keyword arguments are directives, with underscores.
 
     For a classic cluster, pass the directives in `CLASSIC_CLUSTER_DIRECTIVES`, and call
@@ -345,8 +346,6 @@ class Cluster(World):
         self.nodes: list[Node] = []
         #: Called with each protocol event of each node. They must not block or change a node.
         self.event_observers: list[Callable[[Node, ProtocolEvent], None]] = []
-        #: The end of the latest fault on the link between two nodes, or on a single node.
-        self._disturbed_until: dict[frozenset[str], float] = {}
         self._client_process = Process(Host(self, "app", "10.0.1.1"))
         self.client = self.new_client()
         for _ in range(shards * (replicas + 1) + spares):
@@ -395,41 +394,11 @@ class Cluster(World):
 
     # --- the network ------------------------------------------------------------------------------
 
-    def cut(
-        self, sources: Sequence[Node], targets: Sequence[Node], rule: FirewallAction = "drop"
-    ) -> None:
-        """Drop or reject the packets from some nodes to others, in that direction only."""
-        self.log_line("net", f"== {rule} {list(sources)} -> {list(targets)}")
-        self.firewall_rules |= {(a.ip, b.ip): rule for a in sources for b in targets if a is not b}
-
     def isolate(self, *nodes: Node) -> None:
         """Silently partition some nodes from the rest. Clients still reach all of them."""
         others = [node for node in self.nodes if node not in nodes]
         self.cut(nodes, others)
         self.cut(others, nodes)
-
-    def delay_packets(
-        self, sources: Sequence[Node], targets: Sequence[Node], seconds: float
-    ) -> None:
-        """Delay the packets from some nodes to others."""
-        self.log_line("net", f"== delay {list(sources)} -> {list(targets)} by {seconds:.3f} s")
-        self.extra_latencies_s |= {
-            (a.ip, b.ip): seconds for a in sources for b in targets if a is not b
-        }
-
-    def hold_packets(self, source: Node, target: Node, seconds: float, *, is_bus: bool) -> None:
-        """Hold back what one node sends to another, on the bus or on all other connections."""
-        links = "bus" if is_bus else "data"
-        self.log_line(
-            "net", f"== hold the {links} packets {source} -> {target} for {seconds:.3f} s"
-        )
-        self.packets_held_until[source.ip, target.ip, is_bus] = self.now + seconds
-        self.record_disturbance(source, target, seconds=seconds)
-
-    def throttle(self, source: Node, target: Node, bytes_per_s: int) -> None:
-        """Limit the bandwidth from one node to another, except on the bus."""
-        self.log_line("net", f"== throttle {source} -> {target} to {bytes_per_s} bytes/s")
-        self.throttled_bytes_per_s[source.ip, target.ip] = bytes_per_s
 
     def reset_non_bus_connections(self, node: Node, peer: Node) -> None:
         """Break all connections between two nodes, except those of the bus."""
@@ -450,13 +419,6 @@ class Cluster(World):
         self.firewall_rules.clear()
         self.end_delays()
 
-    def _record_end_of_faults(self, links: Iterable[tuple[str, str]]) -> None:
-        for ips in links:
-            link = frozenset(ips)
-            # The packets that are already on their way keep their delay.
-            ends_at = self.now + self.extra_latencies_s.get(ips, 0)
-            self._disturbed_until[link] = max(self._disturbed_until.get(link, 0), ends_at)
-
     def end_delays(self) -> None:
         """Remove all delays and bandwidth limits."""
         self._record_end_of_faults([*self.extra_latencies_s, *self.throttled_bytes_per_s])
@@ -467,29 +429,12 @@ class Cluster(World):
                 if isinstance(file, Socket):
                     file.notify()  # Its window may have grown.
 
-    def _faulty_links(self) -> list[tuple[str, str]]:
-        return [*self.firewall_rules, *self.extra_latencies_s, *self.throttled_bytes_per_s]
-
-    def record_disturbance(self, *nodes: Node, seconds: float = 0) -> None:
-        """Record a fault that slows down one node, or the link between two, from now on."""
-        ips = frozenset(node.ip for node in nodes)
-        self._disturbed_until[ips] = max(self._disturbed_until.get(ips, 0), self.now + seconds)
-
     def was_disturbed(self, nodes: Sequence[Node], since: float) -> bool:
         """Return whether a fault has affected these nodes, or their links to each other."""
         ips = {node.ip for node in nodes}
         past = (each for each, until in self._disturbed_until.items() if until >= since)
         return any(node.process.is_paused for node in nodes) or any(
             map(ips.issuperset, (*self._faulty_links(), *past))
-        )
-
-    def was_unreachable(self, node: Node, peer: Node, since: float) -> bool:
-        """Return whether packets between two nodes were dropped or delayed since some time."""
-        link = frozenset((node.ip, peer.ip))
-        return (
-            node.is_suspended
-            or link in map(frozenset, self._faulty_links())
-            or (link in self._disturbed_until and self._disturbed_until[link] >= since)
         )
 
     # --- waiting ----------------------------------------------------------------------------------

@@ -187,11 +187,11 @@ class AvailabilityChecks:
         if any(self._was_connected(node, owner) for node in able):
             return
         newest = self._newest_tips[owner.shard_id]
-        lacks_newest_data = all(is_ahead(newest, _tip_of(node)) for node in able)
+        has_only_older_data = all(is_ahead(newest, _tip_of(node)) for node in able)
         if able[0].server_state_machine.config.cluster_give_up == "never":
-            if is_member_missing or lacks_newest_data:
+            if is_member_missing or has_only_older_data:
                 yield Wait("a missing node, with cluster-give-up never")
-        elif lacks_newest_data and (is_member_missing or len(able) < len(members)):
+        elif has_only_older_data and (is_member_missing or len(able) < len(members)):
             yield Wait("a node with newer data", 10 * self._election_timeout_s)
 
     def _was_connected(self, replica: Node, owner: Member) -> bool:

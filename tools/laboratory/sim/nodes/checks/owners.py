@@ -29,27 +29,11 @@ from .migrations import Migration, MigrationChecks
 from .open_slots import OpenSlot, anchor_slot
 from .promotions import Promotion, PromotionChecks
 from .report import ViolationReporter
+from .rivals import RivalClaimant
 from .stored_writes import TRACKED_SLOTS, TRACKED_TAGS
 
 #: How long a former owner's clients stay paused in a manual failover.
 _CLIENT_PAUSE_S: Final = 4.9
-
-
-@define(eq=False)
-class _RivalClaimant:
-    """A node that claims a slot, or did so recently, without being its true owner."""
-
-    process: Process
-    #: The writes that `process` had when the lease that it held at its successor's election must
-    #: have ended. None until then, and if it wasn't replaced in an election.
-    writes_at_lease_end: set[bytes] | None = None
-    #: When a majority elected its successor, or canceled its own election.
-    outvoted_at: float | None = None
-    #: Until this time, it must not serve the slot at all, because it has agreed to the change.
-    paused_until: float = 0
-    rejected_by_majority_at: float | None = None
-    #: When its shard lost the slot to another one. It must then stop serving immediately.
-    moved_at: float | None = None
 
 
 @define(eq=False)
@@ -62,7 +46,7 @@ class _Owner:
     process: Process
     #: Why the owner may be missing writes once it has restarted.
     exit_loss_cause: LossCause | None = None
-    rivals: dict[str, _RivalClaimant] = Factory(dict)
+    rivals: dict[str, RivalClaimant] = Factory(dict)
 
 
 class SlotOwnerChecks:
@@ -265,7 +249,7 @@ class SlotOwnerChecks:
             return None
         self.promotion_checks.check_reply_after_fast_failover(node, tag, sent_s, is_write=is_write)
         if is_write and rival.outvoted_at is not None and node.process is rival.process:
-            return LossCause.LEASE  # `_check_lease` verifies that.
+            return LossCause.LEASE  # `on_write` verifies that.
         # A takeover involves no voter, and a restarted node has forgotten the votes against it.
         window_s = (1 if is_write else 2) * self._settings.node_timeout_s + 1
         if (
@@ -278,29 +262,6 @@ class SlotOwnerChecks:
             text = f"{node} served a {kind} in {tag} {delay_s:.2f} s after"
             self._reporter.fail_job("split brain", f"{text} a majority had heard of its successor")
         return LossCause.UNNOTICED_SUCCESSOR
-
-    def _start_lease_check(self, node: Node, rival: _RivalClaimant) -> None:
-        def record_writes() -> None:
-            rival.writes_at_lease_end = set()
-            for tag in TRACKED_TAGS if node.process is rival.process else ():
-                rival.writes_at_lease_end |= stored_writes.tokens_in_memory(node, tag)
-
-        if rival.process.is_alive:
-            rival.outvoted_at = self._cluster.now
-            self._cluster.call_at(self._cluster.now + self._settings.lease_s, record_writes)
-
-    def _check_lease(self, node: Node, tag: str, token: bytes) -> None:
-        """Check that a write wasn't accepted more than one lease after the successor's election.
-
-        Only its reply may be later, because that can wait for an fsync.
-        """
-        rival = self._owners[self._slot_that_entitles(node, tag)].rivals.get(node.node_id)
-        if rival is None or rival.outvoted_at is None or node.process is not rival.process:
-            return
-        if rival.writes_at_lease_end is not None and token not in rival.writes_at_lease_end:
-            late_s = self._cluster.now - rival.outvoted_at
-            text = f"{node} acknowledged {token.decode()} {late_s:.2f} s after it was replaced"
-            self._reporter.fail_job("lease", text)
 
     def _slot_that_entitles(self, node: Node, tag: str) -> int:
         """Return the slot that a node must own in order to serve a tag."""
@@ -315,7 +276,9 @@ class SlotOwnerChecks:
 
     def on_write(self, node: Node, tag: str, token: bytes) -> None:
         """Check a write of a former owner, and record which side of an open slot has it."""
-        self._check_lease(node, tag, token)
+        rival = self._owners[self._slot_that_entitles(node, tag)].rivals.get(node.node_id)
+        if rival is not None:
+            rival.check_lease(node, token, self._reporter)
         opened = self._open_slots.get(tag)
         if opened is not None and self._slot_that_entitles(node, tag) == opened.target_anchor:
             opened.on_write_on_target(token, self.current_owner(opened.source_anchor))
@@ -355,7 +318,7 @@ class SlotOwnerChecks:
         if wins and (is_in_shard or is_claimed):
             self._transfer_ownership(node, slot, promotion, is_in_shard=is_in_shard)
         elif node.node_id not in owner.rivals or promotion is not None:
-            rival = owner.rivals[node.node_id] = _RivalClaimant(node.process)
+            rival = owner.rivals[node.node_id] = RivalClaimant(node.process)
             if not is_in_shard and any(
                 self.migration_checks.last_handover_of(node, tag) for tag in self._shares_of(slot)
             ):
@@ -404,7 +367,7 @@ class SlotOwnerChecks:
             self._on_restart(old.node, slot, old)
         new = self._owners[slot] = evolve(_owner_record_for(node), rivals=old.rivals)
         new.rivals.pop(node.node_id, None)
-        rival = new.rivals[old.node_id] = _RivalClaimant(old.process)
+        rival = new.rivals[old.node_id] = RivalClaimant(old.process)
         if promotion is not None and _succeeds(promotion, old):
             # A primary that restarted has already lost writes, even if it agrees to the failover.
             promotion = promotion._replace(
@@ -413,9 +376,9 @@ class SlotOwnerChecks:
             if promotion.is_planned:
                 rival.paused_until = promotion.started_at_s + _CLIENT_PAUSE_S
             if not promotion.is_takeover:
-                self._start_lease_check(old.node, rival)
+                rival.on_outvoted(old.node, self._settings.lease_s)
         elif self._has_canceled_election(node, old):
-            self._start_lease_check(old.node, rival)
+            rival.on_outvoted(old.node, self._settings.lease_s)
         for tag, missing in self._writes_missing_on_new_owner(node, slot).items():
             node.log_action(f"takes over {tag} from {old.node}")
             if is_in_shard:
@@ -542,7 +505,7 @@ class SlotOwnerChecks:
         opened = self._open_slots.pop(tag)
         opened.close()
         source, target = self._sides_of(opened)
-        rivals = {source.node_id: _RivalClaimant(source.process, moved_at=self._cluster.now)}
+        rivals = {source.node_id: RivalClaimant(source.process, moved_at=self._cluster.now)}
         self._owners[TRACKED_SLOTS[tag]] = evolve(_owner_record_for(target), rivals=rivals)
         self._ledger.check_owner_has_required_writes(target, tag)
 
