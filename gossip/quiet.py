@@ -186,6 +186,10 @@ class QuietPeriod:
 
     # ---- starting and ending ----
 
+    def set_end_listener(self, listener: Callable[[], object]) -> None:
+        """Set `on_end`."""
+        self.on_end = listener
+
     def try_start(self, turn: GossipTurn) -> None:
         """After a tick, start or continue a period if the cluster is quiet, or else end it."""
         is_possible = turn.now - self._last_event_at >= _SETTLE_MS and is_quiet(turn)

@@ -157,12 +157,16 @@ class Cluster:
         #: The online replicas when the current quiet period started.
         self._replicas_while_quiet: list[ConnectedReplica] = []
         self.migration_steps.on_wait = self.core.quiet.end
+        self._start(stored)
+
+    def _start(self, stored: StoredCluster | None) -> None:
+        context = self._context
         self._apply_stored_state()
         if stored is not None and len(stored.nodes) > 1:
             self.outdated_keys.schedule_check()
         if stored is None:
             self.nodes_conf.save()
-        self._apply_outputs(self.core.start(clock.monotonic_ms))
+        self._apply_outputs(self.core.start(context.clock.monotonic_ms))
         self._on_config_changed()
         for name in GOSSIP_DIRECTIVES:
             context.config.on_change(name, self._on_config_changed)
@@ -276,7 +280,7 @@ class Cluster:
         self._timer = self._context.timers.add(
             "gossip", self._on_timer, self._next_timer_ms, is_essential=True
         )
-        self.core.quiet.on_end = self._timer.update
+        self.core.quiet.set_end_listener(self._timer.update)
         self._timer.update()
 
     def _next_timer_ms(self) -> int:

@@ -9,7 +9,7 @@ import trio
 
 from clustrio.gossip.model.outputs import CheckHost
 from clustrio.node.platforms import USES_LINUX_FEATURES, sockets
-from clustrio.node.runtime.cluster.bus import BusLink
+from clustrio.node.runtime.cluster.bus_link import BusLink
 from clustrio.node.runtime.cluster.host_check import is_host_silent
 from clustrio.tools.dev.workloads.network_namespace import dropping_packets, run_in_namespace
 
@@ -28,7 +28,7 @@ def order_for(listener: socket.socket, host: str = "127.0.0.1") -> CheckHost:
 async def open_link(listener: socket.socket) -> AsyncIterator[BusLink]:
     async with await sockets.connect(*listener.getsockname()) as stream:
         link = BusLink(1)
-        link.tcp_socket = stream.socket
+        link.attach_socket(stream.socket)
         yield link
 
 

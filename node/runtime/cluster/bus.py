@@ -23,16 +23,9 @@ from ....gossip.ownership.polls import without_commitments
 from ....gossip.protocol.frame import NEED_DATA, FrameLimits, FrameReader
 from ....gossip.protocol.limits import MODULE_PREFIX_BYTES
 from ....gossip.protocol.messages import BadPacket, IgnoredMessage, Message, MessageType, Publish
-from ....gossip.protocol.signing import (
-    MAGIC,
-    SignatureError,
-    Signer,
-    accepts_link,
-    should_sign_links,
-)
+from ....gossip.protocol.signing import MAGIC, SignatureError, accepts_link, should_sign_links
 from ....gossip.protocol.wire import decode_untrusted, encode
 from ...cluster.cluster import Cluster
-from ...core import TlsCodec
 from ...features.pending_logins import TLS_HANDSHAKE_BYTES, PendingLogins
 from ...machine import Machine
 from ...platforms import sockets
@@ -44,12 +37,11 @@ from ..system.log import RedisLog
 from ..system.nodes_file import NodesFile
 from ..system.tls import TlsContexts, TlsStream, wrap_incoming, wrap_outgoing
 from .bus_budget import IDLE_LINK_BYTES, BudgetedStream, UnidentifiedLinkBudget
+from .bus_link import BusLink
 from .bus_secret import ONLY_PEER_HAS_SECRET_REASON, BusAuthenticator
 from .host_check import is_host_silent
 
 _CHUNK_BYTES: Final = 64 * 1024
-#: Enough for a heartbeat in a cluster that can be quiet.
-_REPEAT_READ_BYTES: Final = 8 * 1024
 #: The maximum number of links from peers that have not identified themselves as members. A new one
 #: replaces the oldest.
 UNIDENTIFIED_LINKS_MAX: Final = 256
@@ -64,46 +56,6 @@ _AUTH_TIMEOUT_MIN_S: Final = 5.0
 #: An empty module message, which a host check sends for the peer's kernel to acknowledge.
 _HOST_PROBE: Final = IgnoredMessage(None, MessageType.MODULE, bytes(MODULE_PREFIX_BYTES))
 _HOST_PROBE_FRAME: Final = encode(_HOST_PROBE)
-
-
-class BusLink:
-    """A connection: its socket, its unsent output and its parser."""
-
-    def __init__(self, link_id: int) -> None:
-        self.link_id = link_id
-        self.outgoing_packets: list[bytes] = []
-        self.outgoing_bytes = 0
-        self.output_event = trio.Event()
-        self.cancel_scope = trio.CancelScope()
-        self.reader: FrameReader | None = None
-        self.closed = False
-        #: The socket, while the link carries packets.
-        self.tcp_socket: trio.socket.SocketType | None = None
-        self.descriptor = -1
-        self.tls_codec: TlsCodec | None = None
-        #: The output that precedes `outgoing_packets`. With TLS, it is already encrypted.
-        self.unsent = b""
-        #: Whether the writing task is sending.
-        self.is_sending = False
-        #: The direction and the peer's address, for the log.
-        self.log_name = ""
-        self.signer: Signer | None = None
-
-    def flush(self) -> None:
-        """Send as much as possible without blocking, and leave the rest in `unsent`."""
-        if self.tcp_socket is None or self.is_sending or not (self.outgoing_packets or self.unsent):
-            return
-        data = b"".join(self.outgoing_packets)
-        self.outgoing_packets.clear()
-        try:
-            self.unsent += data if self.tls_codec is None else self.tls_codec.encrypt(data)
-        except OSError:
-            self.cancel_scope.cancel()
-        try:
-            self.unsent = self.unsent[sockets.write(self.descriptor, self.unsent) :]
-        except OSError:
-            self.output_event.set()  # The link's task waits for the socket, or handles the error.
-        self.outgoing_bytes = len(self.unsent)
 
 
 class Bus:
@@ -483,7 +435,7 @@ class Bus:
         have already been read.
         """
         link.reader = FrameReader(self._frame_limits(link))
-        link.tcp_socket, link.descriptor = transport.socket, transport.socket.fileno()
+        link.attach_socket(transport.socket)
         link.tls_codec = stream.codec if isinstance(stream, TlsStream) else None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write, link, transport, nursery.cancel_scope)
@@ -530,8 +482,10 @@ class Bus:
             if link.signer is not None and not (data := link.signer.verify_and_unwrap(data)):
                 continue
             update_clock(self._machine.clock)
-            if not reader.buffered_bytes and not (data := await self._answer_repeats(link, data)):
-                continue
+            if not reader.buffered_bytes and self.cluster is not None and self.plane is not None:
+                data = await link.answer_repeats(data, self.cluster, self.plane, self.send_frame)
+                if not data:
+                    continue
             if not reader.buffered_bytes and _has_only_host_probes(data):
                 # If these counted as replies, a node that can only send would never time out.
                 continue
@@ -550,55 +504,6 @@ class Bus:
             finally:
                 self.after_gossip_input()  # For the messages that were delivered without a step.
             reader.limits = self._frame_limits(link)
-
-    async def _answer_repeats(self, link: BusLink, first_data: bytes) -> bytes:
-        """Return the first verified data that isn't a repeated heartbeat, reading more if needed.
-
-        The result is empty if the task has to find out what happened, such as the end of the link.
-        """
-        cluster, plane, descriptor = self.cluster, self.plane, link.descriptor
-        assert cluster is not None
-        if plane is None:
-            return first_data
-        if (first_reply := cluster.receive_repeated_heartbeat(link.link_id, first_data)) is None:
-            return first_data
-        if first_reply:
-            self.send_frame(link.link_id, first_reply)
-        is_done = trio.Event()
-        result: bytes | Exception = b""
-
-        def on_readable() -> None:
-            nonlocal result
-            if plane.is_in_long_command:
-                return
-            try:
-                data = sockets.read(descriptor, _REPEAT_READ_BYTES)
-                if link.tls_codec is not None:
-                    data = link.tls_codec.decrypt(data)
-                if link.signer is not None:
-                    data = link.signer.verify_and_unwrap(data)
-                if (reply := cluster.receive_repeated_heartbeat(link.link_id, data)) is not None:
-                    if reply:
-                        self.send_frame(link.link_id, reply)
-                    return
-                result = data
-            except BlockingIOError:
-                return
-            except OSError:
-                link.cancel_scope.cancel()
-            except Exception as failure:
-                result = failure  # As in the task, this closes the link instead of the node.
-            plane.remove_reader(descriptor)
-            is_done.set()
-
-        plane.add_reader(descriptor, on_readable)
-        try:
-            await is_done.wait()
-        finally:
-            plane.remove_reader(descriptor)
-        if isinstance(result, Exception):
-            raise result
-        return result
 
     def _on_frame(self, link: BusLink, frame: bytes) -> None:
         try:

@@ -12,7 +12,8 @@ from ...support.memory_node import MemoryNode, is_blocked
 def run_for(node: MemoryNode, duration_ms: int) -> list[int]:
     """Sleep from deadline to deadline like a server, and return the time of each wakeup."""
     machine, clock = node.machine, node.clock
-    start_ms, wakeups = clock.monotonic_ms, []
+    start_ms = clock.monotonic_ms
+    wakeups: list[int] = []
     while True:
         check_timers(machine)
         sleep_ms = min(machine.timers.next_due_ms, start_ms + duration_ms) - clock.monotonic_ms

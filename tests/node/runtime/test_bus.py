@@ -10,7 +10,8 @@ from trio.testing import MockClock
 
 from clustrio.gossip.model.nodes_conf import decode_nodes_conf
 from clustrio.node.platforms import sockets
-from clustrio.node.runtime.cluster.bus import Bus, BusLink
+from clustrio.node.runtime.cluster.bus import Bus
+from clustrio.node.runtime.cluster.bus_link import BusLink
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.runtime.system.nodes_file import NodesFile
 
@@ -54,10 +55,10 @@ async def test_bus_flush_sends_in_order_regardless_of_writer_task_state(tmp_path
     bus._links[1] = link
     ours, theirs = sockets.open_pair()
     theirs.setblocking(False)
-    with theirs, trio.socket.from_stdlib_socket(ours) as link.tcp_socket:
-        link.descriptor = link.tcp_socket.fileno()
+    with theirs, trio.socket.from_stdlib_socket(ours) as tcp_socket:
+        link.attach_socket(tcp_socket)
         async with trio.open_nursery() as nursery:
-            stream = trio.SocketStream(link.tcp_socket)
+            stream = trio.SocketStream(tcp_socket)
             nursery.start_soon(bus._write, link, stream, nursery.cancel_scope)
             # trio runs its tasks in a random order.
             for _ in range(200):

@@ -4,6 +4,7 @@ import sys
 from collections import Counter
 from pathlib import Path
 from types import FrameType
+from typing import Any
 
 import pytest
 
@@ -59,7 +60,11 @@ def test_idle_node_stays_within_its_budget_of_calls(
     simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, kind: str, budget: int
 ) -> None:
     monkeypatch.setattr(sim_cluster, "check_skipped_work", lambda _: None)
-    options = {"cluster_node_timeout": 15_000, "appendonly": "yes", "maxmemory": "1gb"}
+    options: dict[str, Any] = {
+        "cluster_node_timeout": 15_000,
+        "appendonly": "yes",
+        "maxmemory": "1gb",
+    }
     if kind == "classic":
         cluster = simulate.classic(2, 2, 2, **options)
     else:
