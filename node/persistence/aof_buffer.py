@@ -168,8 +168,8 @@ class AofBuffer:
             if self.writes_timestamps:
                 self._append_timestamp()
             self._chunks += chunks
-            self.on_pending_data()
             self.size_bytes += sum(map(len, chunks))
+            self.on_pending_data()
 
     def on_encoded_commands(self, database: int, encoded: bytes) -> None:
         """Add a batch of independent, already encoded commands."""

@@ -61,6 +61,15 @@ def test_aof_buffer_preserves_command_order() -> None:
     ]
 
 
+def test_listener_sees_the_pending_data_of_a_batch() -> None:
+    node, buffer = node_with_aof_buffer()
+    sizes_bytes: list[int] = []
+    buffer.set_pending_data_listener(lambda: sizes_bytes.append(buffer.size_bytes))
+    node.call("EVAL", "redis.call('SELECT', 1) redis.call('SET', 'a', 1)", 0)
+    assert buffer.size_bytes
+    assert sizes_bytes == [buffer.size_bytes]
+
+
 def test_new_aof_file_starts_with_select() -> None:
     node, buffer = node_with_aof_buffer()
     node.call("SET", "a", 1)
