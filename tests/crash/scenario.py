@@ -37,6 +37,7 @@ class FakeDataPlane:
     """A stand-in for the data plane."""
 
     before_sending_replies: Callable[[], None] | None = None
+    stream_descriptor = -1
 
     def __init__(self) -> None:
         self._readers: dict[int, Callable[[], None]] = {}

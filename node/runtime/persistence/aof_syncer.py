@@ -46,6 +46,8 @@ class ReplySender(DescriptorWatcher, Protocol):
     """The interface of the data plane, which sends the replies."""
 
     before_sending_replies: Callable[[], None] | None
+    #: The descriptor of the link to a primary while the data plane reads it, and otherwise -1.
+    stream_descriptor: int
 
     def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
         """Hold replies until `release_held_replies` is called.

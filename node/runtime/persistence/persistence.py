@@ -67,7 +67,7 @@ class ServerPersistence:
         self._persistence_state.set_aside_files = self.set_aside_files
         self._loader = DataLoader(machine, self.aof_files, self.set_aside_files, log)
         self._syncer = AofSyncer(machine, plane, self.aof_files)
-        self.open_write_through = WriteThroughOpener(machine, self.aof_files).open
+        self.open_write_through = WriteThroughOpener(machine, plane, self.aof_files).open
         self._persistence_state.set_data_files(self)
         self._aof_timer = machine.timers.add("aof", self._on_aof_timer, self._next_aof_flush_ms)
         self.aof_files.buffer.set_pending_data_listener(self._aof_timer.update)

@@ -11,6 +11,7 @@ from ...data.database import Database
 from ...machine import Machine
 from ...platforms import clocks
 from .aof_files import AofFiles
+from .aof_syncer import ReplySender
 
 #: The most commands that a `WriteThrough` keeps for the backlog.
 _WRITE_THROUGH_MAX_BYTES: Final = 256 * 1024
@@ -21,7 +22,8 @@ _WRITE_THROUGH_MAX_S: Final = 1.0
 class WriteThroughOpener:
     """Opens a `WriteThrough`, and updates the node when the core has closed it."""
 
-    def __init__(self, machine: Machine, aof_files: AofFiles) -> None:
+    def __init__(self, machine: Machine, plane: ReplySender, aof_files: AofFiles) -> None:
+        self._plane = plane
         self._loop = machine.request_loop
         self._effects = machine.keyspace.effects
         self._replication = machine.replication
@@ -33,6 +35,10 @@ class WriteThroughOpener:
         if self._loop.held_replies is not None or not replication.allows_write_through(
             database.index
         ):
+            return None
+        if replication.primary is None and self._plane.stream_descriptor >= 0:
+            # The core reads the link while any `WriteThrough` is open. After a promotion, that
+            # would apply the former primary's writes on top of this node's own.
             return None
         through = WriteThrough()
         through.deadline_ns = int((clocks.monotonic() + _WRITE_THROUGH_MAX_S) * 1e9)

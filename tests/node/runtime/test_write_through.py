@@ -267,6 +267,19 @@ def test_core_applies_no_stream_that_python_would_hold_back(start: Starter, comm
     assert replica.machine.keyspace.database(0).get(b"k") == b"0"
 
 
+def test_promoted_replica_applies_no_stream_after_its_own_writes(start: Starter) -> None:
+    def passes() -> Iterator[str]:
+        follow, node.send = node.send, node.client.send
+        yield from _WRITES
+        node.send = follow  # The link stays open until its task gets a turn.
+        yield "SET k outdated"
+
+    node = start(True, "follower")
+    assert node.node.call("REPLICAOF", "NO", "ONE") == "OK"
+    node.run(passes())
+    assert node.machine.keyspace.database(0).get(b"k") == b"5"
+
+
 def test_passes_that_only_read_do_not_flush_the_aof_again(start: Starter) -> None:
     primary = start(True)
     flushes: list[None] = []
