@@ -167,8 +167,10 @@ def _is_data_too_old(turn: GossipTurn, primary: Node) -> bool:
         # This replica hasn't connected since it started. It only stands if the primary would set
         # its newer writes aside when it returns, or if a sibling would otherwise be elected with
         # older data. It also needs something to serve.
-        sets_aside = config.has_planner or succession.has_ever_reported_history(turn.state, primary)
-        may_stand = sets_aside or succession.outranks_following_sibling(turn)
+        # A FAIL outlasts the primary's return, so it doesn't show that the primary is still gone.
+        sets_aside = succession.has_ever_reported_history(turn.state, primary)
+        may_stand = config.has_planner or (sets_aside and failure.is_silent(turn, primary))
+        may_stand = may_stand or succession.outranks_following_sibling(turn)
         return (
             not may_stand
             or turn.local_data.history_tip() == NO_TIP
