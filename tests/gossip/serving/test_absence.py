@@ -4,6 +4,7 @@ operation.
 
 import pytest
 
+from clustrio.gossip.actions.packets import send_ping
 from clustrio.gossip.model.events import HealthChanged, LinkDropped, NodeSuspected
 from clustrio.gossip.model.failover_state import Phase
 from clustrio.gossip.model.outputs import ClusterStateChanged, PhaseChanged
@@ -77,7 +78,10 @@ def test_pongs_queued_during_pause_do_not_count_toward_majority() -> None:
     world = World().cluster(3, 1)
     sim = world.sims["A"]
     world.network.latency_ms = 20
-    world.run_until(lambda: all(sim.view_of(name).ping_sent_at is not None for name in "BC"))
+    turn = sim.core._start_turn(world.now)
+    for name in "BC":
+        send_ping(turn, sim.view_of(name))
+    sim.apply_outputs(sim.core._finish_turn(turn))
     world.freeze("A")
     world.run(100)
     world.cut("A")

@@ -230,7 +230,7 @@ def trust_old_promises(replace: PatchFunction) -> None:
 def serve_after_empty_restart(replace: PatchFunction) -> None:
     """Let a primary serve after restarting empty, which wipes its replicas (as in Redis)."""
 
-    def skip_comparison(turn: GossipTurn) -> PhaseEvent:
+    def skip_comparison(turn: GossipTurn, *, is_newest: bool) -> PhaseEvent:
         succession.end_data_comparison(turn.state)
         return PhaseEvent.DATA_VERIFIED
 
