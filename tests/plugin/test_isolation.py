@@ -69,7 +69,7 @@ def test_common_changes_to_a_cluster_do_not_reach_the_next_test(
 
 
 SHARED_DATA: Final = """
-import clustrio, pytest
+import clustrio, freezegun, pytest
 
 setups = []
 
@@ -117,9 +117,41 @@ def test_dynamic_request_after_an_override_is_isolated(request, repeat):
 def test_dynamically_requested_data_is_kept(request, repeat):
     request.getfixturevalue("catalog")
     assert request.getfixturevalue("redis_client").keys() == [b"item"]
+    request.getfixturevalue("redis_server").advance_clock(1)
+
+def test_change_before_a_dynamic_request(request, redis_client):
+    redis_client.acl_setuser("ann")
+    request.getfixturevalue("catalog")
+
+def test_change_does_not_count_as_part_of_the_fixture(catalog, redis_client):
+    assert redis_client.acl_users() == ["default"]
+
+@pytest.fixture(scope="module", params=["en", "fr"])
+def language(request):
+    return request.param
+
+@pytest.fixture(scope="module")
+def languages(language, redis_server_proc):
+    setups.append(language)
+    redis_server_proc.client().rpush("languages", language)
+
+@pytest.mark.parametrize("repeat", [1, 2])
+def test_data_of_another_parameter_is_gone(languages, language, redis_client, repeat):
+    assert redis_client.lrange("languages", 0, -1) == [language.encode()]
+    assert setups.count(language) == 1
+
+@pytest.fixture(scope="module")
+def token(redis_server_proc):
+    redis_server_proc.client().set("token", "secret", ex=3600)
+
+@pytest.mark.parametrize("repeat", [1, 2])
+def test_data_that_expired_is_loaded_again(token, redis_client, repeat):
+    assert redis_client.exists("token")
+    with freezegun.freeze_time("2200-01-01"):
+        assert not redis_client.exists("token")
 """
 
 
 def test_wider_fixture_is_only_set_up_again_if_its_data_was_lost(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(SHARED_DATA)
-    pytester.runpytest_subprocess().assert_outcomes(passed=10)
+    pytester.runpytest_subprocess().assert_outcomes(passed=18)

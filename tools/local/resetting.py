@@ -43,6 +43,8 @@ _DESTRUCTIVE_COMMANDS: Final = (
     *("flushall", "flushdb", "swapdb", "script|flush"),
     *("function|delete", "function|flush", "function|load", "function|restore"),
 )
+#: These fields of INFO count data that a node has deleted by itself, as when a test freezes time.
+_LOST_DATA_FIELDS: Final = ("expired_keys", "expired_subkeys", "evicted_keys")
 #: A node that takes longer to reply is restarted. It may be in CLIENT PAUSE, for example.
 _REPLY_TIMEOUT_S: Final = 2.0
 
@@ -100,11 +102,14 @@ def count_changes(ports: Sequence[int], password: str | None, other: object) -> 
     try:
         for port in ports:
             with _connect(port, password) as connection:
-                for name, calls, categories, is_undone in _executed_commands(connection.call):
+                call: Call = connection.call
+                for name, calls, categories, is_undone in _executed_commands(call):
                     if not is_undone or name in _DESTRUCTIVE_COMMANDS:
                         other_count += calls
                     elif "write" in categories or name == "script|load":
                         data_count += calls
+                stats = parse_info_fields(call("INFO", "stats").decode())
+                other_count += sum(int(stats.get(name, 0)) for name in _LOST_DATA_FIELDS)
     except (OSError, CallError):
         return Changes(0, object())  # This is unequal to any other result.
     return Changes(data_count, (other_count, other))

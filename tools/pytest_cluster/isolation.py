@@ -36,6 +36,8 @@ class _SharedServers:
         self.servers = servers
         self._data_fixtures: dict[pytest.FixtureDef[Any], Any] = {}
         self._other_changes: object = None
+        #: Whether the servers may hold more than the fixtures have stored.
+        self._has_leftovers = False
 
     def restore(self, used: set[pytest.FixtureDef[Any]]) -> None:
         """Remove what earlier tests have left behind, for a test that uses these fixtures."""
@@ -47,7 +49,8 @@ class _SharedServers:
             with contextlib.suppress(LocalServerError):
                 self.servers.heal()
             if (
-                all(each.cached_result and each in used for each in self._data_fixtures)
+                not self._has_leftovers
+                and all(each.cached_result and each in used for each in self._data_fixtures)
                 and self.servers.count_changes().other == self._other_changes
             ):
                 return
@@ -55,18 +58,25 @@ class _SharedServers:
             stack.callback(self.servers.reset)
             for definition, request in self._data_fixtures.items():
                 stack.callback(definition.finish, request)
-            self._data_fixtures = {}
+            self._data_fixtures, self._has_leftovers = {}, False
+
+    def discard_unusable_data(self) -> None:
+        """Tear down the fixtures whose data can't be shared any longer, if there are any."""
+        if self._data_fixtures:
+            self.restore(set(self._data_fixtures))
 
     @contextlib.contextmanager
-    def watching(self, definition: pytest.FixtureDef[Any], request: Any) -> Iterator[None]:
+    def watching(
+        self, definition: pytest.FixtureDef[Any], request: Any, *, has_test_started: bool
+    ) -> Iterator[None]:
         """Remember a fixture if it changes the servers while it is being set up."""
         before = self.servers.count_changes()
         yield
         after = self.servers.count_changes()
-        # A fixture that is set up again, as for another parameter, has left its old data behind.
         if after != before:
-            is_repeated = definition in self._data_fixtures
-            self._other_changes = object() if is_repeated else after.other
+            # Later tests must not see a test's changes, or the fixture's own old data.
+            self._has_leftovers |= has_test_started or definition in self._data_fixtures
+            self._other_changes = after.other
             self._data_fixtures[definition] = request
 
 
@@ -74,6 +84,24 @@ def _fixtures_of(request: Any) -> set[pytest.FixtureDef[Any]]:
     """Return the fixtures that a test declares, and those that it has requested dynamically."""
     declared = request._arg2fixturedefs.values()
     return {*request._fixture_defs.values(), *(each for chain in declared for each in chain)}
+
+
+def _without_outdated(
+    used: set[pytest.FixtureDef[Any]], request: Any
+) -> set[pytest.FixtureDef[Any]]:
+    """Remove the fixtures that pytest is about to set up again because a parameter has changed."""
+    callspec = getattr(request._pyfuncitem, "callspec", None)
+    params = callspec.params if callspec else {}
+    outdated = {
+        each
+        for each in used
+        if each.cached_result and each.cached_result[1] is not params.get(each.argname)
+    }
+    while outdated:
+        used = used - outdated
+        names = {each.argname for each in outdated}
+        outdated = {each for each in used if names.intersection(each.argnames)}
+    return used
 
 
 class Isolation:
@@ -85,6 +113,8 @@ class Isolation:
         self._shared: dict[pytest.FixtureDef[Any], _SharedServers] = {}
         #: The servers that are ready for the current test.
         self._prepared: list[Servers] = []
+        #: Whether the current test or one of its function-scoped fixtures has started to run.
+        self._has_test_started = False
 
     @staticmethod
     def of(request: pytest.FixtureRequest) -> "Isolation":
@@ -110,15 +140,21 @@ class Isolation:
         for definition, shared in list(self._shared.items()):
             if definition in used and shared.servers not in self._prepared:
                 self._prepared.append(shared.servers)
-                shared.restore(used)
+                shared.restore(_without_outdated(used, request))
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, None, None]:
         """Restore the servers before any of the test's fixtures can use them."""
-        self._prepared = []
+        previous, self._prepared, self._has_test_started = self._prepared, [], False
         if request := getattr(item, "_request", None):
             self._restore_used_servers(request)
-        return (yield)
+        # No hook runs when `getfixturevalue()` returns a cached fixture, so a later reset would
+        # delete data that the test has already requested.
+        for shared in {*self._shared.values()}:
+            if shared.servers in previous and shared.servers not in self._prepared:
+                shared.discard_unusable_data()
+        yield
+        self._has_test_started = True
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(
@@ -126,10 +162,13 @@ class Isolation:
     ) -> Generator[None, Any, Any]:
         # The test may have requested more servers with `getfixturevalue()`.
         self._restore_used_servers(request)
+        self._has_test_started |= request.scope == "function"
         with contextlib.ExitStack() as stack:
             for shared in {*self._shared.values()} if request.scope != "function" else ():
                 if shared.servers in self._prepared:
-                    stack.enter_context(shared.watching(fixturedef, request))
+                    started = self._has_test_started
+                    watch = shared.watching(fixturedef, request, has_test_started=started)
+                    stack.enter_context(watch)
             value = yield
         is_from_factory = fixturedef in self._factory_fixtures
         if is_from_factory or (
