@@ -335,3 +335,27 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
             cluster.control.post("/call/slow", {"nonsense": 1})
         with pytest.raises(LocalServerError, match="unknown path"):
             cluster.control.post("/call/reset", {})
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments", "message"),
+    [
+        ("lose_reply", {"times": float("inf")}, "times must be an integer"),
+        ("lose_reply", {"times": 1.5}, "times must be an integer"),
+        ("inject_error", {"reply": "LOADING", "node": 1, "slot": "x"}, "slot must be an integer"),
+        ("inject_error", {"reply": "LOADING", "node": 1, "slot": 16384}, "slot must be an integer"),
+    ],
+)
+def test_call_rejects_a_fault_that_could_never_fire_or_end(
+    cluster: RemoteCluster, method: str, arguments: dict[str, object], message: str
+) -> None:
+    with pytest.raises(LocalServerError, match=message):
+        cluster.post(f"/call/{method}", arguments)
+
+
+def test_node_that_was_healed_by_its_target_name_accepts_a_new_fault(
+    cluster: RemoteCluster,
+) -> None:
+    for side in ("node:6", ["node:6"]):
+        cluster.node_action("throttle", 6, ms=1)
+        cluster.post("/call/heal", {"a": side})

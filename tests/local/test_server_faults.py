@@ -200,6 +200,9 @@ def test_injected_latency_applies_to_open_connections_without_breaking_them(serv
     wait_for(lambda: len(client.client_list()) == 1)
     with pytest.raises(LocalServerError, match=r"must be numbers .* got '1s'"):
         server.slow("1s")  # type: ignore[arg-type]
+    for latency_ms in (float("inf"), 10**400):
+        with pytest.raises(LocalServerError, match="latency_ms"):
+            server.slow(latency_ms)
 
 
 @pytest.mark.posix

@@ -256,7 +256,7 @@ class ClusterAccess(ABC):
             raise LocalServerError(
                 f"there is no failover to wait for: {node} owned no slots when the fault began, or "
                 "its failover is already over. Roles change with each failover, so choose the node "
-                "with primary_of() or current_primaries()"
+                "as primary:N or, in Python, with primary_of()"
             )
         missing = partial(failover_pending_reason, node, slots, self.nodes)
         seconds = wait_until(f"failover of {node}", missing, self.nodes, timeout_s)

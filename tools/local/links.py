@@ -13,6 +13,8 @@ from .errors import LocalServerError
 CLIENTS_ENDPOINT_INDEX: Final = -1
 #: The minimum delay before TCP retransmits.
 RETRANSMISSION_MS: Final = 200.0
+#: A day. Data that has been delayed stays delayed after its link is healed.
+_DELAY_MS_MAX: Final = 86_400_000
 
 EndpointPair = tuple[int, int]
 
@@ -31,12 +33,12 @@ class LinkDelay:
     def __attrs_post_init__(self) -> None:
         values = (self.latency_ms, self.jitter_ms, self.loss_fraction)
         if (
-            not all(isinstance(each, int | float) and each >= 0 for each in values)
+            not all(isinstance(each, int | float) and 0 <= each <= _DELAY_MS_MAX for each in values)
             or self.loss_fraction > 1
         ):
             raise LocalServerError(
-                "latency_ms and jitter_ms must be numbers that are not negative, and loss must be "
-                f"between 0 and 1; got {', '.join(map(repr, values))}"
+                f"latency_ms and jitter_ms must be numbers from 0 to {_DELAY_MS_MAX}, and loss "
+                f"must be between 0 and 1; got {', '.join(map(repr, values))}"
             )
 
 

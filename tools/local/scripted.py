@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import Factory, define
 
-from ...slots.hashing import key_slot
+from ...slots.hashing import SLOT_COUNT, key_slot
 from .directories import ClusterDirectory
 from .errors import LocalServerError
 
@@ -144,8 +144,13 @@ class RuleFactory:
         slot: int | None = None,
     ) -> ScriptedReply:
         """Return a rule, or raise LocalServerError if it could never fire."""
-        if times < 1:
-            raise LocalServerError(f"times must be at least 1, not {times!r}")
+        # With infinity or NaN, `claim()` would loop forever.
+        if not isinstance(times, int) or times < 1:
+            raise LocalServerError(f"times must be an integer of at least 1, not {times!r}")
+        if slot is not None and not (isinstance(slot, int) and 0 <= slot < SLOT_COUNT):
+            raise LocalServerError(
+                f"slot must be an integer from 0 to {SLOT_COUNT - 1}, not {slot!r}"
+            )
         if command is not None:
             command = command.lower().replace(" ", "|")
             if command not in (known := self._command_names()):

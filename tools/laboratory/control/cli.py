@@ -137,6 +137,7 @@ def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace)
         arguments[side] = [_target(cluster, each) for each in values[side].split(",")]
     if name == "advance_clock" and re.fullmatch(r"[0-9]+(\.[0-9]+)?", options.duration):
         arguments["duration"] = float(options.duration)
+        values["duration"] += " s"
     getattr(cluster, name)(*[node] if node else [], **arguments)
     times = values.get("times", 1)
     everything = "all clients" if name == "disconnect" else "all nodes"

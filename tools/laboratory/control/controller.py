@@ -18,6 +18,7 @@ from ....slots.hashing import SLOT_COUNT
 from ....slots.slotset import SlotSet
 from ...common.wire import CallError
 from ...local.cluster import LocalCluster
+from ...local.cluster_faults import CLIENTS_PARTITION_SIDE
 from ...local.errors import LocalServerError
 from ...local.faults import Fault
 from ...local.node import Node
@@ -164,8 +165,14 @@ class Controller:
             arguments["key"] = bytes(arguments["key"])
         if name == "heal" and arguments.get("b") is None:
             side = arguments.get("a")
+            targets = side if isinstance(side, list) else [] if side is None else [side]
+            numbers = {
+                self._cluster.node(each).number
+                for each in targets
+                if each != CLIENTS_PARTITION_SIDE
+            }
             for number, fault in list(self._fault_by_node.items()):
-                if side in (None, number) or (isinstance(side, list) and number in side):
+                if side is None or number in numbers:
                     self._heal(self._node(number), number, fault)
         result: Fault[Node | None] | None = getattr(self._cluster, name)(**arguments)
         if name == "heal":
