@@ -435,7 +435,8 @@ class QuietPeriod:
             is_news = (node.pong_received_at or 0) < replied_at <= latest
             if is_news and node.ping_sent_at is None and node is not state.myself:
                 node.pong_received_at = min(replied_at, now)
-        self._update_due_at()
+        if not reply or sender is self._watched_primary:
+            self._update_due_at()
         return reply
 
     def _record_reply(self, known: _KnownHeartbeat, sent_at: int, now: int) -> None:

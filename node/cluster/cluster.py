@@ -157,6 +157,7 @@ class Cluster:
         #: The online replicas when the current quiet period started.
         self._replicas_while_quiet: list[ConnectedReplica] = []
         self.migration_steps.on_wait = self.core.quiet.end
+        self.migration_steps.is_cluster_quiet = lambda: self.core.state.heartbeats.is_quiet
         self._start(stored)
 
     def _start(self, stored: StoredCluster | None) -> None:
@@ -333,10 +334,10 @@ class Cluster:
         """Process data from the bus without the core if possible. See `QuietPeriod.receive`."""
         clock = self._context.clock
         reply = self.core.quiet.receive(link_id, frame, clock.monotonic_ms)
-        if reply is not None and self._timer is not None:
+        if reply == b"":  # A pong may have renewed the lease.
             clock.cluster_tick_deadline_ms = self.core.may_serve_until
-            if self._timer.due_ms != self.core.quiet.due_at:
-                self._timer.update()
+        if reply is not None and self._timer and self._timer.due_ms != self.core.quiet.due_at:
+            self._timer.update()
         return reply
 
     def tick(self) -> None:

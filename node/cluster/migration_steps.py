@@ -25,9 +25,11 @@ class MigrationSteps:
         self._waiting_since_ms = 0
         #: The description of a long wait, or an empty string.
         self.reported_wait = ""
+        #: Returns whether the cluster is quiet, in which case no migration is running.
+        self.is_cluster_quiet: Callable[[], bool] = bool
         #: Called when a step starts to wait.
         self.on_wait: Callable[[], object] = do_nothing
-        replication.ack_listeners.append(self.advance)
+        replication.ack_listeners.append(self._on_ack)
         persistence.background_fsync_listeners.append(self.advance)
 
     @property
@@ -38,6 +40,10 @@ class MigrationSteps:
     def add(self, step: Callable[[], str | None]) -> None:
         """Add a function that does what it can, and returns a description of its wait, if any."""
         self._steps.append(step)
+
+    def _on_ack(self) -> None:
+        if not self.is_cluster_quiet():
+            self.advance()
 
     def advance(self) -> None:
         """Take the steps that an acknowledgment, a message or a timeout has made possible."""

@@ -114,10 +114,10 @@ class TrafficStats:
         self._memory_measured_at_ms = self._next_memory_measure_ms = now_ms
 
     def sample_rates(self) -> None:
-        """Record the current totals."""
+        """Record the current totals. An idle node mostly just samples its number of commands."""
         self._context.request_stats.event_loop_cycles += 1
         now_ms = self._context.clock.unfrozen_now_ms
-        for rate in self._rates:
+        for rate in (self.commands_rate,) if self._context.timers.is_idle else self._rates:
             rate.sample(now_ms)
 
     def measure_peak_memory(self) -> None:

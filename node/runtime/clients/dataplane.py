@@ -81,6 +81,8 @@ class DataPlane(DataPlaneBase):
         #: The sessions, indexed by file descriptor. The core uses this list to read most requests
         #: and send most replies without calling Python.
         self._sessions: list[Session | None] = []
+        machine.config.on_change("client-output-buffer-limit", self._select_sessions_for_core)
+        self._select_sessions_for_core()
         self._request_loop = machine.request_loop
         #: Called before the replies of a pass are sent, so that the writes they acknowledge can be
         #: written to disk first.
@@ -377,7 +379,7 @@ class DataPlane(DataPlaneBase):
         self._is_pass_running, self.must_return_to_scheduler = True, False
         try:
             pending_work = self._request_loop.serve_until_python_needed(
-                self, self._sessions_core_may_serve(), deadline_ns, wait_s
+                self, self._sessions_for_core, deadline_ns, wait_s
             )
             if pending_work is not None:
                 self._finish_pass_in_python(*pending_work)
@@ -428,12 +430,13 @@ class DataPlane(DataPlaneBase):
                 return
             self._update_cached_time()
             self._finish_pass_in_python(
-                *self._request_loop.read_and_run_requests(events, self._sessions_core_may_serve())
+                *self._request_loop.read_and_run_requests(events, self._sessions_for_core)
             )
 
-    def _sessions_core_may_serve(self) -> list[Session | None]:
-        """Return the sessions that the core may serve: none if output limits are strict."""
-        return [] if self._output_limits.must_check_before_sending else self._sessions
+    def _select_sessions_for_core(self) -> None:
+        """Select the sessions that the core may serve: none if output limits are strict."""
+        is_strict = self._output_limits.must_check_before_sending
+        self._sessions_for_core: list[Session | None] = [] if is_strict else self._sessions
 
     def _update_cached_time(self) -> None:
         """Update the node's cached time."""

@@ -68,7 +68,7 @@ class Bus:
         #: Cluster state that could not be written to nodes.conf yet.
         self._unsaved_state: StoredCluster | None = None
         #: Whether that state includes a change that other nodes must not rely on until it's synced.
-        self._owes_sync = False
+        self.owes_sync = False
         self._links: dict[int, BusLink] = {}
         self._next_inbound_id = -1
         self._node_ids_in_host_check: set[str] = set()
@@ -107,7 +107,7 @@ class Bus:
         if must_sync and stored.own_state != self._nodes_file.saved_own_state:
             self._log.warning(f"Fatal: cannot save the cluster config file: {reason}. Exiting.")
             self._nodes_file.exit_on_save_failure()
-        self._owes_sync |= must_sync
+        self.owes_sync |= must_sync
         if self._unsaved_state is None:
             self._log.warning(
                 f"Cannot save the cluster config file: {reason}. Retrying. Until it is saved, "
@@ -120,14 +120,14 @@ class Bus:
     def try_save_nodes_conf(self, stored: StoredCluster, must_sync: bool) -> str:
         """Write nodes.conf. Return an error message, or an empty string on success."""
         try:
-            self._nodes_file.save(stored, must_sync or self._owes_sync)
+            self._nodes_file.save(stored, must_sync or self.owes_sync)
         except OSError as failure:
             if self._nursery is None:
                 # The node is still starting. The caller logs the error.
                 raise
             return failure.strerror or str(failure)
         if self._unsaved_state is not None:
-            self._unsaved_state, self._owes_sync = None, False
+            self._unsaved_state, self.owes_sync = None, False
             self._log.notice("The cluster config file has been saved after earlier errors.")
         return ""
 
@@ -142,17 +142,12 @@ class Bus:
         link = self._links.get(order.link_id)
         if link is None or link.closed:
             return
-        message = without_commitments(order.message) if self._owes_sync else order.message
+        message = without_commitments(order.message) if self.owes_sync else order.message
         if message is None:
             return
         if self._last_message_and_encoding[0] is not message:
             self._last_message_and_encoding = (message, encode(message))
         self._queue(link, self._last_message_and_encoding[1])
-
-    @property
-    def owes_sync(self) -> bool:
-        """Whether packets are being sent `without_commitments`."""
-        return self._owes_sync
 
     def send_frame(self, link_id: int, frame: bytes) -> None:
         """Send an encoded packet to a member, without waking the link's task if possible."""
