@@ -23,8 +23,8 @@ from clustrio.tools.dev.docs.simulator.lessons import MEASUREMENTS_BY_LESSON, me
         ("replicas", (1, 10), (0, 0)),
         # The node timeout, or less than a tenth of a second.
         ("failover", (5.0, 6.3), (0.0, 0.2)),
-        # Half a second of writes, before the primary holds them back.
-        ("split", (10, 22), (0, 0)),
+        # One write every 25 ms, until the primary's lease of 800 ms ends.
+        ("split", (20, 32), (0, 0)),
         # The writes that the primary accepted without its replicas.
         ("durable", (5, 8), (0, 0)),
         # The node's own eviction code, with a report that reads 10,000 other keys.
