@@ -446,6 +446,7 @@ def test_loaded_keys_of_unassigned_slot_are_only_outdated_once_another_node_clai
     if has_other_owner:
         assert other.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
         assert cluster.run_until(lambda: node.gossip_state.owner_of(SLOT), 1.5)
+        cluster.isolate(other)  # Its next heartbeat would claim the slot again.
         assert node.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
     assert node.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
     assert node.call("CLUSTER", "COUNTKEYSINSLOT", SLOT) == (0 if has_other_owner else 1)
