@@ -106,7 +106,8 @@ def test_delayed_batch_of_replaced_source_does_not_overwrite_newer_value_on_targ
     cluster.run(2.5)
     assert replica.call("SET", KEY, "newer") == b"OK"
     cluster.spawn(cluster.new_client().call_node(replica.ip, *migrate_command(target, KEY)))
-    assert cluster.run_until(lambda: KEY not in replica.string_values(), 0.5)
+    # MIGRATE waits until an isolated source has failed, but ends before the first batch arrives.
+    assert cluster.run_until(lambda: KEY not in replica.string_values(), 1)
     cluster.run(3)
     assert source.is_primary == (source_state == "isolated")
     assert target.string_values()[KEY] == b"newer"
