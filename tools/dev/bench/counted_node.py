@@ -16,6 +16,7 @@ from ....gossip.model.inputs import ConfigChanged
 from ....gossip.model.nodes_conf import decode_nodes_conf
 from ....gossip.serving.availability import skip_startup_delay
 from ....node.config import Config
+from ....node.core import CommandStats
 from ....node.replication.replica import FullResync, LinkState
 from ....node.runtime.cluster.bus import Bus
 from ....node.runtime.replication.primary_stream import StreamApplier
@@ -91,6 +92,8 @@ def main() -> None:
     config.load("cluster-node-timeout 86400000\nmin-replicas-max-lag 86400")
     config.load("save ''\nappendfsync no\nenable-debug-command yes")
     server = Server(config, RedisLog(os.devnull, config.loglevel))
+    # Under Callgrind, a few commands take long enough to count as a burst.
+    server.plane.command_totals = CommandStats()
     if config.cluster_enabled:
         _enable_cluster_mode(server)
     if config.appendonly and not trio.run(server.persistence.load_at_start, lambda: None):
