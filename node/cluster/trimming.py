@@ -59,7 +59,7 @@ class SlotTrimmer:
         self.cancelled_slot_count = 0
         #: The number of keys deleted since no slot was pending.
         self.propagated_key_count = 0
-        self._chore = context.chores.add(
+        context.chores.add(
             "trimming",
             self._delete_until_time_up,
             self._pending_slots.__len__,
@@ -88,7 +88,7 @@ class SlotTrimmer:
         if not self._pending_slots:
             self.propagated_key_count = 0
         self._pending_slots.update(filled_slots)
-        self._chore.wake()
+        self._context.timers.request_checks()  # This wakes the chore on the next tick.
         self.started_slot_count += len(filled_slots)
         self._context.observers.notify(SlotKeysDeleted(key_count))
         self.propagate_pending(self._slots_that_cannot_wait(filled_slots))
