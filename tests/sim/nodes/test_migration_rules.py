@@ -184,6 +184,10 @@ def test_sources_replica_repeats_vote_request_that_crossed_the_targets_claim(
     shards.stall_bus(shards.target, 1, shards.replica)
     shards.stall_bus(shards.replica, 1)
     shards.source.kill()
+    assert cluster.run(1, lambda: shards.target.owns_key("b"))
+    # The third primary has to reach the quorum first, because only its FAIL gets to the replica.
+    (third,) = set(cluster.nodes) - {shards.source, shards.target, shards.replica}
+    shards.stall_bus(third, 0.3, shards.target)
     shards.wait(lambda: candidate.elections.candidacy and candidate.elections.candidacy.epoch)
     assert shards.target.owns_key("b")
     assert candidate.nodes[shards.source.node_id].slot_mask >> SLOT & 1
