@@ -16,7 +16,8 @@ def elect_unnoticed(cluster: Cluster, primary: Node, winner: Node, unaware: list
 
     def drop_claim(node: Node, event: object) -> None:
         if isinstance(event, events.VoteGranted) and node in unaware:
-            cluster.cut([winner], [node])
+            # A cut would also drop the TCP acknowledgments, and could keep the vote from arriving.
+            cluster.hold_packets(winner, node, 0.5, is_bus=True)
 
     assert primary.call("SET", KEY, "old") == b"OK"
     cluster.run(6)
