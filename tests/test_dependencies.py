@@ -26,8 +26,8 @@ USER_PROVIDED_DISTRIBUTIONS = {"pytest", "Django", "SQLAlchemy", "Flask-Caching"
 USER_PROVIDED_DISTRIBUTIONS |= {"pydantic", "pydantic_core"}
 #: pytest requires it, and only `make test-windows` imports it.
 USER_PROVIDED_DISTRIBUTIONS |= {"packaging"}
-#: A development dependency, with which the benchmarks create certificates.
-USER_PROVIDED_DISTRIBUTIONS |= {"trustme"}
+#: Development dependencies, with which the benchmarks create certificates and run job queues.
+USER_PROVIDED_DISTRIBUTIONS |= {"trustme", "celery", "rq"}
 #: The extra for JSON documents.
 JSON_EXTRA_DISTRIBUTIONS = {"google-re2", "orjson"}
 
