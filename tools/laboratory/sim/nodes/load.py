@@ -413,7 +413,7 @@ class ClientLoad:
             "GET", key, on_reply_sent=self._reply_callback(check)
         )
         client.disconnect(ip)
-        return reply
+        return None if str(reply).startswith(("MOVED", "ASK")) else reply
 
     def _block_on_lists(self) -> SimCoroutine[None]:
         """Check that a blocked client is redirected when its slot moves."""
