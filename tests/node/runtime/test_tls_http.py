@@ -11,6 +11,7 @@ from clustrio.tools.local.ports import reserve_port
 
 from ...support.tls import Certificates, connect, running_tls_server
 from ...support.trio_server import send_and_receive
+from ...support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -48,6 +49,7 @@ async def test_http_request_for_other_node_is_forwarded_over_tls(
     """The nodes have no plaintext port to which a password could be forwarded."""
     http, *ports = (reserve_port() for _ in range(3))
     context = certificates.client_context(certificates.client)
+    views = []
     async with AsyncExitStack() as stack:
         for number, reserved in enumerate(ports):
             directory = tmp_path / str(number)
@@ -55,9 +57,11 @@ async def test_http_request_for_other_node_is_forwarded_over_tls(
             lines = ["cluster-enabled yes", "tls-cluster yes", "user ann on >pw ~* +get +pttl"]
             lines += [f"cluster-config-file {directory / 'nodes.conf'}", "tls-auth-clients no"]
             lines += [f"http-port {http.port}"] * (number == 0)
-            await stack.enter_async_context(
+            server = await stack.enter_async_context(
                 running_tls_server(directory, certificates, reserved.port, *lines)
             )
+            assert server.machine.cluster is not None
+            views.append(server.machine.cluster.core.view)
         first, second = [
             await stack.enter_async_context(await connect(reserved.port, context))
             for reserved in ports
@@ -71,12 +75,9 @@ async def test_http_request_for_other_node_is_forwarded_over_tls(
         # foo2 is in slot 1044.
         request = b"GET /cache/foo2 HTTP/1.1\r\nHost: localhost\r\n"
         request += b"Authorization: Basic YW5uOnB3\r\n\r\n"  # ann:pw
-        with trio.fail_after(120):
-            while True:
-                async with await trio.open_tcp_stream("127.0.0.1", http.port) as stream:
-                    await stream.send_all(request)
-                    if (await stream.receive_some()).startswith(b"HTTP/1.1 200 OK\r\n"):
-                        break
-                await trio.sleep(0.05)
+        await wait_until(lambda: all(view.is_ok for view in views))
+        async with await trio.open_tcp_stream("127.0.0.1", http.port) as stream:
+            await stream.send_all(request)
+            assert (await stream.receive_some()).startswith(b"HTTP/1.1 200 OK\r\n")
     for reserved in (http, *ports):
         reserved.release()
