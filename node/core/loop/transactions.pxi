@@ -1,5 +1,9 @@
 """Queue and execute MULTI/EXEC transactions without calling Python."""
 
+cdef enum:
+    # At least the space that `add_bulk` and `add_number_line` reserve in addition to the data.
+    HEADER_RESERVE_BYTES = 64
+
 
 cdef bint queue_request(Loop loop, SessionBase client, CommandBase command, int count) except -1:
     """Queue a request in the client's transaction. Return False if it needs more checks."""
@@ -121,6 +125,14 @@ cdef bint can_start_without_python(
     return type(command.function) is ExecCommand and not client.is_watching
 
 
+cdef bint try_to_reserve(Buffer *buffer, size_t more) except -1:
+    try:
+        reserve(buffer, more)
+    except MemoryError:
+        return False
+    return True
+
+
 cdef int record_change(
         Loop loop, SessionBase client, Outcome outcome, int count, list args) except -1:
     """Record the change of `loop.args` for a script or transaction. `args` is a copy, or None."""
@@ -134,7 +146,9 @@ cdef int record_change(
     else:
         for index in range(count):
             size += loop.args[index].size
-    if not loop.effects.buffers_nested_changes or changes.size + size > RETAINED_BUFFER_BYTES:
+    # Reserve first, so that running out of memory can't leave part of a command in the buffer.
+    if not (loop.effects.buffers_nested_changes and changes.size + size <= RETAINED_BUFFER_BYTES
+            and try_to_reserve(changes, size + HEADER_RESERVE_BYTES * (count + 1))):
         requests = (decode_requests(replacements, []) if outcome == REWRITTEN
                     else [args or loop._arguments(count)])
         hand_changes_to_python(loop)
