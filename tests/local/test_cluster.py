@@ -29,6 +29,7 @@ from clustrio.tools.local.errors import (
     NotSupportedError,
     WaitTimeoutError,
 )
+from clustrio.tools.local.threads import NodeThread
 
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 from .clusters import NODE_TIMEOUT_MS, new_cluster
@@ -357,6 +358,17 @@ def test_local_cluster_rejects_invalid_settings_with_clear_errors() -> None:
         LocalCluster(options={"no-such-directive": "1"}).start()
     with pytest.raises(NodeStartError, match="no-such-directive"):
         LocalCluster(mode="processes", options={"no-such-directive": "1"}).start()
+
+
+@pytest.mark.parametrize("is_graceful", [False, True])
+def test_thread_that_has_no_server_can_be_stopped(is_graceful: bool) -> None:
+    """If one node fails to start, its cluster stops the others, which may still be starting."""
+    node = NodeThread("node 1", [("no-such-directive", "1")])
+    if is_graceful:
+        node.stop_and_join(graceful=True)
+    else:
+        node.kill()
+    assert not node.thread.is_alive()
 
 
 # ---- nothing is left -----------------------------------------------------------------------------

@@ -206,10 +206,17 @@ class NodeThread:
         self.is_paused = False
         self._resume_event.set()
 
+    def _request_stop(self) -> None:
+        self._server.request_stop()
+
+    def _stop_slow_scripts(self) -> None:
+        """Interrupt any script. The server only exists once the node has started successfully."""
+        self._listening_or_failed_event.wait(_START_TIMEOUT_S)
+        if self._trio_token is not None:
+            self._server.should_stop_slow_scripts = True
+
     def stop_and_join(self, *, graceful: bool) -> None:
-        self.schedule_in_thread(
-            self._server.request_stop if graceful else self._cancel_scope.cancel
-        )
+        self.schedule_in_thread(self._request_stop if graceful else self._cancel_scope.cancel)
         self.resume()
         self.thread.join(_STOP_TIMEOUT_S)
         if self.thread.is_alive():
@@ -217,12 +224,12 @@ class NodeThread:
 
     def kill(self) -> None:
         """Simulate a crash, even if a script is running."""
-        self._server.should_stop_slow_scripts = True
+        self._stop_slow_scripts()
         self.stop_and_join(graceful=False)
 
     def reset_to_initial_state(self) -> bool:
         """Remove all clients and data. Return False if a full reset requires a restart."""
-        self._server.should_stop_slow_scripts = True
+        self._stop_slow_scripts()
         return self.run_in_thread(EmbeddableServer.reset_to_initial_state)
 
     def shut_down(self) -> None:
@@ -230,7 +237,7 @@ class NodeThread:
         if self._thread_exception is not None:
             self.thread.join(_STOP_TIMEOUT_S)
             return
-        self._server.should_stop_slow_scripts = True
+        self._stop_slow_scripts()
         self.resume()
         try:
             self.run_in_thread(EmbeddableServer.save_for_shutdown)
