@@ -14,7 +14,6 @@ from attrs import evolve
 from ...gossip import views
 from ...gossip.core import GossipCore
 from ...gossip.model.commands import CommandResult, PublishToNodes, Refused, Request
-from ...gossip.model.config import TICK_MS
 from ...gossip.model.events import AssertionFailed, WaitExpired
 from ...gossip.model.failover_state import Phase
 from ...gossip.model.inputs import ConfigChanged, Input, MessageReceived, WallClockChanged
@@ -45,7 +44,6 @@ from ...slots.hashing import SLOT_COUNT
 from ...slots.history import BranchTip, last_tip
 from ...slots.randomness import RandomGenerator
 from ...slots.table import SlotTable
-from ..data.timers import Timer
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.gate import Gate
@@ -56,11 +54,11 @@ from ..durable.slots import ShardSlots
 from ..formats.rdb.writer import NODE_ID_AUX_FIELD
 from ..persistence.loading import LoadingState
 from ..persistence.status import Persistence
-from ..replication.primary import ConnectedReplica
 from ..replication.replica import PrimaryAddress, ReplicaDataState
 from ..replication.state import Replication
 from . import log as cluster_log
 from .clients import ClusterClients
+from .gossip_timer import GossipTimer
 from .guard import DataGuard
 from .history import ShardHistory
 from .interfaces import ClusterListener, ClusterRuntime, Planning
@@ -153,9 +151,9 @@ class Cluster:
         slot_parts = self.routing, self.record_stream, self.data_guard, self.outdated_keys
         self.moving_slots = MovingSlots(context, self.core.view, *slot_parts, self.run_command)
         self._heartbeat_due_ms = self._last_heartbeat_ms = 0
-        self._timer: Timer | None = None
-        #: The online replicas when the current quiet period started.
-        self._replicas_while_quiet: list[ConnectedReplica] = []
+        self.timer = GossipTimer(
+            context.timers, self.core, replication, runtime, self._tick, self._needs_ticks
+        )
         self.migration_steps.on_wait = self.core.quiet.end
         self.migration_steps.is_cluster_quiet = lambda: self.core.state.heartbeats.is_quiet
         self._start(stored)
@@ -174,7 +172,7 @@ class Cluster:
 
     def attach_planner(self, planning: Planning) -> None:
         """Set the planner of a node with `cluster-join`."""
-        self.planning = planning
+        self.planning = self.timer.planning = planning
         self.data_guard.other_primaries_histories = planning.other_primaries_histories
 
     def _apply_stored_state(self) -> None:
@@ -276,69 +274,16 @@ class Cluster:
 
     # --- driving the gossip core -------------------------------------------------------------
 
-    def start_timer(self) -> None:
-        """Tick every 100 ms from now on, except while the cluster is quiet (`gossip/quiet.py`)."""
-        self._timer = self._context.timers.add(
-            "gossip", self._on_timer, self._next_timer_ms, is_essential=True
-        )
-        self.core.quiet.set_end_listener(self._timer.update)
-        self._timer.update()
-
-    def _next_timer_ms(self) -> int:
-        timers = self._context.timers
-        if not self.core.state.heartbeats.is_quiet:
-            return timers.next_tick_ms(TICK_MS)
-        if self.planning is None or self.planning.next_tick_ms >= self.core.quiet.due_at:
-            return self.core.quiet.due_at
-        return min(self.core.quiet.due_at, timers.next_tick_ms(TICK_MS, self.planning.next_tick_ms))
-
-    def update_timer(self) -> None:
-        """Recompute when to tick. Call this when the planner has work."""
-        if self._timer is not None:
-            self._timer.update()
-
-    def _on_timer(self) -> None:
-        core, clock = self.core, self._context.clock
-        if self.planning is not None and core.state.heartbeats.is_quiet:
-            self.planning.tick()
-        if core.state.heartbeats.is_quiet and not self._has_other_work():
-            for link_id, frame in core.quiet.send_pings(clock.monotonic_ms):
-                self._runtime.send_frame(link_id, frame)
-            if core.state.heartbeats.is_quiet and clock.monotonic_ms < core.quiet.core_tick_at:
-                clock.cluster_tick_deadline_ms = core.may_serve_until
-                return
-        else:
-            core.quiet.end()
-        self._tick()
-        self._replicas_while_quiet = [each for each in self._replication.replicas if each.is_online]
-        if self._has_other_work() or self._now_ms() > clock.monotonic_ms:
-            core.quiet.end()
-        else:
-            core.quiet.try_start(core.turn_at(clock.monotonic_ms))
-            clock.cluster_tick_deadline_ms = core.may_serve_until
-
-    def _has_other_work(self) -> bool:
+    def _needs_ticks(self) -> bool:
         """Return whether the node needs regular ticks for a reason that the core can't see."""
         return (
-            # A new or syncing replica could soon be elected, so the lease depends on it.
-            self._replication.replicas != self._replicas_while_quiet
-            or self._switches.cron_is_paused
+            self._switches.cron_is_paused
             or self._runtime.owes_sync
             or self._context.clock.is_loading_data
+            or self._last_heartbeat_ms > self._context.clock.monotonic_ms
             or self.migration_steps.is_waiting
             or self.outdated_keys.is_check_scheduled
-            or (self.planning is not None and self.planning.next_tick_ms <= self._now_ms())
         )
-
-    def receive_repeated_heartbeat(self, link_id: int, frame: bytes) -> bytes | None:
-        """Process data from the bus without the core if possible. See `QuietPeriod.receive`."""
-        clock = self._context.clock
-        reply = self.core.quiet.receive(link_id, frame, clock.monotonic_ms)
-        if reply == b"":  # A pong may have renewed the lease.
-            clock.cluster_tick_deadline_ms = self.core.may_serve_until
-        if reply is not None and self._timer and self._timer.due_ms != self.core.quiet.due_at:
-            self._timer.update()
-        return reply
 
     def tick(self) -> None:
         """Run periodic work, for example after a pause in which the node may have been replaced."""

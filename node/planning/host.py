@@ -257,7 +257,7 @@ class NodePlannerHost:
 
     def on_planner_woken(self) -> None:
         """Make the cluster tick soon, even if it is quiet."""
-        self._cluster.update_timer()
+        self._cluster.timer.update()
 
     def send(self, link_ids: Sequence[int], message: Message) -> None:
         self._cluster.run_command(commands.SendPlanMessage(tuple(link_ids), encode(message)))

@@ -478,7 +478,7 @@ class Server:
 
     def _add_cluster_timers(self, cluster: Cluster) -> None:
         timers, shard = self.machine.timers, cluster.durable_shard
-        cluster.start_timer()
+        cluster.timer.start()
         is_tick_requested = False
 
         def tick_shard() -> None:

@@ -70,8 +70,8 @@ class BusLink:
 
         The result is empty if the task has to find out what happened, such as the end of the link.
         """
-        descriptor = self._descriptor
-        if (first_reply := cluster.receive_repeated_heartbeat(self.link_id, first_data)) is None:
+        descriptor, timer = self._descriptor, cluster.timer
+        if (first_reply := timer.receive_repeated_heartbeat(self.link_id, first_data)) is None:
             return first_data
         if first_reply:
             send(self.link_id, first_reply)
@@ -88,7 +88,7 @@ class BusLink:
                     data = self.tls_codec.decrypt(data)
                 if self.signer is not None:
                     data = self.signer.verify_and_unwrap(data)
-                if (reply := cluster.receive_repeated_heartbeat(self.link_id, data)) is not None:
+                if (reply := timer.receive_repeated_heartbeat(self.link_id, data)) is not None:
                     if reply:
                         send(self.link_id, reply)
                     return

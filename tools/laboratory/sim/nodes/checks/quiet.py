@@ -71,7 +71,7 @@ def check_skipped_work(machine: Machine) -> None:
     machine.timers.add_check(partial(check_timers, machine))
     if (cluster := machine.cluster) is None:
         return
-    receive, numbers = cluster.receive_repeated_heartbeat, count(1)
+    receive, numbers = cluster.timer.receive_repeated_heartbeat, count(1)
 
     def receive_and_check(link_id: int, frame: bytes) -> bytes | None:
         if not cluster.core.state.heartbeats.is_quiet or next(numbers) % HEARTBEATS_PER_CHECK:
@@ -89,7 +89,7 @@ def check_skipped_work(machine: Machine) -> None:
             machine.timers.add_check(partial(_raise, failure))
         return reply
 
-    cluster.receive_repeated_heartbeat = receive_and_check  # type: ignore[method-assign]
+    cluster.timer.receive_repeated_heartbeat = receive_and_check  # type: ignore[method-assign]
 
 
 def _raise(failure: AssertionError) -> None:
