@@ -12,9 +12,11 @@ from clustrio.node.protocol_events import HandoverAbandoned, ReplicaSkipped
 from clustrio.node.runtime.cluster import bus
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.give_up_never import GiveUpNeverChecks
+from clustrio.tools.laboratory.sim.nodes.checks.ledger import LossCause
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
 from clustrio.tools.laboratory.sim.nodes.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.laboratory.sim.nodes.checks.report import ViolationReporter
+from clustrio.tools.laboratory.sim.nodes.checks.stored_writes import TRACKED_SLOTS
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 from clustrio.tools.laboratory.sim.nodes.election_episodes import ElectionEpisodes
 from clustrio.tools.laboratory.sim.nodes.episodes import _is_healthy
@@ -139,6 +141,54 @@ def test_final_restart_waits_for_a_durable_member_whose_fsync_is_slower_than_the
     monkeypatch.setattr(primary.process, "random_thread_delay_s", lambda: 0.5)
     cluster.write_keys(2, "{b}")
     assert list(Run._differences_after_restart(cast("Run", cluster))) == []
+
+
+def test_final_restart_waits_for_the_tick_that_writes_the_deletion_of_moved_keys(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 0, hz=2, appendfsync="no")
+    source, target = cluster.nodes
+    cluster.write_keys(2, "{b}")
+    migrate(source, target)
+    assert cluster.run(2, lambda: source.cluster_part.slot_trimmer.pending_slot_count)
+    assert list(Run._differences_after_restart(cast("Run", cluster))) == []
+
+
+@pytest.mark.parametrize("has_diverged", [True, False])
+def test_convergence_check_waits_for_a_replication_stream_in_tcp_backoff(
+    simulate: SimulatedClusterFactory, has_diverged: bool
+) -> None:
+    cluster = simulate.classic(1, repl_diskless_sync_delay=0, appendonly="no")
+    primary, replica = cluster.nodes
+    if has_diverged:
+        script = "redis.set_repl(redis.REPL_NONE); return redis.call('SET', KEYS[1], 1)"
+        assert primary.call("EVAL", script, 1, "unreplicated") == b"OK"
+    cluster.isolate(replica)
+    assert primary.call("SET", "key", "value") == b"OK"
+    cluster.run(26)
+    cluster.heal()
+    assert bool(Run._lasting_differences_of_replicas(cast("Run", cluster))) == has_diverged
+
+
+def test_deleting_a_slot_only_erases_a_last_copy_if_the_write_was_already_lost(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 0, hz=1, appendonly="no")
+    source, target = cluster.nodes
+    ledger = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.CLASSIC)).ledger
+    for key, token, cause in ("{b}", b"<00001>", None), ("{c}", b"<00002>", LossCause.FAILOVER):
+        assert source.call("SET", key, token) == b"OK"
+        ledger.add(token, key, source, cause)
+    ledger.check_writes_in_memory(source)
+    migrate(source, target)
+    assert cluster.run(2, lambda: source.cluster_part.slot_trimmer.pending_slot_count)
+    target.kill()
+    ledger.permit_loss("{b}", {b"<00001>"}, LossCause.UNSAVED_MIGRATION, source)
+    assert cluster.run_until(lambda: "{b}" not in source.string_values(), 2)
+    ledger.check_writes_in_memory(source)
+    cluster.run(0)
+    with pytest.raises(Violation, match="erased the last copy of <00002>"):
+        source.call("CLUSTER", "FLUSHSLOT", TRACKED_SLOTS["{c}"])
 
 
 def test_calm_episodes_wait_until_the_witness_would_vote_for_the_replica_again(

@@ -305,6 +305,16 @@ class Node(Host):
             or self.cluster_part.slot_trimmer.pending_slot_count
         )
 
+    @property
+    def has_data_in_tcp_backoff(self) -> bool:
+        """Whether lost packets still delay a connection other than those of the bus."""
+        sockets = (file for file in self.process.files.values() if isinstance(file, Socket))
+        return any(
+            each.is_awaiting_retransmission and each.remote_address[0] in self.world.hosts
+            for each in sockets
+            if not each.is_cluster_bus_connection
+        )
+
     def info(self, section: str) -> dict[str, str]:
         """Return the fields of an INFO section. Unlike the other inspections, this is a request."""
         lines = _bytes_or_empty(self.call("INFO", section)).decode().splitlines()

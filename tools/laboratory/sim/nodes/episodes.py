@@ -24,7 +24,6 @@ from .lasting_faults import LastingFaults
 from .load import ClientLoad
 from .operators import OperatorStep, SlotMigrationOperator
 from .swarm import ClusterKind, Settings
-from .system.tcp import Socket
 from .system.world import FirewallAction
 from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
 
@@ -698,12 +697,7 @@ def _is_healthy(node: Node) -> bool:
         any(is_replication_link_of(peer, replica) for peer in peers)
         for replica in state.replicas_of(state.myself)
     )
-    sockets = (file for file in node.process.files.values() if isinstance(file, Socket))
-    has_links &= not any(
-        each.is_awaiting_retransmission and each.remote_address[0] in node.world.hosts
-        for each in sockets
-        if not each.is_cluster_bus_connection
-    )
+    has_links &= not node.has_data_in_tcp_backoff
     is_idle = (
         state.manual_failover is None and not node.shard.slots.migrations.is_any_migration_active
     )

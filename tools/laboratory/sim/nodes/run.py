@@ -253,18 +253,29 @@ class Run(Cluster):
             _require_no_violations(
                 "linearizability", linearizability_violations(load.append_records, values)
             )
+        _require_no_violations("convergence", self._lasting_differences_of_replicas())
 
-        def differences() -> list[str]:
+    def _lasting_differences_of_replicas(self) -> list[str]:
+        """Give the replicas time to catch up, and describe those that haven't."""
+
+        def differing_pairs() -> list[tuple[Node, Node]]:
             pairs = [(node, node.primary) for node in self.nodes if node.primary]
-            return [f"{a} differs from {b}" for a, b in pairs if a.digest() != b.digest()]
+            return [(a, b) for a, b in pairs if a.digest() != b.digest()]
 
-        if not self.run_until(lambda: not differences(), 15):
-            _require_no_violations("convergence", differences())
+        # After a partition, TCP may wait as long as the partition lasted before it retransmits.
+        self.run_until(
+            lambda: not any(primary.has_data_in_tcp_backoff for _, primary in differing_pairs()),
+            _CLASSIC_CLUSTER_RECOVERY_S,
+        )
+        self.run_until(lambda: not differing_pairs(), 15)
+        return [f"{replica} differs from {primary}" for replica, primary in differing_pairs()]
 
     def _differences_after_restart(self) -> Iterator[str]:
         """Restart all nodes, and compare what they load with what they had."""
         self.wait_for_leftover_deletion()
-        self.run(0.2)  # A replica may not have written the last commands yet.
+        # A replica may not have written the last commands yet. Deletions that no reply depends on
+        # are only written on the next tick.
+        self.run(0.2 + max(node.server_state_machine.timers.tick_ms for node in self.nodes) / 1000)
         self.run_until(lambda: not any(map(_has_writes_behind_fsync, self.nodes)), 5)
         before = {
             (node, tag): stored_writes.slot_contents(node, tag)

@@ -202,6 +202,9 @@ class WriteLedger:
             self.check_writes_in_memory(node)
         elif isinstance(event, SlotKeysDeleted | KeysMigrated):
             self._forget_moved_writes(node)
+        if isinstance(event, SlotKeysDeleted):
+            # The next inspection would blame this deletion for any loss that happens until then.
+            self.check_writes_in_memory(node)
 
     def _forget_moved_writes(self, primary: Node) -> None:
         """Stop expecting the writes that have left a shard in its AOFs.
@@ -218,19 +221,21 @@ class WriteLedger:
                 held.intersection_update(kept)
 
     def check_writes_in_memory(self, node: Node) -> None:
-        """Record the writes in a node's memory, and check those that have disappeared."""
+        """Record the writes in a node's memory, and check those that are gone or discarded."""
         for tag in TRACKED_TAGS:
             found = stored_writes.write_tokens_in_values(stored_writes.slot_contents(node, tag))
             held = set(found)
             if len(held) < len(found):
                 duplicate = Counter(found).most_common(1)[0][0].decode()
                 self._reporter.fail_job("duplicate write", f"{node} has applied {duplicate} twice")
+            self.writes_seen_since_load[node, tag] |= held
+            if TRACKED_SLOTS[tag] in node.server_state_machine.keyspace.discarded_slots:
+                held = set()
             if self._settings.kind is not ClusterKind.DURABLE and (
                 dropped := self._writes_at_last_inspection[node, tag] - held
             ):
                 self._check_last_copy_not_erased(node, tag, dropped)
             self._writes_at_last_inspection[node, tag] = held
-            self.writes_seen_since_load[node, tag] |= held
 
     def _check_last_copy_not_erased(self, node: Node, tag: str, dropped: set[bytes]) -> None:
         """Check that a node hasn't erased the last copy of writes that its shard has lost."""
