@@ -142,6 +142,7 @@ cdef class GateBase:
 cdef class DataPlaneBase:
     cdef public object before_sending_replies, open_write_through, poll, stream_reader
     cdef public list clients_with_output
+    cdef public dict heartbeat_readers
     cdef public int epoll_fd, stream_descriptor
     cdef public bint is_waiting_for_trio, must_return_to_scheduler
     cdef public CommandStats command_totals

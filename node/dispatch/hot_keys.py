@@ -5,7 +5,7 @@ and only the key of the first request is counted. That's enough to find any key 
 significant share of the requests, and has no measurable cost.
 """
 
-from collections.abc import Callable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from ...slots.keyspec import BeginAtIndex
@@ -21,27 +21,23 @@ class HotKeys:
         self._counts: dict[bytes, float] = {}
         self._sampled_request_count = 0.0
 
-    def sample(self, raw_input: bytes, find: Callable[[bytes], Command | None]) -> None:
-        """Count the first key in a client's raw input. `find` looks up a command by name."""
-        lines = raw_input.split(b"\r\n", 5)
-        if len(lines) < 6 or not lines[0].startswith(b"*"):
-            return
-        command = find(lines[2])
-        if command is None or not command.spec.key_specs:
-            return
-        begin = command.spec.key_specs[0].begin_search
-        # Ignore WATCH, which doesn't access the key. The live page uses it to probe nodes.
-        if (
-            not isinstance(begin, BeginAtIndex)
-            or begin.position != 1
-            or lines[2].upper() == b"WATCH"
-        ):
-            return
-        key = lines[4]
-        self._counts[key] = self._counts.get(key, 0) + 1
-        self._sampled_request_count += 1
-        if len(self._counts) >= _MAX_TRACKED_KEYS:
-            self._decay_counts()
+    def add_samples(self, samples: Iterable[bytes], commands: Mapping[bytes, Command]) -> None:
+        """Count the first key in each raw input. `commands` is keyed by uppercase name."""
+        for raw_input in samples:
+            lines = raw_input.split(b"\r\n", 5)
+            if len(lines) < 6 or not lines[0].startswith(b"*"):
+                continue
+            name, key = lines[2].upper(), lines[4]
+            command = commands.get(name)
+            # Ignore WATCH, which doesn't access the key. The live page uses it to probe nodes.
+            if command is None or not command.spec.key_specs or name == b"WATCH":
+                continue
+            begin = command.spec.key_specs[0].begin_search
+            if isinstance(begin, BeginAtIndex) and begin.position == 1:
+                self._counts[key] = self._counts.get(key, 0) + 1
+                self._sampled_request_count += 1
+                if len(self._counts) >= _MAX_TRACKED_KEYS:
+                    self._decay_counts()
 
     def _decay_counts(self) -> None:
         """Halve all counts, so that keys that are no longer requested are dropped."""

@@ -42,5 +42,4 @@ def test_primary_stays_within_its_budget_of_calls(tmp_path: Path) -> None:
         # On a busy machine, a late heartbeat ends a quiet period, so one good attempt is enough.
         assert any(calls_of_first_primary(nodes, 0) <= 800 for _ in range(10))
         # The replicas serve a fifth of the reads, which leaves the primary 700 requests per second.
-        # The goal is 1,500 calls. This limit only guards the measured figure of about 1,900.
-        assert any(calls_of_first_primary(nodes, 860) <= 2000 for _ in range(10))
+        assert any(calls_of_first_primary(nodes, 860) <= 1500 for _ in range(10))

@@ -755,10 +755,12 @@ cdef class Loop(Requests):
                 if client is not None:
                     is_handled = (len(self.clients_with_replies) < REPLY_BATCH_MAX
                                   and self._read_one(client))
+                elif plane is None:
+                    is_handled = False
+                elif self.events[index].data.fd == plane.stream_descriptor:
+                    is_handled = read_stream(self, plane)
                 else:
-                    is_handled = (plane is not None
-                                  and self.events[index].data.fd == plane.stream_descriptor
-                                  and read_stream(self, plane))
+                    is_handled = self._read_heartbeat(plane, self.events[index].data.fd)
                 if not is_handled:
                     self.unhandled_events.append(
                         (self.events[index].data.fd, self.events[index].events))
@@ -768,6 +770,18 @@ cdef class Loop(Requests):
         finally:
             self.is_running = False
         return 0
+
+    cdef bint _read_heartbeat(self, DataPlaneBase plane, int descriptor) except -1:
+        """Call the reader of a quiet bus link. Return False if Python has to handle the event."""
+        reader = plane.heartbeat_readers.get(descriptor)
+        if reader is None or self.changes.size or self.has_touched_keys:
+            return False
+        if self.write_through is not None and self.write_through.stream_chunks:
+            # A reply reports this node's offset, by which a successor may be chosen.
+            self.write_through.update_offsets(self.write_through)
+        if not reader():
+            plane.must_return_to_scheduler = True
+        return True
 
     cdef int _send_early(self, DataPlaneBase plane) except -1:
         """Send the replies between two clients, unless anything must be written before them.

@@ -7,6 +7,8 @@ __all__ = ["TlsCodec"]
 
 #: A read of this size returns a whole record, so that no plaintext stays behind in OpenSSL.
 _TLS_RECORD_PLAINTEXT_MAX_BYTES: Final = 16384
+#: A record's header ends with the length of the rest.
+_TLS_HEADER_BYTES: Final = 5
 #: The limit on the alerts and other protocol messages that a peer provokes, but doesn't read.
 _TLS_PROTOCOL_OUTPUT_MAX_BYTES: Final = 65536
 
@@ -49,19 +51,29 @@ class TlsCodec:
         Invalid input sets `is_at_eof`, and nothing that arrived together with it is returned.
         """
         chunks: list[bytes] = []
+        plaintext: bytes
         read_bytes: int = _TLS_RECORD_PLAINTEXT_MAX_BYTES
         has_input: bool = len(ciphertext) > 0 or self._incoming.pending > 0
         if self.is_at_eof or not has_input:
             return b""
+        is_one_record: bool = False
         if self._is_between_records:
+            # PERFORMANCE: a request usually arrives as one record, which leaves no input behind
+            # and provokes no output.
+            is_one_record = len(ciphertext) > _TLS_HEADER_BYTES and (
+                len(ciphertext) == _TLS_HEADER_BYTES + (ciphertext[3] << 8) + ciphertext[4]
+            )
             # Each read allocates this much. Plaintext is never longer than its ciphertext, because
             # `ssl` disables compression.
             read_bytes = min(read_bytes, len(ciphertext))
         self._write_ciphertext(ciphertext)
         try:
             while has_input and not self.is_at_eof:
-                chunks.append(self._read_plaintext(read_bytes))
-                self.is_at_eof, has_input = not chunks[-1], bool(self._incoming.pending)
+                plaintext = self._read_plaintext(read_bytes)
+                if is_one_record and plaintext:
+                    return plaintext
+                chunks.append(plaintext)
+                self.is_at_eof, has_input = not plaintext, bool(self._incoming.pending)
             self._is_between_records = True
         except OSError as failure:
             self._is_between_records = False

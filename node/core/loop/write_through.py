@@ -3,7 +3,8 @@
 Normally, each pass with a write calls about 30 Python functions, which decide what to do with it
 and update their counters. None of those decisions can change while only the core runs. So the
 runtime decides once, and gives the loop a `WriteThrough`. The loop closes it before it runs any
-other part of the node, and the counters are then updated for all passes together.
+other part of the node, and the counters are then updated for all passes together. The only
+exception is a repeated heartbeat, which changes nothing and only needs the replication offsets.
 
 On a primary, it takes the writes of clients. On a replica, it takes the primary's stream.
 
@@ -25,14 +26,17 @@ class WriteThrough:
 
     #: The monotonic time at which the loop must close this, for example to start an fsync.
     deadline_ns: int
-    #: How much more it may take. The backlog only gets the stream when this is closed.
+    #: How much more it may take. This limits how far the backlog lags behind.
     free_bytes: int
     #: Called if anything was added.
     on_close: Callable[["WriteThrough"], None]
+    #: Moves `stream_chunks` to the node's backlog, and advances the node's offsets.
+    update_offsets: Callable[["WriteThrough"], None]
     #: The `Clock.unfrozen_now_ms` of the last addition, or None if there was none.
     last_added_ms: Any
 
-    #: The stream so far, or None if the node has no stream, and the replication offset after it.
+    #: The stream that isn't in the backlog yet, or None if the node has no stream, and the
+    #: replication offset after it.
     stream_chunks: list[bytes] | None
     offset: int
     replicas: list[Any]

@@ -100,7 +100,8 @@ class DataPlane(DataPlaneBase):
         #: message is queued for them or they were unblocked.
         self.clients_with_output = machine.clients.sessions_to_process
         #: Callbacks for sockets that are not clients: listeners, the link to a primary.
-        self._reader_callbacks: dict[int, Callable[[], None]] = {}
+        self._reader_callbacks: dict[int, Callable[[], object]] = {}
+        self.heartbeat_readers = {}
         #: Listeners that are ignored until the next tick because we ran out of file descriptors.
         self._paused_listeners: set[int] = set()
         self._listener_ticker = machine.timers.add_ticker(
@@ -198,15 +199,21 @@ class DataPlane(DataPlaneBase):
         """Stop accepting clients from this socket; the caller closes it."""
         self.remove_reader(listener.fileno())
 
-    def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
+    def add_reader(self, descriptor: int, on_readable: Callable[[], object]) -> None:
         """Call `on_readable` in every pass in which the given non-client socket is readable."""
         self._reader_callbacks[descriptor] = on_readable
         self.poller.watch(descriptor, writable=False)
+
+    def add_heartbeat_reader(self, descriptor: int, on_readable: Callable[[], bool]) -> None:
+        """Like `add_reader`, but the core may call it directly. See `heartbeat_readers`."""
+        self.add_reader(descriptor, on_readable)
+        self.heartbeat_readers[descriptor] = on_readable
 
     def remove_reader(self, descriptor: int) -> None:
         """Stop watching a socket that is about to be closed. This method is idempotent."""
         if self._reader_callbacks.pop(descriptor, None) is None:
             return
+        self.heartbeat_readers.pop(descriptor, None)
         if descriptor in self._paused_listeners:
             self._paused_listeners.remove(descriptor)
         else:
@@ -505,9 +512,9 @@ class DataPlane(DataPlaneBase):
     def _collect_core_stats(self) -> None:
         """Collect the statistics that the core has accumulated, and detect a burst of requests."""
         loop, stats = self._request_loop, self._stats
-        for start in loop.hot_key_samples:
-            stats.hot_keys.sample(start, self.machine.gate.find_command)
-        loop.hot_key_samples.clear()
+        if loop.hot_key_samples:
+            stats.hot_keys.add_samples(loop.hot_key_samples, self.machine.gate.commands_by_name)
+            loop.hot_key_samples.clear()
         stats.reads += loop.read_count
         stats.writes += loop.write_count
         stats.input_bytes += loop.input_bytes
@@ -792,6 +799,7 @@ class DataPlane(DataPlaneBase):
         for connection in list(self.connections.values()):
             self.close_connection(connection)
         self._reader_callbacks.clear()
+        self.heartbeat_readers.clear()
         self.poller.close()
 
     # --- held replies ----------------------------------------------------------------------------

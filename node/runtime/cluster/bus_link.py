@@ -70,7 +70,7 @@ class BusLink:
 
         The result is empty if the task has to find out what happened, such as the end of the link.
         """
-        descriptor, timer = self._descriptor, cluster.timer
+        descriptor, timer, timers = self._descriptor, cluster.timer, plane.machine.timers
         if (first_reply := timer.receive_repeated_heartbeat(self.link_id, first_data)) is None:
             return first_data
         if first_reply:
@@ -78,10 +78,11 @@ class BusLink:
         is_done = trio.Event()
         result: bytes | Exception = b""
 
-        def on_readable() -> None:
+        def on_readable() -> bool:
             nonlocal result
             if plane.is_in_long_command:
-                return
+                return False
+            next_due_ms = timers.next_due_ms
             try:
                 data = sockets.read(descriptor, _REPEAT_READ_BYTES)
                 if self.tls_codec is not None:
@@ -91,18 +92,19 @@ class BusLink:
                 if (reply := timer.receive_repeated_heartbeat(self.link_id, data)) is not None:
                     if reply:
                         send(self.link_id, reply)
-                    return
+                    return timers.next_due_ms == next_due_ms and not self.outgoing_bytes
                 result = data
             except BlockingIOError:
-                return
+                return True
             except OSError:
                 self.cancel_scope.cancel()
             except Exception as failure:
                 result = failure  # As in the task, this closes the link instead of the node.
             plane.remove_reader(descriptor)
             is_done.set()
+            return False
 
-        plane.add_reader(descriptor, on_readable)
+        plane.add_heartbeat_reader(descriptor, on_readable)
         try:
             await is_done.wait()
         finally:

@@ -552,7 +552,9 @@ class AofFiles:
             or not self.buffer.prepare_write_through(through, database)
         ):
             return False
-        through.descriptor, through.write_file = self.incremental_file_descriptor, self.disk.write
+        through.descriptor = self.incremental_file_descriptor
+        # PERFORMANCE: unless a test has replaced the disk, a write needs no Python.
+        through.write_file = files.write if type(self.disk) is Disk else self.disk.write
         through.file_bytes, through.checksum = self._checksum.size_bytes, self._checksum.value
         through.checksum_line_format, through.update_checksum = CHECKSUM_LINE_FORMAT, zlib.crc32
         through.checksum_every_bytes = _CHECKSUM_EVERY_BYTES

@@ -47,6 +47,7 @@ class WriteThroughOpener:
         consumers: list[Callable[[int, bytes], None]] = []
         if replication.backlog is not None:
             through.offset, through.stream_chunks = replication.offset, []
+            through.update_offsets = self._update_offsets
             for replica in replication.replicas:
                 through.replicas.append(replica.session)
             if replication.primary is None:
@@ -57,10 +58,15 @@ class WriteThroughOpener:
             consumers.append(aof_files.buffer.on_encoded_commands)
         return through if self._effects.propagates_only_to(*consumers) else None
 
+    def _update_offsets(self, through: WriteThrough) -> None:
+        replication, chunks = self._replication, through.stream_chunks
+        assert chunks
+        replication.on_written_through(b"".join(chunks), through.last_added_ms)
+        chunks.clear()
+        assert replication.offset == through.offset, "the stream changed during a write-through"
+
     def _on_close(self, through: WriteThrough) -> None:
         if through.stream_chunks:
-            replication = self._replication
-            replication.on_written_through(b"".join(through.stream_chunks), through.last_added_ms)
-            assert replication.offset == through.offset, "the stream changed during a write-through"
+            self._update_offsets(through)
         if through.descriptor >= 0:
             self._aof_files.on_written_through(through)

@@ -10,7 +10,7 @@ from clustrio.node.dispatch.hot_keys import HotKeys
 from ...support.memory_node import MemoryNode
 from ...support.raw import encode_command
 
-FIND_COMMAND = MemoryNode().machine.gate.find_command
+COMMANDS = MemoryNode().machine.gate.commands_by_name
 
 
 def sampled_request_prefix(*args: str) -> bytes:
@@ -21,7 +21,7 @@ def test_hot_key_is_detected_among_many_cold_keys() -> None:
     hot_keys, random = HotKeys(), Random(1)
     for _ in range(20_000):
         name = "hot" if random.random() < 0.1 else f"user:{random.randrange(1_000_000)}"
-        hot_keys.sample(sampled_request_prefix("get", name), FIND_COMMAND)
+        hot_keys.add_samples([sampled_request_prefix("get", name)], COMMANDS)
     (key, share), *_ = hot_keys.top(3)
     assert key == b"hot"
     assert 0.05 < share < 0.5
@@ -30,9 +30,9 @@ def test_hot_key_is_detected_among_many_cold_keys() -> None:
 def test_hot_key_is_dropped_once_no_longer_requested() -> None:
     hot_keys = HotKeys()
     for _ in range(100):
-        hot_keys.sample(sampled_request_prefix("get", "old"), FIND_COMMAND)
+        hot_keys.add_samples([sampled_request_prefix("get", "old")], COMMANDS)
     for number in range(10_000):
-        hot_keys.sample(sampled_request_prefix("get", f"other:{number}"), FIND_COMMAND)
+        hot_keys.add_samples([sampled_request_prefix("get", f"other:{number}")], COMMANDS)
     assert hot_keys.top(10) == []
 
 
@@ -52,5 +52,5 @@ def test_hot_key_is_dropped_once_no_longer_requested() -> None:
 def test_hot_keys_ignore_requests_without_simple_first_key(request_bytes: bytes) -> None:
     hot_keys = HotKeys()
     for _ in range(3):
-        hot_keys.sample(request_bytes, FIND_COMMAND)
+        hot_keys.add_samples([request_bytes], COMMANDS)
     assert hot_keys.top(1) == []

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 from typing import Protocol
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -215,6 +216,32 @@ def test_each_read_of_primary_stream_has_same_results_as_normal_path(
     assert direct.state() == normal.state()
     assert direct.direct_passes > 50
     assert not normal.direct_passes
+
+
+@pytest.mark.parametrize("role", ["replica", "follower"])
+def test_heartbeat_gets_current_offsets_and_leaves_write_through_open(
+    start: Starter, role: str
+) -> None:
+    def run(node: ScriptedNode) -> list[object]:
+        """Deliver a heartbeat after each write, and return what its reader has seen."""
+        replication, seen = node.machine.replication, []
+        send_requests, (link, peer) = node.send, sockets.open_pair()
+
+        def read_heartbeat() -> bool:
+            seen.append((link.recv(1), replication.offset, replication.history_record()))
+            return True
+
+        node.send = lambda data: peer.sendall(data) if data == b"!" else send_requests(data)
+        node.plane.add_heartbeat_reader(link.fileno(), read_heartbeat)
+        with link, peer:
+            node.run(each for write in _WRITES for each in (write, b"!"))
+        assert len(set(seen)) == len(_WRITES)
+        return [seen, node.state()]
+
+    normal, direct = start(False, f"cluster aof {role}"), start(True, f"cluster aof {role}")
+    direct.plane.open_write_through = opener = Mock(wraps=direct.plane.open_write_through)
+    assert run(direct) == run(normal)
+    assert opener.call_count == 1
 
 
 def test_replica_records_time_of_last_read_in_core(start: Starter, now_s: list[int]) -> None:
