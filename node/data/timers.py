@@ -55,8 +55,11 @@ class Timer:
 
     def update(self) -> None:
         """Recompute the deadline. A timer that is already due stays due."""
-        timers = self._timers
-        if self.due_ms > timers.clock.monotonic_ms:
+        timers, clock = self._timers, self._timers.clock
+        if abs(clock.now_ms - clock.monotonic_ms - timers.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
+            # No single offset describes all deadlines now, even if the clock jumps back.
+            timers.wall_offset_ms = NEVER_MS
+        if self.due_ms > clock.monotonic_ms:
             was_next, self.due_ms = self.due_ms == timers.next_due_ms, self.compute_due_ms()
             if self.due_ms < timers.next_due_ms:
                 timers.next_due_ms = self.due_ms
@@ -92,7 +95,8 @@ class Timers:
         self._are_checks_requested = True
         #: Ticks are counted from here, so that the nodes on a host don't all wake up together.
         self._origin_ms = self._all_updated_at_ms = clock.monotonic_ms
-        self._wall_offset_ms = clock.now_ms - clock.monotonic_ms
+        #: The Unix time minus the monotonic time, with which all deadlines were computed.
+        self.wall_offset_ms = clock.now_ms - clock.monotonic_ms
         self._check_timer = self.add("checks", self._run_checks, self._checks_due_ms)
         self._check_timer.update()
 
@@ -166,14 +170,14 @@ class Timers:
     def update_all(self) -> None:
         """Recompute all deadlines, for example after a change of the configuration."""
         self._all_updated_at_ms = self.clock.monotonic_ms
-        self._wall_offset_ms = self.clock.now_ms - self.clock.monotonic_ms
+        self.wall_offset_ms = self.clock.now_ms - self.clock.monotonic_ms
         for timer in self.all:
             timer.update()
 
     def update_if_clock_has_jumped(self) -> None:
         """Recompute all deadlines if the Unix time has been changed."""
         offset_ms = self.clock.now_ms - self.clock.monotonic_ms
-        if abs(offset_ms - self._wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
+        if abs(offset_ms - self.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
             self.update_all()
 
     def run_due(self, *, includes_early: bool = False) -> None:

@@ -96,6 +96,15 @@ def test_deadlines_follow_a_jump_of_the_system_clock(idle_node: MemoryNode) -> N
     assert idle_node.call("DBSIZE") == 0
 
 
+def test_deadline_is_kept_if_the_clock_jumps_back_and_forth(idle_node: MemoryNode) -> None:
+    idle_node.clock.now_ms -= 60_000
+    idle_node.call("SET", "key", "v", "EX", 30)
+    idle_node.machine.update_expiry_timers()
+    idle_node.clock.now_ms += 60_000
+    run_for(idle_node, 100)
+    assert idle_node.call("DBSIZE") == 0
+
+
 def test_check_detects_a_missing_update(idle_node: MemoryNode) -> None:
     timer = idle_node.machine.timers.add_ticker("forgotten", bool, lambda: True)
     assert timer.due_ms == NEVER_MS
