@@ -139,6 +139,27 @@ def test_bumpepoch_ends_the_wait_if_too_few_voters_are_left_to_cancel(
     assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
 
 
+@pytest.mark.parametrize("replicas", [(1, 0, 0), (2,)], ids=["three-shards", "one-shard"])
+def test_election_is_canceled_even_if_the_winner_is_forgotten(
+    simulate: SimulatedClusterFactory, replicas: tuple[int, ...]
+) -> None:
+    cluster = simulate.classic(
+        *replicas,
+        cluster_node_timeout=4000,
+        repl_diskless_sync_delay=0,
+        cluster_replicas_vote="yes",
+    )
+    primary, *others, winner = cluster.nodes
+    for node in others:
+        assert node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    elect_unnoticed(cluster, primary, winner, [primary, *others])
+    assert cluster.run_until(lambda: primary.gossip_state.ownership.reported_votes, 4)
+    for node in primary, *others:
+        assert node.call("CLUSTER", "FORGET", winner.node_id) == b"OK"
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+    assert primary.gossip_state.myself.config_epoch > winner.gossip_state.myself.config_epoch
+
+
 def test_writes_after_a_canceled_election_outrank_those_of_its_winner(
     simulate: SimulatedClusterFactory,
 ) -> None:
