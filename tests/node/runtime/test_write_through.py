@@ -8,7 +8,6 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 from typing import Protocol
-from unittest.mock import Mock
 
 import pytest
 import trio
@@ -224,11 +223,12 @@ def test_heartbeat_gets_current_offsets_and_leaves_write_through_open(
 ) -> None:
     def run(node: ScriptedNode) -> list[object]:
         """Deliver a heartbeat after each write, and return what its reader has seen."""
-        replication, seen = node.machine.replication, []
+        replication, seen, aof_sizes = node.machine.replication, [], set()
         send_requests, (link, peer) = node.send, sockets.open_pair()
 
         def read_heartbeat() -> bool:
             seen.append((link.recv(1), replication.offset, replication.history_record()))
+            aof_sizes.add(node.machine.persistence.aof_bytes)
             return True
 
         node.send = lambda data: peer.sendall(data) if data == b"!" else send_requests(data)
@@ -236,12 +236,12 @@ def test_heartbeat_gets_current_offsets_and_leaves_write_through_open(
         with link, peer:
             node.run(each for write in _WRITES for each in (write, b"!"))
         assert len(set(seen)) == len(_WRITES)
+        # Closing a write-through would have updated the size.
+        assert len(aof_sizes) == (1 if node is direct else len(_WRITES))
         return [seen, node.state()]
 
     normal, direct = start(False, f"cluster aof {role}"), start(True, f"cluster aof {role}")
-    direct.plane.open_write_through = opener = Mock(wraps=direct.plane.open_write_through)
     assert run(direct) == run(normal)
-    assert opener.call_count == 1
 
 
 def test_replica_records_time_of_last_read_in_core(start: Starter, now_s: list[int]) -> None:
