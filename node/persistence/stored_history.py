@@ -87,6 +87,11 @@ def parse_history_record(text: bytes) -> HistoryRecord | None:
         return None
 
 
+def history_in_snapshot(metadata: Mapping[bytes, bytes]) -> HistoryRecord | None:
+    """Return the record in a snapshot's header fields, or None if there is no valid one."""
+    return parse_history_record(metadata.get(HISTORY_AUX_FIELD, b""))
+
+
 def _is_written_offset_line(line: bytes) -> bool:
     return (
         line.startswith(_WRITTEN_OFFSET_LINE_PREFIX)
@@ -117,7 +122,7 @@ class HistoryReader:
 
     def on_snapshot(self, metadata: Mapping[bytes, bytes]) -> None:
         """Start over with the metadata of a snapshot."""
-        record = parse_history_record(metadata.get(HISTORY_AUX_FIELD, b""))
+        record = history_in_snapshot(metadata)
         self.record, self.has_stored_history = record or HistoryRecord(), record is not None
         self.command_bytes_after_record, self._has_standalone_position = 0, False
         self._tail_start = b""

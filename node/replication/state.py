@@ -27,7 +27,7 @@ from ..persistence.aof_positions import StreamPosition
 from ..persistence.snapshot_scheduler import SnapshotScheduler
 from ..persistence.spool import SpillFunction, no_spill
 from ..persistence.status import Persistence
-from ..persistence.stored_history import HistoryRecord
+from ..persistence.stored_history import HistoryRecord, history_in_snapshot
 from ..protocol_events import SyncStep
 from .backlog import Backlog
 from .cron import ReplicationCron
@@ -96,8 +96,8 @@ class Replication:
         self.primary: PrimaryAddress | None = None
         self.link_state = LinkState.NONE
         self._sync_state = ReplicaDataState.NOT_RESUMABLE
-        #: The shard and the history of the snapshot that a full sync is receiving.
-        self.incoming_snapshot: tuple[str, History] | None = None
+        #: The header fields that a full sync has read from its snapshot so far.
+        self.incoming_snapshot_metadata: dict[bytes, bytes] = {}
         self.last_primary_io_ms = 0
         #: Like `last_primary_io_ms`, but a snapshot counts from the start of its transfer.
         self.last_primary_update_ms = 0
@@ -338,9 +338,11 @@ class Replication:
 
     def incoming_snapshot_tip(self) -> BranchTip | None:
         """Return the tip that the data will have after the full sync, if it's from this shard."""
-        shard_id, history = self.incoming_snapshot or ("", ())
+        record = history_in_snapshot(self.incoming_snapshot_metadata)
         provider = self.shard_and_term_provider
-        return last_tip(history) if provider and shard_id == provider.shard_id() else None
+        if record is None or provider is None or record.shard_id != provider.shard_id():
+            return None
+        return last_tip(record.history_to_last_write)
 
     # --- the stream of a primary -----------------------------------------------------------------
 

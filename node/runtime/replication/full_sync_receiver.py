@@ -75,9 +75,6 @@ class FullSyncReceiver:
         chunks = _SnapshotChunks(transfer, self._wrap_with_byte_counter(receive))
         rdb_path = machine.config.dbfilename
         path = temporary_full_sync_path(rdb_path, process.current_pid())
-        if (provider := replication.shard_and_term_provider) and resync.primary_history:
-            history = history_up_to(resync.primary_history.lineage, resync.offset)
-            replication.incoming_snapshot = provider.shard_id(), history
         try:
             if is_direct:
                 # The append-only file starts with the snapshot, so it is also needed on disk.
@@ -103,7 +100,7 @@ class FullSyncReceiver:
             if file is not None and is_kept:
                 await self._install_as_rdb_file(file, path, rdb_path)
         finally:
-            self.is_snapshot_on_disk, replication.incoming_snapshot = False, None
+            self.is_snapshot_on_disk, replication.incoming_snapshot_metadata = False, {}
             self._disk.unlink_ignoring_errors(path)
         return chunks.trailing_input
 
@@ -355,6 +352,7 @@ class FullSyncReceiver:
         loading, context = self._machine.loading, self._machine.parts[NodeContext]
         self._log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
         sink, reader = self._make_reader(keyspace, functions.load_from_snapshot)
+        self._machine.replication.incoming_snapshot_metadata = sink.aux_fields
         try:
             if keyspace is self._machine.keyspace:
                 await self._free_old_data()

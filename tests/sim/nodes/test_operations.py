@@ -69,9 +69,10 @@ def test_voter_with_a_full_disk_refuses_its_vote_and_keeps_its_keys(
 def test_restarted_primary_does_not_wait_for_a_replica_that_loads_its_snapshot(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    cluster, primary, replica = start(simulate, appendonly="yes")
+    cluster, primary, replica = start(simulate, appendonly="yes", repl_ping_replica_period=1)
     for number in range(30):
         primary.call("SET", f"{{{KEY}}}{number}", "x")
+    cluster.run(1.5)  # After a ping, the snapshot's offset is greater than that of its last write.
     replica.kill()
     replica.rename_aof_directory()
     replica.start(key_load_delay=1_000_000)
