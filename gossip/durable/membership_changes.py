@@ -50,7 +50,7 @@ class SetWitness:
 
 @frozen
 class AddShardSlots:
-    """Add previously unassigned slots."""
+    """Add unassigned slots, or take back those of a handover whose target is permanently lost."""
 
     slots: int
 
@@ -110,7 +110,11 @@ def try_apply_change(turn: MemberTurn, change: ShardChange) -> str | None:
             node_id = change.node_id
             return _dismiss_witness(turn) if node_id is None else _appoint_witness(turn, node_id)
         case AddShardSlots():
-            return turn.append_config(slots=turn.config.slots | change.slots)
+            handover = turn.config.handover
+            return turn.append_config(
+                slots=turn.config.slots | change.slots,
+                handover=None if handover and handover.slots == change.slots else handover,
+            )
         case ReleaseDisputedSlots():
             if change.slots & ~turn.primary_state.disputed_slots:
                 return "no other shard has these slots"

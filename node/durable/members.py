@@ -397,6 +397,11 @@ class ShardMembers:
                 ReleaseDisputedSlots(slots), f"{slots.bit_count()} slots were removed"
             )
             return Done() if rejection_reason is None else Refused(rejection_reason)
+        if is_added and shard.is_primary and self._is_handover_to_forgotten_shard(slots):
+            rejection_reason = self._change_membership(
+                AddShardSlots(slots), f"{slots.bit_count()} offered slots were taken back"
+            )
+            return Done() if rejection_reason is None else Refused(rejection_reason)
         # Tools reassign a lost primary's slots with DELSLOTS and ADDSLOTS. That is unsafe if its
         # shard is durable, which the bus doesn't reveal, because the shard would keep the slots
         # when it returns. ADDSLOTS would fail anyway, but it gets this message too because tools
@@ -412,6 +417,20 @@ class ShardMembers:
         if is_added and shard.is_primary:
             self._pending_added_slots |= slots & ~state.assigned_slots
         return None
+
+    def _is_handover_to_forgotten_shard(self, slots: int) -> bool:
+        """Return whether exactly these slots were offered to a shard that has no nodes left.
+
+        Only an operator may take them back, because that shard may have acknowledged writes.
+        """
+        config, state = self._shard.latest_shard_record, self._cluster.core.view
+        handover = None if config is None else config.handover
+        if handover is None or handover.slots != slots:
+            return False
+        return not any(
+            node.shard_id == handover.target_shard_id or node.slot_mask & slots
+            for node in state.other_nodes()
+        )
 
     def leave_if_request_requires(self, request: Request) -> bool:
         """Leave the shard if an accepted request requires it. Return whether the node left."""

@@ -18,6 +18,14 @@ def start_slot_migration(source: Node, target: Node, last_slot: int) -> None:
     assert reply == b"OK"
 
 
+def lose_target_during_handover(source: Node, target: Node) -> None:
+    """Kill the target once the source has released the slots from 0 to 10."""
+    start_slot_migration(source, target, 10)
+    assert source.cluster.run(5, lambda: getattr(source.shard.latest_shard_record, "handover", 0))
+    target.kill()
+    source.cluster.run(2)
+
+
 def key_counts(cluster: Cluster) -> list[int]:
     return sorted(len(node.string_values()) for node in cluster.nodes)
 
@@ -63,6 +71,22 @@ def test_durable_slot_migration_loses_nothing_when_either_primary_dies(
     traffic.assert_no_anomalies()
     # No node keeps a partial copy, or keys that its shard has given away.
     assert cluster.run_until(lambda: sum(key_counts(cluster)) == 3 * 8, 10)
+
+
+def test_addslots_returns_offered_slots_to_the_source_once_the_target_is_forgotten(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 3, 0, cluster_require_full_coverage="no")
+    keys = cluster.write_keys(3, FIRST_SHARD_KEY)
+    source, target = cluster.owner_of_key(FIRST_SHARD_KEY), cluster.owner_of_key(SECOND_SHARD_KEY)
+    lose_target_during_handover(source, target)
+    assert isinstance(source.call("CLUSTER", "ADDSLOTSRANGE", 0, 10), Exception)
+    assert source.call("CLUSTER", "FORGET", target.node_id) == b"OK"
+    cluster.run(2)
+    assert isinstance(source.call("GET", keys[0]), Exception), "the target may have newer writes"
+    assert source.call("CLUSTER", "ADDSLOTSRANGE", 0, 10) == b"OK"
+    assert cluster.run_until(lambda: source.call("SET", FIRST_SHARD_KEY, 1) == b"OK", 2)
+    assert cluster.missing_keys(keys) == []
 
 
 @pytest.mark.ci_cases("0")

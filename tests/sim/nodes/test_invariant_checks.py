@@ -11,6 +11,7 @@ from clustrio.gossip.model.reasons import NoElectionReason
 from clustrio.node.protocol_events import HandoverAbandoned, ReplicaSkipped
 from clustrio.node.runtime.cluster import bus
 from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
+from clustrio.tools.laboratory.sim.nodes.checks.availability import _is_moving
 from clustrio.tools.laboratory.sim.nodes.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.laboratory.sim.nodes.checks.ledger import LossCause
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
@@ -30,6 +31,7 @@ from clustrio.tools.laboratory.sim.verdict import NotConverged, Violation
 from .conftest import SimulatedClusterFactory
 from .durable import durable
 from .test_corrupt_files import edit_aof, start_pair, stop
+from .test_durable_moves import lose_target_during_handover
 from .test_failover_after_migration import migrate
 
 
@@ -403,6 +405,16 @@ def test_shard_with_a_majority_and_a_copy_may_only_stay_down_for_a_documented_re
     monkeypatch.setattr(election, "_no_election_reason", lambda *_: NoElectionReason.BEHIND)
     with pytest.raises(NotConverged, match=r"haven't served \{b\} for 4\.5 s"):
         availability.require_service()
+
+
+def test_slots_that_a_durable_shard_has_offered_may_wait_for_a_missing_target(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 2, 0, cluster_require_full_coverage="no")
+    source, target = cluster.owner_of_key("{b}"), cluster.owner_of_key("{a}")
+    assert not _is_moving(source, 10)
+    lose_target_during_handover(source, target)
+    assert [_is_moving(source, slot) for slot in (10, 11)] == [True, False]
 
 
 @pytest.mark.parametrize("is_sent", [True, False])

@@ -246,6 +246,8 @@ def _tip_of(node: Node) -> BranchTip:
 def _is_moving(node: Node, slot: int) -> bool:
     state = node.gossip_state
     handed_over = state.slot_record.released_slots | state.slot_record.gained_slots
+    if (record := node.shard.latest_shard_record) is not None and record.handover is not None:
+        handed_over |= record.handover.slots
     return (
         bool(handed_over >> slot & 1) or slot in state.migrating_to or slot in state.importing_from
     )
