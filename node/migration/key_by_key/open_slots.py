@@ -74,6 +74,7 @@ class OpenSlotWaits:
         cluster.moving_slots.slot_record_listeners.append(self._hold_unsettled_slots)
         cluster.moving_slots.slot_record_listeners.append(self._detect_replaced_sources)
         cluster.migration_steps.add(self._advance)
+        cluster.migration_steps.has_unreported_wait = self._has_unreported_wait
 
     # --- the source -------------------------------------------------------------------------------
 
@@ -209,7 +210,12 @@ class OpenSlotWaits:
 
     # --- waiting ----------------------------------------------------------------------------------
 
+    def _has_unreported_wait(self) -> bool:
+        return bool(self._blocked) or self._snapshot_due_ms is not None
+
     def _reply_when_ready(self, session: Session, attempt: Callable[[], bytes | None]) -> bytes:
+        # The owner of a slot can receive keys without any mark, so it may be quiet.
+        self._cluster.migration_steps.on_wait()
         if (reply := attempt()) is not None:
             return reply
         self._blocked[session] = attempt

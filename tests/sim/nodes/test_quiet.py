@@ -10,6 +10,7 @@ import pytest
 
 import clustrio.gossip
 import clustrio.node
+from clustrio.slots.hashing import key_slot
 from clustrio.tools.laboratory.sim.nodes import cluster as sim_cluster
 from clustrio.tools.laboratory.sim.nodes.checks import quiet
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster
@@ -120,3 +121,21 @@ def test_quiet_primary_stops_renewing_its_own_lease_once_it_has_a_replica(
     assert cluster.run_until(primary.cluster_part.connected_replica_ids, seconds=4)
     cluster.run(0.91)
     assert primary.gossip_state.availability.phase.name == "FENCED"
+
+
+@pytest.mark.parametrize("replica_count", [0, 1])
+def test_quiet_owner_settles_and_saves_the_keys_that_migrate_returns_to_it(
+    simulate: SimulatedClusterFactory, replica_count: int
+) -> None:
+    """`redis-cli --cluster fix` does this, and doesn't open the slot on its owner."""
+    cluster = quiet_cluster(simulate, replica_count, 0, 0, appendonly="no", save="3600 1")
+    owner, other, *_ = cluster.nodes
+    assert other.call("CLUSTER", "SETSLOT", key_slot(b"b"), "IMPORTING", owner.node_id) == b"OK"
+    for _ in range(2):
+        other.call("ASKING")
+        assert other.call("SET", "b", "stray") == b"OK"
+        cluster.run(2)
+        assert owner.gossip_state.heartbeats.is_quiet
+        assert other.call("MIGRATE", owner.ip, 6379, "b", 0, 200, "REPLACE") == b"OK"
+        cluster.run(1.5)
+        assert b"rdb_changes_since_last_save:0\r" in owner.call("INFO", "persistence")
