@@ -78,8 +78,8 @@ def test_admin_output_escapes_terminal_control_sequences(
 def test_info_hotkeys_shows_only_keys_allowed_by_acl() -> None:
     node = MemoryNode()
     for key in (b"session:1", b"public:1") * 3:
-        node.session.context.request_stats.hot_keys.sample(
-            encode_command([b"GET", key]), node.machine.gate.find_command
+        node.session.context.request_stats.hot_keys.add_samples(
+            [encode_command([b"GET", key])], node.machine.gate.commands_by_name
         )
     assert b"session:1" in node.call("INFO", "hotkeys")
     node.call("ACL", "SETUSER", "monitor", "on", "nopass", "+info", "~public:*")
