@@ -14,6 +14,8 @@ from clustrio.tools.laboratory.sim.nodes.checks.all import InvariantChecks
 from clustrio.tools.laboratory.sim.nodes.checks.availability import _is_moving
 from clustrio.tools.laboratory.sim.nodes.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.laboratory.sim.nodes.checks.ledger import LossCause
+from clustrio.tools.laboratory.sim.nodes.checks.migrations import MigrationChecks
+from clustrio.tools.laboratory.sim.nodes.checks.open_slots import OpenSlot
 from clustrio.tools.laboratory.sim.nodes.checks.owners import SlotOwnerChecks
 from clustrio.tools.laboratory.sim.nodes.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.laboratory.sim.nodes.checks.report import ViolationReporter
@@ -191,6 +193,27 @@ def test_deleting_a_slot_only_erases_a_last_copy_if_the_write_was_already_lost(
     cluster.run(0)
     with pytest.raises(Violation, match="erased the last copy of <00002>"):
         source.call("CLUSTER", "FLUSHSLOT", TRACKED_SLOTS["{c}"])
+
+
+def test_moved_write_follows_the_keys_of_each_new_source_of_an_open_slot(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0)
+    source, target, outdated = cluster.nodes
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    checks = InvariantChecks(cluster, settings)
+    assert source.call("SET", "{b}", "<00001>") == b"OK"
+    checks.ledger.add(b"<00001>", "{b}", source, None)
+    assert cluster.run_until(lambda: "{b}" in outdated.string_values(), 10)
+    migrations = MigrationChecks(cluster, settings, checks.ledger, checks.violation_reporter)
+    opened = OpenSlot("{b}", source, target, checks.ledger, migrations)
+    source.server_state_machine.keyspace.database(0).remove_many([b"{b}"])
+    target.server_state_machine.keyspace.database(0).set(b"{b}", b"<00001>")
+    assert opened.follow_keys(source, target) == {b"<00001>"}
+    opened.on_new_source(outdated, target)
+    assert not opened.writes_on_target
+    opened.on_new_source(source, target)
+    assert opened.writes_on_target == {b"<00001>"}
 
 
 def test_calm_episodes_wait_until_the_witness_would_vote_for_the_replica_again(

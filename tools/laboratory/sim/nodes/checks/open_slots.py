@@ -27,6 +27,8 @@ class OpenSlot:
         self._migration = self._batch = checks.new_migration(source, target)
         self.writes_on_target: set[bytes] = set()
         self._acknowledged_by_target: set[bytes] = set()
+        #: The writes that have ever left the source, even if an outdated successor has them again.
+        self._moved_writes: set[bytes] = set()
         self._sent_keys: set[str] = set()
         #: The keys of the running MIGRATE that weren't on both sides before it.
         self._keys_in_transit: set[str] = set()
@@ -77,6 +79,7 @@ class OpenSlot:
         gone = self.share_of(self.source_anchor) - stored_writes.tokens_in_memory(source, self._tag)
         if gone:
             self.writes_on_target |= gone
+            self._moved_writes |= gone
             self._checks.record_move(self._batch, target, self._tag, gone)
         return gone
 
@@ -91,6 +94,12 @@ class OpenSlot:
         self._is_overridden |= self.is_closing and (bool(keys) or self._source_lacks_record)
         self._ledger.keys_on_both_sides |= self._sent_keys
         self._keys_in_transit = set()
+        if target.is_loaded:
+            # The node that moved a key may replace an outdated successor, which had taken it back.
+            self.writes_on_target |= self._moved_writes & (
+                stored_writes.tokens_in_memory(target, self._tag)
+                - stored_writes.tokens_in_memory(source, self._tag)
+            )
         if not target.owns_key(self._tag):
             # The target's own writes stay required: no ASK is sent before a deletion is settled.
             self.writes_on_target -= self._writes_to(keys) - self._acknowledged_by_target
