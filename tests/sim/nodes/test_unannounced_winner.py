@@ -3,6 +3,7 @@
 import pytest
 
 from clustrio.gossip.model import events
+from clustrio.tools.laboratory.sim.nodes.clients import PORT
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
@@ -200,3 +201,29 @@ def test_later_writes_survive_if_nodes_restart_after_the_election(
     cluster.run(8)
     if cluster.call("GET", KEY) != b"new":
         pytest.fail("the winner rolled back an acknowledged write")
+
+
+@pytest.mark.xfail(
+    reason="the lease assumes that all nodes have the same voters",
+    raises=pytest.fail.Exception,
+    strict=True,
+)
+@pytest.mark.usefixtures("short_ban")
+def test_lease_ends_if_a_forgotten_replica_becomes_a_voter_behind_a_partition(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """With one known replica, the primary is the only voter. The other nodes count three."""
+    cluster = simulate.classic(
+        2, cluster_node_timeout=1000, repl_diskless_sync_delay=0, cluster_replicas_vote="yes"
+    )
+    primary, replica, forgotten = cluster.nodes
+    assert primary.call("SET", KEY, "old") == b"OK"
+    for node in primary, replica:
+        assert node.call("CLUSTER", "FORGET", forgotten.node_id) == b"OK"
+    cluster.run(11)
+    cluster.isolate(primary)
+    assert replica.call("CLUSTER", "MEET", forgotten.ip, PORT) == b"OK"
+    assert cluster.run_until(lambda: forgotten.is_primary or replica.is_primary, 15)
+    cluster.run(1)
+    if primary.call("SET", KEY, "lost") == b"OK":
+        pytest.fail("a replaced primary acknowledged a write after its lease")
