@@ -96,8 +96,7 @@ class Replication:
         self.primary: PrimaryAddress | None = None
         self.link_state = LinkState.NONE
         self._sync_state = ReplicaDataState.NOT_RESUMABLE
-        #: The header fields that a full sync has read from its snapshot so far.
-        self.incoming_snapshot_metadata: dict[bytes, bytes] = {}
+        self._incoming_snapshot_metadata: dict[bytes, bytes] = {}
         self.last_primary_io_ms = 0
         #: Like `last_primary_io_ms`, but a snapshot counts from the start of its transfer.
         self.last_primary_update_ms = 0
@@ -336,9 +335,13 @@ class Replication:
         )
         return self.lineage.history if is_ours else None
 
+    def set_incoming_snapshot_metadata(self, metadata: dict[bytes, bytes]) -> None:
+        """Record the dictionary that a full sync fills with its snapshot's header fields."""
+        self._incoming_snapshot_metadata = metadata
+
     def incoming_snapshot_tip(self) -> BranchTip | None:
         """Return the tip that the data will have after the full sync, if it's from this shard."""
-        record = history_in_snapshot(self.incoming_snapshot_metadata)
+        record = history_in_snapshot(self._incoming_snapshot_metadata)
         provider = self.shard_and_term_provider
         if record is None or provider is None or record.shard_id != provider.shard_id():
             return None

@@ -100,7 +100,8 @@ class FullSyncReceiver:
             if file is not None and is_kept:
                 await self._install_as_rdb_file(file, path, rdb_path)
         finally:
-            self.is_snapshot_on_disk, replication.incoming_snapshot_metadata = False, {}
+            self.is_snapshot_on_disk = False
+            replication.set_incoming_snapshot_metadata({})
             self._disk.unlink_ignoring_errors(path)
         return chunks.trailing_input
 
@@ -352,7 +353,7 @@ class FullSyncReceiver:
         loading, context = self._machine.loading, self._machine.parts[NodeContext]
         self._log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
         sink, reader = self._make_reader(keyspace, functions.load_from_snapshot)
-        self._machine.replication.incoming_snapshot_metadata = sink.aux_fields
+        self._machine.replication.set_incoming_snapshot_metadata(sink.aux_fields)
         try:
             if keyspace is self._machine.keyspace:
                 await self._free_old_data()
