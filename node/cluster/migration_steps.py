@@ -29,15 +29,18 @@ class MigrationSteps:
         self.is_cluster_quiet: Callable[[], bool] = bool
         #: Ends a quiet period. Call this when a step starts to wait.
         self.on_wait: Callable[[], object] = do_nothing
-        #: Returns whether a step is waiting for something that it doesn't describe.
-        self.has_unreported_wait: Callable[[], bool] = bool
+        self._has_unreported_wait: Callable[[], bool] = bool
         replication.ack_listeners.append(self._on_ack)
         persistence.background_fsync_listeners.append(self.advance)
 
     @property
     def is_waiting(self) -> bool:
         """Whether a step is waiting for something."""
-        return bool(self._current_wait) or self.has_unreported_wait()
+        return bool(self._current_wait) or self._has_unreported_wait()
+
+    def set_unreported_wait_check(self, check: Callable[[], bool]) -> None:
+        """Set the function that returns whether a step has a wait that it doesn't describe."""
+        self._has_unreported_wait = check
 
     def add(self, step: Callable[[], str | None]) -> None:
         """Add a function that does what it can, and returns a description of its wait, if any."""

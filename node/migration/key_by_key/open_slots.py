@@ -74,7 +74,7 @@ class OpenSlotWaits:
         cluster.moving_slots.slot_record_listeners.append(self._hold_unsettled_slots)
         cluster.moving_slots.slot_record_listeners.append(self._detect_replaced_sources)
         cluster.migration_steps.add(self._advance)
-        cluster.migration_steps.has_unreported_wait = self._has_unreported_wait
+        cluster.migration_steps.set_unreported_wait_check(self._has_unreported_wait)
 
     # --- the source -------------------------------------------------------------------------------
 
