@@ -50,7 +50,7 @@ SOURCE_LINK := $(VENV)/source/clustrio
 GENERATORS := $(patsubst tools/dev/gen/%.py,%,$(filter-out tools/dev/gen/__init__.py,$(wildcard tools/dev/gen/*.py)))
 # The packages that `make coverage` measures, and their in-process and simulated tests.
 COVERED := gossip slots node/cluster node/durable node/planning node/migration node/replication
-COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/nodes
+COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/cluster
 EARLIER := build/earlier
 EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-check install
 MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from .node.version import __version__ as __version__
+    from .tools import chaos as chaos
     from .tools.cache.cache import Cache as Cache
     from .tools.cache.django_backend import DjangoCache as DjangoCache
     from .tools.cache.entries import ABSENT as ABSENT
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from .tools.cache.errors import UnavailableError as UnavailableError
     from .tools.cache.flask_backend import FlaskCache as FlaskCache
     from .tools.cache.redlock import redlock as redlock
-    from .tools.laboratory import chaos as chaos
     from .tools.local.cluster import LocalCluster as LocalCluster
     from .tools.local.errors import LocalServerError as LocalServerError
     from .tools.local.errors import NodeDownError as NodeDownError
@@ -81,7 +81,7 @@ _EXPORTS_BY_MODULE = {
 }
 _MODULE_BY_EXPORT = {name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names}
 _PACKAGE_BY_EXPORTED_MODULE = {
-    "chaos": "clustrio.tools.laboratory",
+    "chaos": "clustrio.tools",
     "factories": "clustrio.tools.pytest_cluster",
 }
 

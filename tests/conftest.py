@@ -52,7 +52,7 @@ _CRASH_ROUND_MAX_S = 30
 _SLOW_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.slow\b", re.MULTILINE)
 _POSIX_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.posix\b", re.MULTILINE)
 #: Every test in these directories is marked `posix`.
-_POSIX_DIRECTORIES = [Path(__file__).parent / name for name in ("deploy", "sim/nodes")]
+_POSIX_DIRECTORIES = [Path(__file__).parent / name for name in ("deploy", "sim/cluster")]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

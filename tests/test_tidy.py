@@ -32,7 +32,7 @@ VIOLATION_CASES = {
     "check_layers": ("node/a.py", "from .runtime import server\n", "imports clustrio.node.runtime"),
     "check_layers, absolute": (
         "node/a.py",
-        "import clustrio.tools.laboratory.sim\n",
+        "import clustrio.tools.dev.sim\n",
         "imports point only down",
     ),
     "check_layers, subdirectories": (
@@ -210,7 +210,7 @@ def test_lint_allows_benchmark_test_to_import_siblings_support_and_benchmarks(
         "from . import b\nfrom .c import d\nfrom ..support.e.f import g\n"
         "from clustrio.tools.dev.bench import h\n"
     )
-    assert _lint_violations(tmp_path, {"tests/a/test_h_bench.py": MODULE_DOCSTRING + text}) == []
+    assert _lint_violations(tmp_path, {"tests/bench/test_h.py": MODULE_DOCSTRING + text}) == []
 
 
 def test_lint_allows_os_constants_types_and_pure_functions_in_runtime(tmp_path: Path) -> None:

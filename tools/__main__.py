@@ -9,6 +9,7 @@ subcommand's `--help` lists any codes of its own.
 import sys
 from collections.abc import Mapping, Sequence
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Final
 
 from attrs import frozen
@@ -33,6 +34,12 @@ class Subcommand:
     prefix_args: tuple[str, ...] = ()
 
 
+#: These are in `tools/dev`, which wheels don't contain.
+CLONE_SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
+    "sim": Subcommand(".dev.sim.cli", "run deterministic cluster simulations in virtual time"),
+}
+_IS_CLONE: Final = find_spec(".dev", __package__) is not None
+
 _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Run a local cluster": {
         "up": Subcommand(".up.cli", "start a local cluster and watch it"),
@@ -40,7 +47,7 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "down": Subcommand(".up.down", "stop a local cluster"),
         "status": Subcommand(".up.status", "list the local clusters and their nodes"),
         "logs": Subcommand(".up.logs", "print the logs of a local cluster"),
-        "page": Subcommand(".laboratory.page.cli", "open the live page of the local cluster"),
+        "page": Subcommand(".up.page.cli", "open the live page of the local cluster"),
         "reload": Subcommand(".up.reload", "restart the nodes to reload an extension"),
     },
     "Change the local cluster, or any other if you give its address": {
@@ -53,13 +60,13 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     },
     "Inject faults into the local cluster": {
         **{
-            name: Subcommand(".laboratory.control.cli", kind.summary, (name,))
+            name: Subcommand(".up.control.cli", kind.summary, (name,))
             for fault, kind in faults_of(SHELL).items()
             if (name := fault.replace("_", "-")) != "failover"
         },
-        "heal": Subcommand(".laboratory.control.cli", "remove all injected faults", ("heal",)),
+        "heal": Subcommand(".up.control.cli", "remove all injected faults", ("heal",)),
         "events": Subcommand(
-            ".laboratory.control.cli", "stream cluster events as JSON (experimental)", ("events",)
+            ".up.control.cli", "stream cluster events as JSON (experimental)", ("events",)
         ),
     },
     "Work with any cluster": {
@@ -74,10 +81,8 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     },
     "Plan and test": {
         "capacity": Subcommand(".capacity.cli", "calculate how many nodes a workload needs"),
-        "chaos": Subcommand(
-            ".laboratory.chaos.cli", "inject faults into a cluster and check for data loss"
-        ),
-        "sim": Subcommand(".sim", "run deterministic cluster simulations in virtual time"),
+        "chaos": Subcommand(".chaos.cli", "inject faults into a cluster and check for data loss"),
+        **(CLONE_SUBCOMMANDS if _IS_CLONE else {}),
     },
     "Other": {
         "completion": Subcommand(".completion", "print the completion script for your shell"),
@@ -134,6 +139,8 @@ def _suggest_subcommand(typed: str) -> str:
     from .admin import cli as admin
     from .common.argument_parsing import did_you_mean
 
+    if typed in CLONE_SUBCOMMANDS:
+        return " It is only available in a clone of Clustrio's repository, after `make install`."
     name = {**admin.ALIASES, **admin.SYNONYMS, **_SYNONYMS}.get(typed, typed)
     if name in admin.SUBCOMMANDS and name not in SUBCOMMANDS:
         return f" Did you mean 'cluster {name}'?"

@@ -15,10 +15,10 @@ from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
 from clustrio.tools.dev.docs.check import ACCESSIBILITY_CHECK_SCRIPT, AXE_PACKAGE
 from clustrio.tools.dev.docs.simulator.build import fetch_npm_package
-from clustrio.tools.laboratory.control.port import ControlPort
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.up.control.port import ControlPort
 
 from .conftest import CONNECTION_OPTIONS, XSS_PAYLOAD
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from clustrio.tools.laboratory.chaos.history import (
+from clustrio.tools.chaos.history import (
     ACTION_READ,
     ACTION_WRITE,
     OUTCOME_OK,
@@ -14,7 +14,7 @@ from clustrio.tools.laboratory.chaos.history import (
     Operation,
     OperationValue,
 )
-from clustrio.tools.laboratory.chaos.plan import DEFAULT_WORKLOADS, Guarantees, Plan
+from clustrio.tools.chaos.plan import DEFAULT_WORKLOADS, Guarantees, Plan
 
 
 def write_op(

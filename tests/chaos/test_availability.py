@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from clustrio.slots.address import Address
-from clustrio.tools.laboratory.chaos.checkers.availability import (
+from clustrio.tools.chaos.checkers.availability import (
     count_owner_changes,
     find_failovers,
     find_gaps,
@@ -14,12 +14,12 @@ from clustrio.tools.laboratory.chaos.checkers.availability import (
     find_split_brains,
     total_duration_s,
 )
-from clustrio.tools.laboratory.chaos.checkers.convergence import check_convergence
-from clustrio.tools.laboratory.chaos.history import OUTCOME_FAIL, FaultSpan, NodeViewSpan, Operation
-from clustrio.tools.laboratory.chaos.observer import NodeObserver
-from clustrio.tools.laboratory.chaos.plan import Guarantees
-from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
-from clustrio.tools.laboratory.chaos.verdict import check_history
+from clustrio.tools.chaos.checkers.convergence import check_convergence
+from clustrio.tools.chaos.history import OUTCOME_FAIL, FaultSpan, NodeViewSpan, Operation
+from clustrio.tools.chaos.observer import NodeObserver
+from clustrio.tools.chaos.plan import Guarantees
+from clustrio.tools.chaos.recorder import HistoryRecorder
+from clustrio.tools.chaos.verdict import check_history
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from clustrio.tools.__main__ import main as clustrio
-from clustrio.tools.laboratory.chaos.cli import main
-from clustrio.tools.laboratory.chaos.history import history_to_json_lines
+from clustrio.tools.chaos.cli import main
+from clustrio.tools.chaos.history import history_to_json_lines
 
 from .histories import final_read, make_history, write_op
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from clustrio.tools.laboratory.chaos.cli import builtin_plans, main
-from clustrio.tools.laboratory.chaos.compare import (
+from clustrio.tools.chaos.cli import builtin_plans, main
+from clustrio.tools.chaos.compare import (
     CLUSTRIO_SERVER_NAME,
     COLUMNS,
     QUICK_DURATION_S,
@@ -24,9 +24,9 @@ from clustrio.tools.laboratory.chaos.compare import (
     shorten_for_quick_run,
     summarize_runs,
 )
-from clustrio.tools.laboratory.chaos.history import History
-from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
-from clustrio.tools.laboratory.chaos.verdict import check_history
+from clustrio.tools.chaos.history import History
+from clustrio.tools.chaos.plan import FaultPlan, Plan
+from clustrio.tools.chaos.verdict import check_history
 from clustrio.tools.local.errors import WaitTimeoutError
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op

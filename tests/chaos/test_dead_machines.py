@@ -16,6 +16,13 @@ import pytest
 from attrs import evolve
 
 from clustrio.slots.address import Address
+from clustrio.tools.chaos.checkers.base import acknowledged_writes
+from clustrio.tools.chaos.durable_guarantee import plan_for_scenario
+from clustrio.tools.chaos.export import history_to_edn_lines
+from clustrio.tools.chaos.history import History
+from clustrio.tools.chaos.plan import WorkloadPlan
+from clustrio.tools.chaos.run import run_load_on_existing_cluster
+from clustrio.tools.chaos.verdict import check_history
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.dev.workloads.network_namespace import (
     dropping_packets,
@@ -30,13 +37,6 @@ from clustrio.tools.dev.workloads.outages import (
     wait_for_write,
 )
 from clustrio.tools.dev.workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
-from clustrio.tools.laboratory.chaos.checkers.base import acknowledged_writes
-from clustrio.tools.laboratory.chaos.durable_guarantee import plan_for_scenario
-from clustrio.tools.laboratory.chaos.export import history_to_edn_lines
-from clustrio.tools.laboratory.chaos.history import History
-from clustrio.tools.laboratory.chaos.plan import WorkloadPlan
-from clustrio.tools.laboratory.chaos.run import run_load_on_existing_cluster
-from clustrio.tools.laboratory.chaos.verdict import check_history
 from clustrio.tools.local.cluster import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.posix, pytest.mark.nftables]

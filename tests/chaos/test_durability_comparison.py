@@ -9,17 +9,17 @@ from typing import Final
 import pytest
 from attrs import evolve
 
-from clustrio.tools.laboratory.chaos import durability_comparison
-from clustrio.tools.laboratory.chaos.cli import load_plan, main
-from clustrio.tools.laboratory.chaos.compare import RunOutcome
-from clustrio.tools.laboratory.chaos.durability_comparison import (
+from clustrio.tools.chaos import durability_comparison
+from clustrio.tools.chaos.cli import load_plan, main
+from clustrio.tools.chaos.compare import RunOutcome
+from clustrio.tools.chaos.durability_comparison import (
     PLAN_NAME,
     TABLE_HEADER,
     comparison_rows,
     format_aligned_table,
     mark_unreplicated_writes_unknown,
 )
-from clustrio.tools.laboratory.chaos.verdict import check_history
+from clustrio.tools.chaos.verdict import check_history
 
 from .histories import final_read, make_history, write_op
 

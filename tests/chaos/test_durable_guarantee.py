@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from clustrio.tools.laboratory.chaos.cli import main
-from clustrio.tools.laboratory.chaos.compare import RunOutcome
-from clustrio.tools.laboratory.chaos.durable_guarantee import (
+from clustrio.tools.chaos.cli import main
+from clustrio.tools.chaos.compare import RunOutcome
+from clustrio.tools.chaos.durable_guarantee import (
     FAULT_SCENARIOS,
     RANDOM_SCENARIO_NAME,
     as_json,
@@ -18,9 +18,9 @@ from clustrio.tools.laboratory.chaos.durable_guarantee import (
     random_plan,
     totals_by_scenario,
 )
-from clustrio.tools.laboratory.chaos.history import plan_to_dict
-from clustrio.tools.laboratory.chaos.plan import parse_plan_untrusted
-from clustrio.tools.laboratory.chaos.verdict import check_history
+from clustrio.tools.chaos.history import plan_to_dict
+from clustrio.tools.chaos.plan import parse_plan_untrusted
+from clustrio.tools.chaos.verdict import check_history
 
 from .histories import final_read, make_history, write_op
 

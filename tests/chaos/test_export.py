@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from clustrio.tools.laboratory.chaos.cli import main
-from clustrio.tools.laboratory.chaos.export import history_to_edn_lines
-from clustrio.tools.laboratory.chaos.history import (
+from clustrio.tools.chaos.cli import main
+from clustrio.tools.chaos.export import history_to_edn_lines
+from clustrio.tools.chaos.history import (
     OUTCOME_FAIL,
     OUTCOME_UNKNOWN,
     History,

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 from attrs import Factory, define
 
-from clustrio.tools.laboratory.chaos.fault_runner import FaultRunner, Undo
-from clustrio.tools.laboratory.chaos.history import History
-from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan
-from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
+from clustrio.tools.chaos.fault_runner import FaultRunner, Undo
+from clustrio.tools.chaos.history import History
+from clustrio.tools.chaos.plan import FaultPlan, Plan
+from clustrio.tools.chaos.recorder import HistoryRecorder
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.cluster_access import NodeLike
 from clustrio.tools.local.errors import LocalServerError

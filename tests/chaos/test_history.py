@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.history import (
+from clustrio.tools.chaos.history import (
     HistoryError,
     history_to_json_lines,
     parse_history_untrusted,

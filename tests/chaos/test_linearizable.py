@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.checkers.linearizable import (
+from clustrio.tools.chaos.checkers.linearizable import (
     SearchResult,
     TimedCall,
     apply_call_to_counter,
@@ -15,7 +15,7 @@ from clustrio.tools.laboratory.chaos.checkers.linearizable import (
     search_linearization,
     to_timed_calls,
 )
-from clustrio.tools.laboratory.chaos.history import OUTCOME_FAIL, OUTCOME_UNKNOWN
+from clustrio.tools.chaos.history import OUTCOME_FAIL, OUTCOME_UNKNOWN
 
 from .histories import final_read, make_history, read_op, write_op
 

@@ -7,12 +7,12 @@ import pytest
 import trio
 
 from clustrio.slots.address import Address
+from clustrio.tools.chaos import load
+from clustrio.tools.chaos.client import Command
+from clustrio.tools.chaos.history import History
+from clustrio.tools.chaos.plan import Plan, WorkloadPlan
+from clustrio.tools.chaos.recorder import HistoryRecorder
 from clustrio.tools.common.wire import Reply
-from clustrio.tools.laboratory.chaos import load
-from clustrio.tools.laboratory.chaos.client import Command
-from clustrio.tools.laboratory.chaos.history import History
-from clustrio.tools.laboratory.chaos.plan import Plan, WorkloadPlan
-from clustrio.tools.laboratory.chaos.recorder import HistoryRecorder
 
 
 def test_chaos_load_records_request_that_completes_after_clients_stop(

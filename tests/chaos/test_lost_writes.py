@@ -2,9 +2,9 @@
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.checkers.loss_windows import LossWindows
-from clustrio.tools.laboratory.chaos.checkers.lost_writes import check_lost_writes
-from clustrio.tools.laboratory.chaos.history import (
+from clustrio.tools.chaos.checkers.loss_windows import LossWindows
+from clustrio.tools.chaos.checkers.lost_writes import check_lost_writes
+from clustrio.tools.chaos.history import (
     OUTCOME_FAIL,
     OUTCOME_UNKNOWN,
     FaultSpan,
@@ -13,9 +13,9 @@ from clustrio.tools.laboratory.chaos.history import (
     Operation,
     OperationValue,
 )
-from clustrio.tools.laboratory.chaos.plan import Guarantees
-from clustrio.tools.laboratory.chaos.report import headline
-from clustrio.tools.laboratory.chaos.verdict import check_history
+from clustrio.tools.chaos.plan import Guarantees
+from clustrio.tools.chaos.report import headline
+from clustrio.tools.chaos.verdict import check_history
 
 from .histories import fault_span, final_read, make_history, view_span, write_op
 

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.cli import builtin_plans, load_plan
-from clustrio.tools.laboratory.chaos.history import plan_to_dict
-from clustrio.tools.laboratory.chaos.plan import (
+from clustrio.tools.chaos.cli import builtin_plans, load_plan
+from clustrio.tools.chaos.history import plan_to_dict
+from clustrio.tools.chaos.plan import (
     DEFAULT_WORKLOADS,
     RANDOM_FAULT_KINDS,
     BadPlanError,
@@ -17,7 +17,7 @@ from clustrio.tools.laboratory.chaos.plan import (
     with_duration,
     with_node_timeout,
 )
-from clustrio.tools.laboratory.chaos.random_faults import (
+from clustrio.tools.chaos.random_faults import (
     expand_random_faults,
     generate_random_faults,
     plan_from_seed,

@@ -2,10 +2,10 @@
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.checkers.loss_windows import LossWindows
-from clustrio.tools.laboratory.chaos.checkers.lost_writes import check_lost_writes
-from clustrio.tools.laboratory.chaos.checkers.reads import ReadCheckResult, check_reads
-from clustrio.tools.laboratory.chaos.history import (
+from clustrio.tools.chaos.checkers.loss_windows import LossWindows
+from clustrio.tools.chaos.checkers.lost_writes import check_lost_writes
+from clustrio.tools.chaos.checkers.reads import ReadCheckResult, check_reads
+from clustrio.tools.chaos.history import (
     OUTCOME_FAIL,
     OUTCOME_UNKNOWN,
     FinalRead,

@@ -8,24 +8,20 @@ from xml.etree import ElementTree
 import pytest
 from attrs import evolve
 
-from clustrio.tools.laboratory.chaos.history import History
-from clustrio.tools.laboratory.chaos.page import DESKTOP_WIDTH, PHONE_WIDTH, html_report
-from clustrio.tools.laboratory.chaos.report import (
+from clustrio.tools.chaos.history import History
+from clustrio.tools.chaos.page import DESKTOP_WIDTH, PHONE_WIDTH, html_report
+from clustrio.tools.chaos.report import (
     abbreviate_node_names,
     describe_fault,
     headline,
     json_report,
     text_report,
 )
-from clustrio.tools.laboratory.chaos.targets import CLIENTS_PSEUDO_NODE_INDEX
-from clustrio.tools.laboratory.chaos.timeline_svg import (
-    draw_timeline,
-    node_state_bars,
-    shard_owner_bars,
-)
-from clustrio.tools.laboratory.chaos.verdict import check_history
-from clustrio.tools.laboratory.timeline.canvas import CHAR_WIDTH
-from clustrio.tools.laboratory.timeline.faults import Fault, pack_into_rows
+from clustrio.tools.chaos.targets import CLIENTS_PSEUDO_NODE_INDEX
+from clustrio.tools.chaos.timeline_svg import draw_timeline, node_state_bars, shard_owner_bars
+from clustrio.tools.chaos.verdict import check_history
+from clustrio.tools.common.timeline.canvas import CHAR_WIDTH
+from clustrio.tools.common.timeline.faults import Fault, pack_into_rows
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 

@@ -8,16 +8,16 @@ import pytest
 from attrs import evolve
 
 from clustrio.slots.address import Address
-from clustrio.tools.laboratory.chaos.cli import load_plan, main
-from clustrio.tools.laboratory.chaos.history import (
+from clustrio.tools.chaos.cli import load_plan, main
+from clustrio.tools.chaos.history import (
     ACTION_WRITE,
     History,
     history_to_json_lines,
     parse_history_untrusted,
 )
-from clustrio.tools.laboratory.chaos.plan import FaultPlan, Guarantees, Plan, WorkloadPlan
-from clustrio.tools.laboratory.chaos.run import run_load_on_existing_cluster, run_plan
-from clustrio.tools.laboratory.chaos.verdict import check_history
+from clustrio.tools.chaos.plan import FaultPlan, Guarantees, Plan, WorkloadPlan
+from clustrio.tools.chaos.run import run_load_on_existing_cluster, run_plan
+from clustrio.tools.chaos.verdict import check_history
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 

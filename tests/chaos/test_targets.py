@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.plan import BadPlanError, Plan
-from clustrio.tools.laboratory.chaos.targets import (
+from clustrio.tools.chaos.plan import BadPlanError, Plan
+from clustrio.tools.chaos.targets import (
     CLIENTS_PSEUDO_NODE_INDEX,
     links_to_cut_for_ring,
     resolve_targets,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.cli import main
+from clustrio.tools.chaos.cli import main
 
 pytestmark = pytest.mark.slow
 

@@ -3,11 +3,10 @@
 import pytest
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.common.wire import Reply
-from clustrio.tools.laboratory.chaos.history import ACTION_READ, ACTION_WRITE, OperationValue
-from clustrio.tools.laboratory.chaos.load import probe_keys
-from clustrio.tools.laboratory.chaos.plan import WORKLOAD_DESCRIPTIONS, WorkloadPlan
-from clustrio.tools.laboratory.chaos.workloads import (
+from clustrio.tools.chaos.history import ACTION_READ, ACTION_WRITE, OperationValue
+from clustrio.tools.chaos.load import probe_keys
+from clustrio.tools.chaos.plan import WORKLOAD_DESCRIPTIONS, WorkloadPlan
+from clustrio.tools.chaos.workloads import (
     UniqueElementGenerator,
     Workload,
     parse_value_untrusted,
@@ -15,6 +14,7 @@ from clustrio.tools.laboratory.chaos.workloads import (
     value_from_replies,
     write_commands,
 )
+from clustrio.tools.common.wire import Reply
 from clustrio.tools.local.shape import slot_ranges
 
 

@@ -1,6 +1,6 @@
 """`cluster-durable yes` on real servers: acknowledged writes are never lost, no read is stale.
 
-Most faults are tested on simulated nodes, in `tests/sim/nodes/test_durable_*.py`.
+Most faults are tested on simulated nodes, in `tests/sim/cluster/test_durable_*.py`.
 """
 
 import socket

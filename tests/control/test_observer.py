@@ -7,8 +7,8 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.tools.laboratory.control.observer import ClusterObserver
 from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.up.control.observer import ClusterObserver
 
 from ..support.event_logs import make_event_log
 

@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.tools.laboratory.control.prober import (
+from clustrio.tools.up.control.prober import (
     Prober,
     RequestCounters,
     parse_counters,

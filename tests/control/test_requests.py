@@ -8,7 +8,7 @@ import pytest
 from clustrio.node.http.conversation import HttpError, Request
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.web import AccessGuard, http_error_response
-from clustrio.tools.laboratory.control.requests import (
+from clustrio.tools.up.control.requests import (
     AddNode,
     ControlRequest,
     DescribeCluster,

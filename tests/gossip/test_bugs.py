@@ -10,8 +10,8 @@ from clustrio.gossip.model import commands, events
 from clustrio.gossip.model.inputs import MessageReceived
 from clustrio.gossip.model.state import bitmap_to_mask, mask_to_bitmap
 from clustrio.gossip.protocol import messages
-from clustrio.tools.laboratory.sim.bug_injection import disable_core_assertions, inject_bugs
-from clustrio.tools.laboratory.sim.bugs import BUGS
+from clustrio.tools.dev.sim.common.bug_injection import disable_core_assertions, inject_bugs
+from clustrio.tools.dev.sim.gossip.bugs import BUGS
 
 from ..support.gossip_world import SimNode, World, header, id_of
 

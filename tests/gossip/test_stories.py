@@ -42,11 +42,11 @@ def test_gossip_scenarios_cover_every_event_and_reason() -> None:
                 value = getattr(event, field.name)
                 if isinstance(value, enum.Enum):
                     seen_reasons.add(value)
-    # Only a bug makes an assertion fail. `sim/nodes/test_assertions.py` plants one.
-    # The other two are covered by `test_late_replies.py` and `test_failback.py` in `sim/nodes`.
+    # Only a bug makes an assertion fail. `sim/cluster/test_assertions.py` plants one.
+    # The other two are covered by `test_late_replies.py` and `test_failback.py` in `sim/cluster`.
     missing = {events.AssertionFailed, events.LeaseTooShort, events.FailbackStarted}
     assert set(get_args(events.Event)) - kinds == missing
-    # These need real data, and are covered by `sim/nodes/test_avoidable_losses.py`.
+    # These need real data, and are covered by `sim/cluster/test_avoidable_losses.py`.
     assert set(REASONS) - seen_reasons == {
         reasons.LinkCloseReason.CLONE,
         reasons.VoteRefusal.BEHIND,

@@ -7,11 +7,11 @@ import pytest
 
 from clustrio import LocalCluster, Server
 from clustrio.tools.__main__ import SUBCOMMANDS
-from clustrio.tools.laboratory.chaos.plan import BadPlanError, plan_from_dict
-from clustrio.tools.laboratory.control import cli
+from clustrio.tools.chaos.plan import BadPlanError, plan_from_dict
 from clustrio.tools.local import fault_kinds
 from clustrio.tools.local.attached import AttachedCluster
 from clustrio.tools.local.fault_kinds import FAULT_KINDS, INTERFACES, faults_of
+from clustrio.tools.up.control import cli
 
 CLASSES: Final[dict[str, type]] = {
     fault_kinds.SERVER: Server,

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from attrs import frozen
 
-from clustrio.tools.laboratory.sim.nodes.cli import BUGS as DURABLE_BUGS
+from clustrio.tools.dev.sim.cluster.cli import BUGS as DURABLE_BUGS
 
 ROOT: Final = Path(__file__).parents[2]
 _BUG_DIRECTORY: Final = Path(__file__).with_name("bugs")

@@ -6,10 +6,10 @@ import sys
 from argparse import ArgumentParser
 from itertools import count
 
-from clustrio.tools.laboratory.sim.nodes.cli import run_job
-from clustrio.tools.laboratory.sim.nodes.isolation import preload_server
-from clustrio.tools.laboratory.sim.parallel import SimulationJob
-from clustrio.tools.laboratory.sim.verdict import Verdict
+from clustrio.tools.dev.sim.cluster.cli import run_job
+from clustrio.tools.dev.sim.cluster.isolation import preload_server
+from clustrio.tools.dev.sim.common.parallel import SimulationJob
+from clustrio.tools.dev.sim.common.verdict import Verdict
 
 
 def _child_cpu_seconds() -> float:

@@ -8,9 +8,9 @@ import pytest
 from clustrio.node.platforms import terminal
 from clustrio.tools.common.web import has_local_display
 from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
-from clustrio.tools.laboratory.control.port import ControlPort
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.up.control.port import ControlPort
 
 from .layout import check_layout, for_each_viewport, select_node_with_keyboard
 

@@ -92,9 +92,7 @@ class _EventFeedHandler(SimpleHTTPRequestHandler):
 @pytest.fixture
 def address() -> Iterator[str]:
     _EventFeedHandler.painted_frames = SimpleQueue()
-    with resources.as_file(
-        resources.files("clustrio.tools.laboratory.page") / "static"
-    ) as directory:
+    with resources.as_file(resources.files("clustrio.tools.up.page") / "static") as directory:
         handler = partial(_EventFeedHandler, directory=str(directory))
         with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
             server.daemon_threads = True

@@ -4,17 +4,17 @@ from typing import Any
 
 import pytest
 
-from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
-from clustrio.tools.sentinel.commands import fail_over
-from clustrio.tools.sentinel.sim.bugs import BUGS
-from clustrio.tools.sentinel.sim.checks import run_seed, run_until_converged
-from clustrio.tools.sentinel.sim.world import (
+from clustrio.tools.dev.sim.common.bug_injection import inject_bugs
+from clustrio.tools.dev.sim.sentinel.bugs import BUGS
+from clustrio.tools.dev.sim.sentinel.checks import run_seed, run_until_converged
+from clustrio.tools.dev.sim.sentinel.world import (
     FIRST_SENTINEL_PORT,
     HOST,
     PRIMARY_NAME,
     FakeServer,
     SentinelWorld,
 )
+from clustrio.tools.sentinel.commands import fail_over
 
 #: The events that the leader emits during an ordinary failover.
 FAILOVER_EVENTS = [

@@ -36,13 +36,13 @@ from clustrio.gossip.model.reasons import (
 from clustrio.gossip.model.state import Link, mask_to_bitmap
 from clustrio.gossip.model.turn import GossipTurn
 from clustrio.gossip.protocol.messages import FailoverAuthAck, Header, Ping, Update
-from clustrio.tools.laboratory.sim.checkers import all_checkers
-from clustrio.tools.laboratory.sim.process import Process
-from clustrio.tools.laboratory.sim.swarm import options_from_seed
-from clustrio.tools.laboratory.sim.verdict import Violation
-from clustrio.tools.laboratory.sim.watcher import Watcher
-from clustrio.tools.laboratory.sim.world import World
-from clustrio.tools.laboratory.sim.writes import AcknowledgedWrite
+from clustrio.tools.dev.sim.common.verdict import Violation
+from clustrio.tools.dev.sim.gossip.checkers import all_checkers
+from clustrio.tools.dev.sim.gossip.process import Process
+from clustrio.tools.dev.sim.gossip.swarm import options_from_seed
+from clustrio.tools.dev.sim.gossip.watcher import Watcher
+from clustrio.tools.dev.sim.gossip.world import World
+from clustrio.tools.dev.sim.gossip.writes import AcknowledgedWrite
 
 FAULT_FREE_OPTIONS = {
     "faults": (),

@@ -8,7 +8,7 @@ import pytest
 
 from clustrio import __version__
 from clustrio.tools.__main__ import main
-from clustrio.tools.laboratory.sim.parallel import parse_seed
+from clustrio.tools.dev.sim.common.parallel import parse_seed
 
 QUICK_RUN_ARGS = [
     "--timeout-ms",

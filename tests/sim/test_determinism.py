@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from clustrio.tools.laboratory.sim.run import Run
-from clustrio.tools.laboratory.sim.swarm import options_from_seed
+from clustrio.tools.dev.sim.gossip.run import Run
+from clustrio.tools.dev.sim.gossip.swarm import options_from_seed
 
 SEED = 5
 SHORT_RUN_OPTIONS = {"fault_phase_ms": 3_000, "node_timeout_ms": 500, "kill_fraction": 0.0}
@@ -35,8 +35,8 @@ def test_serializing_bus_messages_does_not_change_gossip_simulation() -> None:
 @pytest.mark.slow
 def test_gossip_simulation_is_independent_of_pythonhashseed() -> None:
     script = (
-        "from clustrio.tools.laboratory.sim.run import Run\n"
-        "from clustrio.tools.laboratory.sim.swarm import options_from_seed\n"
+        "from clustrio.tools.dev.sim.gossip.run import Run\n"
+        "from clustrio.tools.dev.sim.gossip.swarm import options_from_seed\n"
         f"run = Run(options_from_seed({SEED}, {SHORT_RUN_OPTIONS!r}))\n"
         "run.run()\n"
         "print(run.event_fingerprint())\n"

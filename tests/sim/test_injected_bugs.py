@@ -2,11 +2,11 @@
 
 import pytest
 
-from clustrio.tools.laboratory.sim.bug_searches import BUG_SEARCHES
-from clustrio.tools.laboratory.sim.bugs import BUGS
-from clustrio.tools.laboratory.sim.cli import run_job
-from clustrio.tools.laboratory.sim.parallel import SimulationJob
-from clustrio.tools.laboratory.sim.verdict import Verdict
+from clustrio.tools.dev.sim.common.parallel import SimulationJob
+from clustrio.tools.dev.sim.common.verdict import Verdict
+from clustrio.tools.dev.sim.gossip.bug_searches import BUG_SEARCHES
+from clustrio.tools.dev.sim.gossip.bugs import BUGS
+from clustrio.tools.dev.sim.gossip.cli import run_job
 
 CANARY_BUGS = (
     "ignore_rival_win",

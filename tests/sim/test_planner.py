@@ -2,10 +2,10 @@
 
 import pytest
 
-from clustrio.tools.laboratory.sim.planner.bugs import BUG_SEARCHES, BUGS
-from clustrio.tools.laboratory.sim.planner.run import Run
-from clustrio.tools.laboratory.sim.planner.swarm import options_from_seed
-from clustrio.tools.laboratory.sim.verdict import Verdict
+from clustrio.tools.dev.sim.common.verdict import Verdict
+from clustrio.tools.dev.sim.planner.bugs import BUG_SEARCHES, BUGS
+from clustrio.tools.dev.sim.planner.run import Run
+from clustrio.tools.dev.sim.planner.swarm import options_from_seed
 
 
 @pytest.mark.slow

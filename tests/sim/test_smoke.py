@@ -4,11 +4,11 @@ import pytest
 
 from clustrio.gossip.model.events import NodeFailed
 from clustrio.gossip.model.invariants import check_all
-from clustrio.tools.laboratory.sim.crashes import crash_options
-from clustrio.tools.laboratory.sim.large_clusters import large_cluster_options
-from clustrio.tools.laboratory.sim.run import Run
-from clustrio.tools.laboratory.sim.swarm import options_from_seed
-from clustrio.tools.laboratory.sim.verdict import Verdict
+from clustrio.tools.dev.sim.common.verdict import Verdict
+from clustrio.tools.dev.sim.gossip.crashes import crash_options
+from clustrio.tools.dev.sim.gossip.large_clusters import large_cluster_options
+from clustrio.tools.dev.sim.gossip.run import Run
+from clustrio.tools.dev.sim.gossip.swarm import options_from_seed
 
 from .seeds import RegressionSeed, read_seeds
 

@@ -27,13 +27,13 @@ from clustrio.gossip.model.nodes_conf import StoredCluster, StoredNode
 from clustrio.gossip.model.outputs import NodeStateChange
 from clustrio.gossip.model.state import Node
 from clustrio.gossip.protocol.messages import NO_SLOTS, Header, Message, NodeFlag, Pong
-from clustrio.tools.laboratory.sim.clock import Clocks
-from clustrio.tools.laboratory.sim.data import DataChange, Dataset
-from clustrio.tools.laboratory.sim.disk import FakeDisk
-from clustrio.tools.laboratory.sim.network import Network, Peer
-from clustrio.tools.laboratory.sim.process import Process
-from clustrio.tools.laboratory.sim.swarm import options_from_seed
-from clustrio.tools.laboratory.sim.world import World as Simulated
+from clustrio.tools.dev.sim.common.clock import Clocks
+from clustrio.tools.dev.sim.common.network import Network, Peer
+from clustrio.tools.dev.sim.gossip.data import DataChange, Dataset
+from clustrio.tools.dev.sim.gossip.disk import FakeDisk
+from clustrio.tools.dev.sim.gossip.process import Process
+from clustrio.tools.dev.sim.gossip.swarm import options_from_seed
+from clustrio.tools.dev.sim.gossip.world import World as Simulated
 
 FAULT_FREE_OPTIONS: Final[Mapping[str, object]] = {
     "node_count": 0,

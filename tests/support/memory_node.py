@@ -23,7 +23,7 @@ from clustrio.node.dispatch.session import Session
 from clustrio.node.machine import Machine
 from clustrio.node.persistence.files import NoFiles
 from clustrio.node.runtime.clients.containment import stop_on_failed_assertions
-from clustrio.tools.laboratory.sim.nodes.checks.timers import check_timers
+from clustrio.tools.dev.sim.cluster.checks.timers import check_timers
 
 from .raw import Reply, encode_command
 

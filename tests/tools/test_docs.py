@@ -9,6 +9,7 @@ import attrs
 import pytest
 
 import clustrio
+from clustrio.tools.chaos import plan
 from clustrio.tools.cli.command_syntax import full_command_name
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.docs import classes, commands
@@ -17,7 +18,6 @@ from clustrio.tools.dev.docs.collect import format_parameters_as_list
 from clustrio.tools.dev.docs.examples import read_examples, record_transcript
 from clustrio.tools.dev.docs.status import Navigation, page_statuses
 from clustrio.tools.dev.gen import differences
-from clustrio.tools.laboratory.chaos import plan
 
 from ..support.servers import start_clustrio
 

@@ -1,7 +1,7 @@
 """Determine whether a cluster would survive the loss of any one machine or zone.
 
 It survives if every shard keeps its primary or an in-sync replica that may be promoted, and a
-majority of the voters remains. `Layout` does no I/O. `tests/sim/nodes/test_check.py` compares its
+majority of the voters remains. `Layout` does no I/O. `tests/sim/cluster/test_check.py` compares its
 answers with what real nodes do.
 """
 

@@ -1,6 +1,6 @@
 """Draws a chart of a node's resource utilization."""
 
-from ..laboratory.timeline.canvas import BAR_HEIGHT, ROW_HEIGHT, Bar, Canvas
+from ..common.timeline.canvas import BAR_HEIGHT, ROW_HEIGHT, Bar, Canvas
 from .model import MAX_UTILIZATION, Sizing
 
 

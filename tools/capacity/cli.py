@@ -115,7 +115,6 @@ def make_parser() -> argparse.ArgumentParser:
     _add_deployment_options(parser)
     add("--json", action="store_true", help="print the plan as JSON")
     add("--chart", type=Path, metavar="FILE", help="save a chart of the plan as SVG")
-    add("--simulate", action="store_true", help="simulate a cluster of that size in virtual time")
     add_connection_options(parser)
     return parser
 
@@ -185,10 +184,6 @@ def main(arguments: Sequence[str]) -> int:
         print("\n".join(format_plan(plan, costs)))
     if options.chart is not None:
         options.chart.write_text(draw_utilization_chart(plan), encoding="utf-8")
-    if options.simulate:
-        from ..sim import main as simulate
-
-        return simulate(["gossip", "--nodes", str(max(plan.nodes, 6)), "--kill-fraction", "0.01"])
     return 0
 
 

@@ -52,7 +52,7 @@ _CHUNK_BYTES: Final = 64 * 1024
 _IO_TIMEOUT_S: Final = 30.0
 _CONNECTIONS_MAX: Final = 100
 _STATIC_FILE_PACKAGES: Final = {
-    "": "clustrio.tools.laboratory.page",
+    "": "clustrio.tools.up.page",
     "data": "clustrio.tools.browse",
 }
 #: Excludes backslashes and drive letters, which would leave the directory on Windows.

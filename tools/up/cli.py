@@ -269,9 +269,9 @@ def _run_until_stopped(options: argparse.Namespace, on_ready: Callable[[], None]
 
 
 def _serve_cluster(options: argparse.Namespace, path: Path, on_ready: Callable[[], None]) -> None:
-    from ..laboratory.control.port import open_control_port
-    from ..laboratory.page.cli import show_page
+    from .control.port import open_control_port
     from .live import show_live_view
+    from .page.cli import show_page
 
     def record() -> None:
         write_state(path, _running_cluster_record(cluster, path.stem, os.getpid()))

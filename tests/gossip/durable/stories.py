@@ -28,11 +28,11 @@ from clustrio.gossip.durable.membership_changes import (
 )
 from clustrio.gossip.durable.messages import AttachRequest
 from clustrio.gossip.durable.turn import Event
-from clustrio.tools.laboratory.sim.durable.moves import migrate_slots
-from clustrio.tools.laboratory.sim.durable.node import ClientReply, Envelope, Node
-from clustrio.tools.laboratory.sim.durable.shutdown import stop_gracefully
-from clustrio.tools.laboratory.sim.durable.swarm import Options, options_from_seed
-from clustrio.tools.laboratory.sim.durable.world import World as Simulated
+from clustrio.tools.dev.sim.durable.moves import migrate_slots
+from clustrio.tools.dev.sim.durable.node import ClientReply, Envelope, Node
+from clustrio.tools.dev.sim.durable.shutdown import stop_gracefully
+from clustrio.tools.dev.sim.durable.swarm import Options, options_from_seed
+from clustrio.tools.dev.sim.durable.world import World as Simulated
 
 FAULT_FREE_OPTIONS: dict[str, object] = {
     "shard_sizes": (3,),

@@ -11,8 +11,8 @@ from clustrio.gossip.durable.records import ConfigEntry, LogPosition
 from clustrio.gossip.durable.state import HardState, PrimaryState, Role
 from clustrio.gossip.durable.turn import Outputs, SteppedDown
 from clustrio.gossip.model.events import AssertionFailed
-from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
-from clustrio.tools.laboratory.sim.durable.bugs import BUGS
+from clustrio.tools.dev.sim.common.bug_injection import inject_bugs
+from clustrio.tools.dev.sim.durable.bugs import BUGS
 
 from .test_core import make_member
 

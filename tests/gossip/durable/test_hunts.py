@@ -4,16 +4,16 @@ prove nothing.
 
 import pytest
 
-from clustrio.tools.laboratory.sim.bug_injection import disable_core_assertions, inject_bugs
-from clustrio.tools.laboratory.sim.durable.bug_searches import (
+from clustrio.tools.dev.sim.common.bug_injection import disable_core_assertions, inject_bugs
+from clustrio.tools.dev.sim.common.verdict import Verdict
+from clustrio.tools.dev.sim.durable.bug_searches import (
     BUG_SEARCHES,
     ROLLING_RESTART_OPTIONS,
     SCENARIO_FILE_BY_RARE_BUG,
 )
-from clustrio.tools.laboratory.sim.durable.bugs import BUGS
-from clustrio.tools.laboratory.sim.durable.run import Run
-from clustrio.tools.laboratory.sim.durable.swarm import options_from_seed
-from clustrio.tools.laboratory.sim.verdict import Verdict
+from clustrio.tools.dev.sim.durable.bugs import BUGS
+from clustrio.tools.dev.sim.durable.run import Run
+from clustrio.tools.dev.sim.durable.swarm import options_from_seed
 
 from ...support.gossip_stories import STORY_DIRECTORY, rerun_story
 from .stories import Story

@@ -157,7 +157,7 @@ def test_empty_replica_without_siblings_starts_election_immediately(
 ) -> None:
     world = World().cluster(3, 1)
     monkeypatch.setattr(
-        "clustrio.tools.laboratory.sim.world.tick_replication", lambda *arguments: None
+        "clustrio.tools.dev.sim.gossip.world.tick_replication", lambda *arguments: None
     )
     world.sims["A"].own_offset, world.sims["D"].own_offset = primary_offset, 0
     world.run(2_000)

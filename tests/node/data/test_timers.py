@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.node.data.clock import Clock
 from clustrio.node.data.timers import NEVER_MS, Timers
-from clustrio.tools.laboratory.sim.nodes.checks.timers import check_timers
+from clustrio.tools.dev.sim.cluster.checks.timers import check_timers
 
 from ...support.memory_node import MemoryNode, is_blocked
 

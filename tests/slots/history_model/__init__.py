@@ -4,5 +4,5 @@
 the actions and the checks, and `search` visits every state within some bounds.
 
 All reachable nodes share one view, and elections, full syncs and writes to the AOF are atomic.
-There is no second shard, slot migration or Redis node. The tests in `sim/nodes` cover those.
+There is no second shard, slot migration or Redis node. The tests in `sim/cluster` cover those.
 """

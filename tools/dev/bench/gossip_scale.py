@@ -13,16 +13,16 @@ from typing import Final
 from ....gossip.elections.no_failover_promises import MAX_REJOIN_DELAY_MS
 from ....gossip.protocol.messages import Message
 from ....gossip.protocol.wire import encode
-from ...laboratory.sim.checkers.convergence import (
+from ...local.errors import LocalServerError
+from ..sim.common.network import Peer
+from ..sim.gossip.checkers.convergence import (
     ClusterUpChecker,
     SlotOwnerChecker,
     ViewAgreementChecker,
 )
-from ...laboratory.sim.connected import start_connected
-from ...laboratory.sim.large_clusters import DEFAULT_NODE_TIMEOUT_MS, large_cluster_options
-from ...laboratory.sim.network import Peer
-from ...laboratory.sim.world import World
-from ...local.errors import LocalServerError
+from ..sim.gossip.connected import start_connected
+from ..sim.gossip.large_clusters import DEFAULT_NODE_TIMEOUT_MS, large_cluster_options
+from ..sim.gossip.world import World
 from .harness import format_seconds
 from .report import format_number
 from .results import Sample, SectionResults

@@ -63,7 +63,7 @@ _PATHS_BY_LAYER: Final = (
     ("tools/admin",),
     ("tools/cli", "tools/cache"),
     ("tools/browse",),
-    ("tools/laboratory",),
+    ("tools/chaos",),
     ("tools",),
     ("tools/dev",),
     ("tests",),
@@ -268,7 +268,7 @@ def check_imports_between_tests(source: SourceFile) -> Iterator[Violation]:
         is_shared = is_module_or_submodule(name, _TEST_SUPPORT_PACKAGE)
         if is_module_or_submodule(name, _TESTS_PACKAGE) and not (is_local or is_shared):
             yield Violation(source.path, line, f"imports {name}: move it to tests/support/")
-        elif is_module_or_submodule(name, _BENCHMARKS_PACKAGE) and not path.match("test_*bench.py"):
+        elif is_module_or_submodule(name, _BENCHMARKS_PACKAGE) and not path.match("bench/*.py"):
             yield Violation(source.path, line, f"imports {name}: move it to tools/dev/workloads/")
 
 

@@ -122,9 +122,7 @@ def collect_pages(directory: Path) -> None:
         elif _is_page(source):
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_text(convert_to_page(source.read_text("utf-8"), source), "utf-8")
-    shutil.copyfile(
-        REPOSITORY_ROOT / "tools/laboratory/page/static/logo.svg", directory / "logo.svg"
-    )
+    shutil.copyfile(REPOSITORY_ROOT / "tools/up/page/static/logo.svg", directory / "logo.svg")
     shutil.copytree(_DOCS_DIRECTORY / "assets", directory / "assets", dirs_exist_ok=True)
 
 

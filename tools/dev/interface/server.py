@@ -18,8 +18,8 @@ from ....node.persistence import aof_positions, stored_history
 from ...admin.backup_storage import MANIFEST_FILE_NAME
 from ...cache import entries as cached_values
 from ...cache.policy import Stats, metrics_text
+from ...chaos import history, plan
 from ...cli.command_syntax import full_command_name, usage_line
-from ...laboratory.chaos import history, plan
 from . import Entry, status_of
 
 #: Maps a sample of each INFO field that has parts to the metrics for those parts.

@@ -11,9 +11,9 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
 
+from ... import chaos
 from ...completion import all_parsers
 from ...dump import cli as dump
-from ...laboratory import chaos
 from ...local.state_files import RunningCluster
 from ...up import cli as up
 from ...up.status import ClusterStatus, NodeStatus

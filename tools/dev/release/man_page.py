@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from ...__main__ import CLONE_SUBCOMMANDS
 from ...common.argument_parsing import HelpFormatter
 from ...completion import all_parsers
 
@@ -66,7 +67,8 @@ def page_text() -> str:
     shared: dict[str, list[str]] = {}
     lines = _PAGE_HEADER.strip().splitlines()
     for path, summary, parser in all_parsers():
-        lines += _subcommand_section_lines(path, summary, parser, shared)
+        if path.split()[0] not in CLONE_SUBCOMMANDS:
+            lines += _subcommand_section_lines(path, summary, parser, shared)
     lines.append(".SH OPTIONS OF SEVERAL SUBCOMMANDS")
     for title, entries in shared.items():
         lines += [f".SS {_escape_troff(title)}", *entries]

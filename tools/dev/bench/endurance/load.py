@@ -20,12 +20,8 @@ from attrs import evolve, frozen
 from .....node.runtime.clients.link import Link
 from .....node.runtime.system.tls import TlsContexts
 from .....slots.address import Address
+from ....chaos.client import NotExecutedError, OutcomeReportingClient, UnknownOutcomeError
 from ....common.wire import Argument, Reply
-from ....laboratory.chaos.client import (
-    NotExecutedError,
-    OutcomeReportingClient,
-    UnknownOutcomeError,
-)
 from ..production.cluster import APP_LOGIN
 from ..production.dataset import compressible_text
 from ..report import print_progress

@@ -14,8 +14,8 @@ from .....node.client.slot_migrations import parse_migration_jobs
 from .....node.platforms import children
 from .....slots.address import Address
 from .....slots.slotset import SlotSet
+from ....chaos.checkers.loss_windows import isolated_write_limit_ms
 from ....common.wire import CallError
-from ....laboratory.chaos.checkers.loss_windows import isolated_write_limit_ms
 from ....local.directories import LOG_FILE
 from ....local.errors import LocalServerError
 from ....local.migration import migrate_slots_atomically

@@ -106,7 +106,7 @@ def build_static_site(directory: Path, pyodide: Path | None = None) -> int:
 def _page_files() -> Iterator[tuple[str, bytes]]:
     """Yield the name and content of each file, using the simulator as the event source."""
     # The simulator's files come last, so that its source.js replaces the live page's.
-    for package in ("clustrio.tools.laboratory.page", __package__):
+    for package in ("clustrio.tools.up.page", __package__):
         for entry in resources.files(package).joinpath("static").iterdir():
             if entry.name == "index.html":
                 policy = (

@@ -19,8 +19,8 @@ from .....node.data.keyspace import Keyspace
 from .....slots.hashing import SLOT_COUNT, key_slot
 from .....slots.plan_moves import Primary, pick_slots_proportionally
 from .....slots.slotset import SlotSet
-from ....laboratory.sim.data import DataChange
-from ....laboratory.sim.process import Process
+from ...sim.gossip.data import DataChange
+from ...sim.gossip.process import Process
 from .lost_writes_scenario import LostWritesScenario
 from .playground import Playground
 

@@ -9,10 +9,10 @@ from attrs import evolve
 
 from .....gossip.durable.turn import BecamePrimary
 from .....gossip.durable.turn import Event as Decision
-from ....laboratory.sim.durable.log import Write
-from ....laboratory.sim.durable.node import ClientReply, Node
-from ....laboratory.sim.durable.swarm import Options, options_from_seed
-from ....laboratory.sim.durable.world import World
+from ...sim.durable.log import Write
+from ...sim.durable.node import ClientReply, Node
+from ...sim.durable.swarm import Options, options_from_seed
+from ...sim.durable.world import World
 
 _KEY = 0
 _READER_CLIENT_ID = 1_000_000

@@ -14,11 +14,11 @@ from .....gossip.model import commands
 from .....gossip.model.outputs import Outputs
 from .....slots.hashing import SLOT_COUNT
 from .....slots.slotset import SlotSet
-from ....laboratory.sim.process import Process
-from ....laboratory.sim.swarm import RunOptions, options_from_seed
-from ....laboratory.sim.world import World
 from ....observe.event_log import Event, EventLog, NewNode
 from ....observe.reports import REPORTED_EVENT_TYPES, make_report
+from ...sim.gossip.process import Process
+from ...sim.gossip.swarm import RunOptions, options_from_seed
+from ...sim.gossip.world import World
 
 NODE_TIMEOUT_MS: Final = 1_000
 #: A browser cannot simulate the heartbeats of larger clusters in real time.

@@ -1,0 +1,206 @@
+"""A partitioned primary stops acknowledging writes, and this fencing adds no overhead to a healthy
+primary.
+"""
+
+import pytest
+
+from clustrio.gossip.elections.replica_lag import ANNOUNCE_INTERVAL_MS
+from clustrio.gossip.model.failover_state import Phase
+from clustrio.tools.dev.sim.cluster.cluster import Cluster
+from clustrio.tools.dev.sim.cluster.history import Workload
+
+from .conftest import SimulatedClusterFactory
+
+#: Longer than the promises that delay the first election of a new cluster.
+SETTLE_S = 6
+
+
+@pytest.mark.ci_cases("3-1")
+@pytest.mark.parametrize(("shards", "replicas"), [(3, 1), (1, 2), (2, 1)])
+def test_primary_behind_rejecting_firewall_loses_at_most_one_lease_of_writes(
+    simulate: SimulatedClusterFactory, shards: int, replicas: int
+) -> None:
+    cluster = simulate(shards=shards, replicas=replicas, cluster_replicas_vote="yes")
+    cluster.run(SETTLE_S)
+    primary = cluster.owner_of_key("log")
+    workload = Workload(cluster, ["log"], per_second=50)
+    cluster.run(1)
+    cut_at = cluster.now
+    cluster.cut(cluster.nodes, [primary], "reject")
+    cluster.run(2)
+    # Replicas that have heard of the last writes would wait for the node timeout.
+    for replica in primary.replicas[:1]:
+        assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+        # The manual change has paused the planner.
+        assert replica.call("CLUSTER", "SHAPE", shards, replicas) == b"OK"
+    cluster.run(2)
+    assert len([node for node in cluster.nodes if node.owns_key("log")]) == 2
+    # A write that is still waiting when the firewall is removed must not be acknowledged either.
+    waiting = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "APPEND", "log", "late,"))
+    cluster.run(0.1)
+    cluster.heal()
+    assert cluster.run_until(lambda: waiting.is_done, 20)
+    assert cluster.run_until_healthy()
+    assert all(write.ended_s < cut_at + 0.81 for write in workload.lost_writes())
+    assert str(waiting.result).startswith("MOVED")
+
+
+def test_fencing_does_not_delay_failover_of_crashed_primary(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate()
+    cluster.run(SETTLE_S)
+    primary = cluster.owner_of_key("log")
+    (replica,) = primary.replicas
+    primary.kill()
+    assert cluster.run_until(lambda: replica.is_primary, 0.3)
+
+
+def test_silently_partitioned_primary_stops_writes_before_election(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(cluster_node_timeout=2000, cluster_fast_failover="no")
+    for _ in range(4):
+        cluster.run(2.1)
+        primary = cluster.owner_of_key("log")
+        (replica,) = primary.replicas
+        workload = Workload(cluster, ["log"], per_second=100)
+        cluster.run(0.2)
+        cut_at = cluster.now
+        cluster.isolate(primary)
+        assert cluster.run_until_logged("Failover election won", 5)
+        elected_at = cluster.now
+        cluster.run(1)
+        workload.stop()
+        last_at = max(
+            w.ended_s for w in workload.acknowledged_writes if w.node_name == primary.name
+        )
+        print(f"last write {last_at - cut_at:.3f} s, election {elected_at - cut_at:.3f} s")
+        assert cut_at + 1 < last_at < elected_at - 0.1
+        cluster.heal()
+        assert cluster.run_until(lambda: primary.primary is replica)  # noqa: B023
+        assert cluster.run_until_healthy()
+
+
+def test_short_partition_delays_writes_without_errors_or_losses(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate()
+    primary = cluster.owner_of_key("log")
+    workload = Workload(cluster, ["log"])
+    cluster.isolate(primary)
+    cluster.run(0.45)
+    assert primary.call("STRLEN", "log") > 0
+    cluster.run(0.25)
+    waiting = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "SET", "{log}", "1"))
+    assert not cluster.run_until(lambda: waiting.is_done, 0.5)
+    assert "may have been replaced" in str(primary.not_ready_reason)
+    cluster.heal()
+    assert cluster.run_until(lambda: waiting.is_done, 3)
+    assert waiting.result == b"OK"
+    assert workload.lost_writes() == []
+
+
+def count_pings(cluster: Cluster, seconds: float) -> int:
+    def total() -> int:
+        infos = [node.call("CLUSTER", "INFO") for node in cluster.nodes]
+        return sum(int(info.split(b"ping_sent:")[1].split()[0]) for info in infos)
+
+    before = total()
+    cluster.run(seconds)
+    return total() - before
+
+
+def test_writes_only_cause_the_pings_that_announce_offsets_to_replicas(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate()
+    idle_count = count_pings(cluster, 10)
+    Workload(cluster, [f"log:{number}" for number in range(12)], per_second=60)
+    busy_count = count_pings(cluster, 10)
+    print(f"{idle_count} pings when idle, {busy_count} with writes")
+    replica_count = 3
+    assert busy_count <= idle_count + replica_count * 10_000 / ANNOUNCE_INTERVAL_MS
+    assert not cluster.log_lines_containing("Holding back writes")
+
+
+def test_old_failure_reports_about_a_replica_do_not_release_held_writes(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=2000)
+    primary, voter, _, replica = cluster.nodes
+    cluster.run(SETTLE_S)
+    # One voter reports the replica as failing, which isn't a majority yet.
+    cluster.cut([voter], [replica])
+    assert cluster.run_until(lambda: primary.gossip_state.failures.reports, 10)
+    cluster.cut([replica], [primary])
+    cluster.run(0.5)
+    cluster.cut(cluster.nodes, [primary])
+    assert cluster.run_until_logged("Holding back writes", 5)
+    is_released = cluster.run_until(
+        lambda: primary.gossip_state.availability.phase is Phase.SERVING, 5
+    )
+    assert primary.gossip_state.nodes[replica.node_id].is_failed
+    assert not is_released
+
+
+def test_primary_holds_writes_if_it_missed_that_its_predecessor_became_its_replica(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=4000, cluster_secret="s" * 32)
+    predecessor, *_, primary = cluster.nodes
+    cluster.hold_packets(predecessor, primary, 10, is_bus=True)
+    assert primary.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert cluster.run_until(lambda: predecessor.primary is primary, 1)
+    cluster.run(1)
+    assert primary.gossip_state.nodes[predecessor.node_id].is_primary
+    assert primary.call("SET", "b", "kept") == b"OK"
+    cluster.isolate(primary)
+    cluster.run(0.8)
+    assert isinstance(primary.call("SET", "b", "late"), Exception)
+
+
+def test_primary_holds_writes_if_its_new_replica_has_synced_without_announcing_its_role(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 1, 0, cluster_node_timeout=4000, repl_diskless_sync_delay=0)
+    primary, *_, replica = cluster.nodes
+    cluster.hold_packets(replica, primary, 10, is_bus=True)
+    cluster.replicate(replica, primary)
+    Workload(cluster, ["b"])
+    cluster.run(1)
+    assert "b" in replica.string_values()
+    cluster.reset_non_bus_connections(primary, replica)
+    cluster.isolate(primary)
+    cluster.run(0.8)
+    assert isinstance(primary.call("SET", "b", "late"), Exception)
+
+
+def test_half_of_the_voters_cannot_forget_a_voter_before_the_next_one_times_out(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """They would become a majority, and could serve alongside a successor in the other half."""
+    cluster = simulate(shards=2, replicas=1, cluster_node_timeout=2000, cluster_replace_after=2)
+    primaries = [node for node in cluster.nodes if node.is_primary]
+    for replica in [node for node in cluster.nodes if not node.is_primary]:
+        cluster.isolate(replica)
+        cluster.run(1.2)
+    cluster.run(4)
+    assert [len(node.gossip_state.voters) for node in primaries] == [4, 4]
+
+
+def test_restarted_primary_does_not_serve_if_it_is_isolated_during_its_startup_delay(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=2000, repl_diskless_sync_delay=0)
+    primary, *_, replica = cluster.nodes
+    assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    primary.kill()
+    cluster.run(3)
+    primary.start()
+    cluster.run(0.7)
+    assert primary.gossip_state.availability.phase is Phase.REJOINING
+    cluster.isolate(primary)
+    assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "no") == b"OK"
+    assert not cluster.run_until(lambda: primary.gossip_state.is_ok, 3)
+    assert replica.is_primary

@@ -1,0 +1,141 @@
+"""Quiet periods of the gossip core, and the Python calls of an idle node."""
+
+import sys
+from collections import Counter
+from pathlib import Path
+from types import FrameType
+from typing import Any
+
+import pytest
+
+import clustrio.gossip
+import clustrio.node
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.dev.sim.cluster import cluster as sim_cluster
+from clustrio.tools.dev.sim.cluster.checks import quiet
+from clustrio.tools.dev.sim.cluster.cluster import Cluster
+
+from .conftest import SimulatedClusterFactory
+
+_SERVER_DIRECTORIES = tuple(
+    str(Path(each.__path__[0])) for each in (clustrio.node, clustrio.gossip)
+)
+
+
+def are_all_quiet(cluster: Cluster) -> bool:
+    return all(node.gossip_state.heartbeats.is_quiet for node in cluster.nodes if node.is_up)
+
+
+def quiet_cluster(simulate: SimulatedClusterFactory, *replicas: int, **options: object) -> Cluster:
+    cluster = simulate.classic(*replicas, **{"cluster_node_timeout": 15_000, **options})
+    assert cluster.run_until(lambda: are_all_quiet(cluster), seconds=20)
+    cluster.run(3)
+    return cluster
+
+
+def server_calls_per_second(cluster: Cluster, seconds: int) -> Counter[str]:
+    """Return the calls of the average node. The simulator replaces trio's loop, so skip that."""
+    calls: Counter[str] = Counter()
+
+    def count(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code.co_filename.startswith(_SERVER_DIRECTORIES):
+            calls[frame.f_code.co_qualname] += 1
+
+    sys.setprofile(count)
+    try:
+        cluster.run(seconds)
+    finally:
+        sys.setprofile(None)
+    return Counter({name: each / seconds / len(cluster.nodes) for name, each in calls.items()})
+
+
+@pytest.mark.parametrize(
+    ("kind", "budget"),
+    [
+        ("classic", 800),
+        pytest.param("managed", 900, marks=pytest.mark.nightly),
+        pytest.param("durable", 9000, marks=pytest.mark.nightly),
+    ],
+)
+def test_idle_node_stays_within_its_budget_of_calls(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, kind: str, budget: int
+) -> None:
+    monkeypatch.setattr(sim_cluster, "check_skipped_work", lambda _: None)
+    options: dict[str, Any] = {
+        "cluster_node_timeout": 15_000,
+        "appendonly": "yes",
+        "maxmemory": "1gb",
+    }
+    if kind == "classic":
+        cluster = simulate.classic(2, 2, 2, **options)
+    else:
+        is_durable = "yes" if kind == "durable" else "no"
+        cluster = simulate(shards=3, replicas=2, cluster_durable=is_durable, **options)
+    cluster.write_keys(30)
+    cluster.run(15)
+    calls = server_calls_per_second(cluster, 10)
+    assert calls.total() <= budget, calls.most_common(30)
+
+
+@pytest.mark.parametrize("timeout_ms", [1000, 15_000])
+def test_skipped_heartbeats_and_ticks_would_have_changed_nothing(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, timeout_ms: int
+) -> None:
+    monkeypatch.setattr(quiet, "HEARTBEATS_PER_CHECK", 2)
+    cluster = quiet_cluster(simulate, 1, 0, 0, cluster_node_timeout=timeout_ms)
+    for number in range(5):
+        cluster.write_keys(10, prefix=f"round{number}")
+        cluster.run(0.3)
+        assert are_all_quiet(cluster)
+
+
+def test_quiet_primary_holds_writes_once_its_lease_ends(simulate: SimulatedClusterFactory) -> None:
+    cluster = quiet_cluster(simulate, 1, 0, 0)
+    primary = next(node for node in cluster.nodes if node.replicas)
+    cluster.isolate(primary)
+    cluster.run(0.91)
+    assert primary.gossip_state.availability.phase.name == "FENCED"
+
+
+def test_quiet_replica_replaces_a_dead_machine_as_fast_as_usual(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = quiet_cluster(simulate, 1, 0, 0)
+    primary = next(node for node in cluster.nodes if node.replicas)
+    (replica,) = primary.replicas
+    primary.suspend_machine()
+    assert cluster.run_until(lambda: replica.is_primary, seconds=2.2)
+
+
+def test_quiet_primary_stops_renewing_its_own_lease_once_it_has_a_replica(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = quiet_cluster(simulate, 1, 0, 0, repl_diskless_sync_delay=1)
+    replica = next(node for node in cluster.nodes if node.primary)
+    primary = next(node for node in cluster.nodes if node.is_primary and not node.replicas)
+    # The primary only sees the replication link, because the new role is held back on the bus.
+    for node in cluster.nodes:
+        if node is not primary:
+            cluster.hold_packets(node, primary, 10, is_bus=True)
+    assert replica.call("CLUSTER", "REPLICATE", primary.node_id) == b"OK"
+    assert cluster.run_until(primary.cluster_part.connected_replica_ids, seconds=4)
+    cluster.run(0.91)
+    assert primary.gossip_state.availability.phase.name == "FENCED"
+
+
+@pytest.mark.parametrize("replica_count", [0, 1])
+def test_quiet_owner_settles_and_saves_the_keys_that_migrate_returns_to_it(
+    simulate: SimulatedClusterFactory, replica_count: int
+) -> None:
+    """`redis-cli --cluster fix` does this, and doesn't open the slot on its owner."""
+    cluster = quiet_cluster(simulate, replica_count, 0, 0, appendonly="no", save="3600 1")
+    owner, other, *_ = cluster.nodes
+    assert other.call("CLUSTER", "SETSLOT", key_slot(b"b"), "IMPORTING", owner.node_id) == b"OK"
+    for _ in range(2):
+        other.call("ASKING")
+        assert other.call("SET", "b", "stray") == b"OK"
+        cluster.run(2)
+        assert owner.gossip_state.heartbeats.is_quiet
+        assert other.call("MIGRATE", owner.ip, 6379, "b", 0, 200, "REPLACE") == b"OK"
+        cluster.run(1.5)
+        assert b"rdb_changes_since_last_save:0\r" in owner.call("INFO", "persistence")

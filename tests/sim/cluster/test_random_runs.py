@@ -1,0 +1,101 @@
+"""`clustrio sim cluster`: a few seeds pass, runs are repeatable, and bugs are found."""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from clustrio.tools.dev.sim.cluster.cli import run_job, uncovered_event_kinds
+from clustrio.tools.dev.sim.cluster.run import RunOutcome
+from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
+from clustrio.tools.dev.sim.cluster.triggers import COVERAGE_REQUIRED_EVENT_NAMES
+from clustrio.tools.dev.sim.common.parallel import SimulationJob
+from clustrio.tools.dev.sim.common.verdict import Verdict
+
+pytestmark = pytest.mark.slow
+
+TESTING_PAGE = Path(__file__).parents[3] / "docs/pages/how/testing.md"
+
+
+def run_clustrio(*arguments: str) -> subprocess.CompletedProcess[str]:
+    environment = {name: os.environ[name] for name in os.environ if name != "PYTHONHASHSEED"}
+    command = [sys.executable, "-m", "clustrio", *arguments]
+    return subprocess.run(command, env=environment, capture_output=True, text=True)
+
+
+@pytest.mark.ci_cases("0")
+@pytest.mark.parametrize(
+    "first", [0, 8, *(pytest.param(first, marks=pytest.mark.nightly) for first in (2, 4, 6))]
+)
+def test_sim_cluster_passes_for_sample_of_seeds(first: int, seed: int) -> None:
+    # In a new process, the order of sets is fixed, so these seeds always take the same course.
+    run = run_clustrio(
+        "sim", "cluster", f"--seed={10 * (seed - 1) + first}", "--runs=2", "--jobs=1"
+    )
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert re.search(r"^Of [1-9][\d,]* acknowledged writes", run.stdout, re.MULTILINE)
+    assert re.search(r"^ +[1-9][\d,]*  replication link up$", run.stdout, re.MULTILINE)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
+def test_sim_cluster_seed_gives_same_trace_in_separate_processes() -> None:
+    first, second = (run_clustrio("sim", "cluster", "--trace", "--seed=1").stdout for _ in range(2))
+    assert "== no more faults" in first
+    assert "\nfingerprint " in first
+    assert second == first
+
+
+@pytest.mark.nightly
+def test_documented_sim_cluster_command_detects_its_injected_bug() -> None:
+    page = TESTING_PAGE.read_text(encoding="utf-8")
+    (command,) = re.findall(r"^\$ clustrio (sim cluster .*--bug .*)$", page, re.MULTILINE)
+    run = run_clustrio(*shlex.split(command))
+    assert run.returncode == Verdict.UNSAFE
+    assert re.search(r"Replay it with: clustrio sim cluster --seed \d+ .* --trace", run.stdout)
+
+
+@pytest.mark.nightly
+def test_cluster_simulation_without_faults_loses_no_writes() -> None:
+    outcome = run_job(SimulationJob(1, None, (("faults", ()), ("kind", "classic"), ("bug", None))))
+    assert outcome.verdict is Verdict.OK, outcome.summary_line
+    assert outcome.write_count > 0
+    assert not outcome.loss_counts
+
+
+@pytest.mark.nightly
+def test_forks_leave_their_run_unchanged_and_can_be_replayed_alone() -> None:
+    def run(**options: object) -> RunOutcome:
+        fixed = {"faults": ("migrate",), "kind": "classic", "bug": None, "episodes": 1}
+        return run_job(SimulationJob(1, None, tuple((fixed | options).items())))
+
+    forked = run(forks=2)
+    assert forked.fingerprint == run().fingerprint
+    assert len({fork.fingerprint for fork in forked.forks.values()}) > 1
+    name, last = forked.forks.popitem()
+    assert last.fault_counts.total() > 0
+    assert run(fork=name).fingerprint == last.fingerprint
+
+
+def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
+    first, second, *rest = COVERAGE_REQUIRED_EVENT_NAMES
+    outcomes = [RunOutcome(0, event_counts=Counter(names)) for names in ([second], rest)]
+    assert uncovered_event_kinds(outcomes) == [first]
+
+
+@pytest.mark.parametrize("kind", [None, ClusterKind.CLASSIC, ClusterKind.MANAGED])
+def test_a_quarter_of_the_seeds_run_the_standard_cluster(kind: ClusterKind | None) -> None:
+    settings = [settings_from_seed(seed, (), (), kind) for seed in range(100)]
+    standard = [
+        each
+        for each in settings
+        if each.uses_defaults
+        and (each.layout.node_count, each.layout.alternating_shapes) == (6, [(3, 1)])
+    ]
+    assert len(standard) == 25
+    assert {each.has_fast_failover for each in settings} == {True, False}

@@ -1,0 +1,229 @@
+"""A replica that wins an election unnoticed doesn't roll back its primary's later writes."""
+
+import pytest
+
+from clustrio.gossip.model import events
+from clustrio.tools.dev.sim.cluster.clients import PORT
+from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
+
+from .conftest import SimulatedClusterFactory
+
+#: A key of the first shard.
+KEY = "b"
+
+
+def elect_unnoticed(cluster: Cluster, primary: Node, winner: Node, unaware: list[Node]) -> None:
+    """Partition a primary until its replica wins, then separate the winner from some nodes."""
+
+    def drop_claim(node: Node, event: object) -> None:
+        if isinstance(event, events.VoteGranted) and node in unaware:
+            # A cut would also drop the TCP acknowledgments, and could keep the vote from arriving.
+            cluster.hold_packets(winner, node, 0.5, is_bus=True)
+
+    assert primary.call("SET", KEY, "old") == b"OK"
+    cluster.run(6)
+    cluster.event_observers.append(drop_claim)
+    cluster.isolate(primary)
+    assert cluster.run_until(lambda: winner.is_primary, 30)
+    cluster.event_observers.remove(drop_claim)
+    cluster.heal()
+    aware = [node for node in cluster.nodes if node not in unaware]
+    cluster.isolate(*aware)
+
+
+@pytest.mark.parametrize("timeout_ms", [1000, 15000], ids=["rejoining", "fenced"])
+@pytest.mark.parametrize("replicas", [(1, 0, 0), (2,)], ids=["three-shards", "one-shard"])
+@pytest.mark.parametrize("crashes", [False, True], ids=["partitioned", "crashed"])
+def test_primary_keeps_its_later_writes_when_the_winner_returns(
+    simulate: SimulatedClusterFactory, timeout_ms: int, replicas: tuple[int, ...], crashes: bool
+) -> None:
+    cluster = simulate.classic(
+        *replicas,
+        cluster_node_timeout=timeout_ms,
+        repl_diskless_sync_delay=0,
+        appendonly="yes",
+        cluster_replicas_vote="yes",
+    )
+    primary, *others, winner = cluster.nodes
+    for node in others:
+        assert node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    elect_unnoticed(cluster, primary, winner, [primary, *others])
+    assert winner.call("SET", KEY, "in a minority") == b"OK"
+    if crashes:
+        winner.kill()
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+    cluster.heal()
+    if crashes:
+        winner.start()
+    cluster.run(5)
+    assert cluster.run_until_healthy()
+    assert cluster.call("GET", KEY) == b"new"
+    assert winner.string_values() == primary.string_values()
+
+
+def test_election_stands_if_the_winner_reaches_a_majority(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1,
+        0,
+        0,
+        cluster_node_timeout=1000,
+        repl_diskless_sync_delay=0,
+        cluster_require_full_coverage="no",
+    )
+    primary, unaware, _, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, unaware])
+    cluster.run(10)
+    assert winner.call("SET", KEY, "new") == b"OK"
+    assert isinstance(primary.call("SET", KEY, "lost"), Exception)
+    cluster.heal()
+    assert cluster.run_until(lambda: primary.primary is winner, 15)
+    assert winner.call("GET", KEY) == b"new"
+
+
+def test_primary_serves_no_reads_while_the_winner_may_be_serving(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=15000, repl_diskless_sync_delay=0)
+    primary, unaware, _, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, unaware])
+    cluster.run(8)
+    assert winner.call("SET", KEY, "new") == b"OK"
+    assert isinstance(primary.call("GET", KEY), Exception)
+
+
+def test_restarted_primary_does_not_cancel_the_election_of_the_only_copy(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0, save="", appendonly="no"
+    )
+    primary, _, _, winner = cluster.nodes
+
+    def drop_claim(node: Node, event: object) -> None:
+        if isinstance(event, events.VoteGranted):
+            cluster.cut([winner], [node])
+
+    assert primary.call("SET", KEY, "old") == b"OK"
+    cluster.run(6)
+    cluster.event_observers.append(drop_claim)
+    primary.restart()
+    assert cluster.run_until(lambda: winner.is_primary, 30)
+    cluster.isolate(winner)
+    assert cluster.run_until(lambda: primary.call("GET", KEY) is None, 30)
+    cluster.run(3)
+    cluster.heal()
+    assert cluster.run_until(lambda: primary.primary or winner.primary, 15)
+    assert cluster.call("GET", KEY) == b"old"
+
+
+@pytest.mark.parametrize("timeout_ms", [1000, 15000], ids=["rejoining", "fenced"])
+def test_bumpepoch_ends_the_wait_if_too_few_voters_are_left_to_cancel(
+    simulate: SimulatedClusterFactory, timeout_ms: int
+) -> None:
+    cluster = simulate.classic(
+        1,
+        0,
+        0,
+        cluster_node_timeout=timeout_ms,
+        repl_diskless_sync_delay=0,
+        cluster_require_full_coverage="no",
+    )
+    primary, survivor, voter, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, survivor, voter])
+    winner.kill()
+    voter.kill()
+    cluster.run(10)
+    assert isinstance(primary.call("SET", KEY, "waiting"), Exception)
+    assert primary.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+
+
+@pytest.mark.parametrize("replicas", [(1, 0, 0), (2,)], ids=["three-shards", "one-shard"])
+def test_election_is_canceled_even_if_the_winner_is_forgotten(
+    simulate: SimulatedClusterFactory, replicas: tuple[int, ...]
+) -> None:
+    cluster = simulate.classic(
+        *replicas,
+        cluster_node_timeout=4000,
+        repl_diskless_sync_delay=0,
+        cluster_replicas_vote="yes",
+    )
+    primary, *others, winner = cluster.nodes
+    for node in others:
+        assert node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    elect_unnoticed(cluster, primary, winner, [primary, *others])
+    assert cluster.run_until(lambda: primary.gossip_state.ownership.reported_votes, 4)
+    for node in primary, *others:
+        assert node.call("CLUSTER", "FORGET", winner.node_id) == b"OK"
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+    assert primary.gossip_state.myself.config_epoch > winner.gossip_state.myself.config_epoch
+
+
+def test_writes_after_a_canceled_election_outrank_those_of_its_winner(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0, appendonly="yes"
+    )
+    primary, *others, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, *others])
+    assert winner.call("SET", KEY, "in a minority") == b"OK"
+    winner.kill()
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 8)
+    primary.kill()
+    cluster.heal()
+    winner.start()
+    primary.start()
+    cluster.run(10)
+    assert cluster.call("GET", KEY) == b"new"
+
+
+KNOWN_LIMITATION = pytest.mark.xfail(
+    reason="a known limitation, as in Redis", raises=pytest.fail.Exception, strict=True
+)
+
+
+@pytest.mark.parametrize("restarted", [pytest.param("primary", marks=KNOWN_LIMITATION), "voters"])
+def test_later_writes_survive_if_nodes_restart_after_the_election(
+    simulate: SimulatedClusterFactory, restarted: str
+) -> None:
+    cluster = simulate.classic(
+        1, 0, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0, appendonly="yes"
+    )
+    primary, *voters, winner = cluster.nodes
+    elect_unnoticed(cluster, primary, winner, [primary, *voters])
+    for node in [primary] if restarted == "primary" else voters:
+        node.restart()
+    assert cluster.run_until(lambda: primary.call("SET", KEY, "new") == b"OK", 30)
+    cluster.heal()
+    cluster.run(8)
+    if cluster.call("GET", KEY) != b"new":
+        pytest.fail("the winner rolled back an acknowledged write")
+
+
+@pytest.mark.xfail(
+    reason="the lease assumes that all nodes have the same voters",
+    raises=pytest.fail.Exception,
+    strict=True,
+)
+@pytest.mark.usefixtures("short_ban")
+def test_lease_ends_if_a_forgotten_replica_becomes_a_voter_behind_a_partition(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """With one known replica, the primary is the only voter. The other nodes count three."""
+    cluster = simulate.classic(
+        2, cluster_node_timeout=1000, repl_diskless_sync_delay=0, cluster_replicas_vote="yes"
+    )
+    primary, replica, forgotten = cluster.nodes
+    assert primary.call("SET", KEY, "old") == b"OK"
+    for node in primary, replica:
+        assert node.call("CLUSTER", "FORGET", forgotten.node_id) == b"OK"
+    cluster.run(11)
+    cluster.isolate(primary)
+    assert replica.call("CLUSTER", "MEET", forgotten.ip, PORT) == b"OK"
+    assert cluster.run_until(lambda: forgotten.is_primary or replica.is_primary, 15)
+    cluster.run(1)
+    if primary.call("SET", KEY, "lost") == b"OK":
+        pytest.fail("a replaced primary acknowledged a write after its lease")

@@ -1,0 +1,255 @@
+"""Executes a plan: starts a cluster, applies load and faults, repairs it, and reads the data.
+
+`run_plan` blocks and returns the history, which `verdict.py` evaluates. The cluster is always
+stopped afterwards, even on errors.
+"""
+
+import heapq
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from ...node.client.nodes import parse_nodes
+from ...slots.address import Address
+from ...slots.hashing import key_slot
+from ..local.cluster import LocalCluster
+from ..local.errors import LocalServerError, WaitTimeoutError
+from ..local.internal_options import InternalOptions
+from ..local.node import Node
+from .client import query_node
+from .fault_runner import FaultRunner, Undo
+from .history import History
+from .load import LoadGenerator, NodeAddresses, read_final_values
+from .plan import Plan, with_node_timeout
+from .random_faults import expand_random_faults
+from .recorder import HistoryRecorder
+from .user_program import UserProgram
+
+#: The load starts before the first fault, and continues after the last one.
+LOAD_AFTER_RECOVERY_S: Final = 1.0
+_POLL_S: Final = 0.02
+
+ProgressCallback = Callable[[str], None]
+
+
+def _ignore_progress(line: str) -> None: ...
+
+
+def run_plan(
+    plan: Plan,
+    *,
+    server: str | Sequence[str] | None = None,
+    mix: bool = False,
+    mode: str = "processes",
+    progress: ProgressCallback = _ignore_progress,
+    logs: Path | None = None,
+    program: UserProgram | None = None,
+    presets: bool = True,
+) -> History:
+    """Run a plan on a local cluster of Clustrio, of `server`, or of both.
+
+    `logs` is a directory for the node logs. `program` is a program to run during the test.
+    Without `presets`, directives that the plan does not name have their defaults.
+    """
+    plan = expand_random_faults(plan)
+    cluster = LocalCluster(
+        plan.primaries,
+        plan.replicas,
+        mode=mode,
+        server=server,
+        mix=mix,
+        seed=plan.seed,
+        options=plan.options,
+        _internal=InternalOptions(
+            uses_test_presets=presets, default_node_timeout_ms=plan.node_timeout_ms
+        ),
+    )
+    with cluster:
+        if cluster.node_timeout_ms != plan.node_timeout_ms:
+            progress(
+                f"the machine is busy, so the node timeout is {cluster.node_timeout_ms} ms instead "
+                f"of {plan.node_timeout_ms} ms"
+            )
+            plan = with_node_timeout(plan, cluster.node_timeout_ms)
+        name = server if isinstance(server, str) else " ".join(server or ())
+        label = f"{name} + clustrio" if mix else name or "clustrio"
+        try:
+            if program is None:
+                return _run_on_cluster(plan, cluster, label, progress, lambda: None)
+            progress(f"waiting for {program.command[0]} to connect")
+            with program.running(cluster):
+                history = _run_on_cluster(plan, cluster, label, progress, program.on_fault_ended)
+                progress(f"waiting for {program.command[0]} to exit")
+            return history
+        finally:
+            if logs is not None:
+                _save_logs(cluster, logs)
+
+
+def _save_logs(cluster: LocalCluster, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    for node in cluster.nodes:
+        (directory / f"node-{node.number}.log").write_text(node.log(), encoding="utf-8")
+
+
+def _unproxied_address(node: Node) -> Address:
+    reply = node.call("CONFIG", "GET", "port")
+    if not isinstance(reply, list) or not isinstance(reply[1], bytes):
+        raise LocalServerError(f"{node} did not report its port: {reply!r}")
+    return Address("127.0.0.1", int(reply[1]))
+
+
+def _run_on_cluster(
+    plan: Plan,
+    cluster: LocalCluster,
+    label: str,
+    progress: ProgressCallback,
+    on_fault_ended: Callable[[], None],
+) -> History:
+    addresses = [Address(node.host, node.port) for node in cluster.nodes]
+    node_addresses = NodeAddresses(addresses, [_unproxied_address(node) for node in cluster.nodes])
+    history = History(
+        plan, label, len(cluster.nodes), [*map(str, node_addresses.addresses_for_clients)]
+    )
+    recorder = HistoryRecorder(history, node_addresses.addresses_for_clients)
+    load = LoadGenerator(plan, node_addresses, recorder)
+    fault_runner = FaultRunner(plan, cluster, recorder, lambda: _workload_slots(load))
+    with _running_load(load, history, recorder, progress):
+        _inject_faults(plan, fault_runner, recorder, progress, on_fault_ended)
+        progress(f"{recorder.now_ms() / 1000:6.1f} s  repairing the cluster")
+        repaired_ms = recorder.now_ms()
+        fault_runner.heal_all()
+        _wait_for_convergence(plan, cluster, fault_runner, history)
+        if not history.convergence_error:
+            history.converged_ms = round(recorder.now_ms() - repaired_ms, 1)
+        time.sleep(LOAD_AFTER_RECOVERY_S)
+    history.final_reads = trio.run(read_final_values, plan, node_addresses, load.workloads)
+    return history
+
+
+@contextmanager
+def _running_load(
+    load: LoadGenerator, history: History, recorder: HistoryRecorder, progress: ProgressCallback
+) -> Iterator[None]:
+    """Run the load during the block, and wait for its last requests."""
+    load.start()
+    try:
+        yield
+        load.stop_clients()
+        history.load_end_ms = recorder.now_ms()
+        load.wait_for_clients()
+    finally:
+        load.close()
+    progress(f"{recorder.now_ms() / 1000:6.1f} s  checking the data")
+
+
+def _workload_slots(load: LoadGenerator) -> list[int]:
+    names = [name for workload in load.workloads for name in list(workload.key_names)]
+    return [key_slot(name.encode()) for name in names]
+
+
+def _inject_faults(
+    plan: Plan,
+    fault_runner: FaultRunner,
+    recorder: HistoryRecorder,
+    progress: ProgressCallback,
+    on_fault_ended: Callable[[], None],
+) -> None:
+    """Start and end the faults on time, and wait for the end of the load."""
+    numbers = count()
+    due: list[tuple[float, int, str, Callable[[], Undo | None]]] = []
+
+    def at(moment_s: float, words: str, do: Callable[[], Undo | None]) -> None:
+        heapq.heappush(due, (moment_s, next(numbers), words, do))
+
+    for fault in plan.faults:
+        label = f"{fault.kind} {', '.join(fault.targets)}".strip()
+        at(fault.at_s, label, partial(fault_runner.start_fault, fault))
+    ends: dict[int, float] = {}
+    for number, fault in enumerate(plan.faults):
+        last_s = plan.duration_s if fault.for_s is None else fault.at_s + fault.for_s
+        ends[number] = min(last_s, plan.duration_s)
+    pending_undos: list[Undo] = []
+    while due:
+        moment_s, number, description, action = heapq.heappop(due)
+        _sleep_until(moment_s, recorder)
+        progress(f"{recorder.now_ms() / 1000:6.1f} s  {description}")
+        undo = action()
+        if undo is None:
+            on_fault_ended()
+            continue
+        if ends.get(number, plan.duration_s) < plan.duration_s:
+            at(ends[number], f"end of {description}", undo)
+        else:
+            pending_undos.append(undo)
+    _sleep_until(plan.duration_s, recorder)
+    for undo in pending_undos:
+        undo()
+        on_fault_ended()
+
+
+def _sleep_until(moment_s: float, recorder: HistoryRecorder) -> None:
+    while (remaining_s := moment_s - recorder.now_ms() / 1000) > 0:
+        time.sleep(min(remaining_s, _POLL_S) if remaining_s < 1 else remaining_s - 0.5)
+
+
+def _wait_for_convergence(
+    plan: Plan, cluster: LocalCluster, fault_runner: FaultRunner, history: History
+) -> None:
+    """Wait for the nodes to converge, and finish interrupted slot migrations."""
+    deadline_s = time.monotonic() + plan.guarantees.converge_s
+    moves_slots = any(fault.kind == "migrate" for fault in plan.faults)
+    try:
+        cluster.wait_for_ok(plan.guarantees.converge_s)
+        while (
+            moves_slots and fault_runner.finish_slot_migrations() and time.monotonic() < deadline_s
+        ):
+            time.sleep(_POLL_S)
+        cluster.wait_for_ok(max(deadline_s - time.monotonic(), 0.5))
+    except WaitTimeoutError as failure:
+        history.convergence_error = str(failure)
+
+
+# --- existing clusters ----------------------------------------------------------------------------
+
+
+def run_load_on_existing_cluster(
+    plan: Plan,
+    address: Address,
+    *,
+    progress: ProgressCallback = _ignore_progress,
+    during: Callable[[], None] = lambda: None,
+) -> History:
+    """Run only the load of a plan, on an existing cluster, and at least until `during` returns."""
+    if plan.faults:
+        raise LocalServerError(
+            "faults cannot be injected into an external cluster; running the workload only"
+        )
+    node_addresses = trio.run(_find_nodes, address)
+    history = History(
+        plan, f"cluster at {address}", len(node_addresses.addresses_for_clients),
+        [*map(str, node_addresses.addresses_for_clients)],
+    )  # fmt: skip
+    recorder = HistoryRecorder(history, node_addresses.addresses_for_clients)
+    load = LoadGenerator(plan, node_addresses, recorder)
+    with _running_load(load, history, recorder, progress):
+        during()
+        _sleep_until(plan.duration_s, recorder)
+    history.converged_ms = 0.0
+    history.final_reads = trio.run(read_final_values, plan, node_addresses, load.workloads)
+    return history
+
+
+async def _find_nodes(address: Address) -> NodeAddresses:
+    replies = await query_node(address, [["CLUSTER", "NODES"]], 5.0)
+    if not replies or not isinstance(replies[0], bytes):
+        raise LocalServerError(f"no cluster answers at {address}")
+    lines = parse_nodes(replies[0].decode(), address.host)
+    addresses = [line.address for line in lines.values()]
+    return NodeAddresses(addresses, addresses)

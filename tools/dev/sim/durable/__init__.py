@@ -1,0 +1,1 @@
+"""A simulator for durable shards. See the README in `tools/dev/sim`."""

@@ -1,0 +1,1 @@
+"""A simulator for failure detection and elections. See the README in `tools/dev/sim`."""

@@ -1,0 +1,115 @@
+"""Check that a majority detects dead nodes in time."""
+
+from typing import TYPE_CHECKING, ClassVar
+
+from ......gossip.model.events import Event, NodeFailed, NodeRecovered, NodeSuspected
+from ......gossip.model.outputs import Outputs
+from ......gossip.model.reasons import FailureSource
+from ......gossip.protocol.messages import NodeId
+from .base import Checker
+
+if TYPE_CHECKING:
+    from ..process import Process
+    from ..world import World
+
+CHECK_EVERY_TICKS = 10
+FAIL_AFTER_QUORUM_SLACK_MS = 150
+
+
+class FailureDetectionChecker(Checker):
+    """Tracks which nodes suspect each node, and since when."""
+
+    name: ClassVar[str] = "failure"
+    event_types: ClassVar[tuple[type, ...]] = (NodeSuspected, NodeFailed, NodeRecovered)
+
+    def __init__(self, world: "World") -> None:
+        super().__init__(world)
+        #: For each suspected node, the observers that flag it and when they started to.
+        self.suspected_since_by_node: dict[NodeId, dict[NodeId, int]] = {}
+        #: When the observer last cleared its flag, keyed by (subject, observer).
+        self.failure_flag_cleared_at: dict[tuple[NodeId, NodeId], int] = {}
+        #: When a node was first marked FAIL since it last recovered on all nodes.
+        self.first_marked_fail_at: dict[NodeId, int] = {}
+
+    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+        """Record that a failure flag was set or cleared."""
+        if isinstance(event, NodeRecovered):
+            flags = self.suspected_since_by_node.get(event.node_id, {})
+            if flags.pop(process.node_id, None) is not None:
+                self.failure_flag_cleared_at[event.node_id, process.node_id] = self.now
+            if not flags:
+                self.first_marked_fail_at.pop(event.node_id, None)
+        elif isinstance(event, NodeSuspected):
+            self.suspected_since_by_node.setdefault(event.node_id, {})[process.node_id] = self.now
+        elif isinstance(event, NodeFailed):
+            if event.via is FailureSource.QUORUM:
+                self.check_failure_quorum(process, event.node_id)
+            flags = self.suspected_since_by_node.setdefault(event.node_id, {})
+            flags.setdefault(process.node_id, self.now)
+
+    def check_failure_quorum(self, process: "Process", subject: NodeId) -> None:
+        """Check that a majority of the voters flagged the subject recently."""
+        state = process.core.state
+        flags = self.suspected_since_by_node.get(subject, {})
+        window_ms = 2 * process.config.node_timeout_ms
+        # Allow for time in transit, since a report's age is measured from its arrival.
+        window_ms += window_ms // 50 + process.config.node_timeout_ms * 2 + 1_000
+        count = 0
+        since: list[int] = []
+        for voter in state.voters:
+            until = self.failure_flag_cleared_at.get((subject, voter))
+            if voter in flags:
+                since.append(flags[voter])
+                count += 1
+            elif voter == process.node_id or (until is not None and self.now - until < window_ms):
+                count += 1
+        if count < state.quorum:
+            name = self.world.name_of(subject)
+            self.fail(f"{process.name} finds {name} failed: {count} of {state.quorum} voters agree")
+        self.check_fail_marking_delay(process, subject, since)
+
+    def check_fail_marking_delay(
+        self, process: "Process", subject: NodeId, since: list[int]
+    ) -> None:
+        """Check that a node is marked FAIL as soon as a quorum exists, if the network
+        is healthy.
+        """
+        quorum = process.core.state.quorum
+        if subject in self.first_marked_fail_at or len(since) < quorum:
+            return
+        self.first_marked_fail_at[subject] = self.now
+        dead = self.world.processes_by_id[subject]
+        if dead.is_up or not self.world.is_fault_free_for(
+            4 * self.world.options.election_timeout_ms
+        ):
+            return
+        waited_ms = self.now - sorted(since)[quorum - 1]
+        if waited_ms > FAIL_AFTER_QUORUM_SLACK_MS + 2 * self.world.max_packet_delay_ms:
+            self.fail(f"{dead.name} was suspected by a majority for {waited_ms} ms before FAIL")
+
+    def on_tick(self, process: "Process") -> None:
+        """Check that the process has detected every node that has been down for long enough."""
+        if (
+            not self.world.down_or_paused_node_indexes
+            or process.core.state.ticks % CHECK_EVERY_TICKS
+        ):
+            return
+        timeout_ms = process.config.node_timeout_ms
+        detection_timeout_ms = (
+            2 * timeout_ms + 2_000 + max(self.world.network.extra_delay_ms.values(), default=0)
+        )
+        now = self.now
+        if now - process.up_since < detection_timeout_ms:
+            return
+        for index in sorted(self.world.down_or_paused_node_indexes):
+            other = self.world.processes[index]
+            if (
+                other.is_up
+                or now - other.down_since < detection_timeout_ms
+                or other.boot_count == 0
+            ):
+                continue
+            node = process.core.state.nodes.get(other.node_id)
+            if node is not None and not node.is_failing:
+                down_ms = now - other.down_since
+                self.fail(f"{process.name} thinks that {other.name} lives, {down_ms} ms after")

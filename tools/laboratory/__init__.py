@@ -1,1 +1,0 @@
-"""Break a cluster, and see what happens: the simulator, chaos runs and the live page."""

@@ -1,1 +1,0 @@
-"""A simulator for durable shards. See the README in `tools/laboratory/sim`."""
