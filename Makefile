@@ -96,7 +96,7 @@ $(RUNTIME): pyproject.toml setup.py $(LOCKS)/build.txt $(LOCKS)/all.txt
 # Always runs, because only node/core/sources.py has the list of the core's inputs.
 core: $(RUNTIME)
 	@if $(IS_COMPILED); then :; else \
-		echo "compiling the core; this may take a minute"; \
+		echo "compiling the core; this takes one to three minutes"; \
 		$(COMPILE) || { echo "failed to compile the core: $(GET_COMPILER)" >&2; exit 1; }; \
 	fi
 
@@ -205,13 +205,14 @@ coverage: install ## measure the branch coverage of the cluster code
 	done
 	@printf '  %-18s %3s%%\n' total "$$($(COVERAGE) report --format=total)"
 
-check: $(STAMP) ## check lint, formatting, spelling, terms, types, project rules and generated files
+check: $(STAMP) ## check lint, formatting, spelling, terms, types, project rules, size and generated files
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/codespell
 	$(BIN)/python -m clustrio.tools.dev.check.terminology
 	$(MYPY) --platform linux
 	$(BIN)/python -m clustrio.tools.dev.check.tidy
+	$(BIN)/python -m clustrio.tools.dev.check.size
 	@set -e; for generator in $(GENERATORS); do \
 		echo "$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check"; \
 		$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check; \

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from clustrio.tools.dev.check import size
 from clustrio.tools.dev.check.terminology import violations_in
 from clustrio.tools.dev.check.tidy import LINT_RULES, violations
 from clustrio.tools.dev.check.tour import TOUR_PATH, check_tour
@@ -296,6 +297,16 @@ def test_lint_detects_import_cycle_between_directories(tmp_path: Path) -> None:
     }
     (found,) = _lint_violations(tmp_path, files)
     assert "tools/up <- tools/capacity" in found
+
+
+def test_size_check_fails_only_if_handwritten_code_exceeds_a_budget(tmp_path: Path) -> None:
+    lines = "\n" * size.LINE_LIMITS["server"]
+    for name in ("node/a.py", "node/README.md", "node/core/compiled.c", "tests/a.py"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(lines)
+    assert size.main(tmp_path) == 0
+    (tmp_path / "node/core/a.pxi").write_text("\n")
+    assert size.main(tmp_path) == 1
 
 
 def test_tour_check_reports_missing_names_and_files(tmp_path: Path) -> None:

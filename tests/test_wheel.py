@@ -133,3 +133,8 @@ def test_wheel_contains_all_package_files_and_runs_cluster(
     assert ("core=compiled" in version) == is_compiled
     used = _run([sys.executable, "-c", _SMOKE_TEST_SCRIPT], tmp_path, PYTHONPATH=str(installed))
     assert Path(used.strip()).is_relative_to(installed)
+    # Generating completions imports every subcommand that `--help` lists.
+    python = [sys.executable, "-m", "clustrio.tools", "completion", "bash"]
+    words = _run(python, tmp_path, PYTHONPATH=str(installed)).split()
+    assert "chaos" in words
+    assert "sim" not in words

@@ -1,0 +1,51 @@
+"""Checks that the code stays within its size budget.
+
+    python -m clustrio.tools.dev.check.size
+
+It counts every line of the source files, including comments. Tests, documentation, lock files and
+generated files aren't counted. See "Keeping it small" in CONTRIBUTING.md before you raise a limit.
+"""
+
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import Final
+
+from .. import REPOSITORY_ROOT
+from .sources import project_files
+
+LINE_LIMITS: Final = {"server": 151_000, "shipped tools": 60_000, "tools/dev": 40_000}
+#: The first prefix that matches a path determines its part.
+_PARTS_BY_PREFIX: Final = {
+    **dict.fromkeys(("slots/", "gossip/", "node/"), "server"),
+    "tools/dev/": "tools/dev",
+    "tools/": "shipped tools",
+}
+_CODE_SUFFIXES: Final = (".py", ".pyx", ".pxi", ".h", ".c", ".lua", ".js", ".css", ".html")
+_GENERATED_PATHS: Final = ("node/core/compiled.c",)
+
+
+def count_lines(root: Path) -> Counter[str]:
+    """Return the number of handwritten lines in each part of a repository."""
+    counts: Counter[str] = Counter()
+    for path in project_files(root):
+        name = path.relative_to(root).as_posix()
+        part = next((part for at, part in _PARTS_BY_PREFIX.items() if name.startswith(at)), None)
+        if part is not None and path.suffix in _CODE_SUFFIXES and name not in _GENERATED_PATHS:
+            counts[part] += path.read_bytes().count(b"\n")
+    return counts
+
+
+def main(root: Path = REPOSITORY_ROOT) -> int:
+    """Print the size of each part, and return 1 if any exceeds its limit."""
+    counts = count_lines(root)
+    for part, limit in LINE_LIMITS.items():
+        print(f"size: {part:<13} {counts[part]:>7,} of {limit:>7,} lines")
+    exceeded = [part for part, limit in LINE_LIMITS.items() if counts[part] > limit]
+    if exceeded:
+        print(f'Over budget: {", ".join(exceeded)}. See "Keeping it small" in CONTRIBUTING.md.')
+    return 1 if exceeded else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
