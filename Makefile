@@ -249,7 +249,6 @@ lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--u
 	@$(LOCK) $(LOCKS)/release.txt --group release
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
-	@$(LOCK) $(LOCKS)/capacity.txt --constraints $(LOCKS)/dev.txt --group capacity
 	@$(LOCK) $(LOCKS)/queues.txt --constraints $(LOCKS)/dev.txt --group queues
 	@$(LOCK) $(LOCKS)/uv.txt --group uv
 

@@ -24,6 +24,7 @@ from clustrio.tools.cache.errors import (
 )
 from clustrio.tools.cache.locks import ACQUIRE_SCRIPT, lock_keys
 from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.node import Node
 
 from ..support.memory_node import MemoryNode
 from .fake_wire import FakeWire
@@ -36,6 +37,10 @@ async def acquire_and_release(cache: Cache, name: str, **options: Any) -> None:
     """Acquire a lock and release it immediately."""
     async with cache.lock(name, **options):
         pass
+
+
+def is_replica(node: Node) -> bool:
+    return node.info("replication")["role"] == "slave"
 
 
 async def wait_for_lock_waiters(cache: Cache, name: str, count: int) -> None:
@@ -333,6 +338,24 @@ def test_fencing_tokens_increase_across_simulated_failovers(seed: int) -> None:
         is_lost = rng.random() < 0.5
         node.advance(rng.randrange(1_000, 3_000) - rng.randrange(500))
         node.call("DEL", *keys[: 2 if is_lost else 1])
+
+
+@pytest.mark.nightly
+async def test_later_holder_has_higher_fencing_token_if_failover_loses_lock() -> None:
+    with LocalCluster(1, 1) as cluster:
+        primary, replica = cluster.nodes
+        tokens = []
+        for _ in range(3):
+            # Keep the first acquisition from being replicated, so that the lock gets two holders.
+            cluster.partition(primary, replica)
+            async with Cache(primary.url, timeout="1m") as cache, cache.lock("job") as first:
+                replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
+                async with Cache(replica.url, timeout="1m") as other, other.lock("job") as second:
+                    tokens += [first, second]
+            cluster.heal()
+            await wait_until(partial(is_replica, primary))
+            primary, replica = replica, primary
+    assert tokens == sorted(set(tokens))
 
 
 @pytest.mark.parametrize("name", ["", "a{b}"])

@@ -7,33 +7,32 @@ import pytest
 from clustrio import Cache
 from clustrio.node.client.channel import Command
 from clustrio.tools.cache.leases import Lease, ScriptLeaseCommands
-from clustrio.tools.dev.workloads.cache_clients import ClientProcess, running_client_processes
-from clustrio.tools.dev.workloads.cache_libraries import LIBRARIES
-from clustrio.tools.dev.workloads.cache_races import count_stale_reads
+
+from .client_processes import ClientProcess, running_client_processes
+from .races import count_stale_reads
 
 pytestmark = pytest.mark.slow
 
-CLUSTRIO_LIBRARY = LIBRARIES[0]
 CLIENTS_PER_PROCESS = 500
 
 
 @pytest.mark.ci_cases("cluster")
 def test_thousand_cache_clients_in_two_processes_trigger_one_load(url: str) -> None:
     with running_client_processes(
-        *(ClientProcess(CLUSTRIO_LIBRARY, url, "k", CLIENTS_PER_PROCESS) for _ in range(2))
+        *(ClientProcess(url, "k", CLIENTS_PER_PROCESS) for _ in range(2))
     ) as crowds:
         for crowd in crowds:
             crowd.start_requests()
         answers = [crowd.read_result() for crowd in crowds]
-    assert [len(waits) for waits, _ in answers] == [CLIENTS_PER_PROCESS, CLIENTS_PER_PROCESS]
+    assert [correct for correct, _ in answers] == [CLIENTS_PER_PROCESS, CLIENTS_PER_PROCESS]
     assert sum(loads for _, loads in answers) == 1
 
 
 @pytest.mark.ci_cases("cluster")
 def test_waiting_process_takes_over_load_when_loading_process_is_killed(url: str) -> None:
     loader, others = (
-        ClientProcess(CLUSTRIO_LIBRARY, url, "killed", 1, hangs=True),
-        ClientProcess(CLUSTRIO_LIBRARY, url, "killed", 50),
+        ClientProcess(url, "killed", 1, hangs=True),
+        ClientProcess(url, "killed", 50),
     )
     with running_client_processes(loader, others):
         loader.start_requests()
@@ -41,11 +40,11 @@ def test_waiting_process_takes_over_load_when_loading_process_is_killed(url: str
         others.start_requests()
         loader.process.kill()
         killed_at = time.perf_counter()
-        waits, loads = others.read_result()
+        correct, loads = others.read_result()
         # Clustrio detects the dead loader immediately, and other servers after two seconds. The
         # rest is a margin for busy machines.
         assert time.perf_counter() - killed_at < 25
-    assert (len(waits), loads) == (50, 1)
+    assert (correct, loads) == (50, 1)
 
 
 # --- races ---------------------------------------------------------------------------------------

@@ -8,7 +8,12 @@ import pytest
 import trio
 
 from clustrio import ABSENT, Absent, Cache
-from clustrio.tools.cache.errors import NotReplicatedError, QueueFullError, UnavailableError
+from clustrio.tools.cache.errors import (
+    CacheError,
+    NotReplicatedError,
+    QueueFullError,
+    UnavailableError,
+)
 from clustrio.tools.cache.function import Cached
 from clustrio.tools.local.cluster import LocalCluster
 
@@ -188,6 +193,44 @@ async def test_write_behind_with_replicas_loses_no_confirmed_change_in_failover(
                 cluster.nodes[0].kill()
             await table.row.flush()
             assert confirmed <= {id for id, text in table.rows.items() if text == "new"}
+
+
+@pytest.mark.nightly
+async def test_write_behind_with_write_quorum_loses_no_confirmed_change_in_crash() -> None:
+    with LocalCluster(1, 2, mode="processes", options={"cluster-replicas-vote": "yes"}) as cluster:
+        primary = cluster.nodes[0]
+
+        def lists_both_replicas() -> bool:
+            match primary.call("CLUSTER", "SLOTS"):
+                case [[_, _, _, *replicas]]:
+                    return len(replicas) == 2
+                case _:
+                    return False
+
+        # Replicas are only listed once they have received data.
+        primary.call("SET", "first", "")
+        cluster.wait_for(lists_both_replicas, "the replicas are listed", 60)
+        async with Cache(cluster.url, write_quorum=2, timeout="20s") as cache:
+            table = FakeTable(cache, "kept", behind="1s")
+            confirmed: set[int] = set()
+            sent_after_crash: set[int] = set()
+
+            async def write(first: int) -> None:
+                for id in range(first, 1_000, 100):
+                    if id == 500:
+                        await trio.to_thread.run_sync(primary.kill)
+                    if not primary.is_up:
+                        sent_after_crash.add(id)
+                    with suppress(CacheError):
+                        await table.row.set(id, "new")
+                        confirmed.add(id)
+
+            async with trio.open_nursery() as nursery:
+                for first in range(100):
+                    nursery.start_soon(write, first)
+            await table.row.flush()
+    assert confirmed & sent_after_crash
+    assert confirmed <= {id for id, text in table.rows.items() if text == "new"}
 
 
 async def test_full_write_behind_queue_rejects_only_new_ids() -> None:

@@ -3,15 +3,13 @@
 from typing import Final
 
 from .availability import AVAILABILITY
-from .cache import CACHE
-from .capacity import compression
 from .commands import COMMANDS
 from .durable import DURABLE_SHARDS
 from .endurance.section import ENDURANCE
 from .failover import FAILOVER
 from .gossip_scale import GOSSIP_SCALE
 from .hits import misses
-from .limit import container, latency, memory_usage
+from .limit import latency, memory_usage
 from .lost_writes import LOST_WRITES
 from .migration import MIGRATION
 from .production.section import PRODUCTION
@@ -27,11 +25,8 @@ SECTIONS: Final[tuple[Section, ...]] = (
     THROUGHPUT,
     STARTUP,
     memory_usage.SECTION,
-    container.SECTION,
     latency.SECTION,
-    compression.SECTION,
     misses.SECTION,
-    CACHE,
     FAILOVER,
     LOST_WRITES,
     AVAILABILITY,

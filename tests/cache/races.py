@@ -6,16 +6,14 @@ from typing import Final
 
 import anyio
 import anyio.lowlevel
-import anyio.to_thread
 
-from ...cache.cache import Cache
+from clustrio import Cache
 
 _KEY_COUNT: Final = 5
+_READER_COUNT: Final = 20
 
 
-async def count_stale_reads(
-    caches: Sequence[Cache], name: str, reads: int, readers: int = 20
-) -> int:
+async def count_stale_reads(caches: Sequence[Cache], name: str, reads: int) -> int:
     """Count the reads that return a value that was invalidated before they started.
 
     Other tasks continuously load and invalidate the same few keys. Each cache represents a process.
@@ -62,7 +60,7 @@ async def count_stale_reads(
     async with anyio.create_task_group() as writers:
         writers.start_soon(write)
         async with anyio.create_task_group() as tasks:
-            for number in range(readers):
-                tasks.start_soon(read, len(range(number, reads, readers)))
+            for number in range(_READER_COUNT):
+                tasks.start_soon(read, len(range(number, reads, _READER_COUNT)))
         writers.cancel_scope.cancel()
     return old

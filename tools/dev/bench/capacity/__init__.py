@@ -1,1 +1,0 @@
-"""The capacity benchmark: keys per MB of memory, with and without value compression."""
