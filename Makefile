@@ -51,6 +51,8 @@ GENERATORS := $(patsubst tools/dev/gen/%.py,%,$(filter-out tools/dev/gen/__init_
 # The packages that `make coverage` measures, and their in-process and simulated tests.
 COVERED := gossip slots node/cluster node/durable node/planning node/migration node/replication
 COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/cluster
+# The tests in which the gossip, durable and sentinel simulators must find their own planted bugs.
+PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/gossip/durable/test_hunts.py tests/sentinel/test_sim.py
 EARLIER := build/earlier
 EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-check install
 MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
@@ -186,6 +188,7 @@ test-windows: install ## test the Windows wheel under Wine; needs micromamba (WI
 	$(BIN)/python -m clustrio.tools.dev.windows $(WINDOWS_ARGUMENTS)
 
 mutants: install ## plant bugs one at a time, and report what catches them (MUTANTS_ARGUMENTS=--help)
+	$(if $(MUTANTS_ARGUMENTS),,$(PYTEST) -k injected_bug $(PROTOCOL_BUG_TESTS))
 	$(BIN)/python -m clustrio.tests.mutants $(MUTANTS_ARGUMENTS)
 
 soak: install ## run simulations, fuzzing, chaos and crash tests with new seeds (SOAK_MINUTES=30)

@@ -27,12 +27,17 @@ ROOT: Final = Path(__file__).parents[1]
 _PYTHON: Final = (Path(sys.executable).relative_to(ROOT).as_posix()
                   if Path(sys.executable).is_relative_to(ROOT) else sys.executable)  # fmt: skip
 _PYTEST: Final = "-m pytest -n 4 --seed {seed} --hypothesis-seed {seed}"
+#: The jobs that start every round, so that even a short run gives each simulator new seeds.
+_FIRST_JOBS: Final = {
+    f"{runs} seeds of sim {name}": f"-m clustrio.tools sim {name} --runs {runs} --seed {{seed}}00000"
+    for name, runs in (("cluster", 30), ("gossip", 300), ("durable", 100), ("sentinel", 100))
+}
 #: The jobs of one round. `{seed}` is replaced with the round's seed.
 JOBS: Final[Mapping[str, str]] = {
+    **_FIRST_JOBS,
     # With this many runs, the simulator also fails if a kind of protocol event never happens.
     "real nodes in the simulator": "-m clustrio.tools sim cluster --runs 300 --seed {seed}000",
     "forks at rare events": "-m clustrio.tools sim cluster --runs 40 --forks 4 --seed {seed}0000",
-    "simulated elections": "-m clustrio.tools sim gossip --runs 300 --seed {seed}",
     "the model of data histories": f"{_PYTEST} -n 0 --full-model --timeout 3600 "
     "tests/slots/history_model",
     "chaos on a real cluster": "-m clustrio.tools chaos run --seed {seed}",
@@ -86,9 +91,10 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
     deadline_s = started_s + minutes * 60
     done = failed = 0
     seed = first_seed
-    # A short run doesn't finish a round, so the seed also selects the first job.
-    ordered_jobs = deque(jobs.items())
-    ordered_jobs.rotate(-first_seed)
+    # A short run doesn't finish a round, so the seed also selects the order of the other jobs.
+    names = deque(name for name in jobs if name not in _FIRST_JOBS)
+    names.rotate(-first_seed)
+    ordered_jobs = [(name, jobs[name]) for name in (*_FIRST_JOBS, *names) if name in jobs]
     print(f"{minutes:g} minutes, from seed {first_seed} on; Ctrl-C ends it earlier", flush=True)
     with contextlib.suppress(KeyboardInterrupt):
         while time.monotonic() < deadline_s:

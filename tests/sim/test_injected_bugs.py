@@ -8,17 +8,6 @@ from clustrio.tools.dev.sim.gossip.bug_searches import BUG_SEARCHES
 from clustrio.tools.dev.sim.gossip.bugs import BUGS
 from clustrio.tools.dev.sim.gossip.cli import run_job
 
-CANARY_BUGS = (
-    "ignore_rival_win",
-    "vote_before_sync",
-    "never_suspect_unpinged_peer",
-    "trust_old_promises",
-    "trust_stale_links",
-    "vote_after_candidacy",
-    "suspect_despite_link",
-    "old_promise_forces_full_timeout",
-)
-
 
 def test_every_injectable_gossip_bug_has_search_settings() -> None:
     assert BUG_SEARCHES.keys() == BUGS.keys()
@@ -26,7 +15,7 @@ def test_every_injectable_gossip_bug_has_search_settings() -> None:
 
 @pytest.mark.slow
 @pytest.mark.nightly
-@pytest.mark.parametrize("bug", CANARY_BUGS)
+@pytest.mark.parametrize("bug", BUG_SEARCHES)
 def test_gossip_simulator_detects_injected_bug_within_seed_budget(bug: str) -> None:
     hunt = BUG_SEARCHES[bug]
     fixed = {**hunt.option_overrides, "bug": bug}

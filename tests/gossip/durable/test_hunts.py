@@ -18,21 +18,13 @@ from clustrio.tools.dev.sim.durable.swarm import options_from_seed
 from ...support.gossip_stories import STORY_DIRECTORY, rerun_story
 from .stories import Story
 
-CANARY_BUGS = (
-    "vote_twice",
-    "ignore_promises_during_full_sync",
-    "answer_dirty_reads",
-    "witness_votes_for_removed_node",
-    "wait_for_syncing_member",
-)
-
 
 def test_every_injectable_durable_bug_has_a_search_or_a_story() -> None:
     assert BUG_SEARCHES.keys() | SCENARIO_FILE_BY_RARE_BUG.keys() == BUGS.keys()
 
 
 @pytest.mark.parametrize("bug", SCENARIO_FILE_BY_RARE_BUG)
-def test_story_output_changes_when_its_durable_bug_is_injected(bug: str) -> None:
+def test_injected_bug_changes_the_output_of_its_durable_story(bug: str) -> None:
     written = (
         STORY_DIRECTORY.parent / "durable" / f"{SCENARIO_FILE_BY_RARE_BUG[bug]}.txt"
     ).read_text()
@@ -61,7 +53,7 @@ def test_simulated_rolling_restart_of_durable_shard_stalls_no_requests() -> None
 
 @pytest.mark.slow
 @pytest.mark.nightly
-@pytest.mark.parametrize("bug", CANARY_BUGS)
+@pytest.mark.parametrize("bug", BUG_SEARCHES)
 def test_durable_simulation_finds_injected_bug_within_seed_budget(bug: str) -> None:
     hunt = BUG_SEARCHES[bug]
     outcomes = (
