@@ -29,7 +29,7 @@ _PYTHON: Final = (Path(sys.executable).relative_to(ROOT).as_posix()
 _PYTEST: Final = "-m pytest -n 4 --seed {seed} --hypothesis-seed {seed}"
 #: The jobs that start every round, so that even a short run gives each simulator new seeds.
 _FIRST_JOBS: Final = {
-    f"{runs} seeds of sim {name}": f"-m clustrio.tools sim {name} --runs {runs} --seed {{seed}}00000"
+    f"sim {name}": f"-m clustrio.tools sim {name} --runs {runs} --seed {{seed}}00000"
     for name, runs in (("cluster", 30), ("gossip", 300), ("durable", 100), ("sentinel", 100))
 }
 #: The jobs of one round. `{seed}` is replaced with the round's seed.

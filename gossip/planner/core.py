@@ -430,10 +430,10 @@ class Planner:
             return
         is_stable, view = self._is_membership_stable(now), self._planner_input
         if has_changed or view is None or view.is_membership_stable != is_stable:
-            unassigned, count = self._host.unassigned_slots(), self._settings.slots_per_step
+            unassigned = self._host.unassigned_slots()
             shape, retired = declaration.shape, declaration.retired_node_names
             self._planner_input = PlannerInput(
-                tuple(members.values()), shape, unassigned, is_stable, count, retired
+                tuple(members.values()), shape, unassigned, is_stable, retired
             )
             plan = self._plan_function(self._planner_input)
             if plan.step != self.plan.step:

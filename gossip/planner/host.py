@@ -1,4 +1,4 @@
-"""The planner's interface to its node, implemented by the server and the simulator."""
+"""The planner's interface to its node, implemented by `node/planning`."""
 
 from collections.abc import Container, Sequence
 from typing import Final, NamedTuple, Protocol
@@ -6,7 +6,6 @@ from typing import Final, NamedTuple, Protocol
 from attrs import frozen
 
 from ...slots.address import Address
-from ...slots.planner.rules import SLOTS_PER_STEP
 from ...slots.planner.shape import NodeReport, Shape, Step
 from ...slots.slotset import SlotSet
 from ..model.inputs import LinkId
@@ -27,7 +26,6 @@ class Settings:
     initial_shape: Shape
     node_timeout_ms: int
     replace_lost_node_after_ms: int
-    slots_per_step: int = SLOTS_PER_STEP
     #: Each probe costs a connection and two full headers. Heartbeats discover most members anyway.
     probes_per_second: int = 16
     #: A checksum of the `cluster-join` arguments, or 0 if unknown.

@@ -1,7 +1,4 @@
-"""Readiness and handover rules that make rolling restarts safe.
-
-These are pure functions, so that the planner's simulator can run them too.
-"""
+"""Readiness and handover rules that make rolling restarts safe."""
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol, TypeVar

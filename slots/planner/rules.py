@@ -65,7 +65,6 @@ class PlannerInput(NamedTuple):
     unassigned_slots: SlotSet = SlotSet()
     #: Whether no node has been missing for two node timeouts.
     is_membership_stable: bool = True
-    slots_per_step: int = SLOTS_PER_STEP
     retired_node_names: tuple[str, ...] = ()
 
 
@@ -182,7 +181,7 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
         node for s in layout.shards.values() for node in s.members if s.is_released_by_primary(node)
     ]
     if not released:
-        yield from _plan_reshape(layout, view)
+        yield from _plan_reshape(layout)
         return
     # Released nodes no longer count for their shards, so wait until they leave or rejoin.
     leaving = {
@@ -190,7 +189,7 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
         for kind in (StepKind.REPLICATE, StepKind.LEAVE_SHARD)
         for node in released
     }
-    options = _plan_reshape(layout, view)
+    options = _plan_reshape(layout)
     yield from (each for each in options if each.step and each.step[:2] in leaving)
     yield Plan(
         PlanState.WAITING,
@@ -198,14 +197,14 @@ def _candidate_plans(layout: Layout, view: PlannerInput) -> CandidatePlans:
     )
 
 
-def _plan_reshape(layout: Layout, view: PlannerInput) -> CandidatePlans:
-    yield from _plan_shrink(layout, view)
+def _plan_reshape(layout: Layout) -> CandidatePlans:
+    yield from _plan_shrink(layout)
     if (missing := plan_for_incomplete_shards(layout)) is not None:
         yield missing
         return
     yield from plan_replica_swaps(layout)
     yield from durable.plan_witness_appointments(layout)
-    yield from _plan_slot_rebalance(layout, view)
+    yield from _plan_slot_rebalance(layout)
     yield from plan_primary_spread(layout)
 
 
@@ -470,7 +469,7 @@ def maybe_wait_before_reshaping(layout: Layout, view: PlannerInput) -> Plan | No
     return None
 
 
-def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
+def _plan_shrink(layout: Layout) -> CandidatePlans:
     for kept in layout.shards_to_keep:
         for node in () if layout.is_needed_by_shape(kept.primary) else kept.non_spare_members:
             reason = f"takes over as primary from {kept.primary.display_name}, which is a spare"
@@ -484,7 +483,7 @@ def _plan_shrink(layout: Layout, view: PlannerInput) -> CandidatePlans:
             yield option if node.self_report.may_be_promoted else Plan(PlanState.BLOCKED, text)
     surplus = _surplus_shards(layout)
     if surplus:
-        yield _plan_shard_drain(layout, view, surplus[0])
+        yield _plan_shard_drain(layout, surplus[0])
     elif _do_all_shards_match_shape(layout):
         # Spares stay for as long as they stand in for replicas that change shards.
         yield from plan_replica_swaps(layout)
@@ -524,7 +523,7 @@ def _surplus_shards(layout: Layout) -> list[Shard]:
     return sorted(shards, key=lambda shard: len(shard.primary.slots))
 
 
-def _plan_shard_drain(layout: Layout, view: PlannerInput, shard: Shard) -> Plan:
+def _plan_shard_drain(layout: Layout, shard: Shard) -> Plan:
     limits = [each.primary.self_report.memory_limit_bytes for each in layout.shards_to_keep]
     used = sum(node.self_report.used_bytes for node in layout.nodes_not_gone if node.slots)
     known_limits = [limit for limit in limits if limit]
@@ -535,7 +534,7 @@ def _plan_shard_drain(layout: Layout, view: PlannerInput, shard: Shard) -> Plan:
             f"{subject} no room for {used >> 20} MB; raise maxmemory, or use more shards",
         )
     moves = plan_drain(_primaries([*layout.shards_to_keep, shard]), shard.primary.node_id)
-    return _plan_slot_move(layout, view, moves, "because its shard is being removed")
+    return _plan_slot_move(layout, moves, "because its shard is being removed")
 
 
 def plan_for_incomplete_shards(layout: Layout) -> Plan | None:
@@ -582,19 +581,17 @@ def _primaries(shards: Iterable[Shard]) -> list[Primary]:
     return [Primary(shard.primary.node_id, shard.primary.slots) for shard in shards]
 
 
-def _plan_slot_rebalance(layout: Layout, view: PlannerInput) -> CandidatePlans:
+def _plan_slot_rebalance(layout: Layout) -> CandidatePlans:
     counts = [len(shard.primary.slots) for shard in layout.shards_to_keep]
     # In small shards, even an unavoidable difference of one slot exceeds the threshold.
     if max(counts) - min(counts) > 1:
         primaries = _primaries(layout.shards_to_keep)
         moves = plan_rebalance(primaries, use_empty_primaries=True, transfers_max=1).moves
         if moves:
-            yield _plan_slot_move(layout, view, moves, "to rebalance the slots")
+            yield _plan_slot_move(layout, moves, "to rebalance the slots")
 
 
-def _plan_slot_move(
-    layout: Layout, view: PlannerInput, moves: Sequence[SlotMove], why: str
-) -> Plan:
+def _plan_slot_move(layout: Layout, moves: Sequence[SlotMove], why: str) -> Plan:
     source, target = layout.nodes_by_id[moves[0].source_id], layout.nodes_by_id[moves[0].target_id]
     shard = layout.shards[target.node_id]
     replicas = [node for node in shard.members if node is not target]
@@ -604,7 +601,7 @@ def _plan_slot_move(
     pair = source.node_id, target.node_id
     pair_slots = (move.slot for move in moves if (move.source_id, move.target_id) == pair)
     slots = SlotSet.of(
-        islice(pair_slots, view.slots_per_step if source.self_report.has_many_keys else None)
+        islice(pair_slots, SLOTS_PER_STEP if source.self_report.has_many_keys else None)
     )
     step = Step(StepKind.MOVE_SLOTS, source.node_id, pair[1:], slots, pair[1:])
     count = "a slot" if len(slots) == 1 else f"{len(slots)} slots"

@@ -1,6 +1,6 @@
 """Individual decisions of `next_step`.
 
-`tests/sim/test_planner.py` covers complete simulation runs.
+`tests/sim/cluster/test_planner.py` covers whole clusters.
 """
 
 from typing import Any
@@ -281,6 +281,19 @@ def test_planner_swaps_replicas_across_zones_only_with_spare_node() -> None:
     assert plan([*nodes, spare]).reason.endswith("across zones or hosts")
 
 
+def test_planner_makes_no_swap_that_leaves_as_many_shards_in_one_zone() -> None:
+    *others, last = cluster(2, may_be_promoted=False)
+    crowded = [node._replace(self_report=others[0].self_report) for node in others]
+    assert plan([*crowded, last, unconfigured("n-4")], shards=2).state is PlanState.DONE
+
+
+def test_planner_fails_over_if_most_primaries_are_in_one_zone() -> None:
+    nodes = cluster(3)
+    nodes[2] = nodes[2]._replace(self_report=nodes[0].self_report)
+    nodes[5] = nodes[5]._replace(self_report=nodes[4].self_report)
+    assert plan(nodes).reason == "n-5 swaps roles with n-2 to spread out the primaries"
+
+
 def test_planner_never_promotes_replica_with_cluster_replica_no_failover() -> None:
     first, *others = cluster(3, may_be_promoted=False)
     successor = unconfigured("n-0")._replace(primary_id="0", self_report=first.self_report)
@@ -334,6 +347,28 @@ def test_silent_spare_is_removed_from_durable_shard_before_it_is_forgotten() -> 
     counting = first._replace(self_report=first.self_report._replace(durable_membership=known))
     assert plan([counting, *others]).reason == "n-0 releases the former n-6"
     assert plan([first, *others]).reason == "n-0 forgets the former n-6"
+
+
+def test_planner_never_replaces_the_primary_of_a_durable_shard() -> None:
+    first, *others, _ = durable_cluster()
+    lost = first._replace(availability=NodeAvailability.LONG_UNRESPONSIVE)
+    step = plan([lost, *others, unconfigured("n-0")]).step
+    assert step is None or step.kind is StepKind.REPLICATE
+
+
+def test_spare_is_released_by_its_primary_before_it_leaves_a_durable_shard() -> None:
+    first, *others, _ = durable_cluster()
+    known = first.self_report.durable_membership._replace(member_ids=("0", "3", "6"))
+    report = first.self_report._replace(durable_membership=known)
+    spare = others[2]._replace(node_id="6", name="n-6")
+    found = plan([first._replace(self_report=report), *others, spare])
+    assert found.step == Step(StepKind.RELEASE_MEMBER, "0", ("6",))
+
+
+def test_planner_appoints_a_witness_in_the_third_zone() -> None:
+    *nodes, _ = durable_cluster()
+    nodes = [n._replace(self_report=n.self_report._replace(may_witness=True)) for n in nodes]
+    assert plan(nodes).reason == "n-1 makes n-0 its witness"
 
 
 def test_durable_shard_is_not_abandoned_while_it_may_own_slots() -> None:
@@ -410,6 +445,7 @@ def test_new_shard_only_receives_slots_once_a_replica_is_in_sync() -> None:
     assert (found.step, found.reason) == (None, "waiting for the full sync of n-7 to finish")
     synced = syncing._replace(self_report=syncing.self_report._replace(is_in_sync=True))
     assert "slots to n-6" in plan([*cluster(3), primary, synced], shards=4).reason
+    assert plan([*cluster(3), primary], shards=4).step is None
 
 
 def test_shard_that_has_lost_its_replica_can_be_drained() -> None:

@@ -35,7 +35,9 @@ class TwoClusters:
     def __init__(self, *, has_all_slots: bool = True) -> None:
         self.now = 0
         self._has_all_slots = has_all_slots
-        hosts = {name: make_fake_host(node_id=name, probe=self._probe) for name in "ab"}
+        hosts = {
+            name: make_fake_host(node_id=name, probe=self._probe, meet=self._meet) for name in "ab"
+        }
         self.searches = {
             name: Discovery(host, ConsentPromise(), SETTINGS) for name, host in hosts.items()
         }
@@ -46,6 +48,9 @@ class TwoClusters:
         identity = self.searches[name].on_probe(other, Address(other, 1), probe, ours, self.now)
         identity = identity._replace(has_all_slots=self._has_all_slots)
         self.searches[other].on_probe_reply(name, address, identity, self.now)
+
+    def _meet(self, address: Address, node_id: str) -> None:
+        raise AssertionError("nodes of different clusters must never meet")
 
     def run(self, duration_ms: int, **names: str) -> list[tuple[bool, bool]]:
         """Run while each node's DNS lookup returns the given hosts.

@@ -1,5 +1,5 @@
 """Tests for readiness when a planner is running. Complete rolling updates are tested in
-`tests/sim/test_planner.py`.
+`tests/cluster/test_rolling_restart.py`.
 """
 
 from clustrio.node.replication.readiness import ReadinessInputs, not_ready_reason
@@ -14,3 +14,10 @@ def test_only_primaries_are_ready_while_another_shard_is_missing_replica() -> No
     assert [not_ready_reason(node) for node in nodes] == [None] * 3
     reasons = [not_ready_reason(node._replace(is_shard_missing_replica=True)) for node in nodes]
     assert [reason is None for reason in reasons] == [True, False, False]
+
+
+def test_replica_is_only_ready_once_it_is_connected_and_in_sync() -> None:
+    nodes = (ReadinessInputs(False, False, state) for state in LinkState)
+    assert [node.link_state for node in nodes if not not_ready_reason(node)] == [
+        LinkState.CONNECTED
+    ]

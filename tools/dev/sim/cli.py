@@ -19,7 +19,6 @@ from ...common.argument_parsing import Parser
 from .cluster import cli as cluster
 from .durable import cli as durable
 from .gossip import cli as gossip
-from .planner import cli as planner
 from .sentinel import cli as sentinel
 
 #: Each module has `add_arguments(parser)`, `run(options)`, and `BUGS` that can be planted.
@@ -27,7 +26,6 @@ _SIMULATORS: Final[Mapping[str, tuple[ModuleType, str]]] = {
     "cluster": (cluster, "run real nodes with simulated clocks, networks and disks"),
     "gossip": (gossip, "simulate failure detection and failover elections"),
     "durable": (durable, "simulate the consensus protocol of durable shards"),
-    "planner": (planner, "simulate how a cluster forms, resizes and repairs itself"),
     "sentinel": (sentinel, "simulate Sentinel failovers"),
 }
 
