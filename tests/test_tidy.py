@@ -132,26 +132,18 @@ VIOLATION_CASES = {
         "from clustrio.tools.dev.bench import b\n",
         "move it to tools/dev/workloads/",
     ),
-    "check_banned_imports": ("node/runtime/a.py", "import asyncio\n", "use trio"),
-    "check_banned_imports, mocks": ("tests/a.py", "from unittest.mock import Mock\n", "use a fake"),
     "check_banned_names, variable": ("node/a.py", "msg = 1\n", "'msg': message"),
     "check_banned_names, argument": ("node/a.py", "def f(idx: int) -> None: ...\n", "'idx': index"),
     "check_banned_names, class": ("node/a.py", "class ConnTable: ...\n", "'conn': connection"),
     "check_banned_names, module": ("node/utils.py", "", "'utils': what they do"),
-    "check_line_length": ("node/a.py", "#" * 101 + "\n", "101 columns"),
-    "check_unfinished_work_markers": (
-        "node/a.py",
-        "# TO" + "DO: later\n",
-        "do it, or open an issue",
-    ),
+    "check_cython_and_lua_lines, length": ("node/a.pxi", "#" * 101 + "\n", "101 columns"),
+    "check_cython_and_lua_lines, marker": ("node/a.lua", "-- TODO: later\n", "open an issue"),
     "check_machine_specific_paths": (
         "node/a.py",
         "a = '/ho" + "me/someone/x'\n",
         "one machine only",
     ),
     "check_attribute_docstrings": ("node/a.py", 'a = 1\n"""One."""\n', "write `#: ...` above"),
-    "check_silent_except": ("node/a.py", "try: ...\nexcept Exception: pass\n", "drops Exception"),
-    "check_silent_except, bare": ("node/a.py", "try: ...\nexcept: pass\n", "drops everything"),
     "check_default_encodings": (
         "node/a.py",
         "path.read_text(errors='replace')\n",
@@ -233,10 +225,6 @@ def test_terminology_check_detects_discouraged_phrases() -> None:
     assert [each.line for each in violations_in("a.md", text)] == [1, 3, 3]
 
 
-def test_lint_detects_module_without_docstring(tmp_path: Path) -> None:
-    assert "without a docstring" in _lint_violations(tmp_path, {"node/a.py": "a = 1\n"})[0]
-
-
 def test_lint_detects_import_cycle(tmp_path: Path) -> None:
     found = _lint_violations(
         tmp_path,
@@ -254,7 +242,7 @@ def test_lint_detects_import_cycle(tmp_path: Path) -> None:
 
 
 def test_every_lint_rule_has_violation_test_case() -> None:
-    planted = {name.partition(",")[0] for name in VIOLATION_CASES} | {"check_module_docstring"}
+    planted = {name.partition(",")[0] for name in VIOLATION_CASES}
     assert {law.__name__ for law in LINT_RULES} <= planted
 
 

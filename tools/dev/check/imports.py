@@ -110,21 +110,6 @@ _TEST_SUPPORT_PACKAGE: Final = "clustrio.tests.support"
 _BENCHMARKS_PACKAGE: Final = "clustrio.tools.dev.bench"
 _ALLOWED_ROOT_FILES: Final = frozenset({"__init__.py", "__main__.py", "setup.py"})
 _BUILT_IN_EXTENSIONS_DIRECTORY: Final = "node/modules/"
-#: Imports that are not allowed anywhere.
-BANNED_IMPORTS: Final[Mapping[str, str]] = {
-    "asyncio": "trio",
-    "unittest.mock": "a fake that keeps the promises of what it stands for",
-    "mock": "a fake that keeps the promises of what it stands for",
-}
-_BANNED_IMPORT_EXEMPTIONS: Final = (
-    # The cache runs in its user's event loop, and anyio can't start a task without a task group.
-    ("tools/cache/event_loops.py", "asyncio"),
-    # channels_redis only supports asyncio.
-    ("tools/dev/bench/job_clients.py", "asyncio"),
-    # These inspect the tasks of a user's tests.
-    ("tools/pytest_cluster/lost_replies/hangs.py", "asyncio"),
-    ("tools/pytest_cluster/lost_replies/origins.py", "asyncio"),
-)
 
 
 def layer_of(parts: Sequence[str]) -> int | None:
@@ -270,17 +255,6 @@ def check_imports_between_tests(source: SourceFile) -> Iterator[Violation]:
             yield Violation(source.path, line, f"imports {name}: move it to tests/support/")
         elif is_module_or_submodule(name, _BENCHMARKS_PACKAGE) and not path.match("bench/*.py"):
             yield Violation(source.path, line, f"imports {name}: move it to tools/dev/workloads/")
-
-
-def check_banned_imports(source: SourceFile) -> Iterator[Violation]:
-    """Report imports of modules that have a better replacement."""
-    for line, name in imports_of(source):
-        for banned, instead in BANNED_IMPORTS.items():
-            if (
-                is_module_or_submodule(name, banned)
-                and (source.path, banned) not in _BANNED_IMPORT_EXEMPTIONS
-            ):
-                yield Violation(source.path, line, f"imports {banned}: use {instead}")
 
 
 def check_root_modules(source: SourceFile) -> Iterator[Violation]:

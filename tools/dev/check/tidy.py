@@ -17,7 +17,6 @@ from typing import Final
 
 from .. import REPOSITORY_ROOT
 from .imports import (
-    check_banned_imports,
     check_built_in_extension_imports,
     check_import_cycles,
     check_imports_between_tests,
@@ -39,7 +38,7 @@ SINGLE_CLASS_FILE_LINES_MAX: Final = 1000
 FUNCTION_LINES_MAX: Final = 70
 #: Directive names are those of Redis.
 _NAME_CHECK_EXEMPT_PATH_PREFIX: Final = "node/config/declarations"
-_UNFINISHED_WORK_MARKER: Final = re.compile(r"\b(" + "TO" + r"DO|FIX" + r"ME)\b")
+_UNFINISHED_WORK_MARKER: Final = re.compile(r"\b(TODO|FIXME)\b")
 _MACHINE_SPECIFIC_PATH_PATTERN: Final = re.compile(r"(?<![\w.:/])/(?:work|home|root|Users)/\w")
 #: The functions with which tests wait for other processes.
 _TEST_WAITING_MODULE_PATH: Final = "tests/support/waiting.py"
@@ -102,20 +101,15 @@ def check_banned_names(source: SourceFile) -> Iterator[Violation]:
 # --- text ----------------------------------------------------------------------------------------
 
 
-def check_module_docstring(source: SourceFile) -> Iterator[Violation]:
-    """Report modules without a docstring."""
-    if not source.is_python or (not source.text and source.path.startswith("tests/")):
-        # Packages of tests need no description.
+def check_cython_and_lua_lines(source: SourceFile) -> Iterator[Violation]:
+    """Report long lines and markers of unfinished work in the files that ruff can't read."""
+    if source.is_python:
         return
-    if ast.get_docstring(source.tree) is None:
-        yield Violation(source.path, 1, "opens without a docstring: say what the module owns")
-
-
-def check_line_length(source: SourceFile) -> Iterator[Violation]:
-    """Report lines that are too long to view two files side by side."""
     for number, line in enumerate(source.text.splitlines(), 1):
         if len(line) > COLUMNS_MAX:
             yield Violation(source.path, number, f"{len(line)} columns, {COLUMNS_MAX} at most")
+        if found := _UNFINISHED_WORK_MARKER.search(line):
+            yield Violation(source.path, number, f"{found[0]} left: do it, or open an issue")
 
 
 def check_code_length(source: SourceFile) -> Iterator[Violation]:
@@ -138,13 +132,6 @@ def check_code_length(source: SourceFile) -> Iterator[Violation]:
             yield Violation(source.path, line, excess)
 
 
-def check_unfinished_work_markers(source: SourceFile) -> Iterator[Violation]:
-    """Report markers of unfinished work."""
-    for number, line in enumerate(source.text.splitlines(), 1):
-        if found := _UNFINISHED_WORK_MARKER.search(line):
-            yield Violation(source.path, number, f"{found[0]} left: do it, or open an issue")
-
-
 def check_machine_specific_paths(source: SourceFile) -> Iterator[Violation]:
     """Report machine-specific paths."""
     for number, line in enumerate(source.text.splitlines(), 1):
@@ -165,19 +152,11 @@ def check_attribute_docstrings(source: SourceFile) -> Iterator[Violation]:
 # --- behavior -------------------------------------------------------------------------------------
 
 
-def check_silent_except(source: SourceFile) -> Iterator[Violation]:
-    """Report broad exception handlers that do nothing."""
-    for node in walk(source.tree):
-        if not isinstance(node, ast.ExceptHandler):
-            continue
-        caught = ast.unparse(node.type) if node.type else "everything"
-        is_broad = caught in ("everything", "Exception", "BaseException")
-        if is_broad and all(isinstance(part, ast.Pass) for part in node.body):
-            yield Violation(source.path, node.lineno, f"drops {caught}: name the error, or report")
-
-
 def check_default_encodings(source: SourceFile) -> Iterator[Violation]:
-    """Report text I/O in shipped code that uses the default encoding, a legacy one on Windows."""
+    """Report text I/O in shipped code that uses the default encoding, a legacy one on Windows.
+
+    ruff's PLW1514 misses `(directory / name).read_text()`, `os.fdopen` and `text=True`.
+    """
     if source.path.startswith(_UNSHIPPED_DIRECTORIES):
         return
     for node in walk(source.tree):
@@ -252,16 +231,12 @@ LINT_RULES: Final[Sequence[LintRule]] = (
     check_system_calls,
     check_built_in_extension_imports,
     check_imports_between_tests,
-    check_banned_imports,
     check_root_modules,
     check_banned_names,
-    check_module_docstring,
-    check_line_length,
+    check_cython_and_lua_lines,
     check_code_length,
-    check_unfinished_work_markers,
     check_machine_specific_paths,
     check_attribute_docstrings,
-    check_silent_except,
     check_default_encodings,
     check_nested_attribute_assignments,
     check_gossip_state_access,
