@@ -29,9 +29,10 @@ LOCK = $(VENV)/uv/bin/uv pip compile --quiet --universal --python-version 3.11 -
 export PYTHONDONTWRITEBYTECODE =
 LISTED = $(PYTHON) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))$(1), sep="\n")'
 
-# Stamp files for the runtime dependencies and the test tools.
+# Stamp files for the runtime dependencies, the test tools and Playwright.
 RUNTIME := $(VENV)/.runs
 STAMP := $(VENV)/.installed
+PLAYWRIGHT := $(VENV)/.playwright
 # The digest of the sources that last failed to compile in the background.
 FAILED := $(VENV)/.not-compiled
 # If another process is already compiling the core, this waits for it to finish.
@@ -71,7 +72,7 @@ PYTEST_COMPRESSED := $(BIN)/python -m pytest -n 2 --dist worksteal --compress-va
 .PHONY: help install core up test test-all test-servers test-slow test-compressed test-pure
 .PHONY: test-sanitized test-portable test-nightly test-shuffled test-langchain test-kubernetes
 .PHONY: test-upgrade test-windows mutants soak coverage check format bench instructions docs lock
-.PHONY: check-platforms collect release clean
+.PHONY: playwright check-platforms collect release clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -107,6 +108,13 @@ $(STAMP): $(RUNTIME) $(LOCKS)/dev.txt
 	@$(PIP_LOCKED) $(LOCKS)/dev.txt
 	@touch $@
 
+# Playwright is large, and the fast tests don't need it. It never downloads a browser.
+playwright: $(PLAYWRIGHT)
+$(PLAYWRIGHT): $(STAMP) $(LOCKS)/browser.txt
+	@echo "installing Playwright"
+	@$(PIP_LOCKED) $(LOCKS)/browser.txt
+	@touch $@
+
 # Doesn't wait for the core to compile. Until it's ready, servers use the pure-Python core.
 up: $(RUNTIME) ## start a local cluster and display its status (UP_ARGUMENTS='--primaries 5')
 	@if $(IS_COMPILED); then :; \
@@ -124,7 +132,7 @@ up: $(RUNTIME) ## start a local cluster and display its status (UP_ARGUMENTS='--
 test: install ## run the tests that aren't marked slow (PYTEST_ARGUMENTS='-k resp')
 	$(PYTEST) -m 'not slow' $(PYTEST_ARGUMENTS)
 
-test-all: install ## run all tests
+test-all: install playwright ## run all tests
 	$(PYTEST) $(PYTEST_ARGUMENTS)
 
 # In a fresh clone, every pytest worker would otherwise compile the same modules at the same time.
@@ -135,7 +143,7 @@ collect: install
 test-servers: install ## install the newest Redis and Valkey for the tests; needs micromamba
 	$(BIN)/python -m clustrio.tests.support.engines
 
-test-slow: install ## run the tests that are marked slow, but not nightly
+test-slow: install playwright ## run the tests that are marked slow, but not nightly
 	$(PYTEST) -m 'slow and not nightly' $(PYTEST_ARGUMENTS)
 
 test-compressed: install ## run the tests of the core and the commands with every value compressed
@@ -158,7 +166,7 @@ test-portable: install ## test the code that macOS and Windows use in place of L
 test-nightly: check-platforms test-compressed test-portable
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours
 
-test-shuffled: install ## run all tests with a new seed for their order
+test-shuffled: install playwright ## run all tests with a new seed for their order
 	$(PYTEST) --shuffle $(shell date +%s) $(PYTEST_ARGUMENTS)
 
 # This installs a pytest plugin that slows every later start of pytest by a second.
@@ -208,7 +216,7 @@ coverage: install ## measure the branch coverage of the cluster code
 	done
 	@printf '  %-18s %3s%%\n' total "$$($(COVERAGE) report --format=total)"
 
-check: $(STAMP) ## check lint, formatting, spelling, terms, types, project rules, size and generated files
+check: $(STAMP) playwright ## check lint, formatting, spelling, terms, types, project rules, size and generated files
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/codespell
@@ -250,6 +258,7 @@ lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--u
 	@$(call LISTED,["build-system"]["requires"]) | \
 		$(LOCK) $(LOCKS)/build.txt --constraints $(LOCKS)/dev.txt -
 	@$(LOCK) $(LOCKS)/release.txt --group release
+	@$(LOCK) $(LOCKS)/browser.txt --constraints $(LOCKS)/dev.txt --group browser
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
 	@$(LOCK) $(LOCKS)/queues.txt --constraints $(LOCKS)/dev.txt --group queues

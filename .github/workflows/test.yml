@@ -92,7 +92,7 @@ jobs:
         with:
           persist-credentials: false
       - run: apt-get update && apt-get install --yes --no-install-recommends chromium-headless-shell python3-venv
-      - run: make docs
+      - run: make docs playwright
       - run: .venv/bin/python -m clustrio.tools.dev.docs check
       - uses: actions/upload-artifact@v4
         with:

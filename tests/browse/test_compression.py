@@ -16,8 +16,9 @@ from clustrio.tools.browse.cli import BrowseServer, main
 from clustrio.tools.browse.packed_forms import encode_inline
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
+from clustrio.tools.dev.browser import Browser
 
+from ..support.browser import requires_browser
 from ..support.servers import start_clustrio, start_redis
 from ..support.waiting import wait_for
 from .conftest import address_of, info_field, request_view
@@ -175,17 +176,17 @@ def test_compression_estimate_matches_actual_saving(capsys: pytest.CaptureFixtur
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)")
+@requires_browser
 @pytest.mark.timeout(300)
 def test_data_browser_reads_values_for_compression_estimate_only_on_click(
     view: DataView, client: LocalConnection
 ) -> None:
     fill(client, set_json_command)
     with BrowseServer(view) as port, Browser() as browser:
-        browser.open(port.page_url)
+        browser.page.goto(port.page_url)
         wait_for_text(browser, "#gain", "Would compression help?")
         assert not info_field(client, "commandstats", "cmdstat_getrange")
-        browser.evaluate("document.querySelector('#compression button').click()")
+        browser.page.evaluate("document.querySelector('#compression button').click()")
         wait_for_text(browser, "#gain", "times as many keys")
         wait_for_text(browser, "#compression", "Key names and overhead")
         assert browser.page_errors == []

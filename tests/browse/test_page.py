@@ -12,7 +12,7 @@ from clustrio.slots.address import Address
 from clustrio.tools.browse.cli import BrowseServer
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
+from clustrio.tools.dev.browser import Browser, ColorScheme
 from clustrio.tools.dev.docs.check import ACCESSIBILITY_CHECK_SCRIPT, AXE_PACKAGE
 from clustrio.tools.dev.docs.simulator.build import fetch_npm_package
 from clustrio.tools.local.cluster import LocalCluster
@@ -20,13 +20,12 @@ from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.up.control.port import ControlPort
 
+from ..support.browser import requires_browser
 from .conftest import CONNECTION_OPTIONS, XSS_PAYLOAD
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
-    ),
+    requires_browser,
     pytest.mark.timeout(300),
 ]
 
@@ -48,26 +47,21 @@ EXPECTED_KEY_TEXTS = [
 ]
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     with Browser() as browser:
         yield browser
 
 
 @pytest.fixture
-def page(browser: Browser, view: DataView) -> Iterator[Browser]:
+def viewer(browser: Browser, view: DataView) -> Iterator[Browser]:
     with BrowseServer(view) as port:
         browser.page_errors.clear()
-        browser.open(port.page_url)
+        browser.page.goto(port.page_url)
         wait_for_text(browser, "#keys", "All keys")
         yield browser
         assert browser.page_errors == []
-        open_blank_page(browser)
-
-
-def open_blank_page(browser: Browser) -> None:
-    browser.open("about:blank")
-    browser.wait_until_truthy("location.href === 'about:blank'")
+        browser.page.goto("about:blank")
 
 
 def wait_for_text(browser: Browser, selector: str, text: str) -> None:
@@ -79,56 +73,56 @@ def wait_for_text(browser: Browser, selector: str, text: str) -> None:
 
 def replace_input_text(browser: Browser, text: str) -> None:
     """Replace the text of the field that has the focus."""
-    browser.evaluate("document.activeElement.select()")
-    browser.type(text)
+    browser.page.evaluate("document.activeElement.select()")
+    browser.page.keyboard.insert_text(text)
 
 
 def search_for(browser: Browser, text: str) -> None:
-    browser.evaluate("document.activeElement.blur()")
-    browser.press("/")
+    browser.page.evaluate("document.activeElement.blur()")
+    browser.page.keyboard.press("/")
     replace_input_text(browser, text)
-    browser.press("Enter")
+    browser.page.keyboard.press("Enter")
 
 
 def activate_with_keyboard(browser: Browser, text: str) -> None:
     """Go to a button or a link with Tab, and press Enter."""
     for _ in range(80):
-        if browser.evaluate(
+        if browser.page.evaluate(
             "(it => it.matches('a, button') && it.textContent)(document.activeElement) || ''"
         ).startswith(text):
-            return browser.press("Enter")
-        browser.press("Tab")
+            return browser.page.keyboard.press("Enter")
+        browser.page.keyboard.press("Tab")
     raise AssertionError(f"Tab does not lead to {text!r}")
 
 
 @pytest.mark.ci_cases("clustrio")
 def test_data_browser_finds_opens_and_edits_keys_by_keyboard(
-    page: Browser, client: LocalConnection
+    viewer: Browser, client: LocalConnection
 ) -> None:
     has_json = client.call("EXISTS", "json") == 1
     for key, headline, value in [
         ("json", "is a JSON document", "since: 2017")
     ] * has_json + EXPECTED_KEY_TEXTS:
-        search_for(page, key)
-        wait_for_text(page, "#headline", key[:60])
-        wait_for_text(page, "#headline", headline)
-        wait_for_text(page, ".value", value)
-    assert page.evaluate("window.owned ?? document.querySelectorAll('main img').length") == 0
-    page.evaluate("document.querySelector('.note button').focus()")
-    activate_with_keyboard(page, "Next")
-    wait_for_text(page, ".value", "149item 149")
-    search_for(page, "te*")
-    wait_for_text(page, "#headline", "te* matches one key.")
-    activate_with_keyboard(page, "text")
-    wait_for_text(page, "#headline", "text is a string")
+        search_for(viewer, key)
+        wait_for_text(viewer, "#headline", key[:60])
+        wait_for_text(viewer, "#headline", headline)
+        wait_for_text(viewer, ".value", value)
+    assert viewer.page.evaluate("window.owned ?? document.querySelectorAll('main img').length") == 0
+    viewer.page.evaluate("document.querySelector('.note button').focus()")
+    activate_with_keyboard(viewer, "Next")
+    wait_for_text(viewer, ".value", "149item 149")
+    search_for(viewer, "te*")
+    wait_for_text(viewer, "#headline", "te* matches one key.")
+    activate_with_keyboard(viewer, "text")
+    wait_for_text(viewer, "#headline", "text is a string")
 
-    activate_with_keyboard(page, "Edit")
-    activate_with_keyboard(page, "Unlock")
-    wait_for_text(page, "#question", "Change the value")
-    replace_input_text(page, 'a "b" \\xff')
-    wait_for_text(page, "dialog code", 'SET text "a \\"b\\" \\xff" XX KEEPTTL')
-    activate_with_keyboard(page, "Send")
-    wait_for_text(page, "#headline", "7 bytes")
+    activate_with_keyboard(viewer, "Edit")
+    activate_with_keyboard(viewer, "Unlock")
+    wait_for_text(viewer, "#question", "Change the value")
+    replace_input_text(viewer, 'a "b" \\xff')
+    wait_for_text(viewer, "dialog code", 'SET text "a \\"b\\" \\xff" XX KEEPTTL')
+    activate_with_keyboard(viewer, "Send")
+    wait_for_text(viewer, "#headline", "7 bytes")
     assert client.call("GET", "text") == b'a "b" \xff'
     assert client.call("TTL", "text") != -1
     client.call("SET", "text", "hello", "KEEPTTL")
@@ -136,28 +130,28 @@ def test_data_browser_finds_opens_and_edits_keys_by_keyboard(
 
 @pytest.mark.nightly
 def test_data_browser_console_autocompletes_and_blocks_writes_while_locked(
-    page: Browser, client: LocalConnection
+    viewer: Browser, client: LocalConnection
 ) -> None:
-    page.click("#command")
-    page.type("hse")
-    wait_for_text(page, "#offers", "HSET key")
-    page.press("Tab")
-    page.type("ha")
-    page.press("Tab")
-    page.type("name Eve")
-    page.press("Enter")
-    wait_for_text(page, "#replies", "HSET hash name Eve Not sent: HSET may write")
-    page.type(f"GET '{XSS_PAYLOAD}'")
-    page.press("Enter")
-    wait_for_text(page, "#replies", f'"{XSS_PAYLOAD}"')
+    viewer.page.click("#command")
+    viewer.page.keyboard.insert_text("hse")
+    wait_for_text(viewer, "#offers", "HSET key")
+    viewer.page.keyboard.press("Tab")
+    viewer.page.keyboard.insert_text("ha")
+    viewer.page.keyboard.press("Tab")
+    viewer.page.keyboard.insert_text("name Eve")
+    viewer.page.keyboard.press("Enter")
+    wait_for_text(viewer, "#replies", "HSET hash name Eve Not sent: HSET may write")
+    viewer.page.keyboard.insert_text(f"GET '{XSS_PAYLOAD}'")
+    viewer.page.keyboard.press("Enter")
+    wait_for_text(viewer, "#replies", f'"{XSS_PAYLOAD}"')
     # A script in the page has the token, but no more rights than the page shows.
-    forged = page.evaluate(
+    forged = viewer.page.evaluate(
         "import('./api.js').then(({ callApi }) => "
         "callApi('change', { command: ['HSET', 'hash', 'name', 'Eve'], if: [], version: '' }))"
     )
     assert forged["is_locked"]
     assert client.call("HGET", "hash", "name") == b"Ada"
-    assert page.evaluate("window.owned") is None
+    assert viewer.page.evaluate("window.owned") is None
 
 
 @pytest.mark.nightly
@@ -169,7 +163,7 @@ def test_data_browser_abbreviates_long_key_names_and_deletes_by_pattern(browser:
         client.mset({f"{name}:{n}": "x" * 500 for name in ("user", "cart") for n in range(80)})
         view = DataView([Address("127.0.0.1", server.port)], CONNECTION_OPTIONS)
         with contextlib.closing(view), BrowseServer(view) as port:
-            browser.open(port.page_url)
+            browser.page.goto(port.page_url)
             wait_for_text(browser, "#legend", "Counted: 220 keys")
             for width in (390, 1440):
                 browser.resize(width, 900)
@@ -181,14 +175,14 @@ def test_data_browser_abbreviates_long_key_names_and_deletes_by_pattern(browser:
             wait_for_text(browser, "#headline", "matches 60 keys.")
             wait_for_text(browser, "#keys", f"All start with {prefix}")
             wait_for_text(browser, "#keys", "…59x")
-            browser.evaluate("document.querySelector('#detail .tools button').click()")
+            browser.page.evaluate("document.querySelector('#detail .tools button').click()")
             activate_with_keyboard(browser, "Unlock")
             wait_for_text(browser, "dialog .go", "Delete 60 keys")
             assert client.dbsize() == 220
             activate_with_keyboard(browser, "Delete 60 keys")
             wait_for_text(browser, "#headline", "matches nothing")
             assert client.dbsize() == 160
-            open_blank_page(browser)
+            browser.page.goto("about:blank")
 
 
 @pytest.fixture(
@@ -220,7 +214,7 @@ def test_data_browser_reports_dead_primary_and_switches_to_promoted_replica(
     (replica,) = cluster.replicas_of(primary)
     cluster.wait_for(lambda: replica.call("DBSIZE") == primary.call("DBSIZE"))
     with ControlPort(cluster) as control:
-        browser.open(control.address.page_url)
+        browser.page.goto(control.address.page_url)
         browser.wait_until_truthy("document.querySelector('#views')?.hidden === false")
         activate_with_keyboard(browser, "Data")
         wait_for_text(browser, "#headline", "user:*:cart fills")
@@ -232,10 +226,10 @@ def test_data_browser_reports_dead_primary_and_switches_to_promoted_replica(
         wait_for_text(browser, "#notes", f"Node {primary.index + 1} was skipped: {primary.address}")
         search_for(browser, "user:1:cart")
         wait_for_text(browser, ".home", f"Node {replica.index + 1}")
-        browser.press("Escape")
+        browser.page.keyboard.press("Escape")
         wait_for_text(browser, "#headline", "user:*:cart fills")
         wait_for_text(browser, "#legend", "Counted: 300 keys")
-        open_blank_page(browser)
+        browser.page.goto("about:blank")
 
 
 def assert_page_is_accessible(browser: Browser, directory: Path) -> None:
@@ -243,18 +237,21 @@ def assert_page_is_accessible(browser: Browser, directory: Path) -> None:
     available.
     """
     with contextlib.suppress(LocalServerError):
-        browser.evaluate(
+        browser.page.evaluate(
             (fetch_npm_package(AXE_PACKAGE, directory) / "axe.min.js").read_text(encoding="utf-8")
         )
-    for fragment, selector, width, scheme in (
+    views: list[tuple[str, str, int, ColorScheme]] = [
         ("key=user:1:cart", ".facts", 390, "dark"),
         ("", "body:not(.inside)", 1440, "light"),
-    ):
+    ]
+    for fragment, selector, width, scheme in views:
         browser.resize(width, 900)
-        browser.emulate_media(prefers_color_scheme=scheme, prefers_reduced_motion="reduce")
-        browser.evaluate(f"location.hash = '{fragment}'")
+        browser.page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
+        browser.page.evaluate(f"location.hash = '{fragment}'")
         browser.wait_until_truthy(f"document.querySelector('{selector}')")
         browser.wait_until_truthy(f"document.documentElement.scrollWidth === {width}")
         # All rows have the same markup, and axe-core is slow, so only keep the first one.
-        browser.evaluate("document.querySelectorAll('#keys a + a').forEach(row => row.remove())")
-        assert browser.evaluate(f"window.axe ? {ACCESSIBILITY_CHECK_SCRIPT} : []") == []
+        browser.page.evaluate(
+            "document.querySelectorAll('#keys a + a').forEach(row => row.remove())"
+        )
+        assert browser.page.evaluate(f"window.axe ? {ACCESSIBILITY_CHECK_SCRIPT} : []") == []

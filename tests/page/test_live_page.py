@@ -7,18 +7,17 @@ import pytest
 
 from clustrio.node.platforms import terminal
 from clustrio.tools.common.web import has_local_display
-from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
+from clustrio.tools.dev.browser import Browser, ColorScheme
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.up.control.port import ControlPort
 
+from ..support.browser import requires_browser
 from .layout import check_layout, for_each_viewport, select_node_with_keyboard
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
-    ),
+    requires_browser,
     pytest.mark.timeout(300),
 ]
 
@@ -55,7 +54,7 @@ def control() -> Iterator[ControlPort]:
 @pytest.fixture(scope="module")
 def browser(control: ControlPort) -> Iterator[Browser]:
     with Browser() as browser:
-        browser.open(control.address.page_url)
+        browser.page.goto(control.address.page_url)
         browser.wait_until_truthy("document.querySelectorAll('.node').length === 6")
         yield browser
 
@@ -75,9 +74,9 @@ def test_live_page_kill_button_shows_failover_steps_in_order(browser: Browser) -
     assert sum("slots" in row for row in browser.texts("#nodes button")) == 3
     assert browser.text("#headline").startswith("All keys are available")
     assert slot_count_of_node_4(browser) == 0
-    color = browser.evaluate(FIRST_ARC_COLOR_JS)
-    browser.click(".node[data-n='1']")
-    browser.click("#tools [data-act='kill']")
+    color = browser.page.evaluate(FIRST_ARC_COLOR_JS)
+    browser.page.click(".node[data-n='1']")
+    browser.page.click("#tools [data-act='kill']")
     browser.wait_until_truthy(
         "document.querySelector('.end')?.textContent.includes('answered again')", FAILOVER_TIMEOUT_S
     )
@@ -92,8 +91,8 @@ def test_live_page_kill_button_shows_failover_steps_in_order(browser: Browser) -
         "document.querySelector('#headline').textContent.endsWith('answered again.')"
     )
     # The keys are the same, so they keep their color.
-    assert browser.evaluate(FIRST_ARC_COLOR_JS) == color
-    browser.click("#advice button")
+    assert browser.page.evaluate(FIRST_ARC_COLOR_JS) == color
+    browser.page.click("#advice button")
     browser.wait_until_truthy(
         "document.querySelector('#story').textContent.includes('Node 1 is now in sync')"
     )
@@ -117,7 +116,7 @@ def test_live_page_headline_reflects_client_request_results(browser: Browser) ->
         {"t": 2000 * number, "seq": number, **e} for number, e in enumerate(SLOW_FAILOVER_EVENTS)
     ]
     healthy_load = {"t": 9900, "seq": 9, "what": "load", "ok": 12, "refused": 0, "hear": "OK"}
-    headlines = browser.evaluate(
+    headlines = browser.page.evaluate(
         f"""(async () => {{
           const [{{ applyEvent, initialState }}, {{ headlineFor }}] =
             await Promise.all([import('/state.js'), import('/headline.js')]);
@@ -149,10 +148,10 @@ SHARD_LOSS_EVENTS = [
 
 @pytest.mark.nightly
 def test_live_page_reports_blocked_plan_and_lost_keys(browser: Browser) -> None:
-    assert browser.evaluate("document.querySelector('#plan').hidden")
+    assert browser.page.evaluate("document.querySelector('#plan').hidden")
     assert not browser.texts("#tools [data-act='wipe'], .zone")
     events = [{"t": number, "seq": number, **e} for number, e in enumerate(SHARD_LOSS_EVENTS)]
-    *headlines, lines = browser.evaluate(
+    *headlines, lines = browser.page.evaluate(
         f"""(async () => {{
           const [{{ applyEvent, initialState }}, {{ headlineFor }}] =
             await Promise.all([import('/state.js'), import('/headline.js')]);
@@ -172,7 +171,7 @@ def test_live_page_reports_blocked_plan_and_lost_keys(browser: Browser) -> None:
 @pytest.mark.nightly
 def test_live_page_send_button_starts_and_stops_requests(browser: Browser) -> None:
     browser.wait_until_truthy("!document.querySelector('#send').hidden")
-    browser.click("#send")
+    browser.page.click("#send")
     browser.wait_until_truthy("parseInt(document.querySelector('.middle').textContent) > 20")
     assert browser.text("#send") == "Stop"
     browser.resize(390, 844)
@@ -182,7 +181,7 @@ def test_live_page_send_button_starts_and_stops_requests(browser: Browser) -> No
     )
     browser.resize(1440, 900)
     browser.wait_until_truthy("document.querySelector('#send').getBoundingClientRect().left > 390")
-    browser.click("#send")
+    browser.page.click("#send")
     browser.wait_until_truthy("document.querySelector('#send').textContent === 'Send requests'")
     assert browser.page_errors == []
 
@@ -190,23 +189,23 @@ def test_live_page_send_button_starts_and_stops_requests(browser: Browser) -> No
 @pytest.mark.nightly
 def test_live_page_is_usable_with_keyboard_only(browser: Browser) -> None:
     picked = select_node_with_keyboard(browser)
-    browser.press("p")
+    browser.page.keyboard.press("p")
     browser.wait_until_truthy("document.querySelector('#tools').textContent.includes('Unfreeze')")
     assert f"You froze node {picked}" in " ".join(latest_incident_lines(browser))
-    browser.press("r")
+    browser.page.keyboard.press("r")
     browser.wait_until_truthy("document.querySelector('#tools').textContent.includes('Freeze')")
-    browser.press("/")
+    browser.page.keyboard.press("/")
     for letter in "foo":
-        browser.press(letter)
+        browser.page.keyboard.press(letter)
     assert browser.text("#found").startswith("Slot 12,182, on node")
-    browser.press("Escape")
+    browser.page.keyboard.press("Escape")
     assert browser.page_errors == []
 
 
 @pytest.mark.nightly
 def test_live_page_keeps_replica_label_color_when_selected(browser: Browser) -> None:
-    browser.emulate_media(prefers_color_scheme="dark")
-    before, after = browser.evaluate(
+    browser.page.emulate_media(color_scheme="dark")
+    before, after = browser.page.evaluate(
         """[1, 6].map(n => {
           const node = n => document.querySelector(`.node[data-n='${n}']`);
           node(n).dispatchEvent(new Event('click', { bubbles: true }));
@@ -218,16 +217,16 @@ def test_live_page_keeps_replica_label_color_when_selected(browser: Browser) -> 
 
 @pytest.mark.nightly
 @for_each_viewport
-def test_live_page_fits_every_viewport(browser: Browser, width: int, scheme: str) -> None:
+def test_live_page_fits_every_viewport(browser: Browser, width: int, scheme: ColorScheme) -> None:
     check_layout(browser, width, scheme)
 
 
 def test_live_page_moves_token_from_url_to_session_storage(
     browser: Browser, control: ControlPort
 ) -> None:
-    assert "#" not in browser.evaluate("location.href")
+    assert "#" not in browser.page.evaluate("location.href")
     token = json.dumps(control.address.token)
-    assert browser.evaluate(f"sessionStorage.getItem('token') === {token}")
+    assert browser.page.evaluate(f"sessionStorage.getItem('token') === {token}")
 
 
 def test_browser_opens_only_with_display_and_terminal_outside_ci() -> None:

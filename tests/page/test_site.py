@@ -7,17 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser, serve_directory
+from clustrio.tools.dev.browser import Browser, serve_directory
 from clustrio.tools.dev.docs.__main__ import build_pages
 from clustrio.tools.dev.docs.check import check_in_browser, dead_links
 from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
 from clustrio.tools.local.errors import LocalServerError
 
+from ..support.browser import requires_browser
+
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-requires_browser = pytest.mark.skipif(
-    CHROMIUM_PATH is None or shutil.which("npm") is None,
-    reason="there is no chromium, or no npm (apt-get install chromium npm)",
-)
+requires_npm = pytest.mark.skipif(shutil.which("npm") is None, reason="needs npm")
 
 #: The page measures time in frames, and a busy machine paints them slowly.
 _PLAYBACK_TIMEOUT_S = 200.0
@@ -51,6 +50,7 @@ def test_docs_link_check_reports_only_deliberately_broken_page(site: Path) -> No
 
 @pytest.mark.nightly
 @requires_browser
+@requires_npm
 def test_docs_browser_check_reports_only_deliberately_broken_page(site: Path) -> None:
     pages = ["index.html", "learn/failover.html", "reference/cluster-cli.html", "bad.html"]
     try:
@@ -76,19 +76,17 @@ def test_docs_animations_play_next_to_text_before_simulator_loads(site: Path) ->
         return f"{frame}?.querySelector('{selector}')?.textContent.includes('{phrase}')"
 
     with serve_directory(site) as address, Browser() as browser:
-        browser.open(f"{address}learn/stampede.html")
+        browser.page.goto(f"{address}learn/stampede.html")
         browser.wait_until_truthy(
             says("#lessons .question", "A popular key expires"), _PLAYBACK_TIMEOUT_S
         )
-        browser.open(f"{address}learn/slots.html")
-        browser.wait_until_truthy(
-            "document.readyState === 'complete' && document.querySelector('.side-by-side')"
-        )
-        browser.evaluate(
+        browser.page.goto(f"{address}learn/slots.html")
+        browser.wait_until_truthy("document.querySelector('.side-by-side')")
+        browser.page.evaluate(
             "document.querySelector('.side-by-side').scrollIntoView({block: 'center'})"
         )
         browser.wait_until_truthy(says("#story", "moving 2,000 slots"), _PLAYBACK_TIMEOUT_S)
-        text, scene = browser.evaluate(
+        text, scene = browser.page.evaluate(
             "['.side-by-side > :last-child', '.side-by-side iframe']"
             ".map(each => document.querySelector(each).getBoundingClientRect().toJSON())"
         )
@@ -108,16 +106,13 @@ def test_docs_search_ranks_expected_guide_in_top_three(site: Path) -> None:
     }
     dialog = "[...document.body.children].map(each => each.shadowRoot).find(Boolean)"
     with serve_directory(site) as address, Browser() as browser:
-        for number, (query, page) in enumerate(guides.items()):
+        for query, page in guides.items():
             # Load the page again, so that the results of the previous query are gone.
-            browser.open(f"{address}install.html?{number}")
-            browser.wait_until_truthy(
-                f"location.search === '?{number}' && document.readyState === 'complete'"
-            )
+            browser.page.goto(f"{address}install.html")
             browser.wait_until_truthy(f"{dialog}?.querySelector('input')")
-            browser.click(".md-search__button")
+            browser.page.click(".md-search__button")
             browser.wait_until_truthy(f"{dialog}.activeElement?.matches('input')")
-            browser.type(query)
+            browser.page.keyboard.insert_text(query)
             browser.wait_until_truthy(f"{dialog}.querySelector('ol a')")
             links = f"[...{dialog}.querySelectorAll('ol a')]"
-            assert page in browser.evaluate(f"{links}.map(link => link.pathname)")[:3], query
+            assert page in browser.page.evaluate(f"{links}.map(link => link.pathname)")[:3], query

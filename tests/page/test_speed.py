@@ -7,17 +7,21 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from importlib import resources
 from queue import SimpleQueue
+from typing import TYPE_CHECKING
 
 import pytest
 
 from clustrio.slots.hashing import SLOT_COUNT
-from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser
+from clustrio.tools.dev.browser import Browser
+
+from ..support.browser import requires_browser
+
+if TYPE_CHECKING:
+    from playwright.sync_api import CDPSession
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
-    ),
+    requires_browser,
     pytest.mark.timeout(300),
 ]
 
@@ -104,19 +108,20 @@ def address() -> Iterator[str]:
 @pytest.mark.nightly
 def test_page_frame_takes_under_16_ms_with_40_nodes_and_1000_events_per_s(address: str) -> None:
     with Browser() as browser:
-        browser.open(address)
+        browser.page.goto(address)
         browser.wait_until_truthy(f"document.querySelectorAll('.node').length === {_NODES}")
-        browser.evaluate(
+        browser.page.evaluate(
             "(() => { window.painted = 0;"
             "const next = () => { window.painted += 1; requestAnimationFrame(next); }; next(); })()"
         )
         # Measure the thread's CPU time, so that other processes don't affect the result.
-        browser.call("Performance.enable", timeDomain="threadTicks")
+        devtools = browser.page.context.new_cdp_session(browser.page)
+        devtools.send("Performance.enable", {"timeDomain": "threadTicks"})
         # Other processes can still slow the thread down temporarily, so retry.
         for _ in range(_ATTEMPTS):
-            before_s = _page_cpu_time_s(browser)
+            before_s = _page_cpu_time_s(devtools)
             frames = _paint_frames(browser)
-            frame_ms = (_page_cpu_time_s(browser) - before_s) / frames * 1000
+            frame_ms = (_page_cpu_time_s(devtools) - before_s) / frames * 1000
             if frame_ms < _FRAME_BUDGET_MS:
                 break
         assert frame_ms < _FRAME_BUDGET_MS
@@ -125,16 +130,16 @@ def test_page_frame_takes_under_16_ms_with_40_nodes_and_1000_events_per_s(addres
 
 def _paint_frames(browser: Browser) -> int:
     """Feed events to the page while it paints some frames, and return the number of frames."""
-    start = painted = int(browser.evaluate("window.painted"))
+    start = painted = int(browser.page.evaluate("window.painted"))
     while painted < start + _FRAMES:
         _EventFeedHandler.painted_frames.put(painted)
-        painted = int(browser.evaluate("window.painted"))
+        painted = int(browser.page.evaluate("window.painted"))
     return painted - start
 
 
-def _page_cpu_time_s(browser: Browser) -> float:
+def _page_cpu_time_s(devtools: "CDPSession") -> float:
     """Return the page's CPU time, excluding the time spent on this test's commands."""
-    metrics = browser.call("Performance.getMetrics")["metrics"]
+    metrics = devtools.send("Performance.getMetrics")["metrics"]
     spent = {each["name"]: float(each["value"]) for each in metrics}
     return spent["TaskDuration"] - spent["DevToolsCommandDuration"]
 
@@ -143,11 +148,11 @@ def _page_cpu_time_s(browser: Browser) -> float:
 def test_page_center_text_does_not_overlap_ring_of_40_nodes(address: str) -> None:
     """This must hold even if the window is resized while the page is paused."""
     with Browser() as browser:
-        browser.open(address)
+        browser.page.goto(address)
         browser.wait_until_truthy(f"document.querySelectorAll('.node').length === {_NODES}")
         _EventFeedHandler.painted_frames.put(_FRAMES_PER_S)
         browser.wait_until_truthy("document.querySelector('#ring .big')")
-        browser.press(" ")
+        browser.page.keyboard.press(" ")
         for width in (1440, 1024, 390):
             browser.resize(width, 900)
             browser.wait_until_truthy(

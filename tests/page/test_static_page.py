@@ -6,18 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.browser import CHROMIUM_PATH, Browser, serve_directory
+from clustrio.tools.dev.browser import Browser, serve_directory
 from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
 from clustrio.tools.dev.docs.simulator.lessons import measure
 from clustrio.tools.local.errors import LocalServerError
 
+from ..support.browser import requires_browser
 from .layout import VIEWPORTS, check_layout, select_node_with_keyboard
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        CHROMIUM_PATH is None, reason="there is no chromium (apt-get install chromium)"
-    ),
+    requires_browser,
     pytest.mark.timeout(400),
 ]
 
@@ -42,7 +41,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def test_static_page_supports_replay_layouts_keyboard_and_lessons(address: str) -> None:
     """The steps build on each other, and share a browser because loading Python is slow."""
     with Browser() as browser:
-        browser.open(f"{address}#seed=7&nodes=6&replicas=1&do=kill.1@500")
+        browser.page.goto(f"{address}#seed=7&nodes=6&replicas=1&do=kill.1@500")
         browser.wait_until_truthy("document.querySelector('.incident .end')", LOADING_TIMEOUT_S)
         check_shared_link_replays_run(browser)
         for width, scheme in VIEWPORTS:
@@ -59,21 +58,21 @@ def check_shared_link_replays_run(browser: Browser) -> None:
     story = browser.texts(".incident li")
     assert story[0].startswith("0 sYou killed node 1.")
     # A new action changes both the run and the link.
-    browser.press("r")
+    browser.page.keyboard.press("r")
     browser.wait_until_truthy(
         "document.querySelector('#story').textContent.includes('You restarted')"
     )
-    browser.click("#share")
+    browser.page.click("#share")
     browser.wait_until_truthy("location.hash.includes('heal.1@')")
     # After rewinding, the node is down again.
-    browser.evaluate(
+    browser.page.evaluate(
         "(() => { const seek = document.querySelector('#seek'); seek.value = 510;"
         "seek.dispatchEvent(new Event('input')); })()"
     )
     assert browser.text("#headline").startswith("Node 1 is dead.")
     # The election takes a few hundredths of a second, but each step of it can be seen.
     for _ in range(6):
-        browser.press(".")
+        browser.page.keyboard.press(".")
         browser.wait_until_truthy(
             "document.querySelector('#go').getAttribute('aria-label') === 'Play'"
         )
@@ -83,28 +82,28 @@ def check_shared_link_replays_run(browser: Browser) -> None:
 
 def check_keyboard_only_operation(browser: Browser) -> None:
     browser.resize(1440, 900)
-    browser.press(" ")
+    browser.page.keyboard.press(" ")
     picked = select_node_with_keyboard(browser)
-    browser.press("p")
+    browser.page.keyboard.press("p")
     browser.wait_until_truthy("document.querySelector('#tools').textContent.includes('Unfreeze')")
     assert f"You froze node {picked}" in " ".join(browser.texts(".incident:first-of-type li"))
     assert browser.page_errors == []
 
 
 def check_lesson_measures_on_demand(browser: Browser) -> None:
-    browser.click("#learn")
-    browser.click("[data-lesson='3']")
-    browser.click("[data-choice='0']")
+    browser.page.click("#learn")
+    browser.page.click("[data-lesson='3']")
+    browser.page.click("[data-choice='0']")
     seconds = int(measure("failover", 0))
     browser.wait_until_truthy(
         f"document.querySelector('#lessons .number').textContent.startsWith('{seconds}.')"
     )
     # This lesson runs the node's eviction code.
-    browser.click("[data-lesson='']")
-    browser.click("[data-lesson='6']")
+    browser.page.click("[data-lesson='']")
+    browser.page.click("[data-lesson='6']")
     # The previous lesson's cluster has been removed.
     browser.wait_until_truthy("!document.querySelector('.incident')")
-    browser.click("[data-choice='0']")
+    browser.page.click("[data-choice='0']")
     browser.wait_until_truthy(
         "document.querySelector('#lessons .number').textContent.endsWith('%')", 200
     )
@@ -126,18 +125,18 @@ def test_static_page_shows_reason_when_simulator_cannot_start(tmp_path: Path) ->
     with serve_directory(worker.parent) as address, Browser() as browser:
         script = worker.read_bytes()
         worker.unlink()
-        browser.open(address)
+        browser.page.goto(address)
         browser.wait_until_truthy(
             "document.querySelector('#offline')?.textContent.includes('missing')"
         )
         worker.write_bytes(script)
-        browser.open(f"{address}?again")
+        browser.page.goto(f"{address}?again")
         browser.wait_until_truthy(
             "document.querySelector('#offline')?.textContent.includes('Too old')"
         )
         assert browser.text("#offline") == "The simulator cannot start: Too old"
         # The browser cannot run the page from a file, but says so.
-        browser.open((tmp_path / "page" / "index.html").as_uri())
+        browser.page.goto((tmp_path / "page" / "index.html").as_uri())
         browser.wait_until_truthy(
             "document.querySelector('#headline')?.innerText.includes('a web server')"
         )

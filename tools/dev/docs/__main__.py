@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from .. import REPOSITORY_ROOT
-from ..browser import CHROMIUM_PATH
+from ..browser import BROWSER_REQUIREMENTS, HAS_BROWSER
 from . import classes, commands
 from .check import check_in_browser, dead_links, list_pages
 from .collect import collect_pages, copy_documented_modules
@@ -92,8 +92,8 @@ def _with_progress(pages: list[str]) -> Iterator[str]:
 def _check_site(pages: list[str]) -> int:
     if not _SITE_DIRECTORY.exists():
         raise SystemExit("there is no site: run `make docs` first")
-    if CHROMIUM_PATH is None or shutil.which("npm") is None:
-        raise SystemExit("this needs chromium and npm (apt-get install chromium npm)")
+    if not HAS_BROWSER or shutil.which("npm") is None:
+        raise SystemExit(f"this needs npm, {BROWSER_REQUIREMENTS}")
     pages = pages or list_pages(_SITE_DIRECTORY)
     count = 0
     for problem in chain(

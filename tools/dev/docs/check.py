@@ -1,6 +1,5 @@
 """Checks the built site for broken links, and for problems that only show in a browser."""
 
-import json
 import os
 import tempfile
 from collections.abc import Iterable, Iterator
@@ -10,7 +9,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from ..browser import Browser, serve_directory
+from ..browser import Browser, ColorScheme, serve_directory
 from .simulator.build import fetch_npm_package
 
 #: The accessibility checker.
@@ -18,7 +17,7 @@ AXE_PACKAGE: Final = "axe-core@4.14.1"
 #: A phone and a desktop.
 _VIEWPORT_SIZES: Final = ((390, 844), (1440, 900))
 #: Maps `prefers-color-scheme` values to the theme's scheme names.
-_COLOR_SCHEMES: Final = {"light": "default", "dark": "slate"}
+_COLOR_SCHEMES: Final[dict[ColorScheme, str]] = {"light": "default", "dark": "slate"}
 ACCESSIBILITY_CHECK_SCRIPT: Final = """\
 axe.run({ iframes: false, resultTypes: ['violations'] }).then(found =>
   found.violations.map(({ id, help, nodes }) =>
@@ -82,31 +81,31 @@ def check_in_browser(site: Path, pages: Iterable[str]) -> Iterator[str]:
             encoding="utf-8"
         )
     with serve_directory(site) as address, Browser() as browser:
-        browser.emulate_media(prefers_reduced_motion="reduce")
+        browser.page.emulate_media(reduced_motion="reduce")
         for name in pages:
-            browser.open(address + name)
-            is_there = f"location.href === {json.dumps(address + name)}"
-            browser.wait_until_truthy(f"{is_there} && document.readyState === 'complete'")
-            browser.evaluate(axe)
+            browser.page.goto(address + name)
+            browser.page.evaluate(axe)
             for (width, height), scheme in product(_VIEWPORT_SIZES, _COLOR_SCHEMES):
                 browser.resize(width, height)
                 for problem in _check_page(browser, width, scheme):
                     yield f"{name}, {width} pixels, {scheme}: {problem}"
 
 
-def _check_page(browser: Browser, width: int, scheme: str) -> Iterator[str]:
-    browser.emulate_media(prefers_color_scheme=scheme, prefers_reduced_motion="reduce")
+def _check_page(browser: Browser, width: int, scheme: ColorScheme) -> Iterator[str]:
+    browser.page.emulate_media(color_scheme=scheme)
     # The simulator is a page without the theme.
     browser.wait_until_truthy(
         f"[undefined, '{_COLOR_SCHEMES[scheme]}'].includes(document.body.dataset.mdColorScheme)"
     )
     # Wait for transitions to end, to avoid checking intermediate colors.
     browser.wait_until_truthy(_ANIMATIONS_DONE_SCRIPT)
-    needed = browser.evaluate("document.documentElement.scrollWidth")
+    needed = browser.page.evaluate("document.documentElement.scrollWidth")
     if needed > width:
         yield f"scrolls sideways, since it needs {needed} pixels"
-    yield from (f"a table row is {row}" for row in browser.evaluate(_FIND_TALL_TABLE_ROWS_SCRIPT))
-    yield from browser.evaluate(ACCESSIBILITY_CHECK_SCRIPT)
-    yield from (f"loads {name}" for name in browser.evaluate(_EXTERNAL_RESOURCES_SCRIPT))
+    yield from (
+        f"a table row is {row}" for row in browser.page.evaluate(_FIND_TALL_TABLE_ROWS_SCRIPT)
+    )
+    yield from browser.page.evaluate(ACCESSIBILITY_CHECK_SCRIPT)
+    yield from (f"loads {name}" for name in browser.page.evaluate(_EXTERNAL_RESOURCES_SCRIPT))
     yield from browser.page_errors
     browser.page_errors.clear()
