@@ -21,9 +21,11 @@ from .durable import durable, durable_info_field
 KEY = "b"
 
 
-def three_member_shard(simulate: SimulatedClusterFactory) -> tuple[Cluster, Node, list[Node]]:
+def three_member_shard(
+    simulate: SimulatedClusterFactory, **options: object
+) -> tuple[Cluster, Node, list[Node]]:
     """Return a cluster with one shard, its primary and its two replicas."""
-    cluster = durable(simulate, 1, 2)
+    cluster = durable(simulate, 1, 2, **options)
     assert cluster.call("SET", KEY, "old") == b"OK"
     primary = cluster.owner_of_key(KEY)
     return cluster, primary, primary.replicas
@@ -131,6 +133,26 @@ def test_durable_primary_does_not_serve_first_read_after_lease_expires(
     cluster.run(remaining_ms / 1000 + 0.01)
     assert primary.is_primary
     assert isinstance(primary.call("GET", KEY), Exception)
+
+
+@pytest.mark.parametrize("read_leases", ["yes", "no"])
+def test_durable_read_without_leases_waits_for_majority_and_does_not_rely_on_clock(
+    simulate: SimulatedClusterFactory, read_leases: str
+) -> None:
+    cluster, primary, replicas = three_member_shard(simulate, cluster_read_leases=read_leases)
+    for replica, delay_s in zip(replicas, (0.1, 0.4), strict=True):
+        cluster.hold_packets(replica, primary, delay_s, is_bus=False)
+    started_at = cluster.now
+    assert primary.call("GET", KEY) == b"old"
+    assert cluster.now - started_at == pytest.approx(0 if read_leases == "yes" else 0.1, abs=0.02)
+
+    # Leases assume that the primary's clock keeps running, so only they allow a stale read here.
+    primary.suspend_machine(stops_clock=True)
+    cluster.isolate(primary)
+    successor = wait_for_election_winner(cluster, replicas)
+    assert cluster.run_until(lambda: successor.call("SET", KEY, "new") == b"OK")
+    primary.resume()
+    assert (primary.call("GET", KEY) == b"old") == (read_leases == "yes")
 
 
 def test_durable_member_does_not_ack_old_primarys_write_after_voting(
