@@ -1,4 +1,4 @@
-"""P74: a spare replica moves to a primary that has none."""
+"""A spare replica moves to a primary that has none."""
 
 import pytest
 

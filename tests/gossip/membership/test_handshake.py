@@ -1,4 +1,4 @@
-"""Tests for cluster membership, node IDs and node addresses (P70-P72 and related bugs)."""
+"""Tests for cluster membership, node IDs and node addresses."""
 
 import pytest
 
