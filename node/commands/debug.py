@@ -10,6 +10,8 @@ from typing import Any, Final
 from attrs import frozen
 
 from ...slots.hashing import SLOT_COUNT
+from ..cluster_mode import Cluster, ask
+from ..config.kinds import MEMORY_UNITS
 from ..core.call.call import parse_int_or_raise
 from ..data.digest import data_digest, key_digest
 from ..data.value_types import encoding_name
@@ -27,17 +29,13 @@ from ..errors import (
     CommandError,
     subcommand_syntax_error,
 )
+from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..resp.encoder import OK, array, bulk, integer, simple_string
 from ..values.glob import glob_match
 from ..values.numbers import parse_float_loosely, parse_integer
+from .cluster_requests import decode_node_id, execute_cluster_request
 from .config_commands import rewrite_config_file
-from .debug_cluster import (
-    debug_close_link_on_drop,
-    debug_clusterlink_kill,
-    debug_drop_packet_filter,
-)
-from .persistence import debug_load_aof, debug_reload
 from .privileges import require_command_enabled
 from .protocol_samples import protocol_sample
 
@@ -51,16 +49,10 @@ _QUICKLIST_PACKED_THRESHOLD_MAX: Final = 4 * 1024**3
 _BAD_PACKED_THRESHOLD: Final = CommandError(
     b"ERR argument must be a memory value bigger than 1 and smaller than 4gb"
 )
-_MEMORY_UNITS: Final = {
-    b"": 1,
-    b"b": 1,
-    b"k": 1000,
-    b"kb": 1024,
-    b"m": 1000**2,
-    b"mb": 1024**2,
-    b"g": 1000**3,
-    b"gb": 1024**3,
-}
+_RELOAD_OPTIONS: Final = frozenset({b"MERGE", b"NOFLUSH", b"NOSAVE"})
+#: Valkey's argument for DROP-CLUSTER-PACKET-FILTER that drops every packet.
+_ALL_PACKET_TYPES: Final = -2
+_LINK_DIRECTIONS: Final = (b"TO", b"FROM", b"ALL")
 
 
 @frozen
@@ -334,7 +326,7 @@ def _debug_packed_threshold(session: Session, args: list[bytes]) -> bytes:
     """Accepted without effect: lists have no packed nodes."""
     digits = args[2].rstrip(b"bkmgBKMG")
     number = parse_integer(digits)
-    unit = _MEMORY_UNITS.get(args[2][len(digits) :].lower())
+    unit = MEMORY_UNITS.get(args[2][len(digits) :].lower().decode())
     if number is None or unit is None or not 0 <= number * unit <= _QUICKLIST_PACKED_THRESHOLD_MAX:
         raise _BAD_PACKED_THRESHOLD
     return OK
@@ -379,43 +371,6 @@ def _debug_structsize(session: Session, args: list[bytes]) -> bytes:
     return bulk(b"bits:64 robj:0 dictentry:48 sdshdr8:33 ")
 
 
-for _name, _arg_count, _help, _function in (
-    (
-        "CLUSTERLINK KILL to|from|all node-id",
-        5,
-        "Cuts links to another node.",
-        debug_clusterlink_kill,
-    ),
-    (
-        "DROP-CLUSTER-PACKET-FILTER type",
-        3,
-        "Drops packets of one type; -1: none.",
-        debug_drop_packet_filter,
-    ),
-    (
-        "CLOSE-CLUSTER-LINK-ON-PACKET-DROP 0|1",
-        3,
-        "Also closes their links.",
-        debug_close_link_on_drop,
-    ),
-):
-    _SUBCOMMANDS[_name.split()[0].encode()] = Subcommand(
-        _arg_count, _arg_count, _name, _help, _function
-    )
-
-
-_SUBCOMMANDS[b"RELOAD"] = Subcommand(
-    2,
-    _UNLIMITED_ARGS,
-    "RELOAD [MERGE] [NOFLUSH] [NOSAVE]",
-    "Saves the data and loads it again.",
-    debug_reload,
-)
-_SUBCOMMANDS[b"LOADAOF"] = Subcommand(
-    2, 2, "LOADAOF", "Loads the append-only file again.", debug_load_aof
-)
-
-
 @_register_subcommand("HELP", 2, 2)
 def _help_reply(session: Session, args: list[bytes]) -> bytes:
     """Prints this help."""
@@ -423,3 +378,77 @@ def _help_reply(session: Session, args: list[bytes]) -> bytes:
     for _, entry in sorted(_SUBCOMMANDS.items()):
         lines += (entry.usage, f"    {entry.help}")
     return array([simple_string(line.encode()) for line in lines])
+
+
+# --- persistence ----------------------------------------------------------------------------------
+
+
+@_register_subcommand("RELOAD [MERGE] [NOFLUSH] [NOSAVE]", 2, _UNLIMITED_ARGS)
+def _debug_reload(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
+    """Saves the data and loads it again."""
+    options = {arg.upper() for arg in args[2:]}
+    if not options <= _RELOAD_OPTIONS:
+        raise CommandError(b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
+    session.db.effects.propagate_instead(session.db.index)
+    flush, save_before = b"NOFLUSH" not in options, b"NOSAVE" not in options
+    if not persistence.files.reload_snapshot(flush, save_before, b"MERGE" in options):
+        raise CommandError(b"ERR Error trying to load the RDB dump, check server logs.")
+    session.context.log.warning("DB reloaded by DEBUG RELOAD")
+    return OK
+
+
+@_register_subcommand("LOADAOF", 2, 2)
+def _debug_load_aof(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
+    """Loads the append-only file again."""
+    session.db.effects.propagate_instead(session.db.index)
+    if not persistence.files.reload_aof():
+        raise CommandError(b"ERR Error trying to load the AOF files, check server logs.")
+    session.context.log.warning("Append Only File loaded by DEBUG LOADAOF")
+    return OK
+
+
+# --- the cluster bus ------------------------------------------------------------------------------
+
+
+@_register_subcommand("DROP-CLUSTER-PACKET-FILTER type", 3, 3)
+def _debug_drop_packet_filter(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
+    """Drops packets of one type; -1: none."""
+    from ...gossip.protocol.messages import MessageType
+
+    number = parse_int_or_raise(args[2])
+    types = set(MessageType) if number == _ALL_PACKET_TYPES else {number}
+    cluster = parts.get(Cluster)
+    if cluster is None:
+        return OK
+    return execute_cluster_request(
+        session, ask.DropPacketTypes(frozenset(int(kind) for kind in types)), cluster
+    )
+
+
+@_register_subcommand("CLOSE-CLUSTER-LINK-ON-PACKET-DROP 0|1", 3, 3)
+def _debug_close_link_on_drop(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
+    """Also closes their links."""
+    cluster = parts.get(Cluster)
+    if cluster is None:
+        return OK
+    return execute_cluster_request(
+        session, ask.CloseLinkOnPacketDrop(_is_nonzero_integer(args[2])), cluster
+    )
+
+
+@_register_subcommand("CLUSTERLINK KILL to|from|all node-id", 5, 5)
+def _debug_clusterlink_kill(session: Session, args: list[bytes], parts: NodeParts) -> bytes:
+    """Cuts links to another node."""
+    cluster = parts.get(Cluster)
+    if cluster is None:
+        raise CommandError(b"ERR Debug option only available for cluster mode enabled setup!")
+    node_id = decode_node_id(args[4])
+    if node_id not in cluster.core.view.nodes:
+        raise CommandError(b"ERR Unknown node %b" % args[4])
+    direction = args[3].upper()
+    if args[2].upper() != b"KILL" or direction not in _LINK_DIRECTIONS:
+        raise CommandError(b"ERR Unknown direction %b" % args[3])
+    request = ask.KillLinks(
+        node_id, kills_outbound=direction != b"FROM", kills_inbound=direction != b"TO"
+    )
+    return execute_cluster_request(session, request, cluster)

@@ -102,28 +102,3 @@ def last_save(session: Session, args: list[bytes], persistence: Persistence) -> 
 
 
 # --- DEBUG RELOAD and LOADAOF --------------------------------------------------------------------
-
-_RELOAD_OPTIONS: Final = frozenset({b"MERGE", b"NOFLUSH", b"NOSAVE"})
-
-
-def debug_reload(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
-    """Handle DEBUG RELOAD, which saves a snapshot and reloads it."""
-    options = {arg.upper() for arg in args[2:]}
-    if not options <= _RELOAD_OPTIONS:
-        raise CommandError(b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
-    state = persistence
-    session.db.effects.propagate_instead(session.db.index)
-    flush, save_before = b"NOFLUSH" not in options, b"NOSAVE" not in options
-    if not state.files.reload_snapshot(flush, save_before, b"MERGE" in options):
-        raise CommandError(b"ERR Error trying to load the RDB dump, check server logs.")
-    session.context.log.warning("DB reloaded by DEBUG RELOAD")
-    return OK
-
-
-def debug_load_aof(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
-    """Handle DEBUG LOADAOF, which reloads the append-only file."""
-    session.db.effects.propagate_instead(session.db.index)
-    if not persistence.files.reload_aof():
-        raise CommandError(b"ERR Error trying to load the AOF files, check server logs.")
-    session.context.log.warning("Append Only File loaded by DEBUG LOADAOF")
-    return OK

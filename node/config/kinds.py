@@ -25,7 +25,7 @@ ULONG_MAX: Final = 2**64 - 1
 
 _STRICT_INTEGER_PATTERN: Final = re.compile(r"0|-?[1-9][0-9]{0,19}")
 _MEMORY_SIZE_PATTERN: Final = re.compile(r"([0-9]*)([a-z]*)", re.IGNORECASE | re.ASCII)
-_MEMORY_UNITS: Final = {
+MEMORY_UNITS: Final = {
     "": 1,
     "b": 1,
     "k": 1000,
@@ -69,7 +69,7 @@ def parse_memory_size(text: str) -> int | None:
     found = _MEMORY_SIZE_PATTERN.fullmatch(text)
     if found is None or len(found[1]) >= 128:
         return None
-    factor = _MEMORY_UNITS.get(found[2].lower())
+    factor = MEMORY_UNITS.get(found[2].lower())
     if factor is None:
         return None
     # Redis multiplies in 64 bits without checking for overflow, so huge values wrap around.
