@@ -8,7 +8,7 @@ import pytest
 from clustrio.node.client.nodes import FAIL, PFAIL
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ def link_create_times(node: Node, node_id: str) -> dict[str, object]:
 @pytest.mark.parametrize("direction", ["to", "from", "all"])
 def test_links_reconnect_after_debug_clusterlink_kill(nodes: list[Node], direction: str) -> None:
     one, other = nodes[0], nodes[1].node_id
-    wait_until(
+    wait_while_pending(
         "linked", lambda: "" if len(link_create_times(one, other)) == 2 else "not both", nodes
     )
     before = link_create_times(one, other)
@@ -59,7 +59,7 @@ def test_links_reconnect_after_debug_clusterlink_kill(nodes: list[Node], directi
         recreated = {name for name in now if now[name] != before[name]}
         return "" if len(now) == 2 and killed <= recreated else f"{before} {now}"
 
-    wait_until("the nodes reconnect", complaint, nodes)
+    wait_while_pending("the nodes reconnect", complaint, nodes)
     wait_until_ready(nodes)
 
 
@@ -72,12 +72,12 @@ def test_node_is_suspected_while_debug_packet_filter_drops_pings(nodes: list[Nod
         # The node's own pings would prove that it is alive, so its links must be closed too.
         assert deaf.call("DEBUG", "CLOSE-CLUSTER-LINK-ON-PACKET-DROP", 1) == b"OK"
     deaf.call("DEBUG", "PAUSE-CRON", 1)
-    wait_until("suspected", partial(health_mismatch, observer, deaf_id, PFAIL, FAIL), nodes)
+    wait_while_pending("suspected", partial(health_mismatch, observer, deaf_id, PFAIL, FAIL), nodes)
     assert deaf.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1) == b"OK"
     deaf.call("DEBUG", "PAUSE-CRON", 0)
     if deaf.is_clustrio:
         # Redis nodes sometimes keep suspecting the node for more than a minute.
-        wait_until("found well", partial(health_mismatch, observer, deaf_id, ""), nodes)
+        wait_while_pending("found well", partial(health_mismatch, observer, deaf_id, ""), nodes)
         wait_until_ready(nodes)
 
 
@@ -87,11 +87,13 @@ def test_debug_pause_cron_suspends_failure_detection(nodes: list[Node]) -> None:
     victim_id = victim.node_id
     idle.call("DEBUG", "PAUSE-CRON", 1)
     victim.kill()
-    wait_until("suspected by one", partial(health_mismatch, observer, victim_id, PFAIL), nodes)
+    wait_while_pending(
+        "suspected by one", partial(health_mismatch, observer, victim_id, PFAIL), nodes
+    )
     assert idle.cluster_nodes()[victim_id].failure_flag == ""
     idle.call("DEBUG", "PAUSE-CRON", 0)
     for node in (observer, idle):
-        wait_until("failed", partial(health_mismatch, node, victim_id, FAIL), nodes)
+        wait_while_pending("failed", partial(health_mismatch, node, victim_id, FAIL), nodes)
 
 
 def test_debug_cluster_subcommands_reject_invalid_arguments(nodes: list[Node]) -> None:

@@ -14,7 +14,7 @@ from clustrio.tools.local.bootstrap import (
     wait_until_ready,
 )
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from .test_replicas import out_of_sync_reason
 
@@ -80,16 +80,16 @@ def test_open_slot_migration_survives_failover_of_source_or_target(
 ) -> None:
     slot, migrated = migrate_first_half(nodes)
     lost, successor = nodes[victim], nodes[victim + 3]
-    wait_until("in step", partial(out_of_sync_reason, successor, lost), nodes)
+    wait_while_pending("in step", partial(out_of_sync_reason, successor, lost), nodes)
     lost.kill()
     living = [node for node in nodes if node is not lost]
     source, target = (successor if node is lost else node for node in nodes[:2])
-    wait_until(
+    wait_while_pending(
         "the source's mark",
         partial(slot_state_mismatch, source, slot, target=target.node_id),
         living,
     )
-    wait_until(
+    wait_while_pending(
         "the target's mark",
         partial(slot_state_mismatch, target, slot, source=source.node_id),
         living,
@@ -104,7 +104,7 @@ def test_setslot_migrating_succeeds_even_if_replica_is_paused(nodes: list[Node])
     source, target, _, replica, *_ = nodes
     slot = next(slot for slot in range(16_384) if source.serves(slot))
     # SETSLOT doesn't wait for a replica whose link isn't up yet.
-    wait_until("in step", partial(out_of_sync_reason, replica, source), nodes)
+    wait_while_pending("in step", partial(out_of_sync_reason, replica, source), nodes)
     replica.pause()
     try:
         # This returns once the replica has been marked as failed.
@@ -118,7 +118,7 @@ def test_setslot_migrating_succeeds_even_if_replica_is_paused(nodes: list[Node])
 def test_replica_answers_ask_for_already_migrated_key(nodes: list[Node]) -> None:
     source, target, _, replica, *_ = nodes
     slot, migrated = migrate_first_half(nodes)
-    wait_until("in step", partial(out_of_sync_reason, replica, source), nodes)
+    wait_while_pending("in step", partial(out_of_sync_reason, replica, source), nodes)
     replica.call("READONLY")
     assert replica.call("GET", KEYS[-1]) == KEYS[-1].encode()
     with pytest.raises(CallError, match=f"ASK {slot} 127.0.0.1:{target.port}"):

@@ -20,7 +20,7 @@ from clustrio.tools.local.bootstrap import (
     wait_until_ready,
 )
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.raw import Reply
 from ..support.servers import client_of, start_clustrio
@@ -47,7 +47,7 @@ def out_of_sync_reason(replica: Node, primary: Node) -> str:
 
 
 def wait_until_replica_in_sync(replica: Node, primary: Node, nodes: list[Node]) -> None:
-    wait_until("in step", lambda: out_of_sync_reason(replica, primary), nodes)
+    wait_while_pending("in step", lambda: out_of_sync_reason(replica, primary), nodes)
 
 
 def role_mismatch(node: Node, role: str) -> str:
@@ -154,9 +154,9 @@ def test_manual_failover_under_load_neither_loses_nor_duplicates_writes(
                 wait_for_agreement(nodes)
                 before = sum(counter.promised.values())
                 replica.call("CLUSTER", "FAILOVER")
-                wait_until("taken over", partial(role_mismatch, replica, "master"), nodes)
-                wait_until("given up", partial(role_mismatch, primary, "slave"), nodes)
-                wait_until(
+                wait_while_pending("taken over", partial(role_mismatch, replica, "master"), nodes)
+                wait_while_pending("given up", partial(role_mismatch, primary, "slave"), nodes)
+                wait_while_pending(
                     "load goes on",
                     partial(stalled_writes_reason, counter, before),
                 )
@@ -195,7 +195,7 @@ def test_killed_primary_is_replaced_under_load(kinds: tuple[str, str]) -> None:
             safe = dict(counter.promised)
             old.wait_for_replicas()
             old.kill()
-            wait_until("taken over", lambda: role_mismatch(new, "master"), survivors)
+            wait_while_pending("taken over", lambda: role_mismatch(new, "master"), survivors)
             before = sum(counter.promised.values())
             wait_for(lambda: sum(counter.promised.values()) > before + 100)
         for key, value in safe.items():
@@ -218,7 +218,7 @@ def test_paused_primary_is_replaced_and_rejoins_as_replica(kinds: tuple[str, str
         wait_until_replica_in_sync(new, old, nodes)
         old.pause()
         try:
-            wait_until("taken over", lambda: role_mismatch(new, "master"), others)
+            wait_while_pending("taken over", lambda: role_mismatch(new, "master"), others)
             wait_until_ready(others)
             new.call("SET", key, "after")
         finally:
@@ -256,8 +256,8 @@ def test_primary_that_restarts_with_lost_writes_is_replaced_by_replica(
                 return "" if str(error).startswith("MOVED") else str(error)
             return ""
 
-        wait_until("one of them serves", not_written, nodes)
-        wait_until("taken over", lambda: role_mismatch(replica, "master"), nodes)
+        wait_while_pending("one of them serves", not_written, nodes)
+        wait_while_pending("taken over", lambda: role_mismatch(replica, "master"), nodes)
         wait_until_replica_in_sync(primary, replica, nodes)
         for node in (primary, replica):
             assert node.call_int("DBSIZE") == len(keys)
@@ -278,7 +278,7 @@ def test_replica_that_cannot_take_over_from_empty_primary_sets_its_keys_aside() 
             def not_saved(node: Node = replica, name: str = f"-{count}-keys.rdb") -> str:
                 return "" if name in node.log() else "not yet"
 
-            wait_until("set aside", not_saved, nodes)
+            wait_while_pending("set aside", not_saved, nodes)
             wait_until_replica_in_sync(replica, primary, nodes)
             assert replica.call_int("DBSIZE") == 0 < count
 
@@ -291,7 +291,7 @@ def test_former_primary_accepts_full_sync_from_empty_successor() -> None:
         old.call("SAVE")
         old.kill()
         survivors = [node for node in nodes if node is not old]
-        wait_until("taken over", lambda: role_mismatch(new, "master"), survivors)
+        wait_while_pending("taken over", lambda: role_mismatch(new, "master"), survivors)
         wait_until_ready(survivors)
         new.call("DEL", key)
         # Force a full sync of the old primary.
@@ -361,7 +361,7 @@ def test_shutdown_failover_promotes_replica_before_exit() -> None:
                 replies.append(writer.call("SET", key, "value"))
             assert replies[-1].text == b"MOVED %d 127.0.0.1:%d" % (key_slot(key.encode()), new.port)
             survivors = [node for node in nodes if node is not old]
-            wait_until("gone", lambda: "it runs" if old.is_running else "", survivors)
+            wait_while_pending("gone", lambda: "it runs" if old.is_running else "", survivors)
         # The shard always had a primary, so the cluster never went down.
         assert new.role == "primary"
         assert "cluster_state:ok" in new.call_str("CLUSTER", "INFO")

@@ -14,7 +14,7 @@ import pytest
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.bootstrap import form_cluster, running_node_processes
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.raw import RawClient, Reply
 
@@ -338,7 +338,7 @@ def assert_same_view(
         return "" if shown[0] == shown[1] else f"{shown[0]!r}\n{shown[1]!r}"
 
     # A link that is being reconnected is briefly missing.
-    wait_until("the same is seen", difference)
+    wait_while_pending("the same is seen", difference)
 
 
 # ---- where a request belongs ---------------------------------------------------------------------
@@ -459,7 +459,7 @@ def assert_eventually_same_reply(
         ours, theirs = send_to_both(sides, index, protocol, request)
         return "" if ours == theirs else f"{ours!r}\n{theirs!r}"
 
-    wait_until("the same is answered", difference)
+    wait_while_pending("the same is answered", difference)
 
 
 # --- host names and incomplete slot coverage ------------------------------------------------------
@@ -541,7 +541,7 @@ def test_replies_with_incomplete_slot_coverage_match_redis(
             cluster_allow_pubsubshard_when_down=pubsub,
         )
     should_be_ok = coverage == "no"
-    wait_until(
+    wait_while_pending(
         "the directive is obeyed",
         lambda: "".join(
             str(node)

@@ -15,7 +15,7 @@ from clustrio.tools.local.bootstrap import (
     wait_until_ready,
 )
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.servers import client_of
 from ..support.slot_moves import (
@@ -143,7 +143,7 @@ def test_canceled_atomic_migration_leaves_no_keys_on_target(nodes: list[Node]) -
         assert job["state"] == "success", job
         migrate_slot_range(target, source, 0, 1999)
     assert job["state"] == "cancelled"
-    wait_until("the target knows", lambda: describe_unfinished_jobs(migration_jobs(target)))
+    wait_while_pending("the target knows", lambda: describe_unfinished_jobs(migration_jobs(target)))
     assert (source.call_int("DBSIZE"), target.call_int("DBSIZE")) == (here, there)
     assert sum(key_counts_by_slot(target)) == there
     check_filled_keys(nodes[1], 30_000)
@@ -171,7 +171,7 @@ def test_migrateslots_with_two_targets_runs_two_jobs(nodes: list[Node]) -> None:
     ranges = ("SLOTSRANGE", 0, 99, 200, 299, "NODE", nodes[1].node_id)
     more = ("SLOTSRANGE", 100, 199, "NODE", nodes[2].node_id)
     nodes[0].call("CLUSTER", "MIGRATESLOTS", *ranges, *more)
-    wait_until("both end", lambda: describe_unfinished_jobs(migration_jobs(nodes[0])[:2]))
+    wait_while_pending("both end", lambda: describe_unfinished_jobs(migration_jobs(nodes[0])[:2]))
     latest, first = migration_jobs(nodes[0])[:2]
     assert [job["state"] for job in (first, latest)] == ["success", "success"]
     assert (first["slot_ranges"], latest["slot_ranges"]) == ("0-99 200-299", "100-199")
@@ -193,7 +193,7 @@ def test_atomic_migration_is_replicated_on_source_and_target() -> None:
             digests = [node.call_str("DEBUG", "DIGEST") for node in nodes]
             return "" if digests[:2] == digests[2:] else str(digests)
 
-        wait_until("the replicas have what their primaries have", differing, nodes)
+        wait_while_pending("the replicas have what their primaries have", differing, nodes)
         check_filled_keys(source, 5000)
 
 

@@ -10,7 +10,7 @@ from clustrio.gossip.protocol.messages import MessageType
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.slot_moves import (
     FINAL_JOB_STATES,
@@ -60,12 +60,12 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
             workload.wait_for_more_steps(100)
         check_filled_keys(nodes[1], 5000)
         assert workload.verify() > 50
-        wait_until(
+        wait_while_pending(
             "no job goes on",
             lambda: describe_unfinished_jobs(migration_jobs(source) + migration_jobs(target)),
         )
         # The keys of an aborted migration are deleted some time after the restart.
-        wait_until(
+        wait_while_pending(
             "no key is on two nodes",
             lambda: describe_duplicated_slots(map(key_counts_by_slot, nodes)),
             nodes,

@@ -13,7 +13,7 @@ from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from .test_replicas import out_of_sync_reason
 
@@ -38,12 +38,12 @@ def read_first_reply(connection: socket.socket) -> bytes:
 def test_primary_replaced_while_paused_rejects_writes_after_resuming() -> None:
     with running_node_processes(clustrio=6, replicas=1, timeout_ms=1000) as nodes:
         victim, successor = nodes[0], nodes[3]
-        wait_until("in step", partial(out_of_sync_reason, successor, victim), nodes)
+        wait_while_pending("in step", partial(out_of_sync_reason, successor, victim), nodes)
         key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
         with socket.create_connection(("127.0.0.1", victim.port), 60) as client:
             victim.pause()
             try:
-                wait_until("replaced", partial(not_promoted_reason, successor), nodes)
+                wait_while_pending("replaced", partial(not_promoted_reason, successor), nodes)
                 # The request is already in the socket buffer when the node resumes.
                 client.sendall(f"SET {key} lost\r\n".encode())
             finally:
@@ -74,16 +74,18 @@ def test_busy_primary_checks_its_lease_before_it_serves_after_a_stall() -> None:
         running_node_processes(clustrio=6, replicas=1, timeout_ms=60_000, options=options) as nodes,
     ):
         victim, successor, is_replaced = nodes[0], nodes[3], threading.Event()
-        wait_until("in step", partial(out_of_sync_reason, successor, victim), nodes)
+        wait_while_pending("in step", partial(out_of_sync_reason, successor, victim), nodes)
         key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
         counts = [pool.submit(count_writes_after, is_replaced, victim.port, key) for _ in range(4)]
-        wait_until("busy", lambda: "" if victim.call("GET", key) else "no writes", nodes)
+        wait_while_pending("busy", lambda: "" if victim.call("GET", key) else "no writes", nodes)
         victim.pause()
         lease_ends_s = time.monotonic() + SHORT_LEASE_MS / 1000
         try:
             assert successor.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
-            wait_until("replaced", partial(not_promoted_reason, successor), nodes)
-            wait_until("expired", lambda: "" if time.monotonic() > lease_ends_s else "no", nodes)
+            wait_while_pending("replaced", partial(not_promoted_reason, successor), nodes)
+            wait_while_pending(
+                "expired", lambda: "" if time.monotonic() > lease_ends_s else "no", nodes
+            )
             is_replaced.set()
         finally:
             victim.resume()
@@ -114,7 +116,9 @@ def test_long_running_script_does_not_trigger_failure_detection() -> None:
         while time.monotonic() < deadline_s:
             seen |= {each.cluster_nodes()[ids[0]].failure_flag for each in nodes[1:]}
             time.sleep(0.1)
-        wait_until("killed", lambda: "" if busy.call("SCRIPT", "KILL") == b"OK" else "no", nodes)
+        wait_while_pending(
+            "killed", lambda: "" if busy.call("SCRIPT", "KILL") == b"OK" else "no", nodes
+        )
         runner.join()
         assert seen == {""}
         assert len(outcome) == 1

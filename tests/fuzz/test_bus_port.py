@@ -23,7 +23,7 @@ from clustrio.node.platforms.children import resident_bytes
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import slot_ranges
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.bus_frames import mutate_frame
 
@@ -249,7 +249,9 @@ def test_idle_and_slow_bus_connections_do_not_lock_out_members(
         for node in nodes[:2]:
             node.kill()
             node.restart()
-        wait_until("members are in", lambda: nodes_without_inbound_link(victim, nodes[:2]), nodes)
+        wait_while_pending(
+            "members are in", lambda: nodes_without_inbound_link(victim, nodes[:2]), nodes
+        )
         wait_until_ready(nodes)
         with contextlib.suppress(OSError):
             for byte in ping[2000:2100]:

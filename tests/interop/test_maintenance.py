@@ -11,7 +11,7 @@ from redis.maint_notifications import MaintNotificationsConfig
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.bootstrap import finish_slot_migration, start_slot_migration
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +56,7 @@ def test_maintenance_notification_updates_redis_py_slot_cache(
             assert client.get(other) == b"x"
             return "" if known_port() == target.port else "the client knows the old owner"
 
-        wait_until("the news", complaint, nodes)
+        wait_while_pending("the news", complaint, nodes)
         assert client.set("wanderer", "there")
         # `move_by_hand` can only move an empty slot.
         assert client.delete("wanderer") == 1

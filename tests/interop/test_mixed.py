@@ -21,7 +21,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.admin_commands import run_admin, slot_of
 from ..support.platforms import IS_LINUX
@@ -32,7 +32,7 @@ TIMEOUT_MS = 1000
 
 
 def wait_for_fail(observers: Sequence[Node], node_id: str) -> None:
-    wait_until(
+    wait_while_pending(
         "FAIL in all views",
         lambda: ", ".join(
             str(each) for each in observers if each.cluster_nodes()[node_id].failure_flag != FAIL
@@ -77,7 +77,7 @@ def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -
         assert all(isinstance(item, list) and item[0] == b"message" for item in messages)
         real_listener.close()
         counter = "cluster_stats_messages_publish_received"
-        wait_until(
+        wait_while_pending(
             "ours have received all",
             lambda: ", ".join(
                 seen for n in nodes[:2] if (seen := n.cluster_info()[counter]) != "400"
@@ -99,7 +99,7 @@ def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
         )
         real.kill()
         survivors = [first, second, replica]
-        wait_until(
+        wait_while_pending(
             "a new owner",
             partial(nodes_disagreeing_on_owner, [first], replica_id, slots),
             survivors,
@@ -128,7 +128,7 @@ def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
         survivors = [replica, *real]
         wait_for_fail(survivors, primary_id)
         replica.call("CLUSTER", "FAILOVER", "FORCE")
-        wait_until(
+        wait_while_pending(
             "a new owner",
             partial(nodes_disagreeing_on_owner, real[:1], replica_id, slots),
             survivors,
@@ -148,7 +148,7 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
             replica_id, primary_id = replica.node_id, primary.node_id
             slots = other.cluster_nodes()[primary_id].slots
             replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
-            wait_until(
+            wait_while_pending(
                 "all slots moved",
                 partial(nodes_disagreeing_on_owner, nodes, replica_id, slots),
                 nodes,
@@ -170,12 +170,16 @@ def test_promoted_replica_of_redis_target_sets_aside_keys_of_half_moved_slot(
         target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
         source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
         source.call("MIGRATE", "127.0.0.1", target.port, "key", 0, 30_000)
-        wait_until("the key is replicated", lambda: "" if replica.call("DBSIZE") else "no", nodes)
+        wait_while_pending(
+            "the key is replicated", lambda: "" if replica.call("DBSIZE") else "no", nodes
+        )
         if does_target_crash:
             target.kill()
         else:
             replica.call("CLUSTER", "FAILOVER")
-        wait_until("the key is deleted", lambda: "no" if replica.call("DBSIZE") else "", [replica])
+        wait_while_pending(
+            "the key is deleted", lambda: "no" if replica.call("DBSIZE") else "", [replica]
+        )
         (path,) = (replica.directory / "set-aside").glob("*.rdb")
         if does_target_crash:
             target.restart()
@@ -264,7 +268,7 @@ def wait_for_pending_meets(nodes: Sequence[Node]) -> None:
 
     for sender in nodes:
         goals = [(node, received(node) + 3) for node in nodes if node is not sender]
-        wait_until("three messages on each link", partial(publish, sender, goals), nodes)
+        wait_while_pending("three messages on each link", partial(publish, sender, goals), nodes)
 
 
 def test_reset_and_forgotten_node_leaves_mixed_cluster_and_can_rejoin() -> None:

@@ -19,7 +19,7 @@ from clustrio.tools.dev.workloads.redis_py import redis_py_workload
 from clustrio.tools.local.bootstrap import form_cluster, running_node_processes, wait_for_agreement
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND
-from clustrio.tools.local.views import DEFAULT_WAIT_TIMEOUT_S, wait_until
+from clustrio.tools.local.views import DEFAULT_WAIT_TIMEOUT_S, wait_while_pending
 
 from ..support import slot_moves
 from ..support.engines import NEWEST_ENGINES, REDIS_8_8, VALKEY_9_1, Engine
@@ -240,14 +240,14 @@ def test_cluster_with_newest_engines_reshards_and_fails_over_both_ways(engine: E
             wait_for_agreement(nodes)
         assert sum(node.call_int("DBSIZE") for node in (ours, theirs, other)) == len(filled_slots)
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
-            wait_until("a replica is ready", partial(not_synced_reason, replica), nodes)
+            wait_while_pending("a replica is ready", partial(not_synced_reason, replica), nodes)
             slots = primary.myself().slots
             replica_id = replica.node_id
             primary.wait_for_replicas()
             primary.kill()
             survivors = [other, replica]
             check = partial(nodes_disagreeing_on_owner, survivors, replica_id, slots)
-            wait_until("the replica took over", check, survivors)
+            wait_while_pending("the replica took over", check, survivors)
             primary.restart()
             wait_for_agreement(nodes)
         primaries = their_replica, our_replica, other
@@ -310,7 +310,9 @@ def test_atomic_slot_migration_works_to_and_from_valkey(engine: Engine) -> None:
     with running_node_processes(3, 1, formed=False, timeout_ms=1500, options=options) as nodes:
         ours, our_replica, replica_of_theirs, theirs = nodes
         form_cluster([ours, theirs], [(our_replica, ours), (replica_of_theirs, theirs)])
-        wait_until("a replica is ready", partial(not_synced_reason, replica_of_theirs), nodes)
+        wait_while_pending(
+            "a replica is ready", partial(not_synced_reason, replica_of_theirs), nodes
+        )
         fill_slot(ours)
         before = contents_of_slot(ours)
         slot_moves.fill_with_keys(ours, 5000)
@@ -319,7 +321,7 @@ def test_atomic_slot_migration_works_to_and_from_valkey(engine: Engine) -> None:
         ours.call("CONFIG", "SET", "cluster-slot-migration-write-pause-timeout", 0)
         slot_moves.start_slot_migration(ours, theirs, 0, 0)
         assert "took too long" in str(slot_moves.wait_for_migration_end(ours)["message"])
-        wait_until(
+        wait_while_pending(
             "Valkey gives up",
             lambda: slot_moves.describe_unfinished_jobs(slot_moves.migration_jobs(theirs)),
         )
@@ -335,7 +337,7 @@ def test_atomic_slot_migration_works_to_and_from_valkey(engine: Engine) -> None:
         load.verify()
         slot_moves.check_filled_keys(ours, 5000)
         for primary, replica in ((ours, our_replica), (theirs, replica_of_theirs)):
-            wait_until(
+            wait_while_pending(
                 "the replica has the same", partial(dbsize_mismatch, primary, replica), nodes
             )
             assert "CRITICAL" not in replica.log()
@@ -350,7 +352,7 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
         ours, our_replica, other, theirs, their_replica = nodes
         form_cluster([ours, theirs, other], [(their_replica, ours), (our_replica, theirs)])
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
-            wait_until("a replica is ready", partial(not_synced_reason, replica), nodes)
+            wait_while_pending("a replica is ready", partial(not_synced_reason, replica), nodes)
             # A primary only hands over to a replica that has acknowledged its whole stream.
             primary.wait_for_replicas()
             replica_id, slots = replica.node_id, primary.myself().slots
@@ -359,7 +361,7 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
             # The next candidate needs the vote of this winner, so it has to know the result too.
             survivors = [other, our_replica, their_replica]
             check = partial(nodes_disagreeing_on_owner, survivors, replica_id, slots)
-            wait_until("the replica took over", check, survivors)
+            wait_while_pending("the replica took over", check, survivors)
 
 
 def not_synced_reason(replica: Node) -> str:

@@ -22,7 +22,7 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.local.bootstrap import finish_slot_migration, start_slot_migration
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.servers import start_clustrio
 
@@ -261,7 +261,7 @@ class ClientProcess:
             assert self._process.poll() is None, f"ended without {marker}: {output}"
             return "" if marker in output.splitlines() else f"said only {output!r}"
 
-        wait_until(f"the client says {marker}", missing, timeout_s=CLIENT_TIMEOUT_S)
+        wait_while_pending(f"the client says {marker}", missing, timeout_s=CLIENT_TIMEOUT_S)
 
     def resume(self) -> None:
         assert self._process.stdin is not None

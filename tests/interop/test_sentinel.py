@@ -15,7 +15,7 @@ from redis.sentinel import Sentinel as _Sentinel
 
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import ServerProcess
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from ..support.servers import start_clustrio
 
@@ -36,7 +36,7 @@ def wait_for(description: str, predicate: Callable[[], bool]) -> None:
         except TRANSIENT_ERRORS as failure:
             return str(failure) or type(failure).__name__
 
-    wait_until(description, complaint)
+    wait_while_pending(description, complaint)
 
 
 @contextmanager

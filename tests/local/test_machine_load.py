@@ -8,7 +8,7 @@ import pytest
 from clustrio.tools.local import system_load
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import WaitTimeoutError
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 
 @pytest.fixture
@@ -39,11 +39,11 @@ def test_local_cluster_defaults_to_processes_on_busy_machine(
 
 def test_wait_timeout_error_mentions_high_system_load(load: list[float]) -> None:
     with pytest.raises(WaitTimeoutError, match="not yet") as calm:
-        wait_until("the impossible", lambda: "not yet", timeout_s=0.0)
+        wait_while_pending("the impossible", lambda: "not yet", timeout_s=0.0)
     assert "busy" not in str(calm.value)
     load[0] = 40
     with pytest.raises(WaitTimeoutError, match=r"too busy \(load 40 on 2 processors\)"):
-        wait_until("the impossible", lambda: "not yet", timeout_s=0.01)
+        wait_while_pending("the impossible", lambda: "not yet", timeout_s=0.01)
 
 
 def test_wait_until_extends_timeout_on_busy_machine(
@@ -55,7 +55,7 @@ def test_wait_until_extends_timeout_on_busy_machine(
     monkeypatch.setattr("clustrio.tools.common.polling.time", time)
     monkeypatch.setattr("clustrio.tools.common.polling.monotonic", lambda: next(clock))
     answers = iter(["not yet"] * 10)
-    assert wait_until("the late", lambda: next(answers, ""), timeout_s=10) > 10
+    assert wait_while_pending("the late", lambda: next(answers, ""), timeout_s=10) > 10
 
 
 @pytest.mark.parametrize(("requested_ms", "expected_ms"), [(None, 4000), (1000, 1000)])

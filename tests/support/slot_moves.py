@@ -5,7 +5,7 @@ from typing import Final
 
 from clustrio.tools.dev.workloads.redis_py import connect
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.views import wait_until
+from clustrio.tools.local.views import wait_while_pending
 
 from .servers import client_of
 
@@ -30,7 +30,7 @@ def wait_for_task(nodes: Sequence[Node], task_id: str, state: str) -> None:
         found = [migration_tasks(node, "ID", task_id) for node in nodes]
         return "" if all(tasks and tasks[0]["state"] == state for tasks in found) else str(found)
 
-    wait_until(f"the task is {state}", missing, nodes)
+    wait_while_pending(f"the task is {state}", missing, nodes)
 
 
 def import_like_redis_cli(source: Node, target: Node, *range_bounds: int) -> str:
@@ -60,7 +60,9 @@ def describe_unfinished_jobs(jobs: Iterable[MigrationJob]) -> str:
 
 def wait_for_migration_end(node: Node) -> MigrationJob:
     """Wait for the node's latest migration job to finish, and return it."""
-    wait_until("the job ends", lambda: describe_unfinished_jobs([migration_jobs(node)[0]]), [node])
+    wait_while_pending(
+        "the job ends", lambda: describe_unfinished_jobs([migration_jobs(node)[0]]), [node]
+    )
     return migration_jobs(node)[0]
 
 

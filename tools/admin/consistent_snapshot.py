@@ -24,7 +24,7 @@ from .failures import AdminError, UnreachableError
 from .moving import read_handover_slots, read_migration_jobs
 from .screen import CommandOutput
 from .topology import Cluster, Member, require_reachable
-from .waiting import wait_until
+from .waiting import wait_while_pending
 
 T = TypeVar("T")
 
@@ -196,7 +196,9 @@ class SnapshotCoordinator:
             fix = self.cluster.hint_command_line("fix")
             hint = f"raise --timeout, or finish interrupted slot migrations: {fix}"
             condition = "the cluster is ready for a backup"
-            wait_until(self._not_ready_reason, condition, self._timeout_s, self._screen, hint)
+            wait_while_pending(
+                self._not_ready_reason, condition, self._timeout_s, self._screen, hint
+            )
             with ExitStack() as connections:
                 for transfer in self._transfers:
                     connections.enter_context(transfer.connection)

@@ -17,7 +17,7 @@ from .failures import AdminError, join_hint_lines
 from .screen import CommandOutput
 from .survival import read_location, read_settings
 from .topology import Cluster, Member, read_cluster_nodes
-from .waiting import wait_until
+from .waiting import wait_while_pending
 
 _START_EMPTY_HINT: Final = "use another node, or restart this one with an empty directory (--dir)"
 
@@ -153,7 +153,7 @@ def wait_until_nodes_know_each_other(
                     return f"{connection.address} has no link to {location}"
         return ""
 
-    return wait_until(
+    return wait_while_pending(
         not_ready_reason,
         "all nodes know each other",
         timeout_s,
@@ -181,7 +181,7 @@ def wait_until_replica_in_sync(
         link = connection.info("replication").get("master_link_status")
         return "" if link == "up" else f"{name} is not in sync yet (master_link_status:{link})"
 
-    return wait_until(
+    return wait_while_pending(
         not_ready_reason,
         "the replica is in sync",
         timeout_s,

@@ -29,7 +29,7 @@ from .connection import Connection
 from .failures import AdminError, ReplyError, UnreachableError
 from .screen import CommandOutput, ProgressCallback
 from .topology import Cluster, Member, read_cluster_nodes, require_reachable
-from .waiting import wait_until
+from .waiting import wait_while_pending
 
 #: Maximum number of slots per atomic migration: large enough to be fast, but small enough to keep
 #: the progress bar moving.
@@ -134,7 +134,7 @@ class SlotMover:
             return f"{source.name} is handing over slots {busy.text()}" if busy else ""
 
         hint = f"see what it is waiting for: {self.cluster.hint_command_line('check')}"
-        wait_until(
+        wait_while_pending(
             not_ready_reason, "the handover has ended", self.options.timeout_s, self.screen, hint
         )
 

@@ -28,7 +28,7 @@ from .failures import AdminError
 from .moving import SlotMover
 from .screen import CommandOutput, format_count
 from .topology import Cluster, Member, join_node_names
-from .waiting import wait_until
+from .waiting import wait_while_pending
 
 #: How long to wait for changes in slot ownership to reach all nodes.
 _PROPAGATION_TIMEOUT_S: Final = 5.0
@@ -225,7 +225,9 @@ def finish_interrupted_migrations(
         return f"the slots {format_slot_ranges(invalid_slots)} have no owner, or more than one"
 
     hint = f"repair them first: {cluster.hint_command_line('fix')}"
-    wait_until(not_ready_reason, "each slot has one owner", _PROPAGATION_TIMEOUT_S, screen, hint)
+    wait_while_pending(
+        not_ready_reason, "each slot has one owner", _PROPAGATION_TIMEOUT_S, screen, hint
+    )
     if not open_slots(cluster):
         return ()
     repairs = plan_repairs(cluster, search_keys=False).repairs

@@ -17,7 +17,7 @@ _TRANSIENT_ERRORS: Final = frozenset({"LOADING", "BUSY", "CLUSTERDOWN", "TRYAGAI
 _SHOW_STATUS_AFTER_S: Final = 1.0
 
 
-def wait_until(
+def wait_while_pending(
     not_ready_reason: Callable[[], str],
     condition: str,
     timeout_s: float,
@@ -71,7 +71,7 @@ def wait_for_agreement(
             on_disagreement()
         return text
 
-    return wait_until(
+    return wait_while_pending(
         not_ready_reason,
         "all nodes agree",
         timeout_s,

@@ -7,7 +7,7 @@ from .cluster import PROCESSES_MODE, LocalCluster
 from .internal_options import NO_RELAY_OPTIONS
 from .node import Node
 from .shape import HOST, slot_ranges
-from .views import take_snapshot, unhealthy_reason, wait_until
+from .views import take_snapshot, unhealthy_reason, wait_while_pending
 
 
 @contextmanager
@@ -66,12 +66,12 @@ def wait_for_agreement(nodes: Sequence[Node], count: int | None = None) -> None:
         is_complete = count is None or len(snapshot.views[0].cluster_nodes) == count
         return "" if is_complete and snapshot.nodes_agree else "not yet"
 
-    wait_until("one view", missing, nodes)
+    wait_while_pending("one view", missing, nodes)
 
 
 def wait_until_ready(nodes: Sequence[Node]) -> None:
     """Wait until all nodes serve requests, are in sync, and have the same view."""
-    wait_until("the cluster is ready", lambda: unhealthy_reason(nodes), nodes)
+    wait_while_pending("the cluster is ready", lambda: unhealthy_reason(nodes), nodes)
 
 
 def start_slot_migration(nodes: Sequence[Node], slot: int) -> tuple[Node, Node]:

@@ -28,7 +28,7 @@ from .views import (
     summarize_nodes,
     take_snapshot,
     unhealthy_reason,
-    wait_until,
+    wait_while_pending,
 )
 
 if TYPE_CHECKING:
@@ -224,11 +224,13 @@ class ClusterAccess(ABC):
         On timeout, raise a WaitTimeoutError that includes each node's view of the cluster.
         """
         name = description or getattr(condition, "__name__", "a condition")
-        return wait_until(name, lambda: "" if condition() else "not yet", self.nodes, timeout_s)
+        return wait_while_pending(
+            name, lambda: "" if condition() else "not yet", self.nodes, timeout_s
+        )
 
     def wait_for_ok(self, timeout_s: float = 30.0) -> float:
         """Wait until all running nodes serve requests, are in sync, and agree on the topology."""
-        return wait_until(
+        return wait_while_pending(
             "the cluster is ready", lambda: unhealthy_reason(self.nodes), self.nodes, timeout_s
         )
 
@@ -237,7 +239,7 @@ class ClusterAccess(ABC):
 
         (Experimental.)
         """
-        return wait_until(
+        return wait_while_pending(
             "the planner has finished",
             lambda: planner_pending_reason(self.nodes),
             self.nodes,
@@ -259,7 +261,7 @@ class ClusterAccess(ABC):
                 "as primary:N or, in Python, with primary_of()"
             )
         missing = partial(failover_pending_reason, node, slots, self.nodes)
-        seconds = wait_until(f"failover of {node}", missing, self.nodes, timeout_s)
+        seconds = wait_while_pending(f"failover of {node}", missing, self.nodes, timeout_s)
         self._slots_awaiting_failover.pop(node, None)
         return seconds
 
@@ -277,7 +279,7 @@ class ClusterAccess(ABC):
         def missing() -> str:
             return "" if replica.myself().slots else f"{replica} is a {replica.role}"
 
-        return wait_until(f"{replica} is promoted", missing, self.nodes, timeout_s)
+        return wait_while_pending(f"{replica} is promoted", missing, self.nodes, timeout_s)
 
     def open_slot(self, slot: int, to: NodeLike) -> Node:
         """Mark a slot as MIGRATING on its owner and IMPORTING on `to`, and return the owner."""

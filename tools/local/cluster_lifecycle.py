@@ -59,7 +59,7 @@ from .views import (
     fetch_node_view,
     startup_pending_reason,
     unhealthy_reason,
-    wait_until,
+    wait_while_pending,
 )
 
 THREADS_MODE: Final = "threads"
@@ -334,7 +334,9 @@ class ClusterLifecycle(ClusterAccess):
                 else snapshot.unresponsive_summary
             )
 
-        return wait_until("the cluster is ready", missing, self.nodes, self._start_timeout_s)
+        return wait_while_pending(
+            "the cluster is ready", missing, self.nodes, self._start_timeout_s
+        )
 
     def _startup_stall_timeout_s(self) -> float:
         """Return how long to wait for agreement before increasing the node timeout."""
@@ -534,7 +536,7 @@ class ClusterLifecycle(ClusterAccess):
                     raise NodeStartError(f"{node} exited:\n{node.log()[-3000:]}")
                 return "" if node.call("PING") else "no reply"
 
-            wait_until(f"{node} responds to PING", missing, [node], self._start_timeout_s)
+            wait_while_pending(f"{node} responds to PING", missing, [node], self._start_timeout_s)
         return node
 
     def wipe(self, node: NodeLike, *, wait: bool = True) -> Node:

@@ -9,7 +9,7 @@ from ...slots.slotset import SlotSet
 from .errors import LocalServerError
 from .node import Node
 from .shape import HOST
-from .views import wait_until
+from .views import wait_while_pending
 
 _MIGRATE_BATCH_KEYS: Final = 100
 _MIGRATE_TIMEOUT_MS: Final = 5000
@@ -41,7 +41,7 @@ def migrate_slots_atomically(source: Node, target: Node, slots: SlotSet) -> None
         return found or SlotMigrationJob("", "", slots, "", "failed", f"{source} has restarted")
 
     description = f"slots {slots.text()} are migrated to {target}"
-    wait_until(description, lambda: source.is_running and job().is_active, [source, target])
+    wait_while_pending(description, lambda: source.is_running and job().is_active, [source, target])
     if job().state != "success":
         raise LocalServerError(f"{description}: {job().message}")
 

@@ -20,7 +20,7 @@ from .replicas import wait_for_replicas
 from .resetting import Changes, count_changes, reset_with_commands
 from .server_process import CLUSTRIO_SERVER_COMMAND
 from .shape import HOST
-from .views import wait_until
+from .views import wait_while_pending
 
 if TYPE_CHECKING:
     import redis
@@ -383,13 +383,13 @@ class LocalSentinel:
             role: Any = primary.call("ROLE")
             return "" if role[0] == b"master" else f"{primary} is not a primary yet"
 
-        wait_until("a failover", missing, timeout_s=timeout_s)
+        wait_while_pending("a failover", missing, timeout_s=timeout_s)
         self._last_primary = self.primary
         return self._last_primary
 
     def wait_until_ready(self, timeout_s: float = 60.0) -> None:
         """Wait until the sentinels have discovered all servers, and all replicas are in sync."""
-        wait_until("all servers are ready", self._not_ready_reason, timeout_s=timeout_s)
+        wait_while_pending("all servers are ready", self._not_ready_reason, timeout_s=timeout_s)
 
     def _not_ready_reason(self) -> str:
         """Return why the servers aren't ready yet. May also raise OSError or CallError."""

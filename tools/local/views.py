@@ -228,7 +228,7 @@ def planner_pending_reason(nodes: Sequence[Node]) -> str:
     return startup_pending_reason(nodes, take_snapshot(nodes))
 
 
-def wait_until(
+def wait_while_pending(
     description: str,
     pending_reason: Callable[[], object],
     nodes: Iterable[Node] = (),

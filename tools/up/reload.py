@@ -31,7 +31,7 @@ from ..common.argument_parsing import Parser
 from ..common.wire import CallError, LocalConnection
 from ..local.errors import LocalServerError
 from ..local.remote import RemoteCluster
-from ..local.views import wait_until
+from ..local.views import wait_while_pending
 
 _WAIT_TIMEOUT_S: Final = 60.0
 #: The retry interval. A manual failover times out after five seconds, which can happen on a busy
@@ -139,7 +139,9 @@ def _fail_over_before_restart(cluster: RemoteCluster, ports: Sequence[int], inde
             cluster.node_action("failover", replicas[0])
         return f"node {replicas[0]} is still a replica" if replicas else ""
 
-    wait_until(f"a replica takes over from node {index + 1}", missing, timeout_s=_WAIT_TIMEOUT_S)
+    wait_while_pending(
+        f"a replica takes over from node {index + 1}", missing, timeout_s=_WAIT_TIMEOUT_S
+    )
 
 
 def _wait_until_healthy(cluster: RemoteCluster, ports: Sequence[int]) -> list[ClusterNodesLine]:
@@ -162,7 +164,7 @@ def _wait_until_healthy(cluster: RemoteCluster, ports: Sequence[int]) -> list[Cl
                 return f"nodes 1 and {number} disagree about the cluster's configuration"
         return ""
 
-    wait_until("all nodes are healthy", missing, timeout_s=_WAIT_TIMEOUT_S)
+    wait_while_pending("all nodes are healthy", missing, timeout_s=_WAIT_TIMEOUT_S)
     return [myself_line(view) for view in views]
 
 

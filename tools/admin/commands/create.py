@@ -35,7 +35,7 @@ from ..options import add_confirmation_options, non_negative_int, parse_connecti
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..survival import read_location
 from ..topology import Cluster, read_cluster_nodes
-from ..waiting import wait_for_agreement, wait_until
+from ..waiting import wait_for_agreement, wait_while_pending
 
 #: With fewer primaries than this, the survivors of a failure don't form a majority.
 _MIN_PRIMARIES_FOR_FAILOVER = 3
@@ -210,7 +210,7 @@ def _wait_until_serving(first: JoinCandidate, run: _CreateContext) -> float:
                     return f"{shard.non_members[0]} is not a member of its durable shard yet"
             return ""
 
-        return seconds + wait_until(
+        return seconds + wait_while_pending(
             complaint,
             "the cluster is ready",
             run.options.timeout,

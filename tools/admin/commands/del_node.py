@@ -40,7 +40,7 @@ from ..preconditions import (
 from ..repairing import finish_interrupted_migrations
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member, read_cluster_nodes
-from ..waiting import wait_for_agreement, wait_until
+from ..waiting import wait_for_agreement, wait_while_pending
 from .meet import describe_role
 
 
@@ -166,7 +166,7 @@ def _reassign_replicas(
         primary = choose_primary_for_replica(cluster, candidates, replica.connection)
         screen.print_result(f"{replica.name} now replicates {primary.name}")
         pending_reason = partial(_try_cluster_command, replica, "REPLICATE", primary.node_id)
-        wait_until(
+        wait_while_pending(
             pending_reason,
             f"{replica.name} replicates its new primary",
             timeout_s,
@@ -200,7 +200,7 @@ def _reset_node(node: Member, timeout_s: float, screen: CommandOutput) -> None:
     pending_reason = partial(_try_cluster_command, node, "RESET", "HARD")
     reset = node.connection.hint_cli_command_line("CLUSTER", "RESET", "HARD")
     hint = f"stop the node, or reset it yourself: {reset}"
-    wait_until(pending_reason, f"{node.name} is reset", timeout_s, screen, hint)
+    wait_while_pending(pending_reason, f"{node.name} is reset", timeout_s, screen, hint)
 
 
 def _forget_on_all_nodes(
@@ -229,7 +229,7 @@ def _forget_on_all_nodes(
             f"{', '.join(still_listing)} still list the node" if still_listing else ""
         )
 
-    wait_until(
+    wait_while_pending(
         not_ready_reason,
         f"all nodes have forgotten {node_id[:8]}",
         timeout_s,

@@ -30,7 +30,7 @@ from ..preconditions import key_count, refuse_data_loss
 from ..screen import CommandOutput, CommandResult, Json
 from ..survival import read_layout
 from ..topology import Cluster, Member, read_cluster_nodes
-from ..waiting import wait_for_agreement, wait_until
+from ..waiting import wait_for_agreement, wait_while_pending
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -229,7 +229,7 @@ def _promote(
             "cluster-node-timeout before it votes for the same shard again"
         )
 
-    wait_until(
+    wait_while_pending(
         not_ready_reason,
         f"{failover.replica.name} is a primary",
         options.timeout,
@@ -262,7 +262,7 @@ def _wait_for_old_primary_sync(
         link = old.connection.info("replication").get("master_link_status")
         return "" if link == "up" else f"{old.name} is not in sync yet ({link})"
 
-    wait_until(
+    wait_while_pending(
         not_ready_reason,
         "the former primary is an in-sync replica",
         options.timeout,

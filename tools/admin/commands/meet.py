@@ -39,7 +39,7 @@ from ..options import (
 )
 from ..screen import CommandOutput, CommandResult, format_count
 from ..topology import Cluster, Member, read_cluster_nodes
-from ..waiting import wait_for_agreement, wait_until
+from ..waiting import wait_for_agreement, wait_while_pending
 from .watch import find_control_client
 
 
@@ -118,7 +118,9 @@ def _add_local_node(
         cluster.refresh()
         return "" if cluster.matching_members(new) else f"{cluster.seed} does not list it"
 
-    wait_until(not_ready_reason, f"{new} has joined", options.timeout, screen, "read its log")
+    wait_while_pending(
+        not_ready_reason, f"{new} has joined", options.timeout, screen, "read its log"
+    )
     screen.print_result(f"{new} joined the cluster, which will assign its role", "green")
     return CommandResult(True, {**fields, "node": new, "id": cluster.find(new).node_id})
 

@@ -54,7 +54,7 @@ from ..rdb_reader import RdbFile, RdbKey
 from ..retention import find_newest_non_empty_backup
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from ..topology import Cluster, Member
-from ..waiting import wait_until
+from ..waiting import wait_while_pending
 
 #: Position of the RDB version in a DUMP payload, just before the checksum.
 _DUMP_VERSION_SLICE: Final = slice(-10, -8)
@@ -367,7 +367,7 @@ class _Restorer:
             has_aof = connection.info("persistence").get("aof_enabled") == "1"
             # WAIT wouldn't cover the keys of an earlier attempt, which --skip-existing keeps.
             checkpoint = ReplicationCheckpoint(connection.call)
-            wait_until(
+            wait_while_pending(
                 partial(
                     _not_persisted_reason, connection, checkpoint, replica_count, has_aof=has_aof
                 ),

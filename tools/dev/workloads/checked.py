@@ -17,7 +17,7 @@ from typing import Final, Protocol, Self
 
 from ....slots.hashing import key_slot
 from ...common.wire import Reply
-from ...local.views import wait_until
+from ...local.views import wait_while_pending
 from .clients import Client, RequestFailedError
 
 _TIMEOUT_S: Final = 120.0
@@ -252,7 +252,7 @@ class CheckedWorkload:
                 else f"{self.completed_step_count} of {target} steps"
             )
 
-        wait_until("the workload makes progress", pending, [], _TIMEOUT_S)
+        wait_while_pending("the workload makes progress", pending, [], _TIMEOUT_S)
 
     def find_differences(self) -> list[str]:
         """Read all data with a new client, and describe each difference from the model."""

@@ -16,7 +16,7 @@ from ...local.cluster import LocalCluster
 from ...local.node import Node
 from ...local.ports import reserve_port
 from ...local.shape import HOST
-from ...local.views import wait_until
+from ...local.views import wait_while_pending
 from .checked import CheckedWorkload, NewKeyPerWriteModel
 from .clients import RetryingClient
 from .production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
@@ -69,7 +69,7 @@ def probed_cluster(
             return {"http-port": str(ports[node])}
 
         def wait(node: Node) -> None:
-            wait_until(
+            wait_while_pending(
                 f"{node} is ready", lambda: not_ready_reason(ports[node]), [node], _TIMEOUT_S
             )
 

@@ -25,7 +25,7 @@ from ....local.views import (
     failover_pending_reason,
     startup_pending_reason,
     take_snapshot,
-    wait_until,
+    wait_while_pending,
 )
 from ..production.cluster import ADMIN_LOGIN, RoutedCluster, client_tls_context, replication_offset
 from ..production.dataset import fill, read_command, run_for_keys, version_in
@@ -191,7 +191,7 @@ class SoakedCluster:
             time.sleep(_POLL_PAUSE_S)
             return pending_reason()
 
-        wait_until(description, check, self._cluster.nodes, _TIMEOUT_S)
+        wait_while_pending(description, check, self._cluster.nodes, _TIMEOUT_S)
 
     def _restart_exited_nodes(self) -> None:
         for node in self._cluster.nodes:
@@ -264,7 +264,7 @@ class SoakedCluster:
         self._load.window = LossWindow(Address(node.host, node.port))
         shard = [n for n in self._cluster.nodes if self._shard_of(n) == self._shard_of(node)]
         target = replication_offset(node)
-        wait_until(
+        wait_while_pending(
             "the replica has caught up", lambda: min(map(replication_offset, shard)) < target, shard
         )
 

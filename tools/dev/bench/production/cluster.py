@@ -23,7 +23,7 @@ from ....local.node import Node
 from ....local.ports import Ports
 from ....local.processes import ProcessEngine
 from ....local.shape import plan_added_node, slot_ranges
-from ....local.views import wait_until
+from ....local.views import wait_while_pending
 from ...workloads.light_load import write_certificates
 from ...workloads.network_namespace import (
     drop_packets,
@@ -151,7 +151,7 @@ class RoutedCluster:
                     raise NodeStartError(f"{node} has exited:\n{node.log()[-3000:]}")
             return pending_reason()
 
-        wait_until(description, check, self.nodes, _TIMEOUT_S)
+        wait_while_pending(description, check, self.nodes, _TIMEOUT_S)
 
     # --- membership -------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from ....common.wire import CallError
 from ....local.errors import LocalServerError
 from ....local.migration import migrate_slots_atomically
 from ....local.node import Node
-from ....local.views import failover_pending_reason, wait_until
+from ....local.views import failover_pending_reason, wait_while_pending
 from ..report import print_progress
 from ..servers import CLUSTRIO, REDIS
 from .cluster import RoutedCluster, replication_offset
@@ -234,7 +234,7 @@ class Operator:
 def fail_over(replica: Node, timeout_s: float = _FAILOVER_TIMEOUT_S) -> None:
     """Promote a replica with CLUSTER FAILOVER."""
     replica.call("CLUSTER", "FAILOVER")
-    wait_until(f"{replica} is promoted", lambda: not replica.myself().slots, (), timeout_s)
+    wait_while_pending(f"{replica} is promoted", lambda: not replica.myself().slots, (), timeout_s)
 
 
 @frozen
