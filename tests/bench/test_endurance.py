@@ -1,16 +1,19 @@
 """Tests that the checks of the two-hour soak test detect lost writes and growing resource usage."""
 
 from collections.abc import Callable
+from math import inf
 
 import pytest
 
+from clustrio.slots.address import Address
+from clustrio.tools.chaos.allowed_loss import Failure
 from clustrio.tools.dev.bench.endurance.history import (
     ABSENT,
     LATE_EXECUTION_MAX_S,
     KeyHistory,
     Write,
 )
-from clustrio.tools.dev.bench.endurance.load import elements_of, version_of
+from clustrio.tools.dev.bench.endurance.load import FailingPrimary, elements_of, version_of
 from clustrio.tools.dev.bench.endurance.section import find_violations
 from clustrio.tools.dev.bench.results import Sample
 
@@ -52,6 +55,18 @@ def test_old_unanswered_delete_does_not_excuse_a_missing_key() -> None:
     history, now_s = KeyHistory([Write(1)], unanswered=[Write(ABSENT)]), LATE_EXECUTION_MAX_S
     assert not history.check_read(1, now_s, now_s)
     assert history.check_read(ABSENT, now_s, now_s) == LOST
+
+
+@pytest.mark.parametrize(
+    ("start_ms", "port", "time_s", "is_allowed"),
+    [(inf, 1, 9, True), (inf, 2, 9, False), (inf, 1, 4, False), (6000, 1, 9, False)],
+)
+def test_loss_window_of_primary_stays_open_until_its_fault_is_injected(
+    start_ms: float, port: int, time_s: float, is_allowed: bool
+) -> None:
+    failure = Failure("crash", start_ms, replicated_until_ms=5000)
+    primary = FailingPrimary(Address("host", 1), failure)
+    assert primary.allows_loss(Address("host", port), time_s) == is_allowed
 
 
 def test_truncated_or_misplaced_value_has_no_version() -> None:

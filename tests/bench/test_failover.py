@@ -74,6 +74,7 @@ def test_only_failover_trial_with_hung_process_measures_node_timeout(fault: str)
         (CLUSTRIO, {"lost_writes": 3, "outage_s": 5}, 0),
         (CLUSTRIO, {"lost_writes": 4}, 12),
         (CLUSTRIO, {"lost_writes": 50, "fast_failover_lost_writes": 50}, 0),
+        (CLUSTRIO, {"lost_writes": 1, "lost_outside_lease": 1}, 12),
         (CLUSTRIO, {"outage_s": 7}, 11),
         (DURABLE, {"lost_writes": 1}, 12),
     ],

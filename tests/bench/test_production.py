@@ -12,7 +12,7 @@ from clustrio.tools.dev.bench.production.operations import EVENTS
 from clustrio.tools.dev.bench.production.recording import (
     WRONG_REPLY,
     AcknowledgedWrite,
-    FailureWindow,
+    FailedPrimary,
     Recording,
 )
 from clustrio.tools.dev.bench.production.run import summarize
@@ -59,14 +59,21 @@ def test_fast_error_does_not_improve_the_latency() -> None:
 
 
 @pytest.mark.parametrize(
-    ("slot", "time_s", "is_allowed"),
-    [(1, 5.5, True), (2, 5.5, False), (1, 4, False), (1, 7, False)],
+    ("slot", "sent_s", "answered_s", "is_allowed"),
+    [
+        (1, 5.7, 5.7, True),
+        (2, 5.7, 5.7, False),
+        (1, 5.2, 5.2, False),
+        # The successor acknowledged these two writes.
+        (1, 6.2, 6.2, False),
+        (1, 5.9, 8.0, False),
+    ],
 )
 def test_only_the_last_writes_of_a_failed_primary_may_be_lost(
-    slot: int, time_s: float, is_allowed: bool
+    slot: int, sent_s: float, answered_s: float, is_allowed: bool
 ) -> None:
-    window = FailureWindow(SlotSet.of([1]), 5, 6)
-    assert window.allows_loss(slot, AcknowledgedWrite(1, time_s, time_s)) == is_allowed
+    primary = FailedPrimary(SlotSet.of([1]), 5.5, 6)
+    assert primary.allows_loss(slot, AcknowledgedWrite(1, sent_s, answered_s)) == is_allowed
 
 
 @pytest.mark.parametrize("second", range(8))

@@ -1,7 +1,9 @@
 """Tests for detecting lost writes, and for deciding whether a fault explains each loss."""
 
 import pytest
+from attrs import evolve
 
+from clustrio.tools.chaos.allowed_loss import Failure, allowed_loss
 from clustrio.tools.chaos.checkers.loss_windows import LossWindows
 from clustrio.tools.chaos.checkers.lost_writes import check_lost_writes
 from clustrio.tools.chaos.history import (
@@ -116,6 +118,59 @@ def test_lost_write_checker_finds_missing_counter_increments(
     ]
     run_history = make_history(operations, [final_read("c", left, "counter")])
     assert [value for value, _ in lost_values_and_reasons(run_history)] == lost
+
+
+@pytest.mark.parametrize(
+    ("failure", "first_ms", "last_ms", "reason"),
+    [
+        (Failure("crash", 5000), 4000, 5500, "crash"),
+        (Failure("crash", 5000, replicated_until_ms=4800), 4800, 5500, "crash"),
+        (Failure("crash", 5000, replicated_until_ms=2000), 4000, 5500, "crash"),
+        (Failure("crash", 5000, replication_stopped_ms=3000), 2000, 5500, "crash"),
+        (Failure("pause", 5000, 9000), 4000, 5500, "crash"),
+        (Failure("pause", 5000, 9000), 8500, 10_000, "deposed"),
+        (Failure("partition", 5000, 9000), 4000, 10_000, "deposed"),
+        (Failure("partition", 5000, 9000, lease_ms=800), 4000, 6300, "deposed"),
+        (Failure("partition", 5000, 5100, lease_ms=15_000), 4000, 6100, "deposed"),
+    ],
+)
+def test_loss_is_allowed_only_within_window_and_unless_write_is_confirmed(
+    failure: Failure, first_ms: float, last_ms: float, reason: str
+) -> None:
+    times_ms = (first_ms - 1, first_ms, last_ms, last_ms + 1)
+    windows = [allowed_loss(failure, time_ms) for time_ms in times_ms]
+    assert [each and each.reason for each in windows] == [None, reason, reason, None]
+    assert allowed_loss(failure, first_ms, is_confirmed=True) is None
+
+
+@pytest.mark.parametrize(
+    ("server", "options", "at_ms", "replicas", "restarted", "reason"),
+    [
+        ("clustrio", {"cluster-fast-failover": "yes"}, 3200, None, (), "deposed"),
+        ("clustrio", {"cluster-fast-failover": "yes"}, 3400, None, (), ""),
+        ("clustrio", {}, 3400, None, (), "deposed"),
+        ("clustrio", {}, 4000, None, (), ""),
+        ("redis-server + clustrio", {}, 4000, None, (), "deposed"),
+        ("clustrio", {"cluster-durable": "yes"}, 1900, None, (), ""),
+        ("clustrio", {}, 1900, 0, (), "deposed"),
+        ("clustrio", {}, 1900, 1, (), ""),
+        ("clustrio", {}, 1900, 1, (3,), "deposed"),
+    ],
+)
+def test_loss_in_isolation_is_judged_by_lease_durability_and_wait(
+    server: str,
+    options: dict[str, str],
+    at_ms: float,
+    replicas: int | None,
+    restarted: tuple[int, ...],
+    reason: str,
+) -> None:
+    faults = [fault_span("isolate", 2000, 8000)]
+    faults += [fault_span("kill", 2100, 2500, (node,)) for node in restarted]
+    write = write_op("k", 1, at_ms, replicas=replicas)
+    run_history = make_history([write], [final_read("k", [])], faults, [PROMOTED_REPLICA_VIEW])
+    run_history.server, run_history.plan = server, evolve(run_history.plan, options=options)
+    assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 
 @pytest.mark.parametrize(

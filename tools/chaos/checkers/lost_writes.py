@@ -11,6 +11,7 @@ from typing import Final
 
 from attrs import Factory, define, frozen
 
+from ..allowed_loss import LossWindow
 from ..history import (
     ACTION_WRITE,
     OUTCOME_FAIL,
@@ -29,7 +30,7 @@ from .base import (
     is_guarantee_violated,
     summarize_anomalies,
 )
-from .loss_windows import LossWindow, LossWindows
+from .loss_windows import LossWindows
 
 CHECKER_NAME: Final = "lost-writes"
 COLLECTION_WORKLOADS: Final = ("append", "set", "transaction")

@@ -16,6 +16,7 @@ from typing import Final
 
 from attrs import frozen
 
+from ...chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure, allowed_loss
 from ...common.wire import CallError, LocalConnection
 from ...local.cluster import LocalCluster
 from ...local.internal_options import InternalOptions
@@ -33,8 +34,6 @@ _RECOVERY_TIMEOUT_S: Final = 90.0
 _WRITE_INTERVAL_S: Final = 0.01
 _WRITE_TIMEOUT_S: Final = 2.0
 _VALUE: Final = b"v" * 1000
-#: How much a failover before the node timeout may roll back.
-_ROLLBACK_MAX_S: Final = 1.0
 _FAULTS_PER_BATCH: Final = 3
 
 
@@ -53,6 +52,8 @@ class _Trial:
         self.primary = cluster.current_primaries()[0]
         (self.replica,) = cluster.replicas_of(self.primary)
         self.writes: list[_Write] = []
+        #: The partition that the trial injected, if any.
+        self.partition: Failure | None = None
         self._tag, self._numbers = key_served_by(self.primary), count()
 
     def write(self, node: Node, connection: LocalConnection, key_count: int) -> None:
@@ -93,8 +94,13 @@ class _Trial:
                 end_s = last.acknowledged_at_s
                 if first.acknowledged_at_s - end_s >= _NODE_TIMEOUT_S:
                     break
-                return sum(0 <= end_s - each.acknowledged_at_s <= _ROLLBACK_MAX_S for each in lost)
+                return self.count_allowed(Failure("crash", 1000 * end_s), lost)
         return 0
+
+    def count_allowed(self, failure: Failure, lost: list[_Write]) -> int:
+        """Count the lost writes that a failure of the first primary explains."""
+        own = (each for each in lost if each.node is self.primary)
+        return sum(allowed_loss(failure, 1000 * each.acknowledged_at_s) is not None for each in own)
 
 
 def _connect(node: Node) -> LocalConnection:
@@ -114,6 +120,8 @@ def _freeze(trial: _Trial) -> None:
 
 def _partition(trial: _Trial) -> None:
     with trial.cluster.isolate(trial.primary):
+        start_ms = 1000 * time.monotonic()
+        trial.partition = Failure("partition", start_ms, lease_ms=FAST_FAILOVER_LEASE_MS)
         time.sleep(_LONG_FAULT_S)
 
 
@@ -266,6 +274,8 @@ def run_trial(fault: Fault, name: str, server: ClusterServer) -> Sample:
         "fast_failover_lost_writes": allowed,
         "outage_s": max(later - earlier for earlier, later in pairwise(times_s)),
     }
+    if trial.partition and name == CLUSTRIO:
+        metrics["lost_outside_lease"] = len(lost) - trial.count_allowed(trial.partition, lost)
     return Sample(name, metrics)
 
 
@@ -308,6 +318,8 @@ def _violations(results: SectionResults) -> Iterator[str]:
         own, redis = (partial(results.median, case, server) for server in (CLUSTRIO, REDIS))
         if own("lost_writes") - own("fast_failover_lost_writes") > redis("lost_writes"):
             yield f"{case}: lost {own('lost_writes'):g} writes (Redis: {redis('lost_writes'):g})"
+        if lost := sum(results.values(case, CLUSTRIO, "lost_outside_lease")):
+            yield f"{case}: lost {lost:g} writes that the primary's last lease doesn't explain"
         if lost := sum(results.values(case, DURABLE, "lost_writes")):
             yield f"{case}: a durable shard lost {lost:g} writes"
         # Failure detection and elections have random delays, and there is only one trial.

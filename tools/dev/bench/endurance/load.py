@@ -20,6 +20,7 @@ from attrs import evolve, frozen
 from .....node.runtime.clients.link import Link
 from .....node.runtime.system.tls import TlsContexts
 from .....slots.address import Address
+from ....chaos.allowed_loss import Failure, allowed_loss
 from ....chaos.client import NotExecutedError, OutcomeReportingClient, UnknownOutcomeError
 from ....common.wire import Argument, Reply
 from ..production.cluster import APP_LOGIN
@@ -58,15 +59,19 @@ _WRITE_COMMANDS: Final = {"hash": "HSET", "list": "RPUSH", "set": "SADD", "zset"
 
 
 @frozen
-class LossWindow:
-    """From now on, a node may lose the writes that are sent to it until `end_s`."""
+class FailingPrimary:
+    """A primary that has failed or is about to, and that will be replaced."""
 
-    address: Address | None = None
-    end_s: float = inf
+    address: Address
+    #: Its start is infinite until the fault has been injected.
+    failure: Failure
 
-    def contains(self, address: Address, sent_s: float) -> bool:
-        """Return whether a request that has just been answered falls within the window."""
-        return address == self.address and sent_s <= self.end_s
+    def allows_loss(self, address: Address, time_s: float, *, is_confirmed: bool = False) -> bool:
+        """Return whether a reply at this time falls within a loss window."""
+        time_ms = 1000 * time_s
+        failure = evolve(self.failure, start_ms=min(self.failure.start_ms, time_ms))
+        window = allowed_loss(failure, time_ms, is_confirmed=is_confirmed)
+        return address == self.address and window is not None
 
 
 class Tally:
@@ -135,7 +140,7 @@ class Load:
         self._filled_client_count = 0
         self._should_stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self.window = LossWindow()
+        self.failing: FailingPrimary | None = None
         tally.counts["unread_keys"] = key_count
 
     @property
@@ -147,9 +152,21 @@ class Load:
         """Start the clients."""
         self._thread.start()
 
-    def end_window_by(self, end_s: float) -> None:
-        """Shorten the current loss window."""
-        self.window = evolve(self.window, end_s=min(self.window.end_s, end_s))
+    def record_fault_start(self) -> None:
+        """Record that the failing primary, if there is one, has just received its fault."""
+        if failing := self.failing:
+            failure = evolve(failing.failure, start_ms=1000 * time.time())
+            self.failing = evolve(failing, failure=failure)
+
+    def record_fault_end(self) -> None:
+        """Record that the fault of the failing primary, if there is one, is about to end."""
+        if failing := self.failing:
+            failure = evolve(failing.failure, end_ms=1000 * time.time())
+            self.failing = evolve(failing, failure=failure)
+
+    def _is_in_window(self, address: Address, time_s: float, *, is_confirmed: bool = False) -> bool:
+        failing = self.failing
+        return bool(failing and failing.allows_loss(address, time_s, is_confirmed=is_confirmed))
 
     def finish(self) -> None:
         """Stop writing, and wait for the final read of each key."""
@@ -223,7 +240,7 @@ class Load:
         if (version := version_of(key, reply)) is None:
             self._tally.report("wrong_replies", f"{key} on {address} is {reply!r:.300}")
         # Inside a window, a node may return stale data, or writes that are about to be lost.
-        elif not self.window.contains(address, sent_s):
+        elif not any(self._is_in_window(address, time_s) for time_s in (sent_s, time.time())):
             before = evolve(history)
             for metric, amount in history.check_read(version, sent_s, time.time()).items():
                 if metric == "lost_in_windows":
@@ -255,7 +272,7 @@ class Load:
             evolve(
                 write,
                 expires_by_s=time.time() + (ttl_s or inf) + _EXPIRY_TOLERANCE_S,
-                may_be_lost=self.window.contains(address, sent_s) and not is_confirmed,
+                may_be_lost=self._is_in_window(address, time.time(), is_confirmed=is_confirmed),
             )
         )
         self._tally.counts["acknowledged_writes"] += 1

@@ -6,14 +6,18 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Final
+
+from attrs import evolve
 
 from .....node.client.slot_migrations import parse_migration_jobs
 from .....node.platforms import children
 from .....slots.address import Address
 from .....slots.slotset import SlotSet
+from ....chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure
 from ....chaos.checkers.loss_windows import isolated_write_limit_ms
 from ....common.wire import CallError
 from ....local.directories import LOG_FILE
@@ -33,7 +37,7 @@ from ..production.generator import GeneratorProcess, Traffic
 from ..production.operations import fail_over
 from ..production.recording import WRONG_REPLY, Recording
 from ..servers import CLUSTRIO
-from .load import UNEXPECTED_ERRORS, Load, LossWindow, Tally
+from .load import UNEXPECTED_ERRORS, FailingPrimary, Load, Tally
 
 DURABLE: Final = "durable"
 ORDINARY: Final = "ordinary"
@@ -220,7 +224,7 @@ class SoakedCluster:
             return "" if counts["acknowledged_writes"] > write_count else "no write succeeds"
 
         self._wait("the cluster has recovered", pending_reason)
-        self._load.end_window_by(time.time())
+        self._load.failing = None
         self._has_recovered = True
 
     def _shard_of(self, node: Node) -> int:
@@ -254,14 +258,15 @@ class SoakedCluster:
                 self._recover()
         return name
 
-    def _open_loss_window(self, node: Node) -> None:
+    def _open_loss_window(self, node: Node, failure: Failure) -> None:
         """Allow an ordinary primary to lose the writes that it acknowledges from now on.
 
         Waiting for the replica makes the start of the window independent of the machine's speed.
         """
         if self._is_durable or node not in self._primaries:
             return
-        self._load.window = LossWindow(Address(node.host, node.port))
+        failure = evolve(failure, replicated_until_ms=1000 * time.time())
+        self._load.failing = FailingPrimary(Address(node.host, node.port), failure)
         shard = [n for n in self._cluster.nodes if self._shard_of(n) == self._shard_of(node)]
         target = replication_offset(node)
         wait_while_pending(
@@ -280,27 +285,28 @@ class SoakedCluster:
     def _kill(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
         slots = node.myself().slots
         self._add_info_counters(node)
-        self._open_loss_window(node)
+        self._open_loss_window(node, Failure("crash", inf))
         on_ready()
         with self._cluster.kill(node):
-            self._load.end_window_by(time.time())
+            self._load.record_fault_start()
             self._wait_for_replacement(node, slots)
 
     def _pause(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
         slots, timeout_s = node.myself().slots, self._node_timeout_ms / 1000
-        self._open_loss_window(node)
+        self._open_loss_window(node, Failure("pause", inf))
         on_ready()
         with self._cluster.pause(node):
+            self._load.record_fault_start()
             time.sleep(timeout_s)
             self._wait_for_replacement(node, slots)
-        self._load.end_window_by(time.time() + timeout_s)
+            self._load.record_fault_end()
 
     def _isolate(self, node: Node) -> None:
         slots = node.myself().slots
         limit_s = isolated_write_limit_ms(self._node_timeout_ms) / 1000
-        self._open_loss_window(node)
+        self._open_loss_window(node, Failure("partition", inf, lease_ms=FAST_FAILOVER_LEASE_MS))
         with self._cluster.isolate(node):
-            self._load.end_window_by(time.time() + limit_s)
+            self._load.record_fault_start()
             time.sleep(limit_s)
             self._wait_for_replacement(node, slots)
 

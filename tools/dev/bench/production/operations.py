@@ -15,7 +15,7 @@ from ....local.views import failover_pending_reason, wait_while_pending
 from ..report import print_progress
 from ..servers import CLUSTRIO, REDIS
 from .cluster import RoutedCluster, replication_offset
-from .recording import FailureWindow
+from .recording import FailedPrimary
 
 SHARD_COUNT: Final = 3
 REPLICA_COUNT: Final = 2
@@ -44,9 +44,9 @@ class Operator:
         self._server, self._cluster = server, cluster
         self._shards = [cluster.nodes[index::SHARD_COUNT] for index in range(SHARD_COUNT)]
         self._moved_slots: list[SlotSet] = []
-        #: Returns the time for `failure_windows`.
+        #: Returns the time for `failed_primaries`.
         self.clock: Callable[[], float] = time.monotonic
-        self.failure_windows: list[FailureWindow] = []
+        self.failed_primaries: list[FailedPrimary] = []
         self.retry_count = 0
 
     def log(self, text: str) -> None:
@@ -219,7 +219,7 @@ class Operator:
         time.sleep(_FAILURE_WINDOW_S)
         failed_s = self.clock()
         fault(node)
-        self.failure_windows.append(FailureWindow(slots, start_s, self.clock()))
+        self.failed_primaries.append(FailedPrimary(slots, start_s, self.clock()))
         self._wait(f"{node} is replaced", lambda: failover_pending_reason(node, slots, nodes))
         self.log(f"  {node} was replaced after {self.clock() - failed_s:.1f} s")
         return node

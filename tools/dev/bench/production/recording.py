@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from attrs import Factory, define, frozen
 
 from .....slots.slotset import SlotSet
+from ....chaos.allowed_loss import Failure, allowed_loss
 
 #: A request isn't retried after this time, which is also the latency of every failed request.
 REQUEST_TIMEOUT_S: Final = 5.0
@@ -27,17 +28,22 @@ class AcknowledgedWrite(NamedTuple):
 
 
 @frozen
-class FailureWindow:
-    """The time from the last check that a primary's replicas had caught up, until it failed."""
+class FailedPrimary:
+    """A primary that crashed or lost its machine, and was replaced."""
 
     slots: SlotSet
-    start_s: float
-    end_s: float
+    #: The start of the last check that its replicas had caught up.
+    replicated_until_s: float
+    failed_s: float
 
     def allows_loss(self, slot: int, write: AcknowledgedWrite) -> bool:
         """Return whether asynchronous replication explains the loss of a write."""
-        overlaps = write.answered_s >= self.start_s and write.sent_s <= self.end_s
-        return overlaps and slot in self.slots
+        failure = Failure(
+            "crash", 1000 * self.failed_s, replicated_until_ms=1000 * self.replicated_until_s
+        )
+        # The clients don't record which node answered. Later requests went to the successor.
+        is_own_write = slot in self.slots and write.sent_s <= self.failed_s
+        return is_own_write and allowed_loss(failure, 1000 * write.answered_s) is not None
 
 
 def _float_array() -> "array[float]":

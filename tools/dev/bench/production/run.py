@@ -98,7 +98,7 @@ def _count_lost_writes(operator: Operator, client: Recording, missed: set[int]) 
         write = client.writes[number]
         if number in missed or (version_in(number, reply) or 0) < write.version:
             slot = key_slot(key_of(number))
-            is_allowed = any(each.allows_loss(slot, write) for each in operator.failure_windows)
+            is_allowed = any(each.allows_loss(slot, write) for each in operator.failed_primaries)
             metric = "lost_in_failures" if is_allowed else "lost_otherwise"
             counts[metric] += 1
             if counts[metric] <= 10:
