@@ -1,13 +1,18 @@
-"""Measures how long an application that uses redis-py is interrupted by faults and maintenance."""
+"""Measures how long faults and maintenance interrupt a cluster, and a redis-py application.
+
+Each trial has a new cluster of three shards with one replica each. A fault yields two kinds of
+figures: the time until the replica accepts a write, and the waits of the application.
+"""
 
 import statistics
 import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Final
 
+from attrs import evolve, frozen
 from redis.backoff import ConstantBackoff
 from redis.exceptions import RedisClusterException, RedisError
 from redis.retry import Retry
@@ -15,31 +20,43 @@ from redis.retry import Retry
 from ...common.wire import Argument, Reply
 from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
-from ...local.node import Node
 from ..workloads.backup import fill_cluster
 from ..workloads.checked import CheckedWorkload, NewKeyPerWriteModel
-from ..workloads.network_namespace import run_in_namespace
-from ..workloads.outages import DURABLE_OPTIONS, SETTLE_S, fixed_node_timeout
+from ..workloads.network_namespace import drop_packets, packets_of, run_in_namespace
+from ..workloads.outages import (
+    DURABLE_OPTIONS,
+    SETTLE_S,
+    fixed_node_timeout,
+    key_served_by,
+    wait_for_write,
+)
+from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 from ..workloads.redis_py import Client
 from ..workloads.rolling_restart import NON_DURABLE_OPTIONS, probed_cluster, restart_in_turn
 from .harness import (
     CRASH,
     DEAD_MACHINE,
+    DURABLE,
     FAULTS,
     HUNG_PROCESS,
+    ClusterServer,
+    cluster_servers,
     format_seconds,
     inject_fault,
     run_cluster_command,
 )
 from .measure import require_program
 from .results import Sample, SectionResults
-from .section import Case, Publication, Section, Sentence, Setup, Table
-from .servers import CLUSTRIO
+from .section import BENCHMARK_PAGE, Case, Publication, Section, Sentence, Setup, Table
+from .servers import CLUSTRIO, REDIS, VALKEY
 
 ROLLING_UPGRADE: Final = "Rolling upgrade"
 RESHARD: Final = "Reshard"
-_DURABLE_FAULTS: Final = {f"{fault}, durable": fault for fault in (CRASH, DEAD_MACHINE)}
-EVENTS: Final = (*FAULTS, *_DURABLE_FAULTS, ROLLING_UPGRADE, RESHARD)
+_ZONE_CASE: Final = "Loss of a zone"
+_ZONE_SHARD_COUNT: Final = 15
+_ZONE_COUNT: Final = 3
+#: The node timeout that a careful operator of Redis would choose.
+_TUNED_NODE_TIMEOUT_MS: Final = 5000
 #: These are the settings in docs/pages/develop/application.md.
 _RECOMMENDED_OPTIONS: Final[Mapping[str, object]] = {
     "retry": Retry(ConstantBackoff(0.02), 1000),
@@ -60,6 +77,47 @@ _STALL_S: Final = 0.05
 _TIMEOUT_S: Final = 150.0
 _TRIALS: Final = 3
 _KEY_COUNT: Final = 100_000
+
+
+@frozen
+class Event:
+    """A fault or a planned operation, and the settings of the cluster."""
+
+    kind: str
+    timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS
+    is_durable: bool = False
+
+    @property
+    def name(self) -> str:
+        """The name of the case, which only mentions settings that aren't the default."""
+        name = f"{self.kind}, durable" if self.is_durable else self.kind
+        is_default = self.timeout_ms == DEFAULT_NODE_TIMEOUT_MS
+        return name if is_default else f"{name}, node timeout of {self.timeout_ms // 1000} s"
+
+    @property
+    def is_ordinary_failover(self) -> bool:
+        """Whether the event may lose writes. Only these events also run on Redis and Valkey."""
+        return self.kind in FAULTS and not self.is_durable
+
+
+#: The rows of the tables of failover times.
+_FAILOVERS: Final = (
+    *map(Event, FAULTS),
+    *(Event(fault, _TUNED_NODE_TIMEOUT_MS) for fault in FAULTS),
+    Event(HUNG_PROCESS, 1000),
+)
+_PLANNED_EVENTS: Final = (Event(ROLLING_UPGRADE), Event(RESHARD))
+EVENTS: Final = (
+    *_FAILOVERS,
+    *(evolve(event, is_durable=True) for event in _FAILOVERS),
+    *_PLANNED_EVENTS,
+)
+#: The rows of the tables of the application's waits.
+_APPLICATION_EVENTS: Final = (
+    *map(Event, FAULTS),
+    *(Event(fault, is_durable=True) for fault in (CRASH, DEAD_MACHINE)),
+    *_PLANNED_EVENTS,
+)
 
 
 class _TimedClient:
@@ -93,29 +151,48 @@ def downtime_s(waits_s: list[float]) -> float:
     return sum(wait_s for wait_s in waits_s if wait_s > _STALL_S) or max(waits_s)
 
 
-def _cause_event(event: str, cluster: LocalCluster, wait_for_ready: Callable[[Node], None]) -> None:
-    first, second = cluster.nodes[:2]
-    if event == ROLLING_UPGRADE:
-        restart_in_turn(cluster, wait_for_ready, downtime_s=1.0)
-    elif event == RESHARD:
-        ends = ("--from", first.address, "--to", second.address)
-        run_cluster_command("reshard", first.address, *ends, "--slots", "4096")
-    else:
-        inject_fault(cluster, _DURABLE_FAULTS.get(event, event), first)
-        cluster.wait_for_failover(first, _TIMEOUT_S)
+def _fail_primary(cluster: LocalCluster, fault: str) -> float:
+    """Inject a fault into a primary, and return the seconds until its replica accepts a write."""
+    victim = cluster.current_primaries()[0]
+    (replica,), key = cluster.replicas_of(victim), key_served_by(victim)
+    # This fails if the load alone has caused a failover, which would look like a short outage.
+    victim.call("SET", key, "value")
+    outage_s = wait_for_write(replica, key, inject_fault(cluster, fault, victim))
+    cluster.wait_for_failover(victim, _TIMEOUT_S)
+    return outage_s
 
 
-def _run_trial(event: str, key_count: int) -> Sample:
+@contextmanager
+def _cluster_for(
+    event: Event, server: ClusterServer
+) -> Iterator[tuple[LocalCluster, Callable[[], float | None]]]:
+    """Yield a new cluster, and a function that causes the event and returns a fault's outage."""
+    options = {
+        **fixed_node_timeout(event.timeout_ms),
+        **(DURABLE_OPTIONS if event.is_durable else {}),
+    }
+    if event.kind == ROLLING_UPGRADE:
+        with probed_cluster({**options, **NON_DURABLE_OPTIONS}) as (cluster, wait_for_ready):
+            yield cluster, partial(restart_in_turn, cluster, wait_for_ready, downtime_s=1.0)
+        return
+    with production_cluster(options, server=server) as cluster:
+        if event.kind == RESHARD:
+            source, target = (node.address for node in cluster.nodes[:2])
+            args = ("reshard", source, "--from", source, "--to", target, "--slots", "4096")
+            yield cluster, partial(run_cluster_command, *args)
+        else:
+            yield cluster, partial(_fail_primary, cluster, event.kind)
+
+
+def run_trial(event: Event, server_name: str, server: ClusterServer, key_count: int) -> Sample:
     """Measure one event in a new cluster, with all clients at the same time."""
-    options = NON_DURABLE_OPTIONS if event == ROLLING_UPGRADE else {}
-    options = DURABLE_OPTIONS if event in _DURABLE_FAULTS else options
-    with probed_cluster({**options, **fixed_node_timeout()}) as (cluster, wait_for_ready):
+    with _cluster_for(event, server) as (cluster, cause_event):
         fill_cluster(cluster, key_count)
         time.sleep(SETTLE_S)
         clients = {name: _TimedClient(cluster, each) for name, each in _CLIENT_OPTIONS.items()}
         workloads = {
             name: CheckedWorkload(
-                NewKeyPerWriteModel(number, allows_lost_writes=event in FAULTS),
+                NewKeyPerWriteModel(number, allows_lost_writes=event.is_ordinary_failover),
                 partial(clients.__getitem__, name),
                 threads=1,
                 pause_s=0.001,
@@ -127,46 +204,116 @@ def _run_trial(event: str, key_count: int) -> Sample:
                 stack.enter_context(workload).wait_for_more_steps(200)
             for client in clients.values():
                 client.waits_s.clear()
-            _cause_event(event, cluster, wait_for_ready)
+            outage_s = cause_event()
             for workload in workloads.values():
                 workload.wait_for_more_steps(200)
-        metrics: dict[str, float] = {}
+        metrics = {} if outage_s is None else {"outage_s": outage_s}
         for name, client in clients.items():
             metrics[f"{name}_longest_wait_s"] = max(client.waits_s)
             metrics[f"{name}_downtime_s"] = downtime_s(client.waits_s)
             metrics[f"{name}_errors"] = client.error_count
             metrics[f"{name}_wrong_replies"] = len(workloads[name].failures)
             metrics[f"{name}_lost_writes"] = len(workloads[name].find_differences())
-        return Sample(CLUSTRIO, metrics)
+        return Sample(server_name, metrics)
 
 
-def _measure_event(setup: Setup, event: str) -> list[Sample]:
+def _measure_event(setup: Setup, event: Event) -> Iterator[Sample]:
     trials, key_count = (1, _KEY_COUNT // 10) if setup.is_quick else (_TRIALS, _KEY_COUNT)
-    calls = [partial(_run_trial, event, key_count)] * trials if CLUSTRIO in setup.servers else []
-    # While a process hangs, the cluster and its clients are idle.
-    with ThreadPoolExecutor(trials if event == HUNG_PROCESS else 1) as pool:
-        return list(pool.map(run_in_namespace, calls))
+    for name, server in cluster_servers(setup).items():
+        if name == CLUSTRIO or event.is_ordinary_failover:
+            calls = [partial(run_trial, event, name, server, key_count)] * trials
+            # While a cluster waits for a long node timeout, its nodes and its clients are idle.
+            is_idle = event.timeout_ms >= _TUNED_NODE_TIMEOUT_MS and (
+                name != CLUSTRIO or event.kind == HUNG_PROCESS
+            )
+            with ThreadPoolExecutor(trials if is_idle else 1) as pool:
+                yield from pool.map(run_in_namespace, calls)
+
+
+def _lose_zone() -> Sample:
+    """Stop a third of the primaries and of the replicas, and wait until all shards take writes."""
+    with production_cluster(fixed_node_timeout(), shard_count=_ZONE_SHARD_COUNT) as cluster:
+        time.sleep(SETTLE_S)
+        victims, survivors = [], {}
+        for number, primary in enumerate(cluster.current_primaries()):
+            (replica,) = cluster.replicas_of(primary)
+            key, zone = key_served_by(primary), number % _ZONE_COUNT
+            primary.call("SET", key, "value")
+            victims += [primary, replica][zone : zone + 1]
+            survivors[replica if zone == 0 else primary] = key
+        packets = packets_of([node.pid for node in victims])
+        fault_at_s = time.monotonic()
+        for node in victims:
+            cluster.engine.pause(node.index)
+            node.is_paused = True
+        drop_packets(*packets)
+        outage_s = max(wait_for_write(node, key, fault_at_s) for node, key in survivors.items())
+        return Sample(CLUSTRIO, {"outage_s": outage_s})
+
+
+def _measure_zone(setup: Setup) -> Iterator[Sample]:
+    for _ in range(1 if setup.is_quick else _TRIALS):
+        if CLUSTRIO in setup.servers:
+            yield run_in_namespace(_lose_zone)
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
     require_program("nft", "nftables")
     for event in EVENTS:
-        yield Case(event, partial(_measure_event, setup, event))
+        yield Case(event.name, partial(_measure_event, setup, event))
+    yield Case(_ZONE_CASE, partial(_measure_zone, setup))
+
+
+def with_earlier_failovers(results: SectionResults, earlier: SectionResults) -> SectionResults:
+    """Add the failover times of the former `failover` section, which named its cases differently.
+
+    Remove this function once `availability` has been measured again.
+    """
+    cases = {**results.cases, _ZONE_CASE: earlier.cases[_ZONE_CASE]}
+    for event in _FAILOVERS:
+        name = f"{event.kind}, node timeout of {event.timeout_ms // 1000} s"
+        for sample in earlier.cases.get(name, ()):
+            is_durable = sample.server == DURABLE
+            case = evolve(event, is_durable=is_durable).name
+            renamed = evolve(sample, server=CLUSTRIO) if is_durable else sample
+            cases[case] = [*cases.get(case, ()), renamed]
+    return evolve(results, cases=cases)
+
+
+def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
+    servers = (REDIS, VALKEY, CLUSTRIO)
+    for name, summarize in (("failover-median", statistics.median), ("failover-worst", max)):
+        rows = [["Fault", "Node timeout", *map(results.label, servers), "Clustrio, durable shards"]]
+        for event in (each for each in _FAILOVERS if each.name in results.cases):
+            columns = [(event.name, server) for server in servers]
+            columns.append((evolve(event, is_durable=True).name, CLUSTRIO))
+            times_s = [summarize(results.values(*column, "outage_s")) for column in columns]
+            cells = [f"{format_seconds(time_s)} s" for time_s in times_s]
+            rows.append([event.kind, f"{event.timeout_ms // 1000} s", *cells])
+        yield Table(name, rows)
+    zone_s = results.values(_ZONE_CASE, CLUSTRIO, "outage_s")
+    yield Sentence(
+        BENCHMARK_PAGE,
+        "accept writes again after {median} s (median), and after {worst} s",
+        {"median": format_seconds(statistics.median(zone_s)), "worst": format_seconds(max(zone_s))},
+    )
+    crash = {"own": format_seconds(results.median(CRASH, CLUSTRIO, "outage_s"))}
+    yield Sentence("docs/pages/develop/application.md", "process crashes | About {own} s,", crash)
 
 
 def _table(results: SectionResults, client: str) -> Table:
     waits = ("Longest wait, median", "Longest wait, worst")
     rows = [["Event", "Errors", "Lost writes", *waits, "Downtime, mean", "Events per year"]]
-    for event in EVENTS:
+    for event in _APPLICATION_EVENTS:
         errors, lost, waits_s, downtimes_s = (
-            results.values(event, CLUSTRIO, f"{client}_{metric}")
+            results.values(event.name, CLUSTRIO, f"{client}_{metric}")
             for metric in ("errors", "lost_writes", "longest_wait_s", "downtime_s")
         )
         mean_s = statistics.mean(downtimes_s)
         counts = [f"{sum(each):,.0f}" for each in (errors, lost)]
         times_s = (statistics.median(waits_s), max(waits_s), mean_s)
         times = [f"{format_seconds(time_s)} s" for time_s in times_s]
-        rows.append([event, *counts, *times, f"{_YEARLY_BUDGET_S // mean_s:,.0f}"])
+        rows.append([event.name, *counts, *times, f"{_YEARLY_BUDGET_S // mean_s:,.0f}"])
     return Table(f"availability-{client}", rows)
 
 
@@ -181,24 +328,26 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
             for client in _CLIENT_OPTIONS
         },
     )
+    yield from _publish_failovers(results)
 
 
 def _violations(results: SectionResults) -> Iterator[str]:
     for event in EVENTS:
-        # Replication is asynchronous, so an unplanned failover may lose writes.
-        for metric in ("wrong_replies",) if event in FAULTS else ("wrong_replies", "lost_writes"):
+        lost_writes = () if event.is_ordinary_failover else ("lost_writes",)
+        for metric in ("wrong_replies", *lost_writes):
             if count := sum(
-                sum(results.values(event, CLUSTRIO, f"{client}_{metric}"))
+                sum(results.values(event.name, CLUSTRIO, f"{client}_{metric}"))
                 for client in _CLIENT_OPTIONS
             ):
-                yield f"{event}: {count:.0f} {metric.replace('_', ' ')}"
+                yield f"{event.name}: {count:.0f} {metric.replace('_', ' ')}"
 
 
 AVAILABILITY: Final = Section(
     "availability",
-    "how long faults, upgrades and resharding interrupt redis-py",
-    6,
+    "failover times, and how long faults and maintenance interrupt redis-py",
+    25,
     _cases,
     _publish,
     _violations,
+    replaces="failover",
 )

@@ -6,7 +6,6 @@ from .availability import AVAILABILITY
 from .commands import COMMANDS
 from .durable import DURABLE_SHARDS
 from .endurance.section import ENDURANCE
-from .failover import FAILOVER
 from .gossip_scale import GOSSIP_SCALE
 from .hits import misses
 from .limit import latency, memory_usage
@@ -27,7 +26,6 @@ SECTIONS: Final[tuple[Section, ...]] = (
     memory_usage.SECTION,
     latency.SECTION,
     misses.SECTION,
-    FAILOVER,
     LOST_WRITES,
     AVAILABILITY,
     DURABLE_SHARDS,

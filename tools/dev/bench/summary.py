@@ -87,13 +87,13 @@ _METRICS: Final = (
         {"Memory per key with a 64-byte value": "memory: String of 64 bytes"},
     ),
     _Metric(
-        "failover",
+        "availability",
         "outage_s",
         _format_duration,
         {
-            "Failover after a process crashes": "Crashed process, node timeout of 15 s",
-            "Failover after a machine dies": "Dead machine, node timeout of 15 s",
-            "Failover after a process hangs": "Hung process, node timeout of 15 s",
+            "Failover after a process crashes": "Crashed process",
+            "Failover after a machine dies": "Dead machine",
+            "Failover after a process hangs": "Hung process",
         },
     ),
     _Metric(
