@@ -218,6 +218,10 @@ async def test_write_behind_with_write_quorum_loses_no_confirmed_change_in_crash
             async def write(first: int) -> None:
                 for id in range(first, 1_000, 100):
                     if id == 500:
+                        # Changes that are confirmed from now on without a replica get lost.
+                        cluster.isolate(primary)
+                        with trio.move_on_after(0.3):
+                            await wait_until(lambda: len(confirmed) > 700)
                         await trio.to_thread.run_sync(primary.kill)
                     if not primary.is_up:
                         sent_after_crash.add(id)
