@@ -6,6 +6,8 @@ from ..core.call.call import Call
 from ..core.types.stream_calls import StreamOptions, new_stream_options
 from ..errors import SYNTAX_ERROR, TIMEOUT_NEGATIVE, TIMEOUT_NOT_AN_INTEGER, CommandError
 
+#: The number of arguments that each option takes. Options not listed here take one.
+_OPTION_ARG_COUNTS: Final = {b"GROUP": 2, b"NOACK": 0}
 _MAXCOUNT_TOO_SMALL: Final = CommandError(b"ERR MAXCOUNT must be a positive integer")
 _MAXSIZE_TOO_SMALL: Final = CommandError(b"ERR MAXSIZE must be a positive integer")
 _MAXCOUNT_BELOW_COUNT: Final = CommandError(b"ERR MAXCOUNT must not be smaller than COUNT")
@@ -71,6 +73,22 @@ def parse_xread_options(call: Call, is_group: bool) -> StreamOptions:
     if options.reply_entries_left < options.entries_per_key_max:
         raise _MAXCOUNT_BELOW_COUNT
     return options
+
+
+def split_xread_request(args: list[bytes]) -> tuple[dict[bytes, list[bytes]], list[bytes]]:
+    """Return the arguments of each option, and the keys, of a request that is known to be valid.
+
+    The core doesn't return its parsed options to Python, where a request blocks. Running
+    `parse_xread_options` again in Python would take several times as long as this function.
+    """
+    options: dict[bytes, list[bytes]] = {}
+    position = 1
+    while (option := args[position].upper()) != b"STREAMS":
+        end = position + 1 + _OPTION_ARG_COUNTS.get(option, 1)
+        options[option] = args[position + 1 : end]
+        position = end
+    key_count = (len(args) - position) // 2
+    return options, args[position + 1 : position + 1 + key_count]
 
 
 def _parse_numeric_option(call: Call, options: StreamOptions, index: int) -> bool:

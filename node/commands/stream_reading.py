@@ -14,7 +14,7 @@ the stream, so these requests are also retried on every tick.
 from typing import Final
 
 from ...slots.keyspec import FindRange, keyword_key_spec
-from ..core import Consumer, ConsumerGroup, CoreCommand, StreamValue, in_core
+from ..core import Consumer, ConsumerGroup, StreamValue, in_core
 from ..core.call.call import INTEGER_MAXIMUM, Call
 from ..core.types.stream_calls import (
     LARGEST_ID,
@@ -35,15 +35,13 @@ from ..errors import CommandError
 from ..features.blocking import BlockedClients
 from ..values.streamids import StreamId, format_stream_id
 from ..values.timeouts import parse_milliseconds_timeout
-from .stream_options import parse_xread_options
+from .stream_options import parse_xread_options, split_xread_request
 from .stream_support import build_createconsumer_command, get_or_create_consumer
 
 command = command_group("stream")
 
 UNKNOWN_ENTRIES_READ: Final = -1
 _DELIVERY_COUNT_MAX: Final = (1 << 63) - 1
-#: The number of arguments that each option takes. Options not listed here take one.
-_OPTION_ARG_COUNTS: Final = {b"GROUP": 2, b"NOACK": 0}
 _NEW_ENTRIES_ID_IN_XREAD_ERROR: Final = CommandError(
     b"ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> "
     b"<consumer> option."
@@ -458,9 +456,7 @@ def _xread_fast_path(call: Call) -> None:
 @since("5.0.0", "O(N) in the number of entries returned")
 def xread(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
     """Returns the entries after an ID in each of several streams, or waits for new ones."""
-    return _xread_fast_path(session, args) or _block_until_readable(
-        session, args, blocked, _xread_fast_path
-    )
+    return _xread_fast_path(session, args) or _block_xread(session, args, blocked)
 
 
 @in_core
@@ -479,44 +475,22 @@ def _xreadgroup_fast_path(call: Call) -> None:
 @since("5.0.0", "O(N) in the number of entries returned")
 def xreadgroup(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
     """Returns new or pending entries to a consumer of a group."""
-    return _xreadgroup_fast_path(session, args) or _block_until_readable(
-        session, args, blocked, _xreadgroup_fast_path
-    )
+    return _xreadgroup_fast_path(session, args) or _block_xreadgroup(session, args, blocked)
 
 
-def _block_until_readable(
-    session: Session, args: list[bytes], blocked: BlockedClients, fast_path: CoreCommand
-) -> bytes:
-    """Block the client and retry its request until there is something to read."""
-    options: dict[bytes, list[bytes]] = {}
-    position = 1
-    while (option := args[position].upper()) != b"STREAMS":
-        end = position + 1 + _OPTION_ARG_COUNTS.get(option, 1)
-        options[option] = args[position + 1 : end]
-        position = end
-    key_count = (len(args) - position) // 2
-    keys = args[position + 1 : position + 1 + key_count]
-    retry_args = [*args]
-    db = session.db
-    for index, key in enumerate(keys, position + 1):
+def _block_xread(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
+    """Block the client, and retry its request until one of its streams has new entries."""
+    options, keys = split_xread_request(args)
+    db, retry_args = session.db, [*args]
+    for id_index, key in enumerate(keys, len(args) - len(keys)):
         stream = db.get_typed(key, StreamValue)
-        if fast_path is _xread_fast_path:
-            if args[index + key_count] == b"$":
-                retry_args[index + key_count] = format_stream_id(
-                    0 if stream is None else stream.last_id
-                )
-            continue
-        assert stream is not None
-        group_name, name = options[b"GROUP"]
-        group = stream.groups[group_name]
-        if get_or_create_consumer(db, key, stream, group, name)[1]:
-            created = build_createconsumer_command(key, group, name)
-            db.effects.propagate_instead(db.index, created)
+        if args[id_index] == b"$":
+            retry_args[id_index] = format_stream_id(0 if stream is None else stream.last_id)
 
     def try_again(key: bytes) -> bytes | None:
-        if fast_path is _xread_fast_path and type(db.lookup_no_touch(key)) is not StreamValue:
+        if type(db.lookup_no_touch(key)) is not StreamValue:
             return None
-        return fast_path(session, retry_args) or None
+        return _xread_fast_path(session, retry_args) or None
 
     return blocked.block_on_keys(
         session,
@@ -524,7 +498,27 @@ def _block_until_readable(
         parse_milliseconds_timeout(options[b"BLOCK"][0], session.context.clock.now_ms),
         try_again,
         session.encoder.null_array,
-        is_write=fast_path is _xreadgroup_fast_path,
-        wakes_on_delete=fast_path is _xreadgroup_fast_path,
+        is_write=False,
+    )
+
+
+def _block_xreadgroup(session: Session, args: list[bytes], blocked: BlockedClients) -> bytes:
+    """Create the consumer, block the client, and retry its request until there is a reply."""
+    options, keys = split_xread_request(args)
+    db, retry_args = session.db, [*args]
+    group_name, name = options[b"GROUP"]
+    for key in keys:
+        stream = db.get_typed(key, StreamValue)
+        assert stream is not None
+        group = stream.groups[group_name]
+        if get_or_create_consumer(db, key, stream, group, name)[1]:
+            db.effects.propagate_instead(db.index, build_createconsumer_command(key, group, name))
+    return blocked.block_on_keys(
+        session,
+        keys,
+        parse_milliseconds_timeout(options[b"BLOCK"][0], session.context.clock.now_ms),
+        lambda key: _xreadgroup_fast_path(session, retry_args) or None,
+        session.encoder.null_array,
+        wakes_on_delete=True,
         retries_every_tick=b"CLAIM" in options,
     )
