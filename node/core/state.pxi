@@ -35,6 +35,7 @@ cdef class EffectsBase:
     cdef public bint watches_extension_values
 
     def __cinit__(self, *args, **options):
+        # 3 is `PROPAGATE_TO_ALL` in `state.py`.
         self.propagation_target, self.watched_prefixes, self.touched_keys = 3, (), {}
         self.event_prefixes, self.watch_counts_by_key, self.readers_by_key = (), {}, {}
 

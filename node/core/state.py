@@ -38,6 +38,10 @@ HELD_REPLY_MAX_BYTES: Final = 1024 * 1024
 #: The memory overhead of a key in addition to its allocation, and of a TTL.
 KEY_OVERHEAD_BYTES: Final = 10
 TTL_OVERHEAD_BYTES: Final = 8
+#: The bits of `EffectsBase.propagation_target`. They are the values that `redis.set_repl` takes.
+PROPAGATE_TO_AOF: Final = 1
+PROPAGATE_TO_REPLICAS: Final = 2
+PROPAGATE_TO_ALL: Final = PROPAGATE_TO_AOF | PROPAGATE_TO_REPLICAS
 #: The valid latitude range, which is that of the Web Mercator projection.
 LATITUDE_MINIMUM: Final = -85.05112878
 LATITUDE_MAXIMUM: Final = 85.05112878
@@ -85,7 +89,11 @@ class ClockBase:
 
 
 class EffectsBase:
-    """The part of the effects that the core reads and updates."""
+    """The part of the effects that the core reads and updates.
+
+    Most of the flags cache what the consumers need, so that a write tests one field instead of
+    asking each consumer. The others track changes that are on their way to the consumers.
+    """
 
     __slots__ = (
         "buffers_nested_changes",
@@ -113,16 +121,25 @@ class EffectsBase:
     def __init__(self) -> None:
         #: The number of changes since the last snapshot.
         self.dirty = 0
-        #: Whether there are any consumers; whether any needs events in addition to the propagated
-        #: commands; and whether any needs events for missing and new keys.
-        self.has_consumers = self.wants_events = self.wants_miss_and_new_events = False
+
+        # What the consumers need. `Effects` recomputes these flags whenever a consumer changes.
+
+        #: Whether there are any consumers. If not, a write only increments `dirty`.
+        self.has_consumers = False
         #: Whether any consumer, such as a replica, needs all propagated commands.
         self.has_propagation_consumers = False
         #: Whether any consumer needs the full effects of every command. Otherwise, the encoded
         #: commands and the changes to watched keys are sufficient.
         self.wants_full_effects = False
-        #: The (database, key) pairs that have changed and haven't been delivered yet.
-        self.touched_keys: dict[tuple[int, bytes], None] = {}
+        #: Whether any consumer needs to know which keys have changed, as WATCH does.
+        self.wants_events = False
+        #: Whether any consumer needs the events in `OPT_IN_EVENT_CLASSES`, which even reads cause.
+        self.wants_miss_and_new_events = False
+        #: Whether the removal of any key needs an event, even if the key isn't watched.
+        self.wants_all_expirations = self.wants_all_evictions = False
+
+        # The watched keys.
+
         #: Changed keys with one of these prefixes are added to `touched_keys`. The compiled core
         #: records no events for them, and delivers them in batches across requests.
         self.watched_prefixes: tuple[bytes, ...] = ()
@@ -132,23 +149,27 @@ class EffectsBase:
         self.watch_counts_by_key: dict[bytes, int] = {}
         self.readers_by_key: dict[bytes, dict[int, None]] = {}
         self.event_prefixes: tuple[bytes, ...] = ()
-        #: Whether the removal of any key needs an event, even if the key isn't watched.
-        self.wants_all_expirations = self.wants_all_evictions = False
         #: Whether keys holding extension types count as marked. Only Python can store those.
         self.watches_extension_values = False
+        #: The node's `WaiterTable`.
+        self.waiter_table: Any = None
+
+        # The changes that are on their way to the consumers.
+
+        #: The (database, key) pairs that have changed and haven't been delivered yet.
+        self.touched_keys: dict[tuple[int, bytes], None] = {}
         #: Whether any recorded effects are waiting to be delivered.
         self.has_pending_effects = False
-        #: Whether any write was propagated whose keys the compiled loop doesn't know.
+        #: Whether any write was propagated whose keys the compiled loop doesn't know. A held reply
+        #: may then depend on that write, whichever keys it has read.
         self.has_untracked_writes = False
         #: Whether the compiled loop collects and propagates the changes of the running script or
         #: transaction itself. `Loop.hand_changes_to_python` ends that.
         self.buffers_nested_changes = False
-        #: The node's `WaiterTable`.
-        self.waiter_table: Any = None
         #: The nesting depth of transactions and scripts.
         self.nesting_depth = 0
         #: The `PropagationTarget` that receives the changes. Scripts can restrict it.
-        self.propagation_target = 3
+        self.propagation_target = PROPAGATE_TO_ALL
 
     def adjust_slot_watch_count(self, slot: int, more: int) -> None:
         """Add `more` (1 or -1) to the number of reasons to report changes in a slot.

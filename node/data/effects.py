@@ -22,6 +22,7 @@ from attrs import define
 
 from ...slots.hashing import slots_of
 from ..core import EffectsBase
+from ..core.state import PROPAGATE_TO_ALL, PROPAGATE_TO_AOF, PROPAGATE_TO_REPLICAS
 from ..resp.encoder import has_large_string, pack_bulk_array, pack_many_strings
 
 #: Event classes that are only recorded if a consumer requests them: key miss, new key, overwritten
@@ -33,9 +34,9 @@ _DEL_COMMAND_TEMPLATE: Final = b"*2\r\n$3\r\nDEL\r\n$%d\r\n%b\r\n"
 class PropagationTarget(IntFlag):
     """The readers of the command stream. Scripts can exclude some of them."""
 
-    AOF = 1
-    REPLICAS = 2
-    ALL = 3
+    AOF = PROPAGATE_TO_AOF
+    REPLICAS = PROPAGATE_TO_REPLICAS
+    ALL = PROPAGATE_TO_ALL
 
 
 @define
