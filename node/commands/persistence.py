@@ -99,6 +99,3 @@ def rewrite_aof(session: Session, args: list[bytes], persistence: Persistence) -
 def last_save(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
     """Returns the Unix time of the last successful save, or of server startup."""
     return integer(persistence.last_save_s)
-
-
-# --- DEBUG RELOAD and LOADAOF --------------------------------------------------------------------
