@@ -15,6 +15,7 @@ def test_every_injectable_gossip_bug_has_search_settings() -> None:
 
 @pytest.mark.slow
 @pytest.mark.nightly
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("bug", BUG_SEARCHES)
 def test_gossip_simulator_detects_injected_bug_within_seed_budget(bug: str) -> None:
     hunt = BUG_SEARCHES[bug]

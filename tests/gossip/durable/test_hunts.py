@@ -8,6 +8,7 @@ from clustrio.tools.dev.sim.common.bug_injection import disable_core_assertions,
 from clustrio.tools.dev.sim.common.verdict import Verdict
 from clustrio.tools.dev.sim.durable.bug_searches import (
     BUG_SEARCHES,
+    BUGS_FOR_REAL_NODES,
     ROLLING_RESTART_OPTIONS,
     SCENARIO_FILE_BY_RARE_BUG,
 )
@@ -19,8 +20,8 @@ from ...support.gossip_stories import STORY_DIRECTORY, rerun_story
 from .stories import Story
 
 
-def test_every_injectable_durable_bug_has_a_search_or_a_story() -> None:
-    assert BUG_SEARCHES.keys() | SCENARIO_FILE_BY_RARE_BUG.keys() == BUGS.keys()
+def test_every_injectable_durable_bug_has_a_way_to_be_detected() -> None:
+    assert {*BUG_SEARCHES, *SCENARIO_FILE_BY_RARE_BUG, *BUGS_FOR_REAL_NODES} == BUGS.keys()
 
 
 @pytest.mark.parametrize("bug", SCENARIO_FILE_BY_RARE_BUG)

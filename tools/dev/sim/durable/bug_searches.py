@@ -56,6 +56,8 @@ SCENARIO_FILE_BY_RARE_BUG: Final[Mapping[str, str]] = {
     "read_before_new_term_commits": "new_term",
     "hand_over_to_stopping": "stop_two",
 }
+#: Bugs that this simulator misses. `make mutants` plants them in real nodes.
+BUGS_FOR_REAL_NODES: Final = frozenset({"drop_promise_on_restart", "lease_since_answer"})
 
 BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "vote_without_comparing_logs": BugSearch("complete", 100),
@@ -68,16 +70,6 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     ),
     "vote_during_promise": BugSearch(
         "owner", 100, {**READ_HEAVY_OPTIONS, "faults": ("pair-partition",)}
-    ),
-    "drop_promise_on_restart": BugSearch(
-        "owner",
-        100,
-        {
-            **READ_HEAVY_OPTIONS,
-            "has_witness": False,
-            "fault_interval_ms": 300,
-            "faults": ("pair-partition", "restart", "restart"),
-        },
     ),
     "ack_after_vote": BugSearch(
         "complete",
@@ -95,7 +87,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
         100,
         {**THREE_MEMBER_OPTIONS, "faults": ("disk-latency", "disk-latency", "kill", "isolate")},
     ),
-    "keep_uncommitted_tail": BugSearch("same", 100),
+    "keep_uncommitted_tail": BugSearch("complete", 100),
     "delete_log_before_full_sync": BugSearch(
         "alive",
         100,
@@ -125,16 +117,6 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
             "spares": 1,
             "fault_interval_ms": 300,
             "faults": ("membership", "isolate"),
-        },
-    ),
-    "lease_since_answer": BugSearch(
-        "owner",
-        100,
-        {
-            **READ_HEAVY_OPTIONS,
-            "fault_interval_ms": 300,
-            "fault_length_ms": 600,
-            "faults": ("isolate", "one-way", "pair-partition"),
         },
     ),
     "check_lease_first": BugSearch("owner", 100, {**THREE_MEMBER_OPTIONS, "faults": ("pause",)}),
