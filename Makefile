@@ -29,10 +29,11 @@ LOCK = $(VENV)/uv/bin/uv pip compile --quiet --universal --python-version 3.11 -
 export PYTHONDONTWRITEBYTECODE =
 LISTED = $(PYTHON) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))$(1), sep="\n")'
 
-# Stamp files for the runtime dependencies, the test tools and Playwright.
+# Stamp files for the runtime dependencies, the test tools, Playwright and the first test collection.
 RUNTIME := $(VENV)/.runs
 STAMP := $(VENV)/.installed
 PLAYWRIGHT := $(VENV)/.playwright
+COLLECTED := $(VENV)/.collected
 # The digest of the sources that last failed to compile in the background.
 FAILED := $(VENV)/.not-compiled
 # If another process is already compiling the core, this waits for it to finish.
@@ -129,16 +130,20 @@ up: $(RUNTIME) ## start a local cluster and display its status (UP_ARGUMENTS='--
 	@$(BIN)/clustrio up $(UP_ARGUMENTS)
 
 # See tests/README.md for which tests each target runs.
-test: install ## run the tests that aren't marked slow (PYTEST_ARGUMENTS='-k resp')
+test: ## run the tests that aren't marked slow (PYTEST_ARGUMENTS='-k resp')
+	@$(MAKE) --no-print-directory --jobs=2 install collect
 	$(PYTEST) -m 'not slow' $(PYTEST_ARGUMENTS)
 
 test-all: install playwright ## run all tests
 	$(PYTEST) $(PYTEST_ARGUMENTS)
 
-# In a fresh clone, every pytest worker would otherwise compile the same modules at the same time.
-collect: install
-	$(BIN)/python -m pytest --collect-only --quiet --quiet --no-summary >/dev/null || \
-		$(BIN)/python -m pytest --collect-only --quiet
+# In a fresh clone, every pytest worker would otherwise byte-compile the same modules at the same
+# time. This uses the pure-Python core, so that it can run while the other core is being compiled.
+collect: $(COLLECTED)
+$(COLLECTED): $(STAMP)
+	@CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet --quiet --no-summary >/dev/null || \
+		CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet
+	@touch $@
 
 test-servers: install ## install the newest Redis and Valkey for the tests; needs micromamba
 	$(BIN)/python -m clustrio.tests.support.engines
