@@ -15,7 +15,7 @@ from clustrio.tools.chaos.history import (
     Operation,
     OperationValue,
 )
-from clustrio.tools.chaos.plan import Guarantees
+from clustrio.tools.chaos.plan import Guarantees, WorkloadPlan
 from clustrio.tools.chaos.report import headline
 from clustrio.tools.chaos.verdict import check_history
 
@@ -152,6 +152,7 @@ def test_loss_is_allowed_only_within_window_and_unless_write_is_confirmed(
         ("clustrio", {}, 4000, None, (), ""),
         ("redis-server + clustrio", {}, 4000, None, (), "deposed"),
         ("clustrio", {"cluster-durable": "yes"}, 1900, None, (), ""),
+        ("redis-server", {"cluster-durable": "yes"}, 1900, None, (), "deposed"),
         ("clustrio", {}, 1900, 0, (), "deposed"),
         ("clustrio", {}, 1900, 1, (), ""),
         ("clustrio", {}, 1900, 1, (3,), "deposed"),
@@ -170,6 +171,23 @@ def test_loss_in_isolation_is_judged_by_lease_durability_and_wait(
     write = write_op("k", 1, at_ms, replicas=replicas)
     run_history = make_history([write], [final_read("k", [])], faults, [PROMOTED_REPLICA_VIEW])
     run_history.server, run_history.plan = server, evolve(run_history.plan, options=options)
+    assert lost_values_and_reasons(run_history) == [(1, reason)]
+
+
+@pytest.mark.parametrize(
+    ("end_ms", "replicas", "reason"), [(4200, 0, "deposed"), (5000, 0, ""), (4200, None, "")]
+)
+def test_timeout_of_wait_does_not_count_against_the_lease(
+    end_ms: float, replicas: int | None, reason: str
+) -> None:
+    write = write_op("k", 1, 2700, end_ms, replicas=replicas)
+    faults = [fault_span("isolate", 2000, 8000)]
+    run_history = make_history([write], [final_read("k", [])], faults, [PROMOTED_REPLICA_VIEW])
+    run_history.plan = evolve(
+        run_history.plan,
+        options={"cluster-fast-failover": "yes"},
+        workloads=(WorkloadPlan("append", wait_replicas=1, wait_ms=1500),),
+    )
     assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 

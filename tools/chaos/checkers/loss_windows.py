@@ -121,13 +121,26 @@ class LossWindows:
 
     def window_for_write(self, operation: Operation) -> LossWindow | None:
         """Return the window that explains the loss of an acknowledged write, if any."""
-        return self._window(operation, operation.end_ms, is_confirmed=self._is_confirmed(operation))
+        return self._window(
+            operation, self._acknowledged_ms(operation), is_confirmed=self._is_confirmed(operation)
+        )
 
     def window_for_read(self, operation: Operation) -> LossWindow | None:
         """Return the window that explains a stale read, if any."""
         return self._window(operation, operation.end_ms) or self._window(
             operation, operation.start_ms
         )
+
+    def _acknowledged_ms(self, write: Operation) -> float:
+        """Return when the node acknowledged a write, which is before its WAIT timed out."""
+        timeouts_ms = (
+            each.wait_ms
+            for each in self._history.plan.workloads
+            if each.kind == write.workload
+            and write.replicas is not None
+            and write.replicas < each.wait_replicas
+        )
+        return max(write.start_ms, write.end_ms - min(timeouts_ms, default=0))
 
     def _is_confirmed(self, write: Operation) -> bool:
         """Return whether every node that can take over must have the write."""
@@ -139,7 +152,10 @@ class LossWindows:
             for fault in self._history.faults
         )
         is_on_all_replicas = 0 < plan.replicas <= (write.replicas or 0)
-        is_durable = plan.options.get("cluster-durable") == "yes"
+        # Redis and Valkey run the same plan without this directive.
+        is_durable = (
+            self._history.server == "clustrio" and plan.options.get("cluster-durable") == "yes"
+        )
         return is_durable or (is_on_all_replicas and not may_lose_copies)
 
     def _window(
