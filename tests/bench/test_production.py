@@ -72,8 +72,16 @@ def test_fast_error_does_not_improve_the_latency() -> None:
 def test_only_the_last_writes_of_a_failed_primary_may_be_lost(
     slot: int, sent_s: float, answered_s: float, is_allowed: bool
 ) -> None:
-    primary = FailedPrimary(SlotSet.of([1]), 5.5, 6)
+    primary = FailedPrimary(SlotSet.of([1]), 5.5, 6, 6)
     assert primary.allows_loss(slot, AcknowledgedWrite(1, sent_s, answered_s)) == is_allowed
+
+
+@pytest.mark.parametrize(("time_s", "is_allowed"), [(4.9, False), (5.9, True), (7.6, False)])
+def test_slow_exit_of_a_killed_primary_does_not_move_its_loss_window(
+    time_s: float, is_allowed: bool
+) -> None:
+    primary = FailedPrimary(SlotSet.of([1]), 4, 6, 7.5)
+    assert primary.allows_loss(1, AcknowledgedWrite(1, time_s, time_s)) == is_allowed
 
 
 @pytest.mark.parametrize("second", range(8))

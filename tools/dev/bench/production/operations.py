@@ -219,7 +219,7 @@ class Operator:
         time.sleep(_FAILURE_WINDOW_S)
         failed_s = self.clock()
         fault(node)
-        self.failed_primaries.append(FailedPrimary(slots, start_s, self.clock()))
+        self.failed_primaries.append(FailedPrimary(slots, start_s, failed_s, self.clock()))
         self._wait(f"{node} is replaced", lambda: failover_pending_reason(node, slots, nodes))
         self.log(f"  {node} was replaced after {self.clock() - failed_s:.1f} s")
         return node

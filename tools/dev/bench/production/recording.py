@@ -34,15 +34,20 @@ class FailedPrimary:
     slots: SlotSet
     #: The start of the last check that its replicas had caught up.
     replicated_until_s: float
-    failed_s: float
+    #: The fault took effect between these two times. A large process can take a second to exit.
+    injected_s: float
+    exited_s: float
 
     def allows_loss(self, slot: int, write: AcknowledgedWrite) -> bool:
         """Return whether asynchronous replication explains the loss of a write."""
         failure = Failure(
-            "crash", 1000 * self.failed_s, replicated_until_ms=1000 * self.replicated_until_s
+            "crash",
+            1000 * self.exited_s,
+            replicated_until_ms=1000 * self.replicated_until_s,
+            replication_stopped_ms=1000 * self.injected_s,
         )
         # The clients don't record which node answered. Later requests went to the successor.
-        is_own_write = slot in self.slots and write.sent_s <= self.failed_s
+        is_own_write = slot in self.slots and write.sent_s <= self.exited_s
         return is_own_write and allowed_loss(failure, 1000 * write.answered_s) is not None
 
 
