@@ -109,6 +109,7 @@ def test_partitioned_primary_accepts_write_that_is_reported_as_lost(
     assert cluster.wait_for("lost")["writes"] == 1
     cluster.node_action("heal", 3)
     assert cluster.wait_for("ready")["n"] == 3
+    assert local.nodes[2].call("ACL", "LIST") == local.nodes[0].call("ACL", "LIST")
 
 
 def test_control_cli_throttles_and_heals_node_and_reports_errors(

@@ -484,6 +484,9 @@ def _set_replication_allowed(node: Node, *, is_allowed: bool) -> None:
     node.call("ACL", "SETUSER", "default", f"{sign}psync", f"{sign}sync")
     if not is_allowed:
         node.call("CLIENT", "KILL", "TYPE", "REPLICA")
+    elif b"+@all +psync +sync" in node.call_list("ACL", "GETUSER", "default"):
+        # Drop the redundant rules, or `cluster check` would report that the nodes' users differ.
+        node.call("ACL", "SETUSER", "default", "+@all")
 
 
 def _highest_slots(slots: SlotSet, count: int) -> SlotSet:
