@@ -28,6 +28,8 @@ USER_PROVIDED_DISTRIBUTIONS |= {"pydantic", "pydantic_core"}
 USER_PROVIDED_DISTRIBUTIONS |= {"packaging"}
 #: Development dependencies, with which the benchmarks create certificates and run job queues.
 USER_PROVIDED_DISTRIBUTIONS |= {"trustme", "celery", "rq"}
+#: The development dependency with which tests and screenshots control a browser.
+USER_PROVIDED_DISTRIBUTIONS |= {"playwright"}
 #: The extra for JSON documents.
 JSON_EXTRA_DISTRIBUTIONS = {"google-re2", "orjson"}
 
