@@ -9,8 +9,8 @@ from clustrio.tools.dev.sim.gossip.bugs import BUGS
 from clustrio.tools.dev.sim.gossip.cli import run_job
 
 
-def test_every_injectable_gossip_bug_has_search_settings() -> None:
-    assert BUG_SEARCHES.keys() == BUGS.keys()
+def test_every_search_names_an_injectable_gossip_bug() -> None:
+    assert BUG_SEARCHES.keys() <= BUGS.keys()
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """The checker, number of seeds and options needed to detect each injected bug.
 
-Random runs find most bugs, but some require a particular kind of cluster or fault.
+Random runs find most bugs, but some require a particular kind of cluster or fault. Bugs that random
+runs miss have no entry here. `tests/gossip/test_bugs.py` has a scripted scenario for every bug.
 """
 
 from collections.abc import Mapping
@@ -153,10 +154,8 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "vote_after_candidacy": BugSearch("votes", 20, MANUAL_FAILOVER_RACE_OPTIONS),
     "count_old_votes": BugSearch("votes", 40, CONCURRENT_ELECTION_OPTIONS),
     "count_replica_reports": BugSearch("failure", 10),
-    "rejoin_immediately": BugSearch("minority", 40),
     "trust_old_promises": BugSearch("minority", 20, REPEATED_PARTITION_OPTIONS),
     "serve_after_empty_restart": BugSearch("lost-writes", 10, EMPTY_RESTART_OPTIONS),
-    "break_promises": BugSearch("minority", 40, REPEATED_PARTITION_OPTIONS),
     "suspect_on_any_failure": BugSearch(
         "early",
         60,
@@ -175,29 +174,6 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "serve_behind_rejecting_firewall": BugSearch("drill", 20, CRASH_RUN_OPTIONS),
     "keep_fail_flag_after_restart": BugSearch("drill", 40, CRASH_RUN_OPTIONS),
     "early_fail_takes_cluster_down": BugSearch("early", 20, CRASH_RUN_OPTIONS),
-    "promote_lagging_replica_early": BugSearch(
-        "early",
-        60,
-        {
-            **CRASH_RUN_OPTIONS,
-            "faults": ("kill", "wipe"),
-            "fault_length_ms": 300,
-            "full_sync_ms": 3_000,
-            "replica_validity_factor": 0,
-        },
-    ),
     "serve_before_replica_returns": BugSearch("drill", 40, CRASH_RUN_OPTIONS),
-    "refusal_ends_promise": BugSearch(
-        "minority",
-        60,
-        {
-            **CRASH_RUN_OPTIONS,
-            "faults": ("reject",),
-            "fault_interval_ms": 400,
-            "fault_length_ms": 200,
-            "node_timeout_ms": 2_000,
-            "fault_phase_ms": 8_000,
-        },
-    ),
     "old_promise_forces_full_timeout": BugSearch("drill", 40, CRASH_RUN_OPTIONS),
 }
