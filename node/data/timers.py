@@ -95,7 +95,8 @@ class Timers:
         self._are_checks_requested = True
         #: Ticks are counted from here, so that the nodes on a host don't all wake up together.
         self._origin_ms = self._all_updated_at_ms = clock.monotonic_ms
-        #: The Unix time minus the monotonic time, with which all deadlines were computed.
+        #: The Unix time minus the monotonic time, with which all deadlines were computed. It is
+        #: `NEVER_MS` if they were computed with different offsets, so the next run recomputes them.
         self.wall_offset_ms = clock.now_ms - clock.monotonic_ms
         self._check_timer = self.add("checks", self._run_checks, self._checks_due_ms)
         self._check_timer.update()
