@@ -30,7 +30,11 @@ from ..workloads.outages import (
     key_served_by,
     wait_for_write,
 )
-from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
+from ..workloads.production import (
+    DEFAULT_NODE_TIMEOUT_MS,
+    TUNED_NODE_TIMEOUT_MS,
+    production_cluster,
+)
 from ..workloads.redis_py import Client
 from ..workloads.rolling_restart import NON_DURABLE_OPTIONS, probed_cluster, restart_in_turn
 from .harness import (
@@ -55,8 +59,6 @@ RESHARD: Final = "Reshard"
 _ZONE_CASE: Final = "Loss of a zone"
 _ZONE_SHARD_COUNT: Final = 15
 _ZONE_COUNT: Final = 3
-#: The node timeout that a careful operator of Redis would choose.
-_TUNED_NODE_TIMEOUT_MS: Final = 5000
 #: These are the settings in docs/pages/develop/application.md.
 _RECOMMENDED_OPTIONS: Final[Mapping[str, object]] = {
     "retry": Retry(ConstantBackoff(0.02), 1000),
@@ -103,7 +105,7 @@ class Event:
 #: The rows of the tables of failover times.
 _FAILOVERS: Final = (
     *map(Event, FAULTS),
-    *(Event(fault, _TUNED_NODE_TIMEOUT_MS) for fault in FAULTS),
+    *(Event(fault, TUNED_NODE_TIMEOUT_MS) for fault in FAULTS),
     Event(HUNG_PROCESS, 1000),
 )
 _PLANNED_EVENTS: Final = (Event(ROLLING_UPGRADE), Event(RESHARD))
@@ -223,7 +225,7 @@ def _measure_event(setup: Setup, event: Event) -> Iterator[Sample]:
         if name == CLUSTRIO or event.is_ordinary_failover:
             calls = [partial(run_trial, event, name, server, key_count)] * trials
             # While a cluster waits for a long node timeout, its nodes and its clients are idle.
-            is_idle = event.timeout_ms >= _TUNED_NODE_TIMEOUT_MS and (
+            is_idle = event.timeout_ms >= TUNED_NODE_TIMEOUT_MS and (
                 name != CLUSTRIO or event.kind == HUNG_PROCESS
             )
             with ThreadPoolExecutor(trials if is_idle else 1) as pool:

@@ -9,6 +9,8 @@ from ...local.node import Node
 
 #: The default `cluster-node-timeout` of Redis, Valkey and Clustrio.
 DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
+#: The node timeout that a careful operator of Redis or Valkey would choose.
+TUNED_NODE_TIMEOUT_MS: Final = 5000
 
 
 def production_cluster(

@@ -4,9 +4,11 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final
 
+from attrs import evolve
+
 from ... import REPOSITORY_ROOT
 from ...workloads.network_namespace import run_in_namespace
-from ...workloads.production import DEFAULT_NODE_TIMEOUT_MS
+from ...workloads.production import DEFAULT_NODE_TIMEOUT_MS, TUNED_NODE_TIMEOUT_MS
 from ..measure import require_program
 from ..report import format_number, print_progress
 from ..results import Sample, SectionResults
@@ -16,7 +18,7 @@ from .chart import draw_chart
 from .operations import EVENTS
 from .run import Scale, run_server
 
-#: At this request rate, Clustrio's nodes use about half of a machine with two cores.
+#: This request rate leaves a machine with two cores enough time for syncs and migrations.
 FULL_SCALE: Final = Scale(
     shard_mb=1024, writes_per_s=200, node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS, quiet_s=4
 )
@@ -59,6 +61,8 @@ def _measure(setup: Setup, server: str) -> list[Sample]:
     directory = REPOSITORY_ROOT / "build" / "bench" / name / server
     print_progress(f"The logs of the nodes are in {directory}.")
     scale = _QUICK_SCALE if setup.is_quick else FULL_SCALE
+    if server != CLUSTRIO:
+        scale = evolve(scale, node_timeout_ms=TUNED_NODE_TIMEOUT_MS)
     return run_in_namespace(partial(run_server, server, setup.servers[server], scale, directory))
 
 
