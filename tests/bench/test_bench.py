@@ -8,6 +8,7 @@ from clustrio.node.platforms import children
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.bench.commands import COMMANDS, COMPARED_CASES
 from clustrio.tools.dev.bench.features import FEATURE_BENCHMARKS
+from clustrio.tools.dev.bench.job_queues import JOB_QUEUES
 from clustrio.tools.dev.bench.measure import pinned_servers, require_program, sample_workload
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
 from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, Table
@@ -53,8 +54,13 @@ def test_command_table_adds_every_workload_that_is_slower_than_best_server() -> 
     assert rows["TIME -P 16"] == ["-", "4.00", "2.00", "3.00", "1.50"]
     assert rows["GET"] == ["1.00"] * 5
     assert "XACK -P 16" not in rows
-    assert tables["job-queues"].rows[1] == ["RQ", "-", "4.00", "2.00", "2.50", "1.25"]
     assert tables["commands-summary"].rows[1][2:] == ["2", "1", "1.00"]
+
+
+def test_job_queue_table_compares_clustrio_with_best_server() -> None:
+    (table,) = JOB_QUEUES.publish(RESULTS)
+    assert isinstance(table, Table)
+    assert ["RQ", "-", "4.00", "2.00", "2.50", "1.25"] in table.rows
 
 
 def test_pages_contain_every_table_and_sentence_of_command_benchmark() -> None:

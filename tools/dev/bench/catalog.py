@@ -8,6 +8,7 @@ from .durable import DURABLE_SHARDS
 from .endurance.section import ENDURANCE
 from .gossip_scale import GOSSIP_SCALE
 from .hits import misses
+from .job_queues import JOB_QUEUES
 from .limit import latency, memory_usage
 from .lost_writes import LOST_WRITES
 from .migration import MIGRATION
@@ -20,6 +21,7 @@ from .throughput import THROUGHPUT
 
 SECTIONS: Final[tuple[Section, ...]] = (
     COMMANDS,
+    JOB_QUEUES,
     SETTINGS,
     THROUGHPUT,
     STARTUP,

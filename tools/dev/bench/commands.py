@@ -11,7 +11,6 @@ from ...local.server_process import ServerProcess
 from .charts import ratio_chart
 from .comparison import chart_bar, comparison_rows, format_cost, ratio_to_best
 from .features import FEATURE_BENCHMARKS, FeatureBenchmark
-from .job_queues import JOB_QUEUE_CASES, job_queue_cases
 from .measure import CACHE_OPTIONS, QUICK_SCALE, pinned_servers, sample_alternately, sample_workload
 from .memory import memory_cases, memory_chart_section, memory_table
 from .results import Sample, SectionResults
@@ -85,7 +84,6 @@ def _cases(setup: Setup) -> Iterator[Case]:
         yield Case(
             scenario.workload.name, partial(sample_alternately, setup.servers, measure, rounds)
         )
-    yield from job_queue_cases(setup.servers, scale, rounds)
     if CLUSTRIO in setup.servers:
         yield from _configuration_cases(setup.servers[CLUSTRIO], scale, rounds)
     yield from memory_cases(setup)
@@ -185,8 +183,6 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     ratios = {name: ratio_to_best(results, name, "cpu_us") for name in COMPARED_CASES}
     yield from _publish_comparison(results, ratios)
     yield _pipelining_sentence(ratios)
-    if queue_cases := {name: name for name in JOB_QUEUE_CASES if name in results.cases}:
-        yield Table("job-queues", comparison_rows(results, "CPU time in µs", queue_cases, "cpu_us"))
     yield from _publish_pure_core(results)
     yield _io_threads_table(results)
     yield memory_table(results)

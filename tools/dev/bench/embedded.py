@@ -1,4 +1,4 @@
-"""Compare `clustrio.Server` with fakeredis in tests.
+"""Compare `clustrio.Server` with fakeredis and a real Redis server in tests.
 
 Each measurement runs in a new Python process. Python's bytecode is cached, as it is after
 `pip install`.
@@ -8,21 +8,23 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from ...local.server_process import StartError
+from ...local.server_process import ServerProcess, StartError
 from .measure import sample_alternately
 from .results import Sample, SectionResults
-from .section import Table
+from .section import Publication, Sentence, Table
+from .servers import REDIS, server_version
 
 FAKEREDIS_CASE: Final = "tests compared with fakeredis"
 _TEST_COUNT: Final = 500
 _TIMEOUT_S: Final = 300
 
-#: Times the first reply. The import of redis-py is excluded, since both contenders need it.
+#: Times the first reply. The import of redis-py is excluded, since all contenders need it.
 _STARTUP_SCRIPT: Final = """
 import time, redis
 began = time.perf_counter()
@@ -30,10 +32,9 @@ began = time.perf_counter()
 client.get("key")
 print(time.perf_counter() - began)
 """
-_STARTUP_CODE_BY_LIBRARY: Final = {
-    "Clustrio": "import clustrio; client = clustrio.Server().start().client()",
-    "fakeredis": "import fakeredis; client = fakeredis.FakeRedis()",
-}
+_CLUSTRIO_STARTUP: Final = "import clustrio; client = clustrio.Server().start().client()"
+_FAKEREDIS_STARTUP: Final = "import fakeredis; client = fakeredis.FakeRedis()"
+_REDIS_STARTUP: Final = "client = redis.Redis('127.0.0.1', {port})"
 #: Times the tests and their fixtures, including the first server start but not pytest's startup.
 _CONFTEST_SOURCE: Final = """
 import time, pytest, redis
@@ -45,16 +46,20 @@ def pytest_runtestloop(session):
     (session.config.rootpath / "seconds").write_text(str(time.perf_counter() - began))
     return result
 """
-_FIXTURE_SOURCE_BY_LIBRARY: Final = {
-    "Clustrio": "",
-    "fakeredis": """
+_FAKEREDIS_FIXTURE: Final = """
 @pytest.fixture
 def redis_client():
     import fakeredis
     with fakeredis.FakeRedis(server=fakeredis.FakeServer()) as client:
         yield client
-""",
-}
+"""
+_REDIS_FIXTURE: Final = """
+@pytest.fixture
+def redis_client():
+    with redis.Redis("127.0.0.1", {port}) as client:
+        client.flushall()
+        yield client
+"""
 _EMPTY_TEST_SOURCE: Final = """
 def test_nothing(n):
     pass
@@ -101,7 +106,7 @@ def run_python(directory: Path, *args: str) -> str:
     """Run Python with a directory for its files, including Clustrio's, and return its output."""
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
     environment["XDG_STATE_HOME"] = str(directory / "state")
-    # Plugins that happen to be installed would slow both contenders down.
+    # Plugins that happen to be installed would slow all contenders down.
     environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     done = subprocess.run(
         [sys.executable, *args],
@@ -117,40 +122,56 @@ def run_python(directory: Path, *args: str) -> str:
     return done.stdout
 
 
-def _time_test_suite(directory: Path, contender: str, tests: str) -> float:
-    (directory / "conftest.py").write_text(_CONFTEST_SOURCE + _FIXTURE_SOURCE_BY_LIBRARY[contender])
+def _time_test_suite(directory: Path, fixture: str, tests: str) -> float:
+    (directory / "conftest.py").write_text(_CONFTEST_SOURCE + fixture)
     repeated = f'import pytest\npytestmark = pytest.mark.parametrize("n", range({_TEST_COUNT}))\n'
     (directory / "test_suite.py").write_text(repeated + tests)
     run_python(directory, "-m", "pytest", "-q", "-p", "clustrio.tools.pytest_cluster.plugin")
     return float((directory / "seconds").read_text())
 
 
-def _measure(contender: str) -> Mapping[str, float]:
+def _measure(startup: str, fixture: str = "", launch_s: float = 0.0) -> Mapping[str, float]:
+    """Time a contender's code. `launch_s` is the startup time of an external server."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
-        script = _STARTUP_SCRIPT.format(_STARTUP_CODE_BY_LIBRARY[contender])
+        script = _STARTUP_SCRIPT.format(startup)
         # The first run caches the bytecode.
         run_python(directory, "-c", script)
         start_s = float(run_python(directory, "-c", script))
         empty_s, ping_s, typical_s = (
-            _time_test_suite(directory, contender, tests)
+            _time_test_suite(directory, fixture, tests)
             for tests in (_EMPTY_TEST_SOURCE, _PING_TEST_SOURCE, _TYPICAL_TEST_SOURCE)
         )
     return {
-        "start_s": start_s,
+        "start_s": launch_s + start_s,
         "fixture_ms": (ping_s - empty_s) * 1000 / _TEST_COUNT,
-        "suite_s": typical_s,
+        "suite_s": launch_s + typical_s,
     }
 
 
-def sample_test_suites(rounds: int) -> list[Sample]:
-    """Measure both libraries in turn."""
-    contenders = {"Clustrio": "Clustrio", f"fakeredis {version('fakeredis')}": "fakeredis"}
-    return sample_alternately(contenders, _measure, rounds)
+def _measure_redis(command: Sequence[str]) -> Mapping[str, float]:
+    with ServerProcess(command) as server:
+        return _measure(
+            _REDIS_STARTUP.format(port=server.port),
+            _REDIS_FIXTURE.format(port=server.port),
+            server.measured_startup_s,
+        )
 
 
-def fakeredis_table(results: SectionResults) -> Table:
-    """Compare the two libraries on the page about alternatives."""
+def sample_test_suites(redis_command: Sequence[str] | None, rounds: int) -> list[Sample]:
+    """Measure the contenders in turn."""
+    fakeredis = f"fakeredis {version('fakeredis')}"
+    contenders = {
+        "Clustrio": partial(_measure, _CLUSTRIO_STARTUP),
+        fakeredis: partial(_measure, _FAKEREDIS_STARTUP, _FAKEREDIS_FIXTURE),
+    }
+    if redis_command:
+        contenders[server_version(REDIS, redis_command)] = partial(_measure_redis, redis_command)
+    return sample_alternately(contenders, lambda measure: measure(), rounds)
+
+
+def publish_test_speed(results: SectionResults) -> Iterator[Publication]:
+    """Compare the contenders on the page about alternatives, and in the README."""
     contenders = list(dict.fromkeys(each.server for each in results.cases[FAKEREDIS_CASE]))
     rows = [["Measurement", *contenders]]
     for label, metric, template in (
@@ -164,4 +185,9 @@ def fakeredis_table(results: SectionResults) -> Table:
     ):
         medians = (results.median(FAKEREDIS_CASE, each, metric) for each in contenders)
         rows.append([label, *map(template.format, medians)])
-    return Table("fakeredis", rows, "docs/pages/compare/others.md")
+    yield Table("fakeredis", rows, "docs/pages/compare/others.md")
+    times_ms = {}
+    for each in contenders:
+        suite_s = results.median(FAKEREDIS_CASE, each, "suite_s")
+        times_ms[each.split()[0]] = f"{suite_s * 1000 / _TEST_COUNT:.1f}"
+    yield Sentence("README.md", "| {Clustrio} ms | {fakeredis} ms | {Redis} ms, without", times_ms)

@@ -1,4 +1,4 @@
-"""Measure the server's CPU time per task of Celery, RQ and channels_redis."""
+"""The `job-queues` section: the server's CPU time per task of Celery, RQ and channels_redis."""
 
 import os
 import subprocess
@@ -12,10 +12,17 @@ from typing import Final
 
 from ...local.server_process import ServerProcess, StartError
 from .. import REPOSITORY_ROOT
-from .measure import BenchmarkStats, cache_directory, pinned_servers, sample_alternately
-from .results import Sample
+from .comparison import comparison_rows
+from .measure import (
+    QUICK_SCALE,
+    BenchmarkStats,
+    cache_directory,
+    pinned_servers,
+    sample_alternately,
+)
+from .results import Sample, SectionResults
 from .scenarios import AOF_AND_REPLICA_OPTIONS, start_replica
-from .section import Case
+from .section import Case, Section, Setup, Table
 
 #: For each workload, its function in `job_clients.py` and the number of tasks per round.
 _WORKLOADS: Final = {
@@ -25,19 +32,17 @@ _WORKLOADS: Final = {
     "channels_redis": ("channels_redis", 300),
 }
 _REPLICATED_SUFFIX: Final = ", with a replica and an AOF"
-JOB_QUEUE_CASES: Final = tuple(
+_CASE_NAMES: Final = tuple(
     name + suffix for suffix in ("", _REPLICATED_SUFFIX) for name in _WORKLOADS
 )
 _WARM_UP_TASKS: Final = 5
 _LOCK_PATH: Final = REPOSITORY_ROOT / "tools/dev/locks/queues.txt"
 
 
-def job_queue_cases(
-    commands: Mapping[str, Sequence[str]], scale: float, rounds: int
-) -> Iterator[Case]:
-    """Yield the cases in `JOB_QUEUE_CASES`."""
-    for name in JOB_QUEUE_CASES:
-        yield Case(name, partial(_sample_case, name, commands, scale, rounds))
+def _cases(setup: Setup) -> Iterator[Case]:
+    scale, rounds = (QUICK_SCALE, 1) if setup.is_quick else (1.0, 3)
+    for name in _CASE_NAMES:
+        yield Case(name, partial(_sample_case, name, setup.servers, scale, rounds))
 
 
 def _sample_case(
@@ -93,3 +98,13 @@ def _install_libraries() -> Path:
         subprocess.run([*pip, "--target", staging, *locked], stdout=sys.stderr, check=True)
         staging.rename(directory)
     return directory
+
+
+def _publish(results: SectionResults) -> Iterator[Table]:
+    cases = {name: name for name in _CASE_NAMES}
+    yield Table("job-queues", comparison_rows(results, "CPU time in µs", cases, "cpu_us"))
+
+
+JOB_QUEUES: Final = Section(
+    "job-queues", "CPU time per task of Celery, RQ and channels_redis", 4, _cases, _publish
+)

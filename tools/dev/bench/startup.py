@@ -10,11 +10,11 @@ from typing import Final
 
 from ...local.cluster import PROCESSES_MODE, THREADS_MODE
 from ...local.server_process import ServerProcess
-from .embedded import FAKEREDIS_CASE, fakeredis_table, run_python, sample_test_suites
+from .embedded import FAKEREDIS_CASE, publish_test_speed, run_python, sample_test_suites
 from .measure import sample_alternately
 from .results import SectionResults
 from .section import Case, Publication, Section, Sentence, Setup, Table
-from .servers import ALL_SERVERS, CLUSTRIO
+from .servers import ALL_SERVERS, CLUSTRIO, REDIS
 
 _MODES: Final = (THREADS_MODE, PROCESSES_MODE)
 #: Starts and resets a cluster, as the pytest fixtures do, and prints both times.
@@ -72,7 +72,8 @@ def _cases(setup: Setup) -> Iterator[Case]:
         yield Case(
             "LocalCluster", partial(sample_alternately, modes, _measure_local_cluster, rounds)
         )
-        yield Case(FAKEREDIS_CASE, partial(sample_test_suites, min(rounds, 5)))
+        redis_command = setup.servers.get(REDIS)
+        yield Case(FAKEREDIS_CASE, partial(sample_test_suites, redis_command, min(rounds, 5)))
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
@@ -91,7 +92,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     ):
         rows.append([label, f"{1000 * results.median(*key):,.0f}"])
     yield Table("startup", rows)
-    yield fakeredis_table(results)
+    yield from publish_test_speed(results)
     printed_s = results.median("clustrio up", CLUSTRIO, "printed_s")
     for path in _TRANSCRIPT_PAGES:
         yield Sentence(path, "6 nodes are ready after {time} s", {"time": f"{printed_s:.1f}"})
