@@ -414,8 +414,8 @@ class ClusterDirectives(DirectiveSection):
         "primary is replaced without waiting for cluster-node-timeout. `auto` works like "
         "`yes`, except that the other nodes wait for this node if it uses `appendfsync always`. A "
         "single node with `no`, or a Redis or Valkey node, disables the feature for the whole "
-        "cluster. While it is enabled, an isolated primary pauses writes after about 0.5 s. (Not "
-        "available in Redis.)",
+        "cluster. While it is enabled, an isolated primary holds back requests after at most "
+        "0.8 s. (Not available in Redis.)",
     )
     cluster_refuse_stale_primary = boolean(
         True,
