@@ -1,8 +1,9 @@
-"""The three main guides work from top to bottom, and print what they show.
+"""The README and the three main guides work from top to bottom, and print what they show.
 
 A block that begins with a file name (`# shop.py`) is saved under that name, and the commands of a
 `console` block run in a shell. The lines below a command must appear in its output, in that order.
 In those lines, `...`, node IDs and measurements match anything. Free ports replace the guide's.
+Each command must succeed, unless the lines below it report failed tests.
 """
 
 import os
@@ -20,13 +21,14 @@ from clustrio.tools.local.ports import reserve_port
 
 from .support.forked import run_command
 from .support.waiting import GENEROUS_TIMEOUT_S, wait_for
-from .test_readmes import GUIDES, ROOT, blocks_of, run_in_shell
+from .test_readmes import GUIDES, ROOT, blocks_of, commands_of, run_in_shell
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix, pytest.mark.timeout(600)]
 
 _FILE_NAME: Final = re.compile(r"# ([\w-]+\.\w+)\n")
 _PORT: Final = re.compile(r"\b700\d\b")
 _VARYING_OUTPUT: Final = re.compile(r"\.\.\.|\b[0-9a-f]{8,}\b|(?<![\d.])\d+\.\d+(?![\d.])")
+_FAILED_TESTS: Final = re.compile(r"\d+ failed in ")
 #: Matches admin commands that use no shell syntax.
 _ADMIN_COMMAND: Final = re.compile(r"clustrio cluster [\w .:-]+")
 #: Readers repeat these commands until the cluster has settled.
@@ -63,7 +65,8 @@ class GuideRunner:
         for block in blocks_of(page, (ROOT / page).read_text(encoding="utf-8")):
             if block.language == "console":
                 for part in re.split(r"^\$ ", block.code.replace("\\\n", ""), flags=re.M)[1:]:
-                    command, *shown = part.splitlines()
+                    line, *shown = part.splitlines()
+                    (command,) = commands_of(f"$ {line}")
                     self._run(command, shown)
             else:
                 name = _FILE_NAME.match(block.code)
@@ -82,6 +85,8 @@ class GuideRunner:
             expected = [*map(self._substitute_ports_and_paths, shown)]
             wait_for(lambda: contains_lines_in_order(expected, self._output(command)))
             return
+        if any(map(_FAILED_TESTS.match, shown)):
+            command += "; test $? = 1"
         output = self._output(command)
         if command.startswith("clustrio up "):
             # This command chooses its own ports.
@@ -138,7 +143,7 @@ def reader(tmp_path: Path) -> Iterator[GuideRunner]:
             run_in_shell("clustrio down --all || true", tmp_path)
 
 
-@pytest.mark.ci_cases("*/application.md", "*/by-hand.md")
+@pytest.mark.ci_cases("README.md", "*/application.md", "*/by-hand.md")
 @pytest.mark.parametrize("page", GUIDES)
 def test_guide_commands_run_and_print_documented_output(page: str, reader: GuideRunner) -> None:
     reader.follow(page)

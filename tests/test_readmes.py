@@ -18,7 +18,7 @@ print what the page shows below it. `uv add` is left out, and `uv run` uses our 
 
 The pages in `GUIDES` are left to `test_guides.py`, which follows each from top to bottom.
 
-If CLUSTRIO_README_PROGRAMS names a directory, only the main README runs, with the `python` and
+If CLUSTRIO_README_PROGRAMS names a directory, the examples use the `python`, `pytest` and
 `clustrio` in that directory. `make release` and `make test-windows` use this to test their wheels.
 """
 
@@ -50,6 +50,7 @@ _FILE_NAME: Final = re.compile(r"# ([\w/]+\.py)\n")
 #: pytest. `make test-langchain` installs them.
 _MODULE_REQUIRED_BY_PAGE: Final = {"docs/pages/use/langchain.md": "langchain_redis"}
 GUIDES: Final = (
+    "README.md",
     "docs/pages/develop/application.md",
     "docs/pages/operate/by-hand.md",
     "docs/pages/testing/chaos.md",
@@ -171,9 +172,7 @@ def _is_test(block: CodeBlock) -> bool:
     return block.language == "python" and "def test_" in block.code
 
 
-_ALL_BLOCKS: Final = [
-    each for each in _all_blocks() if not _PROGRAMS_DIRECTORY or each.path == "README.md"
-]
+_ALL_BLOCKS: Final = _all_blocks()
 PROJECT_PAGES: Final = sorted(
     {
         each.path
@@ -219,7 +218,7 @@ def test_pytest_examples_in_documentation_pass(tmp_path: Path) -> None:
     _run_successfully([_PYTHON, "-m", "pytest", *options], tmp_path)
 
 
-@pytest.mark.ci_cases("README.md:*", "docs/*", "node/*", "slots/*", "tests/*")
+@pytest.mark.ci_cases("docs/*", "node/*", "slots/*", "tests/*")
 @pytest.mark.parametrize(
     "block", [each for each in STANDALONE_BLOCKS if not _is_test(each)], ids=str
 )

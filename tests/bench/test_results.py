@@ -124,15 +124,6 @@ def test_interrupted_run_resumes_and_one_section_can_be_measured_again(tmp_path:
     assert results["b"].values("b 2", "clustrio", "order") == [4]
 
 
-def test_results_of_former_section_are_dropped_when_its_replacement_is_measured(
-    tmp_path: Path,
-) -> None:
-    paths = (tmp_path / "results.json", tmp_path / "progress.json")
-    write_results(paths[0], {"former": _results(1)})
-    record_sections([evolve(_section("a", []), replaces="former")], SETUP, CONDITIONS, *paths)
-    assert list(read_results(paths[0])) == ["a"]
-
-
 def test_progress_from_another_commit_is_discarded(tmp_path: Path) -> None:
     paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
     write_results(paths[1], {"a": SectionResults(evolve(CONDITIONS, commit="old"), {"a 1": []})})

@@ -71,9 +71,7 @@ def record_sections(
         earlier = progress.get(section.name, SectionResults(conditions, {}))
         try:
             measured = measure_section(section, setup, earlier, save)
-            recorded = {**read_results(results_path), section.name: measured}
-            recorded.pop(section.replaces, None)
-            write_results(results_path, recorded)
+            write_results(results_path, {**read_results(results_path), section.name: measured})
             violation_count += _report(section, measured)
         except Exception:
             # A run takes hours, so don't let one section prevent the others.

@@ -40,7 +40,6 @@ from ..workloads.rolling_restart import NON_DURABLE_OPTIONS, probed_cluster, res
 from .harness import (
     CRASH,
     DEAD_MACHINE,
-    DURABLE,
     FAULTS,
     HUNG_PROCESS,
     ClusterServer,
@@ -266,27 +265,11 @@ def _cases(setup: Setup) -> Iterator[Case]:
     yield Case(_ZONE_CASE, partial(_measure_zone, setup))
 
 
-def with_earlier_failovers(results: SectionResults, earlier: SectionResults) -> SectionResults:
-    """Add the failover times of the former `failover` section, which named its cases differently.
-
-    Remove this function once `availability` has been measured again.
-    """
-    cases = {**results.cases, _ZONE_CASE: earlier.cases[_ZONE_CASE]}
-    for event in _FAILOVERS:
-        name = f"{event.kind}, node timeout of {event.timeout_ms // 1000} s"
-        for sample in earlier.cases.get(name, ()):
-            is_durable = sample.server == DURABLE
-            case = evolve(event, is_durable=is_durable).name
-            renamed = evolve(sample, server=CLUSTRIO) if is_durable else sample
-            cases[case] = [*cases.get(case, ()), renamed]
-    return evolve(results, cases=cases)
-
-
 def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
     servers = (REDIS, VALKEY, CLUSTRIO)
     for name, summarize in (("failover-median", statistics.median), ("failover-worst", max)):
         rows = [["Fault", "Node timeout", *map(results.label, servers), "Clustrio, durable shards"]]
-        for event in (each for each in _FAILOVERS if each.name in results.cases):
+        for event in _FAILOVERS:
             columns = [(event.name, server) for server in servers]
             columns.append((evolve(event, is_durable=True).name, CLUSTRIO))
             times_s = [summarize(results.values(*column, "outage_s")) for column in columns]
@@ -351,5 +334,4 @@ AVAILABILITY: Final = Section(
     _cases,
     _publish,
     _violations,
-    replaces="failover",
 )

@@ -109,5 +109,3 @@ class Section:
     publish: Callable[[SectionResults], Iterable[Publication]]
     #: Describes each guarantee that the results violate, such as a lost write. Slow isn't one.
     violations: Callable[[SectionResults], Iterable[str]] = field(default=lambda results: ())
-    #: A former section whose results are kept, with their conditions, until this one is measured.
-    replaces: str = ""

@@ -5,111 +5,78 @@ from typing import Final
 
 from attrs import frozen
 
-from .harness import format_seconds
+from ..workloads.production import TUNED_NODE_TIMEOUT_MS
+from .availability import Event
+from .harness import DEAD_MACHINE, HUNG_PROCESS, format_seconds
 from .results import SectionResults
 from .section import Table
 from .servers import CLUSTRIO, REDIS, VALKEY
 
 _SERVERS: Final = (CLUSTRIO, REDIS, VALKEY)
-#: In the `production` section, each server is a case of its own.
-_OWN_CASE: Final = ""
 
 
 @frozen
-class _Metric:
-    """A metric of one section, and the cases that get a row in the table."""
+class _Row:
+    """A metric of one section. Each cell has the medians of all cases, separated by slashes."""
 
+    label: str
     section: str
-    name: str
+    metric: str
     format_value: Callable[[float], str]
-    case_by_label: Mapping[str, str]
+    #: Empty for the `production` section, in which each server is a case of its own.
+    cases: tuple[str, ...] = ()
 
-    def cell(self, results: SectionResults, case: str, server: str) -> str:
-        """Format a server's median for one case."""
-        case = server if case == _OWN_CASE else case
-        return self.format_value(results.median(case, server, self.name))
-
-
-def _format_duration(seconds: float) -> str:
-    return f"{format_seconds(seconds)} s"
+    def cell(self, results: SectionResults, server: str) -> str:
+        """Format the results of one server."""
+        medians = (results.median(case, server, self.metric) for case in self.cases or (server,))
+        return " / ".join(map(self.format_value, medians))
 
 
-#: Where the results of a section are mixed, show a case in which Clustrio is behind too.
-_METRICS: Final = (
-    _Metric(
+def _failover_row(fault: str) -> _Row:
+    return _Row(
+        f"Failover after a {fault.lower()}, default / tuned",
+        "availability",
+        "outage_s",
+        lambda seconds: f"{format_seconds(seconds)} s",
+        (Event(fault).name, Event(fault, TUNED_NODE_TIMEOUT_MS).name),
+    )
+
+
+_ROWS: Final = (
+    _Row(
+        "`SET` per second on one node, single / pipelined",
         "throughput",
         "requests_per_s",
         lambda rate: f"{round(rate, -3):,.0f}",
-        {
-            "`SET` requests per second": "SET -P 1",
-            "`SET` requests per second, in pipelines of 16": "SET -P 16",
-        },
+        ("SET -P 1", "SET -P 16"),
     ),
-    _Metric(
-        "settings",
-        "cpu_us",
-        "{:.1f} µs".format,
-        {
-            "CPU per request with TLS, ACLs, an AOF and a replica": "The production workload -P 1",
-            "The same, in pipelines of 16": "The production workload -P 16",
-            "CPU per transaction with `WATCH`": "WATCH, MULTI, SET, EXEC -P 1",
-        },
-    ),
-    _Metric(
+    _Row(
+        "Production run: CPU per request between events",
         "production",
         "quiet_cpu_us",
         "{:.0f} µs".format,
-        {"Production run: CPU per request in steady state": _OWN_CASE},
     ),
-    _Metric(
+    _Row(
+        "Production run: p99 latency between events",
         "production",
         "quiet_p99_ms",
         "{:.1f} ms".format,
-        {"Production run: p99 latency in steady state": _OWN_CASE},
     ),
-    _Metric(
-        "production",
-        "add_duration_s",
-        "{:.0f} s".format,
-        {"Production run: adding a shard": _OWN_CASE},
-    ),
-    _Metric("production", "downtime_s", _format_duration, {"Production run: downtime": _OWN_CASE}),
-    _Metric(
+    _Row(
+        "Production run: peak memory of all nodes",
         "production",
         "peak_memory_mb",
-        "{:,.0f} MB".format,
-        {"Production run: peak memory of all nodes": _OWN_CASE},
+        lambda megabytes: f"{megabytes / 1024:.1f} GB",
     ),
-    _Metric(
-        "commands",
-        "bytes_per_element",
-        "{:.0f} bytes".format,
-        {"Memory per key with a 64-byte value": "memory: String of 64 bytes"},
-    ),
-    _Metric(
-        "availability",
-        "outage_s",
-        _format_duration,
-        {
-            "Failover after a process crashes": "Crashed process",
-            "Failover after a machine dies": "Dead machine",
-            "Failover after a process hangs": "Hung process",
-        },
-    ),
-    _Metric(
+    _Row("Production run: adding a shard", "production", "add_duration_s", "{:.0f} s".format),
+    _failover_row(DEAD_MACHINE),
+    _failover_row(HUNG_PROCESS),
+    _Row(
+        "Writes lost in a 15 s partition, tuned",
         "lost-writes",
         "lost_writes",
         "{:,.0f}".format,
-        {"Writes lost in a 15 s partition (5 s node timeout)": "Partitioned for 15 s"},
-    ),
-    _Metric(
-        "migration",
-        "move_s",
-        _format_duration,
-        {
-            "Resharding a million keys atomically": "Strings, replicas and AOF",
-            "Resharding 40 small slots with `redis-cli`": "Key by key, replicas and AOF",
-        },
+        ("Partitioned for 15 s",),
     ),
 )
 
@@ -117,8 +84,6 @@ _METRICS: Final = (
 def summary_table(results: Mapping[str, SectionResults]) -> Table:
     """Return the README's table, given the results of all sections."""
     rows = [["Measurement", *map(results["throughput"].label, _SERVERS)]]
-    for metric in _METRICS:
-        for label, case in metric.case_by_label.items():
-            cells = (metric.cell(results[metric.section], case, server) for server in _SERVERS)
-            rows.append([label, *cells])
+    for row in _ROWS:
+        rows.append([row.label, *(row.cell(results[row.section], server) for server in _SERVERS)])
     return Table("summary", rows, "README.md")

@@ -6,7 +6,6 @@ from hashlib import sha256
 from pathlib import Path
 
 from .. import REPOSITORY_ROOT
-from ..bench.availability import AVAILABILITY, with_earlier_failovers
 from ..bench.catalog import SECTIONS
 from ..bench.results import RESULTS_PATH, SectionResults, read_results
 from ..bench.section import PageError, Publication, Section, Table
@@ -36,11 +35,7 @@ def _publications(
             f"{RESULTS_PATH.name} has no results for: {missing}\n"
             f"To measure them, run: make bench BENCH_ARGUMENTS='{missing}'"
         )
-    names = [name for each in sections for name in (each.replaces, each.name) if name in results]
-    yield _conditions_table({name: results[name] for name in names})
-    if AVAILABILITY in sections and (earlier := results.get(AVAILABILITY.replaces)):
-        merged = with_earlier_failovers(results[AVAILABILITY.name], earlier)
-        results = {**results, AVAILABILITY.name: merged}
+    yield _conditions_table({each.name: results[each.name] for each in sections})
     for section in sections:
         yield from section.publish(results[section.name])
     if tuple(sections) == SECTIONS:  # A subset may be missing some of the summary's results.

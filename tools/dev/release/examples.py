@@ -1,4 +1,4 @@
-"""Runs the README's examples on an installed package, using `tests/test_readmes.py`."""
+"""Runs the README's examples on an installed package, using `tests/test_guides.py`."""
 
 import os
 import shlex
@@ -26,7 +26,8 @@ def write_wrapper_script(path: Path, command: Sequence[str]) -> None:
 
 def run_readme_examples(programs: Path) -> bool:
     """Run the examples with the `PROGRAMS` in a directory, and return whether they passed."""
-    tests = ["tests/test_readmes.py", "-k", "code_block_runs or pytest_examples"]
+    write_wrapper_script(programs / "pytest", [str(programs / "python"), "-m", "pytest"])
+    tests = ["tests/test_guides.py", "-k", "README"]
     variables = os.environ | {"CLUSTRIO_README_PROGRAMS": str(programs)}
     command = [sys.executable, "-m", "pytest", *tests]
     return subprocess.call(command, cwd=REPOSITORY_ROOT, env=variables) == 0

@@ -146,9 +146,6 @@ def _table(
 ) -> Table:
     rows = [[heading, *map(results.label, _SERVERS), "Ratio"]]
     for label, case in cases.items():
-        if case not in results.cases:
-            rows.append([label, *["-"] * len(_SERVERS), "not measured"])
-            continue
         costs = [format_cost(results.median(case, server, metric)) for server in _SERVERS]
         rows.append([label, *costs, f"{ratio_to_best(results, case, metric):.2f}"])
     return Table(name, rows)
