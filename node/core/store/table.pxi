@@ -234,7 +234,7 @@ cdef class Table:
                         add(found, <char *>&entry, sizeof(entry))
                 if not next_table(&walk):
                     break
-            number, threshold, last = number + 1, 0, 0
+            number, threshold, last = number + 1u, 0, 0
         return 0
 
     # --- snapshots --------------------------------------------------------------------------------
