@@ -18,6 +18,7 @@ from clustrio.node.platforms import polling
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
 from ..support.memory_node import MemoryNode
+from ..support.profiling import is_reporting_slow_command
 from ..support.raw import encode_command
 
 LOOP_README = Path(__file__).parents[2] / "node/core/loop/README.md"
@@ -36,7 +37,8 @@ def trace_request(plane: DataPlane, request: list[bytes]) -> Iterator[tuple[str,
 
         def note(frame: FrameType, event: str, argument: object) -> None:
             path = Path(frame.f_code.co_filename).resolve()
-            if event == "call" and path.is_relative_to(NODE_DIRECTORY.resolve()):
+            is_node_call = event == "call" and path.is_relative_to(NODE_DIRECTORY.resolve())
+            if is_node_call and not is_reporting_slow_command(frame):
                 name = frame.f_code.co_qualname.replace(".<locals>", "")
                 seen.append((path.relative_to(NODE_DIRECTORY.resolve()).as_posix(), name))
 

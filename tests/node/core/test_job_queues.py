@@ -18,6 +18,7 @@ from ...support.memory_node import (
     decode_replies,
     node_without_effect_recording,
 )
+from ...support.profiling import is_reporting_slow_command
 from ...support.raw import encode_command
 
 pytestmark = pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")
@@ -36,7 +37,8 @@ def _run(client: MemoryClient, requests: str, calls: list[str]) -> bytes:
     directory = str(Path(errors.__file__).parent)
 
     def record(frame: FrameType, event: str, argument: object) -> None:
-        if event == "call" and frame.f_code.co_filename.startswith(directory):
+        is_node_call = event == "call" and frame.f_code.co_filename.startswith(directory)
+        if is_node_call and not is_reporting_slow_command(frame):
             calls.append(frame.f_code.co_name)
 
     previous = sys.getprofile()
