@@ -1,6 +1,6 @@
 """Parse and format floating-point numbers, and add them as INCRBYFLOAT does."""
 
-from libc.math cimport INFINITY, ceill, copysign, fabs, floor, frexp
+from libc.math cimport INFINITY, copysign, fabs, floor, frexp
 from libc.stdio cimport snprintf
 
 from ..values.numbers import parse_float
@@ -93,6 +93,7 @@ cdef int64_t read_plain_timeout_ms(Slice text) noexcept:
     """Convert seconds such as 5 or 0.25, as `timeouts.py` does. Return -1 for unusual input."""
     cdef char digits[DECIMAL_LENGTH_MAX]
     cdef long double significand = 0, power = 1, milliseconds
+    cdef int64_t whole_ms
     cdef bint has_point = False
     cdef size_t index
     if text.size > EXACT_LONG_DOUBLE_DIGITS or not copy_decimal(&text, digits) or digits[0] == c"-":
@@ -104,7 +105,11 @@ cdef int64_t read_plain_timeout_ms(Slice text) noexcept:
             significand = 10 * significand + (digits[index] - c"0")
             power *= 10 if has_point else 1
     milliseconds = significand / power * 1000
-    return <int64_t>ceill(milliseconds) if milliseconds < 1e12 else -1
+    if milliseconds >= 1e12:
+        return -1
+    # Round up without ceill(), which returns wrong results in the Windows build.
+    whole_ms = <int64_t>milliseconds
+    return whole_ms + (whole_ms < milliseconds)
 
 
 def bytes_to_float(bytes text not None):
