@@ -550,7 +550,8 @@ cdef class Loop(Requests):
             add(&self.replies, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
             if client.outbox:
                 self._add_outbox(client)
-        return client.connection_state < DRAINING and (client.current_wait is None or bool(text))
+        # A command that has just blocked has no reply yet, but `text` may contain push messages.
+        return client.connection_state < DRAINING and client.current_wait is None
 
     cdef bint _run_in_python(self, SessionBase client, int count) except -1:
         """Let Python check and run a request."""

@@ -196,6 +196,18 @@ def test_key_read_by_blocked_xread_is_tracked(node: MemoryNode) -> None:
     assert take_invalidations(reader) == [[b"s"]]
 
 
+def test_pipeline_waits_for_blocked_command_that_caused_an_invalidation(node: MemoryNode) -> None:
+    reader = tracking_client(node)
+    node.call("SET", "s", "old", "PX", 10)
+    reader.call("GET", "s")
+    node.advance(20)
+    pipeline = ("XREAD", "BLOCK", 0, "STREAMS", "s", 0), ("SET", "after", "1")
+    assert reader.send(*pipeline) == [[b"invalidate", [b"s"]]]
+    assert node.call("EXISTS", "after") == 0
+    node.call("XADD", "s", "1-1", "a", "b")
+    assert reader.send()[-1] == "OK"
+
+
 def is_observed(node: MemoryNode) -> bool:
     return node.machine.keyspace.effects.has_consumers
 
