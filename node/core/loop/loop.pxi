@@ -565,14 +565,19 @@ cdef class Loop(Requests):
             self, SessionBase client, CommandBase command, int count, int64_t started) except -1:
         """Call and time the Python function of a potentially slow command."""
         cdef list args = self._arguments(count)
-        cdef bint may_continue = self._call(client, command, args)
+        cdef int64_t dirty = self.effects.dirty
+        reply = self._call_function(client, command, args)
+        wait = client.current_wait
+        if wait is not None:
+            # Do this first, because the command's own effects may already wake the client.
+            wait.waiting_request, wait.command_run_time_ns = (command, args), now_ns() - started
+        cdef bint may_continue = self._finish_call(client, command, args, dirty, reply)
         cdef int64_t nanoseconds = now_ns() - started
         self._advance_clock(started + nanoseconds)
-        if client.current_wait is not None:
-            client.current_wait.waiting_request = command, args
-            client.current_wait.command_run_time_ns = nanoseconds
-        else:
+        if wait is None:
             self._count_call(client, command, args, nanoseconds)
+        elif client.current_wait is None:
+            self._add_outbox(client)  # It contains the reply, which the next one must not overtake.
         return may_continue
 
     cdef int _count_call(
@@ -594,8 +599,13 @@ cdef class Loop(Requests):
         return ended
 
     cdef bint _call(self, SessionBase client, CommandBase command, list args) except -1:
-        """Call the Python function of a command."""
+        """Run a command in Python. Return whether the client's next request may run."""
         cdef int64_t dirty = self.effects.dirty
+        reply = self._call_function(client, command, args)
+        return self._finish_call(client, command, args, dirty, reply)
+
+    cdef object _call_function(self, SessionBase client, CommandBase command, list args):
+        """Call the Python function of a command, and return its reply."""
         cdef bint is_script = type(command.function) is EvalCommand
         if can_start_without_python(self, client, command, args):
             self.effects.buffers_nested_changes = True
@@ -608,10 +618,15 @@ cdef class Loop(Requests):
         if command.accesses_data:
             client.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
         try:
-            reply = ((<EvalCommand>command.function).run_script_in_c(client, args) if is_script
-                     else command.function(client, args))
+            return ((<EvalCommand>command.function).run_script_in_c(client, args) if is_script
+                    else command.function(client, args))
         except Exception as failure:
-            reply = self.owner.on_failure(client, command, args, failure)
+            return self.owner.on_failure(client, command, args, failure)
+
+    cdef bint _finish_call(
+            self, SessionBase client, CommandBase command, list args, int64_t dirty, reply
+    ) except -1:
+        """Deliver a command's effects and its reply. `dirty` is the change count before it ran."""
         if not finish_nested_changes(self, client, dirty) and self.effects.has_consumers and (
                 self.effects.has_pending_effects or self.effects.dirty != dirty):
             self.has_called_python = True
