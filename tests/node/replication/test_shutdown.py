@@ -38,6 +38,7 @@ def test_shutdown_waits_until_replica_catches_up() -> None:
     assert operator.send_undecoded(("SHUTDOWN",)) == b""
     assert writer.send_undecoded(("SET", "k", "w")) == b""
     assert node.call("GET", "k") == b"v"
+    assert node.call("CLIENT", "UNBLOCK", operator.session.id) == 0
     advance_and_tick(node, 5_000)
     assert exit_codes == []
     replica.send_undecoded(("REPLCONF", "ACK", offset))

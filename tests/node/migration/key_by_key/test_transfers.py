@@ -173,6 +173,14 @@ def test_migrate_completes_after_its_client_disconnects() -> None:
     assert node.call("EXISTS", "a") == 0
 
 
+def test_client_unblock_does_not_interrupt_migrate() -> None:
+    node = MigrateSourceNode()
+    transfer = node.begin("a")
+    assert node.connect().call("CLIENT", "UNBLOCK", node.session.id) == 0
+    node.finish(transfer, b"a")
+    assert node.take_pushed() == ["OK"]
+
+
 def test_client_that_disconnects_while_waiting_for_migrate_is_not_woken() -> None:
     node = MigrateSourceNode()
     transfer = node.begin("a")
