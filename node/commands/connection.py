@@ -9,6 +9,7 @@ from ..dispatch.checks import (
     ClusterAwareClient,
     ScriptErrorMarkingFeature,
 )
+from ..dispatch.clients import NoReply
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import Trait, command_group, since
 from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
@@ -69,7 +70,8 @@ def echo(session: Session, args: list[bytes]) -> bytes:
 def quit_(session: Session, args: list[bytes]) -> bytes:
     """Closes the connection after the reply."""
     # Send the reply, but read nothing more.
-    session.outbox.append(OK)
+    if NoReply not in session.features:
+        session.outbox.append(OK)
     session.close(after_reply=True)
     return b""
 

@@ -30,6 +30,18 @@ class NoReply(ClientFeature):
         return True
 
 
+def filter_reply(session: Session, reply: bytes) -> bytes:
+    """Return a reply, or b"" if the client has turned it off. Call this when a request finishes."""
+    no_reply = session.feature_state(NoReply)
+    if no_reply is None:
+        return reply
+    if no_reply.replies_to_skip:
+        no_reply.replies_to_skip -= 1
+        if not no_reply.replies_to_skip:
+            session.stop_feature(NoReply)
+    return b""
+
+
 class Clients(ClientsBase):
     """All sessions, by ID."""
 
@@ -95,7 +107,8 @@ class Clients(ClientsBase):
     ) -> None:
         """End the wait, send the reply, and resume with any requests that arrived since.
 
-        `ahead` is the number of queued messages to send before the reply. None means all.
+        An empty reply means that the request hasn't finished, and will run again. `ahead` is the
+        number of queued messages to send before the reply. None means all.
         """
         wait, records = session.current_wait, self._context.request_stats
         assert wait is not None
@@ -112,7 +125,7 @@ class Clients(ClientsBase):
             command.statistics.failed += reply.startswith(b"-")
             command.statistics.record_calls(wait.command_run_time_ns, 1)
             records.record_if_slow(session, command, args, wait.command_run_time_ns)
-        if reply and NoReply not in session.features:
+        if reply and filter_reply(session, reply):
             session.outbox.insert(len(session.outbox) if ahead is None else ahead, reply)
         session.notify_runtime()
 

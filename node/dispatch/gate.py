@@ -46,7 +46,7 @@ from .checks import (
     PostponeCheck,
     disconnect_replica_on_error,
 )
-from .clients import Clients, NoReply
+from .clients import Clients, filter_reply
 from .context import NodeContext
 from .parts import NodeParts
 from .registry import Command, Flag, Trait, build_commands
@@ -508,13 +508,8 @@ class Gate(GateHooks):
 
     def reply_with_pending_pushes(self, session: Session, reply: bytes, ahead: int = 0) -> bytes:
         """Return the client's output: the reply, then any push messages its command caused."""
-        no_reply = session.feature_state(NoReply)
-        if no_reply is not None:
-            reply = b""
-            if no_reply.replies_to_skip:
-                no_reply.replies_to_skip -= 1
-                if not no_reply.replies_to_skip:
-                    session.stop_feature(NoReply)
+        if session.current_wait is None:
+            reply = filter_reply(session, reply)
         if session.outbox:
             session.outbox.insert(ahead, reply)
             reply = b"".join(session.outbox)

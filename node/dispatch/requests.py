@@ -280,9 +280,10 @@ class RequestRunner:
             return b"" if command is None else self._gate.check_and_run(session, command, args)
         except CommandError as failure:
             self._request_stats.count_error(failure)
-            return failure.encoded()
+            reply = failure.encoded()
         except Exception as failure:
-            return self._on_unexpected_exception(session, failure)
+            reply = self._on_unexpected_exception(session, failure)
+        return self._gate.reply_with_pending_pushes(session, reply)
 
     def on_failure(
         self, session: Session, command: Command, args: list[bytes], failure: Exception

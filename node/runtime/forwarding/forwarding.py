@@ -122,13 +122,12 @@ class Forwarder:
 
     def try_forward(self, session: Session, command: registry.Command, args: list[bytes]) -> bool:
         """Take over a request; see `checks.ForwardFunction`."""
-        suppresses_reply = NoReply in session.features
         if Trait.ALLOWED_WHILE_SUBSCRIBED in command.traits:
             raise CommandError(
                 b"ERR The channel belongs to another node: use SUBSCRIBE, or a cluster-aware client"
             )
         if session.multi_queue is None:
-            call = ForwardedRequest(command, args, suppresses_reply)
+            call = ForwardedRequest(command, args)
         elif Trait.RUNS_TRANSACTION not in command.traits or session.is_multi_aborted:
             if applies_to_all_nodes(command.spec):
                 raise CommandError(
@@ -137,9 +136,7 @@ class Forwarder:
                 )
             return False
         else:
-            call = self._build_transaction_request(
-                session, command, args, suppresses_reply=suppresses_reply
-            )
+            call = self._build_transaction_request(session, command, args)
         links = session.feature_state(ForwardingLinks)
         if links is None:
             links = ForwardingLinks()
@@ -153,12 +150,7 @@ class Forwarder:
         return True
 
     def _build_transaction_request(
-        self,
-        session: Session,
-        command: registry.Command,
-        args: list[bytes],
-        *,
-        suppresses_reply: bool,
+        self, session: Session, command: registry.Command, args: list[bytes]
     ) -> ForwardedRequest:
         assert session.multi_queue is not None
         watched, watch = remote_watched_keys(session), session.feature_state(ClientWatchState)
@@ -166,10 +158,12 @@ class Forwarder:
             raise CROSS_SLOT
         transaction = self._request_planner.split_transaction(session.multi_queue, watched)
         discard_transaction(session)
-        return ForwardedRequest(command, args, suppresses_reply, transaction, bool(watched))
+        return ForwardedRequest(command, args, transaction, bool(watched))
 
     def _next_remote_requests(self, session: Session) -> Iterator[ForwardedRequest]:
         """Yield the next requests in the pipeline, as long as they are for other nodes."""
+        if (no_reply := session.feature_state(NoReply)) and no_reply.replies_to_skip:
+            return  # The replies of a batch are sent or dropped together.
         for _ in range(min(BATCH_REQUESTS_MAX, len(session.request_backlog))):
             args = session.request_backlog[0]
             command = self._command_gate.find_command(args[0]) if args else None
@@ -188,7 +182,7 @@ class Forwarder:
                 )
             except RedirectError:
                 del session.request_backlog[0]
-                yield ForwardedRequest(command, args, NoReply in session.features)
+                yield ForwardedRequest(command, args)
             except CommandError:
                 return
             else:
@@ -214,15 +208,10 @@ class Forwarder:
                 ):
                     calls += self._next_remote_requests(session)
                 replies = await self._execute_requests(session, links, calls)
-            received = [
-                reply
-                for reply, each in zip(replies, calls, strict=True)
-                if reply == UNKNOWN_OUTCOME_MARKER or not each.suppresses_reply
-            ]
             # Check explicitly, because cancellation only takes effect at a checkpoint.
             if not scope.cancel_called:
                 update_clock(self._machine.clock)
-                resume_client(self._clients, session, received)
+                resume_client(self._clients, session, replies)
                 return
         # The client is no longer blocked, but replies may still be in flight.
         links.close()

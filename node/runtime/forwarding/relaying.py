@@ -55,7 +55,6 @@ class ForwardedRequest:
 
     command: registry.Command
     args: Sequence[bytes]
-    suppresses_reply: bool = False
     transaction_plan: RequestPlan | None = None
     has_watched_keys: bool = False
 

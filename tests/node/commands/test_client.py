@@ -80,6 +80,23 @@ def test_client_reply_off_and_skip_suppress_replies(
     assert singly == replies
 
 
+@pytest.mark.parametrize(
+    "line",
+    ["GET k", "INCR k", "GET", "NOSUCH", "BLPOP list 0", "BLPOP missing 0.01", "WAIT 1 10", "QUIT"],
+)
+@pytest.mark.parametrize("mode", ["SKIP", "OFF"])
+def test_client_reply_suppresses_errors_and_delayed_replies(mode: str, line: str) -> None:
+    node = MemoryNode()
+    node.call("SET", "k", "text")
+    client = node.connect()
+    replies = client.send(("CLIENT", "REPLY", mode), line.split(), ("ECHO", 1), ("ECHO", 2))
+    node.call("RPUSH", "list", "x")
+    node.advance(100)
+    node.tick()
+    replies += client.send()
+    assert replies == ([b"1", b"2"] if mode == "SKIP" and line != "QUIT" else [])
+
+
 def test_client_kill_combines_filters_and_skips_caller_by_default(node: MemoryNode) -> None:
     subscriber, other = node.connect(), node.connect()
     subscriber.call("SUBSCRIBE", "a")
