@@ -442,21 +442,6 @@ def test_blpop_is_not_served_until_write_pause_ends(node: MemoryNode) -> None:
     assert client.take_pushed() == [[b"a", b"1"]]
 
 
-def test_client_that_is_woken_during_its_own_command_gets_replies_in_order() -> None:
-    node = node_without_effect_recording()
-    mover = blocked_client(node, "BLMOVE", "a", "b", "LEFT", "LEFT", 0)
-    node.call("SET", "b", "old", "PX", 10)
-    holds = node.machine.parts[RequestHolds]
-    holds.lock_keys([b"other"])
-    node.call("RPUSH", "a", "x")
-    holds.unlock_keys([b"other"])
-    node.advance(20)
-    assert is_blocked(mover)
-    # BLPOP deletes the expired key and blocks. That effect serves BLMOVE, which wakes BLPOP.
-    assert node.send(("BLPOP", "b", 0), ("PING",)) == [[b"b", b"x"], "PONG"]
-    assert b"cmdstat_blpop:calls=1," in node.call("INFO", "commandstats")
-
-
 def test_serving_last_blocked_client_leaves_no_pending_effects() -> None:
     node = node_without_effect_recording()
     client = blocked_client(node, "BLMOVE", "a", "b", "LEFT", "LEFT", 0)

@@ -8,6 +8,7 @@ from types import FrameType
 import pytest
 
 from clustrio.node import core, errors
+from clustrio.node.dispatch.holds import RequestHolds
 from clustrio.node.persistence.aof_buffer import AofBuffer
 from clustrio.node.scripting.running import RunningScript
 from clustrio.node.values.timeouts import parse_seconds_timeout_as_ms
@@ -69,6 +70,21 @@ def test_worker_blocks_and_wakes_without_python(node: MemoryNode, pop: str, push
         _run(node, push, calls)
         assert "job" in str(worker.take_pushed())
     assert calls == []
+
+
+def test_client_woken_during_its_own_command_gets_replies_in_order(node: MemoryNode) -> None:
+    mover = node.connect()
+    mover.send(("BLMOVE", "a", "b", "LEFT", "LEFT", 0))
+    node.call("SET", "b", "old", "PX", 10)
+    holds = node.machine.parts[RequestHolds]
+    holds.lock_keys([b"other"])
+    node.call("RPUSH", "a", "x")
+    holds.unlock_keys([b"other"])
+    node.advance(20)
+    assert mover.take_pushed() == []
+    # BLPOP deletes the expired key and blocks. That effect serves BLMOVE, which wakes BLPOP.
+    assert node.send(("BLPOP", "b", 0), ("PING",)) == [[b"b", b"x"], "PONG"]
+    assert b"cmdstat_blpop:calls=1," in node.call("INFO", "commandstats")
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
