@@ -197,6 +197,9 @@ def _parse_hello_options(args: list[bytes]) -> tuple[tuple[bytes, bytes] | None,
 @since("6.2.0")
 def reset(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     """Resets the connection to its initial state."""
+    # RESET undoes CLIENT REPLY OFF, but SKIP still applies to its reply.
+    no_reply = session.feature_state(NoReply)
+    is_reply_skipped = no_reply is not None and no_reply.replies_to_skip > 0
     discard_transaction(session)
     session.stop_all_features()
     session.db = session.context.keyspace.database(0)
@@ -206,4 +209,4 @@ def reset(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
     session.authenticated = accounts.allows_passwordless_login
     session.asking = False
     session.reevaluate_gating()
-    return simple_string(b"RESET")
+    return b"" if is_reply_skipped else simple_string(b"RESET")

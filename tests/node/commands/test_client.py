@@ -97,6 +97,11 @@ def test_client_reply_suppresses_errors_and_delayed_replies(mode: str, line: str
     assert replies == ([b"1", b"2"] if mode == "SKIP" and line != "QUIT" else [])
 
 
+@pytest.mark.parametrize(("mode", "replies"), [("SKIP", ["PONG"]), ("OFF", ["RESET", "PONG"])])
+def test_reset_turns_replies_on_but_can_be_skipped(mode: str, replies: list[DecodedReply]) -> None:
+    assert MemoryNode().send(("CLIENT", "REPLY", mode), ("RESET",), ("PING",)) == replies
+
+
 def test_client_kill_combines_filters_and_skips_caller_by_default(node: MemoryNode) -> None:
     subscriber, other = node.connect(), node.connect()
     subscriber.call("SUBSCRIBE", "a")
