@@ -408,6 +408,7 @@ class DataPlane(DataPlaneBase):
             self._collect_core_stats()
         self._update_cached_time()
         self._timers.run_due()
+        self._send_replies()  # A timer may have released held replies.
         if self.clients_with_output:
             self.flush_woken_clients()
 

@@ -503,6 +503,8 @@ class ServerPersistence:
         # Data written under the old policy must be as durable as what follows.
         self._flush_aof(True)
         self._syncer.set_reply_holding(self._plane.before_sending_replies is not None)
+        # If replies are now held, report what is already on disk, so that reads don't wait for it.
+        self._flush_aof(False)
 
     def _on_aof_timestamp_change(self) -> None:
         buffer = self.aof_files.buffer

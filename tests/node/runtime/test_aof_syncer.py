@@ -1,8 +1,10 @@
 """With `appendfsync always`, only clients that depend on unsynced writes wait for the disk."""
 
 import math
+import sys
 import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -133,6 +135,25 @@ def test_switching_appendfsync_from_always_releases_held_replies(
     assert send_and_run_pass(plane, writer, "SET key 2") == OK
     assert send_and_run_pass(plane, operator, "CONFIG SET appendfsync always") == OK
     assert send_and_run_pass(plane, writer, "SET key 3") == b""
+
+
+def test_read_after_switching_appendfsync_to_always_does_not_wait(
+    plane: DataPlane, clients: list[SocketPairClient]
+) -> None:
+    for request in ("CONFIG SET appendfsync no", "SET key 1", "CONFIG SET appendfsync always"):
+        assert send_and_run_pass(plane, clients[0], request) == OK
+    assert send_and_run_pass(plane, clients[0], "EXISTS key") == b":1\r\n"
+
+
+def test_reply_that_a_timer_releases_is_sent_without_further_requests(
+    plane: DataPlane, clients: list[SocketPairClient]
+) -> None:
+    assert send_and_run_pass(plane, clients[0], "SET key 1") == b""
+    release = partial(plane.release_held_replies, sys.maxsize)
+    plane.machine.timers.add("release", release, lambda: 0).update()
+    plane.is_running = True
+    plane.serve_until(0)
+    assert clients[0].read_available() == OK
 
 
 @pytest.mark.parametrize("request_", ["SET key 1", "BGSAVE"])
