@@ -1,8 +1,9 @@
 """Client eviction: disconnect the largest clients to enforce `maxmemory-clients`.
 
-A client's size includes unparsed input, unsent output, queued transactions, and the names of its
-watched keys and subscriptions. Replicas, the primary, slot imports and clients with CLIENT NO-EVICT
-are never disconnected. Unauthenticated clients have a separate limit; see `pending_logins.py`.
+A client's size includes unparsed input, unsent output, queued transactions, and a fixed amount for
+each watched key and subscription. Replicas, the primary, slot imports and clients with CLIENT
+NO-EVICT are never disconnected. Unauthenticated clients have a separate limit; see
+`pending_logins.py`.
 """
 
 from math import inf
