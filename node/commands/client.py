@@ -24,8 +24,8 @@ _NON_ADMIN_FLAGS = "noscript loading stale"
 _ADMIN_FLAGS = "admin noscript loading stale"
 _DEBUG_SCRIPT_SAFE_TRAITS = (Trait.SCRIPTABLE_WITH_DEBUG_SWITCH,)
 _UNBLOCKED_ERROR = CommandError(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
-#: The waits that CLIENT UNBLOCK may end. Others, such as that of MIGRATE, have no timeout reply.
-_UNBLOCKABLE_WAIT_REASONS = ("blocked", "forwarded", "loading", "saving", "serving", "wait")
+#: The waits that CLIENT UNBLOCK may end. Interrupting MIGRATE, for example, would lose its reply.
+_INTERRUPTIBLE_WAIT_REASONS = ("blocked", "forwarded", "loading", "saving", "serving", "wait")
 
 _KEEPS_CLIENT_CACHING_TRAITS = (Trait.KEEPS_CLIENT_CACHING,)
 declare_container_command(
@@ -242,7 +242,7 @@ def client_unblock(session: Session, args: list[bytes], clients: Clients) -> byt
     number = parse_int_or_raise(args[2])
     other = clients.sessions.get(number)
     wait = None if other is None else other.current_wait
-    if other is None or wait is None or wait.reason not in _UNBLOCKABLE_WAIT_REASONS:
+    if other is None or wait is None or wait.reason not in _INTERRUPTIBLE_WAIT_REASONS:
         return integer(0)
     clients.unpark(other, _UNBLOCKED_ERROR if as_error else wait.on_timeout())
     return integer(1)

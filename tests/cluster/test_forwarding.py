@@ -192,6 +192,10 @@ def test_forwarding_honors_client_reply_off_and_skip(client: RawClient) -> None:
         client.send(*args)
     assert [client.read() for _ in range(3)] == [bulk("C"), OK, array(bulk("A"), bulk("B"))]
     assert client.call("GET", "x") == bulk("1")
+    # These requests arrive together and are for other nodes, but only the first reply is skipped.
+    client.send_raw(b"CLIENT REPLY SKIP\r\nGET c\r\nGET a\r\nPING\r\n")
+    assert client.read() == bulk("A")
+    assert client.read() == simple("PONG")
 
 
 @pytest.mark.slow
