@@ -3,6 +3,7 @@
 import socket
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -228,3 +229,31 @@ def test_advanced_clock_expires_keys_and_outlasts_a_restart(shared: LocalCluster
     assert seconds_ahead() == {3600}
     replica.restart()
     assert seconds_ahead() == {3600}
+
+
+@pytest.mark.parametrize("shared", ["threads"], indirect=True)
+def test_resumed_thread_moves_its_clock_before_it_serves_clients(shared: LocalCluster) -> None:
+    shared.reset()
+    with closing(shared.node(2).connect()) as connection:
+        # Trio runs ready tasks in a random order, so a single round could pass by chance.
+        for hours in range(1, 21):
+            connection.call("PING")
+            with shared.pause(2):
+                shared.advance_clock("1h")
+                connection.send(["TIME"])
+            reply: Any = connection.read()
+            assert round((int(reply[0]) - time.time()) / 3600) == hours
+
+
+def test_thread_that_is_killed_while_paused_does_not_expire_keys() -> None:
+    with new_cluster("threads", primaries=1, replicas=1) as cluster:
+        node = cluster.node(1)
+        node.call("CONFIG", "SET", "notify-keyspace-events", "Ex")
+        node.call("SET", "key", 1, "EX", 3000)
+        with closing(node.connect()) as subscriber:
+            subscriber.call("SUBSCRIBE", "__keyevent@0__:expired")
+            node.pause()
+            cluster.advance_clock("1h")
+            node.kill()
+            with pytest.raises(ConnectionError):
+                subscriber.read()

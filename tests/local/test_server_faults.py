@@ -5,7 +5,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
@@ -161,6 +161,39 @@ def test_a_paused_server_replies_after_it_resumes(server: Server) -> None:
         server.resume()
         connection.settimeout(60)
         assert connection.recv(99) == b":1\r\n"
+
+
+def test_server_that_is_killed_while_paused_executes_nothing(tmp_path: Path) -> None:
+    def keep_busy(connection: LocalConnection) -> None:
+        """Make the task that serves clients runnable at some of the pauses."""
+        with closing(connection), suppress(ConnectionError):
+            while True:
+                connection.call("INCR", "requests")
+
+    with Server(tmp_path, options={"appendonly": "yes"}) as server:
+        for _ in range(15):
+            with closing(LocalConnection(server.port)) as writer:
+                writer.call("DEL", "requests")
+                traffic = threading.Thread(target=keep_busy, args=[LocalConnection(server.port)])
+                traffic.start()
+                wait_for(lambda: writer.call("EXISTS", "requests"))
+                server.pause()
+                writer.send(["SET", "key", "value"])
+                server.restart()
+                traffic.join()
+            assert not long_timeout_client(server).exists("key")
+
+
+def test_server_that_is_disconnected_while_paused_does_not_reply(server: Server) -> None:
+    for _ in range(10):
+        with closing(LocalConnection(server.port)) as connection:
+            connection.call("PING")
+            server.pause()
+            with server.disconnect():
+                connection.send(["PING"])
+                server.resume()
+                with pytest.raises(ConnectionError):
+                    connection.read()
 
 
 def test_server_without_directory_loses_data_on_restart(server: Server) -> None:

@@ -380,8 +380,8 @@ class Server:
 
     def _apply_network_faults(self) -> None:
         """Apply the network faults, or leave that to `resume()` or `restart()`."""
-        if self.is_running and not self._require_started().is_paused:
-            self._require_started().run_in_thread(self._apply_clock_and_faults)
+        if self.is_running:
+            self._require_started().run_now_or_on_resume(self._apply_clock_and_faults)
 
     def _discard_faults(self) -> None:
         """Make the next node start without faults, and with the real time."""

@@ -8,6 +8,7 @@ via its trio token. Pausing a node blocks its whole thread.
 import contextlib
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from copy import deepcopy
@@ -66,6 +67,7 @@ class NodeThread:
         self._before_data_load_callback = on_prepared
         self._name, self._options, self._launch_spec = name, options, launch
         self._resume_event = threading.Event()
+        self._scheduled_calls: deque[Callable[[], object]] = deque()
         self._listening_or_failed_event = threading.Event()
         self._thread_exception: BaseException | None = None
         self._cancel_scope = trio.CancelScope()
@@ -154,17 +156,23 @@ class NodeThread:
         if self._cancel_scope.cancelled_caught:
             self._server.crash()
 
-    def schedule_in_thread(self, *calls: object) -> None:
-        """Schedule functions to run in the node's thread, unless it has exited."""
+    def schedule_in_thread(self, function: Callable[[], object]) -> None:
+        """Schedule a function to run in the node's thread, unless it has exited.
+
+        A paused node runs the function as soon as it resumes, before it does anything else.
+        """
         self._listening_or_failed_event.wait(_START_TIMEOUT_S)
         if self._trio_token is None:
             return
-        for each in calls:
-            assert callable(each)
-            try:
-                self._trio_token.run_sync_soon(each)
-            except trio.RunFinishedError:
-                return
+        self._scheduled_calls.append(function)
+        with contextlib.suppress(trio.RunFinishedError):
+            self._trio_token.run_sync_soon(self._run_scheduled_calls)
+
+    def _run_scheduled_calls(self) -> None:
+        # A pause is one of these calls. Trio's own queue would let other tasks run between it and
+        # the calls that were scheduled during the pause.
+        while self._scheduled_calls:
+            self._scheduled_calls.popleft()()
 
     def run_in_thread(self, function: Callable[[EmbeddableServer], T]) -> T:
         """Run a function in the thread, and wait for its result."""
@@ -186,28 +194,42 @@ class NodeThread:
         state = "is not responding" if self.thread.is_alive() else "has exited"
         raise NodeDownError(f"{self._name} {state}")
 
+    def run_now_or_on_resume(self, function: Callable[[EmbeddableServer], None]) -> None:
+        """Like `run_in_thread`, but if the node is paused, only schedule the function."""
+        if self.is_paused:
+            self.schedule_in_thread(lambda: function(self._server))
+        else:
+            self.run_in_thread(function)
+
     def pause(self) -> None:
         """Block the node's thread, and wait until it has stopped running."""
         frozen = threading.Event()
-        self._resume_event.clear()
+        resumed = self._resume_event
 
         def freeze() -> None:
             frozen.set()
-            self._resume_event.wait()
+            resumed.wait()
 
         self.schedule_in_thread(freeze)
         if not frozen.wait(_STOP_TIMEOUT_S):
             # Otherwise, the node would freeze later, without anyone to resume it.
-            self._resume_event.set()
+            self.resume()
             raise NodeDownError(f"{self._name} did not pause in time")
         self.is_paused = True
 
     def resume(self) -> None:
         self.is_paused = False
-        self._resume_event.set()
+        # The next pause needs its own event, because the thread may not have seen this one by then.
+        resumed, self._resume_event = self._resume_event, threading.Event()
+        resumed.set()
 
     def _request_stop(self) -> None:
         self._server.request_stop()
+
+    def _cancel_tasks(self) -> None:
+        # A task that is already runnable takes one more step, in which it must not serve clients.
+        self._server.plane.is_running = False
+        self._cancel_scope.cancel()
 
     def _stop_slow_scripts(self) -> None:
         """Interrupt any script. The server only exists once the node has started successfully."""
@@ -216,7 +238,7 @@ class NodeThread:
             self._server.should_stop_slow_scripts = True
 
     def stop_and_join(self, *, graceful: bool) -> None:
-        self.schedule_in_thread(self._request_stop if graceful else self._cancel_scope.cancel)
+        self.schedule_in_thread(self._request_stop if graceful else self._cancel_tasks)
         self.resume()
         self.thread.join(_STOP_TIMEOUT_S)
         if self.thread.is_alive():
@@ -225,6 +247,8 @@ class NodeThread:
     def kill(self) -> None:
         """Simulate a crash, even if a script is running."""
         self._stop_slow_scripts()
+        if self.is_paused:
+            self._scheduled_calls.clear()  # They were waiting for the node to resume.
         self.stop_and_join(graceful=False)
 
     def reset_to_initial_state(self) -> bool:
@@ -246,10 +270,7 @@ class NodeThread:
 
     def move_clock(self, offset_ms: int) -> None:
         """Set how far the node's clock is ahead. A paused node does so when it resumes."""
-        if self.is_paused:
-            self.schedule_in_thread(lambda: self._server.move_clock(offset_ms))
-        else:
-            self.run_in_thread(lambda server: server.move_clock(offset_ms))
+        self.run_now_or_on_resume(lambda server: server.move_clock(offset_ms))
 
     def set_scripted_reply(self, rule: ScriptedReply | None) -> None:
         """Add a scripted reply, or remove all if `rule` is None."""

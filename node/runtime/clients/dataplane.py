@@ -141,7 +141,7 @@ class DataPlane(DataPlaneBase):
         )
         self.must_return_to_scheduler = False
         self._loop_waker: LoopWaker | None = None
-        #: Whether `run` is active.
+        #: Whether `run` is active. Clearing this stops it from serving before it is cancelled.
         self.is_running = False
         self._idle_serving_exception: BaseException | None = None
         #: Whether trio is idle and this loop is waiting on its behalf. See `idle.py`.
@@ -302,7 +302,7 @@ class DataPlane(DataPlaneBase):
                 await self.poller.wait()
             self._wait_scope = None
             scheduler.start_time_slice()
-            while self.serve_until(scheduler.slice_deadline_ns):
+            while self.is_running and self.serve_until(scheduler.slice_deadline_ns):
                 now_ns = clocks.monotonic_ns()
                 if now_ns < scheduler.slice_deadline_ns:
                     continue
