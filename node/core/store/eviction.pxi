@@ -269,11 +269,16 @@ cdef class AccessStats(Table):
     cdef void _add_candidate(self, EntryRef *entry_ref, uint64_t rank) noexcept:
         """Add a candidate to the pool, which is sorted with the best candidate last."""
         cdef uint64_t table_word = self.table_at(entry_ref).table_words[entry_ref.index]
-        cdef int index, position = self.pool_count
+        cdef int index, position
         for index in range(self.pool_count):
             if (self.pool[index].table_word == table_word
                     and self.pool[index].slot == entry_ref.slot):
-                return
+                # Replace the old rank. Idle times grow, so newer keys would overtake this one.
+                self.pool_count -= 1
+                memmove(&self.pool[index], &self.pool[index + 1],
+                        (self.pool_count - index) * sizeof(Candidate))
+                break
+        position = self.pool_count
         while position and self.pool[position - 1].rank > rank:
             position -= 1
         if self.pool_count == POOL_SIZE:

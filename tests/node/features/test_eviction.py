@@ -207,6 +207,22 @@ def test_eviction_candidate_is_reevaluated_after_being_accessed() -> None:
     assert {idle_s for each in found if each for idle_s in each[:1]} == {0, 5}
 
 
+def test_oldest_keys_are_evicted_first_even_if_time_passes_between_evictions() -> None:
+    node = MemoryNode(maxmemory="1gb", maxmemory_policy="allkeys-lru")
+    keys = [b"%d" % number for number in range(40)]
+    for key in keys:
+        node.call("SET", key, "x")
+        node.advance(1000)
+    policy, database = node.machine.parts[Eviction].policy, node.session.db
+    for oldest in keys:
+        # A sample of this size includes every key.
+        victim = database.pick_eviction_victim(policy.eviction_order, policy.only_volatile, 2000)
+        assert victim is not None
+        assert victim[1] == oldest
+        node.call("DEL", oldest)
+        node.advance(60_000)
+
+
 def test_eviction_removes_no_more_large_values_than_needed() -> None:
     node = MemoryNode(maxmemory="1gb", maxmemory_policy="allkeys-lru")
     for number in range(100):
