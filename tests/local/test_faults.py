@@ -232,7 +232,7 @@ def test_advanced_clock_expires_keys_and_outlasts_a_restart(shared: LocalCluster
 
 
 @pytest.mark.parametrize("shared", ["threads"], indirect=True)
-def test_resumed_thread_moves_its_clock_before_it_serves_clients(shared: LocalCluster) -> None:
+def test_resumed_node_advances_its_clock_before_it_serves_clients(shared: LocalCluster) -> None:
     shared.reset()
     with closing(shared.node(2).connect()) as connection:
         # Trio runs ready tasks in a random order, so a single round could pass by chance.
@@ -245,7 +245,7 @@ def test_resumed_thread_moves_its_clock_before_it_serves_clients(shared: LocalCl
             assert round((int(reply[0]) - time.time()) / 3600) == hours
 
 
-def test_thread_that_is_killed_while_paused_does_not_expire_keys() -> None:
+def test_node_that_is_killed_while_paused_does_not_expire_keys() -> None:
     with new_cluster("threads", primaries=1, replicas=1) as cluster:
         node = cluster.node(1)
         node.call("CONFIG", "SET", "notify-keyspace-events", "Ex")

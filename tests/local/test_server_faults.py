@@ -1,5 +1,6 @@
 """Fault injection on a `clustrio.Server`."""
 
+import select
 import socket
 import sys
 import threading
@@ -25,6 +26,7 @@ from clustrio import (
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.threads import NodeThread
 
 #: A latency that no test waits for.
 HOUR_MS: Final = 3_600_000
@@ -184,16 +186,24 @@ def test_server_that_is_killed_while_paused_executes_nothing(tmp_path: Path) -> 
             assert not long_timeout_client(server).exists("key")
 
 
-def test_server_that_is_disconnected_while_paused_does_not_reply(server: Server) -> None:
-    for _ in range(10):
-        with closing(LocalConnection(server.port)) as connection:
-            connection.call("PING")
-            server.pause()
-            with server.disconnect():
-                connection.send(["PING"])
-                server.resume()
-                with pytest.raises(ConnectionError):
-                    connection.read()
+def test_server_that_is_disconnected_while_paused_does_not_reply(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resume = NodeThread.resume
+
+    def resume_and_let_node_run_first(node: NodeThread) -> None:
+        resume(node)
+        select.select([connection.socket], [], [], 60)
+
+    with closing(LocalConnection(server.port)) as connection:
+        connection.call("PING")
+        server.pause()
+        with server.disconnect(), monkeypatch.context() as patch:
+            patch.setattr(NodeThread, "resume", resume_and_let_node_run_first)
+            connection.send(["PING"])
+            server.resume()
+            with pytest.raises(ConnectionError):
+                connection.read()
 
 
 def test_server_without_directory_loses_data_on_restart(server: Server) -> None:

@@ -248,7 +248,8 @@ class NodeThread:
         """Simulate a crash, even if a script is running."""
         self._stop_slow_scripts()
         if self.is_paused:
-            self._scheduled_calls.clear()  # They were waiting for the node to resume.
+            # Discard the calls that wait for resume(). Moving the clock would expire keys.
+            self._scheduled_calls.clear()
         self.stop_and_join(graceful=False)
 
     def reset_to_initial_state(self) -> bool:

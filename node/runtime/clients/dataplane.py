@@ -141,7 +141,8 @@ class DataPlane(DataPlaneBase):
         )
         self.must_return_to_scheduler = False
         self._loop_waker: LoopWaker | None = None
-        #: Whether `run` is active. Clearing this stops it from serving before it is cancelled.
+        #: Whether `run` is active. Set this to False to stop serving clients immediately, because
+        #: cancellation only takes effect at the next checkpoint.
         self.is_running = False
         self._idle_serving_exception: BaseException | None = None
         #: Whether trio is idle and this loop is waiting on its behalf. See `idle.py`.
