@@ -1,14 +1,13 @@
 """Mapping of keys to the 16384 hash slots.
 
-A key's slot is the CRC16/XMODEM checksum (polynomial 0x1021, initial value 0, check value 0x31C3)
-of the key or its hash tag, modulo 16384.
+A key's slot is the CRC16/XMODEM checksum of the key or its hash tag, modulo 16384.
 """
 
-from binascii import crc_hqx
 from collections.abc import Sequence
 from functools import cache
-from itertools import repeat
 from typing import Final
+
+from .checksums import crc16
 
 SLOT_COUNT: Final = 16384
 #: The maximum number of shards, and of replicas per shard, that an operator can request.
@@ -17,7 +16,6 @@ REPLICAS_MAX: Final = 15
 _SLOT_MASK: Final = SLOT_COUNT - 1
 #: Searching for an int is five times as fast as searching for a bytes object.
 _OPEN_BRACE: Final = ord("{")
-_ZERO_CRC_SEEDS: Final = repeat(0)
 _TAG_CHARACTERS: Final = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 
@@ -38,7 +36,7 @@ def key_slot(key: bytes) -> int:
     """Return the hash slot of a key."""
     if _OPEN_BRACE in key:
         key = hash_tag(key)
-    return crc_hqx(key, 0) & _SLOT_MASK
+    return crc16(key) & _SLOT_MASK
 
 
 def slots_of(keys: Sequence[bytes]) -> list[int]:
@@ -47,7 +45,7 @@ def slots_of(keys: Sequence[bytes]) -> list[int]:
     There are fast paths for keys without hash tags, and for keys that share a tagged prefix.
     """
     if _OPEN_BRACE not in b"".join(keys):
-        return [code & _SLOT_MASK for code in map(crc_hqx, keys, _ZERO_CRC_SEEDS)]
+        return [crc16(key) & _SLOT_MASK for key in keys]
     first = keys[0]
     start = first.find(b"{")
     end = first.find(b"}", start + 1)
@@ -66,10 +64,7 @@ def _tag_lookup_tables() -> tuple[list[int], dict[int, bytes]]:
     tag. The second maps a contribution to a two-character suffix that produces it.
     """
     first, second, last = (
-        [
-            crc_hqx(bytes((letter, *bytes(trailing_bytes))), 0) & _SLOT_MASK
-            for letter in _TAG_CHARACTERS
-        ]
+        [crc16(bytes((letter, *bytes(trailing_bytes)))) & _SLOT_MASK for letter in _TAG_CHARACTERS]
         for trailing_bytes in (2, 1, 0)
     )
     ends: dict[int, bytes] = {}

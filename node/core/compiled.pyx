@@ -34,6 +34,7 @@ cdef extern from *:
 include "call/buffers.pxi"
 include "store/pages.pxi"
 include "state.pxi"
+include "store/crc_tables.pxi"
 include "store/entries.pxi"
 include "store/codec.pxi"
 include "store/slots.pxi"

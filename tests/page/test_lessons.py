@@ -5,9 +5,11 @@ import re
 import subprocess
 import sys
 from importlib import resources
+from pathlib import Path
 
 import pytest
 
+from clustrio.tools.dev.docs.simulator.build import _build_simulator_zip
 from clustrio.tools.dev.docs.simulator.lessons import MEASUREMENTS_BY_LESSON, measure, story_of
 
 
@@ -61,12 +63,13 @@ def test_every_lesson_on_page_has_measurement() -> None:
 
 
 @pytest.mark.slow
-def test_browser_simulator_imports_without_compiled_packages() -> None:
-    """Only hiredis and xxhash are replaced for them; see `build.py`."""
-    missing = ("crcmod", "lupa", "httptools", "setproctitle")
+def test_browser_simulator_imports_without_installed_packages(tmp_path: Path) -> None:
+    archive = tmp_path / "clustrio.zip"
+    archive.write_bytes(_build_simulator_zip())
     script = (
-        f"import sys; sys.modules.update(dict.fromkeys({missing}))\n"
+        "import sys; sys.path.append(sys.argv[1])\n"
         "import clustrio.tools.dev.docs.simulator.lessons\n"
-        "import clustrio.tools.dev.docs.simulator.session"
+        "import clustrio.tools.dev.docs.simulator.session\n"
+        "assert clustrio.slots.hashing.key_slot(b'123456789') == 12739"
     )
-    subprocess.run([sys.executable, "-c", script], env={"CLUSTRIO_PURE": "1"}, check=True)
+    subprocess.run([sys.executable, "-I", "-S", "-c", script, archive], check=True)

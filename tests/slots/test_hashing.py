@@ -1,6 +1,7 @@
 """Keys and their slots, checked against another implementation and against Redis."""
 
-import crcmod.predefined
+from binascii import crc_hqx
+
 import pytest
 
 from clustrio.slots.hashing import SLOT_COUNT, hash_tag, hash_tag_for_slot, key_slot
@@ -30,7 +31,7 @@ def test_key_slot_matches_crc16_check_value() -> None:
 @pytest.mark.parametrize(("key", "tag"), HASH_TAG_CASES)
 def test_key_slot_hashes_only_hash_tag(key: bytes, tag: bytes) -> None:
     assert hash_tag(key) == tag
-    assert key_slot(key) == crcmod.predefined.mkCrcFun("xmodem")(tag) % SLOT_COUNT
+    assert key_slot(key) == crc_hqx(tag, 0) % SLOT_COUNT
 
 
 @pytest.mark.redis_server

@@ -173,13 +173,10 @@ cdef void free_entry(Entry *entry) noexcept:
 
 cdef void fill_crc_tables() noexcept:
     """Build the lookup tables for computing CRC16/XMODEM eight bytes at a time."""
-    cdef int byte, bit, table
+    cdef int byte, table
     cdef uint16_t code
     for byte in range(256):
-        code = byte << 8
-        for bit in range(8):
-            code = (code << 1) ^ 0x1021 if code & 0x8000 else code << 1
-        CRC[0][byte] = code
+        CRC[0][byte] = CRC16_OF_BYTE[byte]
     for table in range(1, 8):
         for byte in range(256):
             code = CRC[table - 1][byte]

@@ -32,10 +32,7 @@ cdef void fill_crc64_tables() noexcept:
     cdef uint64_t check
     cdef int byte, after
     for byte in range(256):
-        check = byte
-        for after in range(8):
-            check = check >> 1 ^ (0x95AC9329AC4BC9B5u if check & 1 else 0)
-        CRC64_TABLES[0][byte] = check
+        CRC64_TABLES[0][byte] = CRC64_OF_BYTE[byte]
     for after in range(1, 8):
         for byte in range(256):
             check = CRC64_TABLES[after - 1][byte]

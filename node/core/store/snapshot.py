@@ -1,27 +1,18 @@
 """Snapshot fast paths of the compiled core. These versions leave the work to the caller."""
 
 from collections.abc import Callable
-from functools import cache
 from typing import Any
 
+from ....slots.checksums import crc64
 from ..state import EncodingLimits
 
 
-@cache
-def _make_crc64_function() -> Callable[..., int]:
-    # Imported lazily, because the in-browser cluster simulation runs without crcmod.
-    import crcmod
-
-    crc: Callable[..., int] = crcmod.mkCrcFun(0x1AD93D23594C935A9, initCrc=0, rev=True, xorOut=0)
-    return crc
-
-
 def checksum(data: bytes, before: int = 0) -> int:
-    """Return the CRC-64 that ends snapshots and DUMP payloads (Jones polynomial, reflected).
+    """Return the CRC-64 that ends snapshots and DUMP payloads.
 
     `before` is the checksum of all preceding data.
     """
-    return _make_crc64_function()(data, before)
+    return crc64(data, before)
 
 
 def decode_rdb_strings(data: bytes, start: int, end: int, count: int) -> tuple[list[bytes], int]:

@@ -22,7 +22,7 @@ _PARTS_BY_PREFIX: Final = {
     "tools/": "shipped tools",
 }
 _CODE_SUFFIXES: Final = (".py", ".pyx", ".pxi", ".h", ".c", ".lua", ".js", ".css", ".html")
-_GENERATED_PATHS: Final = ("node/core/compiled.c",)
+_GENERATED_PATHS: Final = ("node/core/compiled.c", "node/core/store/crc_tables.pxi")
 
 
 def count_lines(root: Path) -> Counter[str]:

@@ -34,6 +34,8 @@ PYODIDE_FILES: Final = (
 #: A script that prints each file the simulator imports, keyed by its path in the archive.
 _LIST_MODULES_SCRIPT: Final = """
 import json, sys
+# Without its C extension, crcmod imports its pure-Python implementation.
+sys.modules["crcmod._crcfunext"] = None
 before = set(sys.modules)
 import clustrio.tools.dev.docs.simulator.lessons, clustrio.tools.dev.docs.simulator.session
 found = [(name, sys.modules[name]) for name in sorted(set(sys.modules) - before)]
