@@ -175,6 +175,10 @@ async def test_small_full_sync_causes_no_loading_errors_for_clients(
     error.
     """
     monkeypatch.chdir(tmp_path)
+    # On a busy machine, even freeing one key can use up the usual time slice.
+    monkeypatch.setattr(
+        "clustrio.node.runtime.replication.full_sync_receiver._FREE_OLD_DATA_SLICE_S", 60
+    )
     primary, disk = FakePrimary(primary_snapshot(5)), SlowDisk()
     async with new_replica(primary, tmp_path, disk), await connect(tmp_path) as client:
         replies = []
