@@ -12,7 +12,7 @@ from .actions.failover_attempts import end_election, end_manual_failover
 from .actions.packets import send_shard_message
 from .actions.roles import become_primary, become_replica
 from .durable import durable_shard
-from .elections import manual_failover
+from .elections import failback, manual_failover
 from .failure_detection.failure import count_failure_reports
 from .membership.handshake import try_start_handshake
 from .membership.members import forget_node, is_banned, remove_node
@@ -167,7 +167,10 @@ def _failover(turn: GossipTurn, request: commands.Failover) -> commands.CommandR
             "This replica has none of its shard's data. Wait for it to sync, or use "
             "CLUSTER FAILOVER TAKEOVER to promote it without the data"
         )
-    manual_failover.start(turn, force=request.force)
+    if not request.is_optional:
+        manual_failover.start(turn, force=request.force)
+    elif not failback.try_start(turn):
+        return commands.Refused("this replica isn't keeping up with its primary")
     return OK
 
 

@@ -7,6 +7,7 @@ never left in place.
 """
 
 from ..model import events, outputs, reasons
+from ..model.nodes_conf import FAILBACK_VAR
 from ..model.state import Node
 from ..model.turn import GossipTurn
 from ..protocol.messages import NodeFlag, NodeId
@@ -36,11 +37,16 @@ def become_replica(turn: GossipTurn, primary: Node, reason: reasons.RoleChangeRe
     myself = turn.state.myself
     turn.state.fencing.own_replica_stands_until = 0
     lease, status = turn.state.lease, turn.state.availability
-    if reason is not reasons.RoleChangeReason.COMMAND and lease.starts_at is not None:
+    is_automatic = reason is not reasons.RoleChangeReason.COMMAND
+    if is_automatic and lease.starts_at is not None:
         # A primary that an operator replaces is still serving, and has its lease or has voted.
         has_voted = myself.we_voted_to_replace_in_epoch == primary.config_epoch
         was_away = turn.now >= lease.ends_at and not has_voted
         turn.state.elections.has_returned = was_away or not status.serves_clients
+        turn.state.elections.was_replaced = True
+    if myself.is_primary and (turn.state.manual_failover or not is_automatic):
+        # Only a node that fails after a failback has to back off.
+        turn.state.extra_vars.pop(FAILBACK_VAR, None)
     succession.end_data_comparison(turn.state)
     set_replica_of(turn, myself, primary.node_id)
     open_slots.stop_migrating(turn, leaves_shard=primary.shard_id != myself.shard_id)

@@ -109,6 +109,8 @@ class Failover:
 
     force: bool = False
     takeover: bool = False
+    #: Set by the planner if the failover only improves the layout; see `failback`.
+    is_optional: bool = False
 
 
 @frozen

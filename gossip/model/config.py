@@ -45,6 +45,7 @@ class Config:
     #: `durable_shard`. The core only consults it through the capabilities below.
     is_durable: bool = False
     require_full_coverage: bool = True
+    allows_reads_when_down: bool = False
     #: Whether to fail over when a primary restarts with less data than one of its replicas.
     replaces_primary_with_less_data: bool = True
     #: Whether to wait for every node that may have newer data (`cluster-give-up never`).

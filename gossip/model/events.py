@@ -395,7 +395,7 @@ class PromiseGiven:
 
 @frozen
 class FailbackStarted:
-    """This replica has returned, and takes over to spread the primaries."""
+    """This replica takes over to spread the primaries."""
 
 
 @frozen

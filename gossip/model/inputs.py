@@ -58,6 +58,12 @@ class LocalData(Protocol):
     def is_migrating_keys(self) -> bool:
         """Return whether a MIGRATE is running. It deletes its keys even if writes are paused."""
 
+    def is_ready_for_promotion(self) -> bool:
+        """Return whether this replica is ready, can save, and has room for its primary's data."""
+
+    def link_backlog_bytes(self, link_id: LinkId) -> int | None:
+        """Return the size of a link's unsent output, or None if the peer isn't acknowledging."""
+
     def is_loaded(self) -> bool:
         """Return whether the dataset is complete.
 

@@ -171,9 +171,17 @@ _SLOT_RANGE_PATTERN: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 _UNCLAIMED_SLOTS_VAR: Final = "not-claimed"
 _SLOT_RECORD_VAR: Final = "slot-record"
 _VOTES_VAR: Final = "votes"
-#: The extra variables that are saved without a sync.
-_ADVISORY_VARS: Final = ("backup-time", "history-peers", "history-saved")
-_EXTRA_VAR_NAME_PATTERN: Final = re.compile(r"(?:backup|durable|history|planner)-[!-~]{1,512}")
+#: See `failback` and `former_voters`.
+FAILBACK_VAR: Final = "election-failback"
+FORMER_VOTERS_VAR: Final = "election-former-voters"
+#: The extra variables that don't stop a node if it can't save them.
+_ADVISORY_VARS: Final = (
+    *("backup-time", "history-peers", "history-saved"),
+    *(FAILBACK_VAR, FORMER_VOTERS_VAR),
+)
+_EXTRA_VAR_NAME_PATTERN: Final = re.compile(
+    r"(?:backup|durable|election|history|planner)-[!-~]{1,512}"
+)
 _EXTRA_VAR_VALUE_PATTERN: Final = re.compile(r"[!-~]+")
 _SHARD_ID_AUX: Final = "shard-id"
 _NODENAME_AUX: Final = "nodename"

@@ -8,7 +8,8 @@ the result of an election is unknown (see `unannounced_winners`).
 Writes are delayed rather than rejected, because an overloaded machine also lets the lease expire.
 They run once it's renewed, are redirected if there's a successor, or fail with CLUSTERDOWN after
 the node timeout (see `availability`). With fast failover, reads also wait once the lease has
-expired or a successor has been reported.
+expired or a successor has been reported. With any settings, they wait briefly after a stall,
+because slow reads could otherwise delay every reply until it's too old to renew the lease.
 """
 
 from typing import Final
@@ -59,10 +60,15 @@ def update(turn: GossipTurn) -> None:
         is_fenced = has_expired or has_votes or now < fence.own_replica_stands_until
         for claim in claims.values():
             is_fenced |= was_fenced or now - claim.asked_at >= _CONFIRMATION_TIMEOUT_MS
-        if is_fenced and lease.may_be_replaced_early(turn):
+        if (
+            is_fenced
+            and not turn.config.allows_reads_when_down
+            and lease.may_be_replaced_early(turn)
+        ):
             claimers = filter(None, map(state.find_member, claims))
             is_reported = has_votes or any(lease.is_candidate(state, node) for node in claimers)
             holds_reads = has_expired or is_reported
+        holds_reads |= has_expired and lease.is_renewing_after_stall(turn)
     fence.holds_reads = holds_reads
     if is_fenced != was_fenced:
         fence.fenced_at = now

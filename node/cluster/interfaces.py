@@ -30,6 +30,13 @@ class ClusterRuntime(Protocol):
     def owes_sync(self) -> bool:
         """Whether the last attempt to sync nodes.conf has failed."""
 
+    @property
+    def has_unsaved_state(self) -> bool:
+        """Whether the last attempt to write nodes.conf has failed."""
+
+    def link_backlog_bytes(self, link_id: int) -> int | None:
+        """Return the size of a link's unsent output, or None if the peer isn't acknowledging."""
+
     def send_frame(self, link_id: int, frame: bytes) -> None:
         """Send an encoded packet immediately, or drop it if the link is gone."""
 

@@ -3,6 +3,7 @@
 from typing import Final
 
 from ...gossip.core import GossipCore
+from ...gossip.model.nodes_conf import FAILBACK_VAR
 from ...gossip.model.storage import TIP_AT_SHUTDOWN_VAR
 from ...slots.history import NO_TIP, BranchTip, encode_history
 from ..persistence.stored_history import HistoryRecord
@@ -42,8 +43,10 @@ class NodesConf:
         self._record(SAVED_HISTORY_VAR, record.encode().decode())
 
     def record_shutdown(self, tip: BranchTip | None) -> None:
-        """Record a primary's last write as it exits. Without it, the next start may wait longer."""
+        """Record an orderly exit, and a primary's last write. Both avoid waits after a restart."""
         state = self._core.view
+        if state.extra_vars.pop(FAILBACK_VAR, None):
+            self.try_save()
         if (
             tip
             and tip != NO_TIP

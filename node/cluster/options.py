@@ -68,6 +68,7 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         allow_replica_migration=config.cluster_allow_replica_migration,
         replicas_vote=config.cluster_replicas_vote,
         is_durable=config.cluster_durable,
+        allows_reads_when_down=config.cluster_allow_reads_when_down,
         require_full_coverage=config.cluster_require_full_coverage,
         replaces_primary_with_less_data=config.cluster_refuse_stale_primary,
         waits_for_all_shard_nodes=bool(config.cluster_join) and config.cluster_give_up == "never",

@@ -93,6 +93,8 @@ class Gate(GateHooks):
         self.redirect_reply = self._make_redirect
         #: Called after a change of `commands_by_name`, `slot_permissions` or `slot_stats`.
         self.on_loop_tables_changed: Callable[[], None] = do_nothing
+        #: Holds back requests until the cluster has checked whether this node may still serve.
+        self.on_cluster_tick_overdue = do_nothing
         #: Whether to postpone requests before checking them, during a change of role or slot owner.
         self.postpones_before_checks = False
         #: The reasons why all clients must currently go through the gate.
@@ -336,6 +338,17 @@ class Gate(GateHooks):
 
     # --- the gate -------------------------------------------------------------------------------
 
+    def advance_clock(self) -> None:
+        """Update the clock and check the lease, since the previous request may have been slow.
+
+        The clock is frozen during a script or transaction, even while other clients are served.
+        """
+        clock = self._context.clock
+        if clock.is_system_clock and not self.effects.nesting_depth:
+            clock.refresh_time()
+            if self._context.timer_ns() // 1_000_000 > clock.cluster_tick_deadline_ms:
+                self.on_cluster_tick_overdue()
+
     def check_and_run(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         """Check a request, and run or queue it if all checks pass."""
         self._request_stats.gated_requests += 1
@@ -384,6 +397,7 @@ class Gate(GateHooks):
             # Restore ASKING, because the request will be checked again.
             session.asking = was_asking
             return b""
+        session.hold_ticket = 0
         # Invalidation messages for keys evicted by this request come before its reply.
         messages_before_reply = len(session.outbox)
         reply = self.run_checked_command(session, command, args)

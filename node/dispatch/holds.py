@@ -9,11 +9,13 @@ checked again and then executed or redirected.
   it exists on only one of them. This applies in all databases, because MOVE and COPY work across
   databases.
 * While slots change owners, reads also wait, because this node's data may already be stale.
-* While a durable shard elects this node's successor, all requests for data wait.
+* While this node may have a successor, all requests for data wait.
 """
 
 from collections.abc import Collection, Iterable, Set
 from enum import IntEnum
+from itertools import count
+from operator import attrgetter
 from typing import Final
 
 from ...slots.hashing import key_slot
@@ -57,6 +59,7 @@ class RequestHolds:
         self._is_expiry_suspended = False
         #: The waiting sessions and their requests.
         self._waiting_requests: dict[Session, tuple[Command, list[bytes]]] = {}
+        self._tickets = count(1)
         self._timers = context.timers
         self._pause_timer = context.timers.add("pauses", self._end_pauses, self._pauses_end_ms)
 
@@ -81,8 +84,8 @@ class RequestHolds:
             self._postpone_if_needed if self.is_active else None,
             None if affects_all_slots else slots,
         )
-        for session, request in [*self._waiting_requests.items()]:
-            if not self._must_wait(session, *request):
+        for session in sorted(self._waiting_requests, key=attrgetter("hold_ticket")):
+            if not self._must_wait(session, *self._waiting_requests[session]):
                 self._clients.unpark(session, b"")
 
     # --- pauses ------------------------------------------------------------------------------
@@ -195,6 +198,8 @@ class RequestHolds:
         if not self._must_wait(session, command, args):
             return False
         session.request_backlog.insert(0, args)
+        # A request keeps its place until it runs, or one long pipeline could use up every lease.
+        session.hold_ticket = session.hold_ticket or next(self._tickets)
         self._waiting_requests[session] = (command, args)
         wait = Wait("paused", None, bytes, lambda: self._remove_waiter(session))
         self._clients.park(session, wait)

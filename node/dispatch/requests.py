@@ -196,6 +196,9 @@ class RequestRunner:
         for index, args in enumerate(requests):
             session.request_count += 1
             command = spellings.get(args[0]) if args else None
+            if command is not previous or not calls_until_clock_read:
+                self._gate.advance_clock()
+                calls_until_clock_read = _CALLS_PER_CLOCK_READ
             if (
                 command is None
                 or is_measured
@@ -204,9 +207,6 @@ class RequestRunner:
             ):
                 reply, calls_until_clock_read = self.run_request(session, args), 0
             else:
-                if command is not previous or not calls_until_clock_read:
-                    self._advance_clock()
-                    calls_until_clock_read = _CALLS_PER_CLOCK_READ
                 calls_until_clock_read -= 1
                 if command is not previous:
                     if batch_count and previous is not None:
@@ -238,14 +238,6 @@ class RequestRunner:
             self.loop.pipelined_requests += session.request_count - earlier_requests
         return free_bytes
 
-    def _advance_clock(self) -> None:
-        """Update the clock for the next request, since the previous one may have been slow.
-
-        The clock is frozen during a script or transaction, even while other clients are served.
-        """
-        if self._clock.is_system_clock and not self._effects.nesting_depth:
-            self._clock.refresh_time()
-
     def _run_without_checks(self, session: Session, command: Command, args: list[bytes]) -> bytes:
         """Run a command that needs no further checks."""
         effects = self._effects
@@ -266,7 +258,7 @@ class RequestRunner:
         """Run a request that needs further checks. This method never raises."""
         if not args or session.connection_state >= DRAINING:
             return b""
-        self._advance_clock()
+        self._gate.advance_clock()
         try:
             if (
                 session.request_interceptor is not None

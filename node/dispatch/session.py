@@ -154,6 +154,7 @@ class Session(SessionBase):
         "exempt_replication_bytes",
         "features",
         "held_replication_bytes",
+        "hold_ticket",
         "id",
         "kind",
         "library_name",
@@ -252,6 +253,8 @@ class Session(SessionBase):
         self.current_wait: Wait | Waiter | None = None
         #: The `Clock.unfrozen_now_ms` at which `current_wait` times out.
         self.wait_deadline_ms: int | None = None
+        #: The client's place in the queue of postponed requests, or 0; see `RequestHolds`.
+        self.hold_ticket = 0
         self.reply_depends_on_pass = 0
         self.last_held_reply_awaited_pass = 0
         self.held_reply_bytes = 0

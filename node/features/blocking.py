@@ -180,12 +180,11 @@ class BlockedClients(WaiterTable):
         """Retry the waiters of ready keys; called after each command, and on every tick."""
         if not self.ready_keys or self._is_serving_ready_keys:
             return
+        self._gate.advance_clock()
         if self._request_holds.is_active:
             self._ticker.update()  # The keys may be migrating to another node, so retry later.
             return
         self._is_serving_ready_keys = True
-        # Update the clock, because keys may have expired during a slow command.
-        self._context.clock.refresh_time()
         try:
             while self.ready_keys:
                 db_key, _ = self.ready_keys.popitem(last=False)

@@ -43,6 +43,8 @@ _WARNING_INTERVAL_MS: Final = 60_000
 _ADAPTIVE_POLICY_MIN_SAMPLES: Final = 8
 _GHOST_BYTES_PER_KEY: Final = 16
 _GHOSTS_MAX_FRACTION: Final = 0.03
+#: The fraction of `maxmemory` by which the replica of a full cache may normally exceed its limit.
+_REPLICA_EXCESS_FRACTION: Final = 0.03
 
 
 class Eviction:
@@ -215,6 +217,15 @@ class Eviction:
         ):
             return True
         return self._is_process_out_of_memory()
+
+    @property
+    def has_room_for_data(self) -> bool:
+        """Whether this replica could be promoted without rejecting writes or evicting many keys."""
+        limit, budget = self._memory_limit, self._context.keyspace.budget
+        can_evict = budget.eviction_order != NO_EVICTION and not budget.only_volatile
+        margin_bytes = limit.maxmemory_bytes * _REPLICA_EXCESS_FRACTION if can_evict else 0
+        fits = not budget.is_limited or budget.used_bytes <= limit.data_limit_bytes + margin_bytes
+        return fits and not limit.is_far_above_maxmemory and can_allocate_pages()
 
     @property
     def _are_writes_outpacing_eviction(self) -> bool:

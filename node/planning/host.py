@@ -109,6 +109,7 @@ class NodePlannerHost:
             memory_limit_bytes=self._memory_limit_bytes,
             may_witness=config.cluster_durable_witness,
             may_be_promoted=not config.cluster_replica_no_failover,
+            may_fail_back=self._cluster.core.may_fail_back(),
             may_accept_data_loss=config.cluster_give_up != "never",
             newest_set_aside_path=set_aside[-1] if set_aside else "",
             set_aside_file_count=len(set_aside),
@@ -298,6 +299,8 @@ class NodePlannerHost:
                 self._run_cluster_commands(*map(commands.ForgetNode, step.target_node_ids))
             case StepKind.FAILOVER:
                 self._run_cluster_commands(commands.Failover())
+            case StepKind.FAILBACK:
+                self._run_cluster_commands(commands.Failover(is_optional=True))
             case StepKind.TAKE_OVER:
                 self._take_over_lost_primary(step.target_node_ids[0])
             case StepKind.REASSIGN_SLOTS:

@@ -125,7 +125,9 @@ def plan_primary_spread(layout: Layout) -> CandidatePlans:
                 each for each in layout.shards_to_keep if _failure_domain(each.primary) == domain
             ]:
                 candidates = [
-                    each for each in shard.non_spare_members if each.self_report.may_be_promoted
+                    each
+                    for each in shard.non_spare_members
+                    if each.self_report.may_be_promoted and each.self_report.may_fail_back
                 ]
                 for node in [each for each in candidates if _failure_domain(each) not in reached]:
                     if counts[_failure_domain(node)] <= primary_count - 2:
@@ -134,7 +136,7 @@ def plan_primary_spread(layout: Layout) -> CandidatePlans:
                             f"swaps roles with {primary.display_name} to spread out the primaries"
                         )
                         yield plan_with_step(
-                            StepKind.FAILOVER, node, reason, primary, needs_consent_from=[primary]
+                            StepKind.FAILBACK, node, reason, primary, needs_consent_from=[primary]
                         )
                     else:
                         reached.append(_failure_domain(node))

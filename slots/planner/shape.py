@@ -108,6 +108,8 @@ class StepKind(Enum):
     REPLICATE = "follow"
     #: A replica and its primary swap roles.
     FAILOVER = "lead"
+    #: The same, but only to spread the primaries.
+    FAILBACK = "spread"
     #: A node leaves its shard, and becomes an empty primary.
     LEAVE_SHARD = "detach"
     MOVE_SLOTS = "move"
@@ -174,6 +176,8 @@ class NodeReport(NamedTuple):
     #: `cluster-durable-witness`, and the opposite of `cluster-replica-no-failover`.
     may_witness: bool = True
     may_be_promoted: bool = True
+    #: Whether it's a replica that can take over from a working primary without any harm.
+    may_fail_back: bool = True
     #: False with `cluster-give-up never`.
     may_accept_data_loss: bool = True
     #: The newest file in which it has set keys aside, and the number of such files.

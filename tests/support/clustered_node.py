@@ -47,6 +47,13 @@ class SilentBus:
     def resolve_hostname(self, host: str, then: Callable[[str], None]) -> None:
         self.pending_lookups[host] = then
 
+    @property
+    def has_unsaved_state(self) -> bool:
+        return False
+
+    def link_backlog_bytes(self, link_id: int) -> int:
+        return 0
+
     def buffered_bytes_by_link(self) -> dict[int, int]:
         return {}
 

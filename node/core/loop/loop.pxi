@@ -822,18 +822,21 @@ cdef class Loop(Requests):
             self.clock.now_ms = unix_time_ns() // 1000000 + self.clock.advanced_by_ms
         self.clock.monotonic_ms = now_ns() // 1000000
 
-    cdef inline void _advance_clock(self, int64_t monotonic_ns) noexcept:
-        """Like `RequestRunner._advance_clock`, but read the system clock at most once per ms."""
-        cdef int64_t unix_ns
-        if (monotonic_ns >= self.next_ms_ns and self.clock.is_system_clock
-                and not self.effects.nesting_depth):
+    cdef inline int _advance_clock(self, int64_t monotonic_ns) except -1:
+        """Like `Gate.advance_clock`, but read the system clock at most once per ms."""
+        cdef int64_t unix_ns = monotonic_ns
+        if not self.clock.is_system_clock or self.effects.nesting_depth:
+            return 0
+        if monotonic_ns >= self.next_ms_ns:
             if self.clock.reads_time_through_python:
                 self.clock.refresh_time()
-                self.next_ms_ns = monotonic_ns + 1000000 - monotonic_ns % 1000000
-                return
-            unix_ns = unix_time_ns()
-            self.clock.now_ms = unix_ns // 1000000 + self.clock.advanced_by_ms
+            else:
+                unix_ns = unix_time_ns()
+                self.clock.now_ms = unix_ns // 1000000 + self.clock.advanced_by_ms
             self.next_ms_ns = monotonic_ns + 1000000 - unix_ns % 1000000
+        if monotonic_ns // 1000000 > self.clock.cluster_tick_deadline_ms:
+            self.gate.on_cluster_tick_overdue()
+        return 0
 
     cdef inline bint _was_suspended(self) noexcept:
         """Return whether the process was suspended, so the cluster must tick before serving."""

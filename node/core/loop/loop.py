@@ -100,6 +100,8 @@ class GateBase:
     #: Takes a session and a slot, and counts and returns the MOVED or ASK reply. An empty reply
     #: passes the request to the gate.
     redirect_reply: Callable[[Any, int], bytes]
+    #: Called between two requests once `Clock.cluster_tick_deadline_ms` has passed.
+    on_cluster_tick_overdue: Callable[[], None]
     #: Takes the ID of a session that `tracks_reads`, and keys that it has read in the core.
     on_tracked_read: Callable[[int, Sequence[bytes]], None]
 

@@ -67,6 +67,7 @@ cdef bint try_to_wake(Loop loop, Waiter waiter) except -1:
     cdef int count = <int>len(args)
     cdef size_t start = loop.replies.size
     cdef int64_t started = now_ns()
+    loop._advance_clock(started)
     # The current output limit is that of the running client.
     if (client.connection_state or loop.slot_usage is not None or loop.replies.bounds.limit
             or not load_args(loop, args)):

@@ -16,6 +16,7 @@ from typing import Final
 
 import trio
 
+from ....gossip.membership.links import URGENT_LINK_TIMEOUT_MS
 from ....gossip.model import inputs
 from ....gossip.model.nodes_conf import StoredCluster
 from ....gossip.model.outputs import CheckHost, Connect, LinkAction, Send
@@ -87,8 +88,6 @@ class Bus:
         self.unidentified_links_max: Callable[[], int] = lambda: UNIDENTIFIED_LINKS_MAX
         self.cluster: Cluster | None = None
         self.plane: DataPlane | None = None
-        #: Called after each input, so that its effects reach the clients.
-        self.after_gossip_input = machine.keyspace.effects.deliver
 
     # --- orders from the gossip core --------------------------------------------------------------
 
@@ -130,6 +129,11 @@ class Bus:
             self._unsaved_state, self.owes_sync = None, False
             self._log.notice("The cluster config file has been saved after earlier errors.")
         return ""
+
+    @property
+    def has_unsaved_state(self) -> bool:
+        """Whether the last attempt to write nodes.conf has failed."""
+        return self._unsaved_state is not None
 
     async def _retry_save(self) -> None:
         while self._unsaved_state is not None:
@@ -211,6 +215,14 @@ class Bus:
             if link.outgoing_bytes
         }
 
+    def link_backlog_bytes(self, link_id: int) -> int | None:
+        """Return the size of a link's unsent output, or None if the peer isn't acknowledging."""
+        link = self._links.get(link_id)
+        if link is None or link.tcp_socket is None:
+            return None
+        is_dead = sockets.is_ack_overdue(link.tcp_socket, URGENT_LINK_TIMEOUT_MS / 1000)
+        return None if is_dead else link.outgoing_bytes
+
     def resolve_hostname(self, host: str, callback: Callable[[str], None]) -> None:
         """Resolve a hostname without blocking the node."""
 
@@ -238,7 +250,7 @@ class Bus:
             reason = str(failure) or "timed out"
         update_clock(self._machine.clock)
         callback(ips, reason)
-        self.after_gossip_input()
+        self._after_gossip_input()
 
     def _apply_secrets(self) -> None:
         """Apply the new secrets, and close the links that must start or stop signing."""
@@ -497,7 +509,7 @@ class Bus:
                     self._authenticator.log_rejection(link.log_name, ONLY_PEER_HAS_SECRET_REASON)
                 return
             finally:
-                self.after_gossip_input()  # For the messages that were delivered without a step.
+                self._after_gossip_input()  # For the messages that were delivered without a step.
             reader.limits = self._frame_limits(link)
 
     def _on_frame(self, link: BusLink, frame: bytes) -> None:
@@ -522,7 +534,13 @@ class Bus:
         assert cluster is not None
         update_clock(self._machine.clock)
         cluster.process_bus_input(event, frame)
-        self.after_gossip_input()
+        self._after_gossip_input()
+
+    def _after_gossip_input(self) -> None:
+        """Deliver messages and run released requests, before any new request can overtake them."""
+        self._machine.keyspace.effects.deliver()
+        if self.plane is not None and self.plane.is_running and self.plane.clients_with_output:
+            self.plane.flush_woken_clients()
 
     def _is_unidentified(self, link: BusLink) -> bool:
         cluster = self.cluster

@@ -44,6 +44,11 @@ class EmptyDataStub:
     def is_loaded(self) -> bool:
         return True
 
+    is_ready_for_promotion = is_loaded
+
+    def link_backlog_bytes(self, link_id: int) -> int:
+        return 0
+
 
 def start_gossip_core(seed: int, *, has_planner: bool = True) -> GossipCore:
     config = Config(port=7000, cport=17_000, has_planner=has_planner)

@@ -91,9 +91,6 @@ def test_primary_that_serves_again_is_not_replaced_because_of_its_old_failure(
     cluster, primary, replica = start(simulate, cluster_node_timeout=4000, appendfsync="always")
     primary.kill()
     replica.restart()
-    # A restarted replica doesn't replace a primary that may run Redis.
-    assert cluster.run_until(lambda: replica.has_opened_ports)
-    del replica.gossip_state.extra_vars["history-peers"]
     assert cluster.run_until_logged("Currently unable to failover", 10)
     cluster.hold_packets(replica, primary, 3, is_bus=False)
     primary.start()

@@ -205,26 +205,31 @@ def test_restarted_replica_without_keys_is_not_elected(simulate: SimulatedCluste
     assert cluster.missing_keys(keys) == []
 
 
-@pytest.mark.parametrize("may_run_redis", [False, True])
-def test_restarted_replica_only_replaces_a_primary_that_would_set_its_newer_writes_aside(
-    simulate: SimulatedClusterFactory, may_run_redis: bool
+@pytest.mark.parametrize("role", ["replica", "former primary", "former primary of Redis"])
+def test_restarted_node_without_cluster_join_is_only_elected_if_it_was_the_primary(
+    simulate: SimulatedClusterFactory, role: str
 ) -> None:
     cluster = simulate.classic(1, 0, 0, cluster_node_timeout=TIMEOUT_MS)
-    primary, *_, replica = cluster.nodes
+    primary, *_, outdated = cluster.nodes
     cluster.write_keys(3, "{b}old")
-    replica.kill()
+    cluster.run(1)
+    if role != "replica":
+        primary, outdated = outdated, primary
+    _stop(cluster, outdated)
+    assert cluster.run_until(lambda: primary.is_primary, 10)
     keys = cluster.write_keys(3, "{b}")
-    primary.kill()
-    replica.start()
-    assert cluster.run_until(lambda: replica.has_opened_ports)
-    if may_run_redis:
-        # Redis doesn't write this variable, and Clustrio doesn't list a Redis node in it.
-        del replica.gossip_state.extra_vars["history-peers"]
-    assert cluster.run_until(lambda: replica.is_primary, 15) != may_run_redis
+    _stop(cluster, primary)
+    outdated.start()
+    assert cluster.run_until(lambda: outdated.primary is primary, 10)
+    if role == "former primary of Redis":
+        # Redis can't set its newer writes aside, and isn't listed in this variable.
+        del outdated.gossip_state.extra_vars["history-peers"]
+    is_elected = cluster.run_until(lambda: outdated.is_primary, 15)
+    assert is_elected == (role == "former primary")
     primary.start()
     assert cluster.run_until_healthy()
-    assert cluster.missing_keys(keys) == ([] if may_run_redis else keys)
-    assert primary.info("cluster")["cluster_set_aside_files"] == str(int(not may_run_redis))
+    assert cluster.missing_keys(keys) == (keys if is_elected else [])
+    assert primary.info("cluster")["cluster_set_aside_files"] == str(int(is_elected))
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["from the backlog", "from the AOF"])

@@ -2,6 +2,7 @@
 
 import pytest
 
+from clustrio.gossip.elections import failback
 from clustrio.gossip.elections.failback import QUIET_MS
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 from clustrio.tools.dev.sim.cluster.history import Workload
@@ -120,3 +121,89 @@ def test_returned_node_remains_a_replica_if_it_must_not_take_over(
     if obstacle == "migration":
         assert third.call("CLUSTER", "SETSLOT", 6000, "STABLE") == b"OK"
         assert cluster.run_until(lambda: first.is_primary, DECISION_S)
+
+
+def start_either(simulate: SimulatedClusterFactory, kind: str) -> tuple[Cluster, Node]:
+    """Return a cluster with or without the planner, and a primary that would fail back."""
+    options = {"cluster_node_timeout": 3000, "enable_debug_command": "yes"}
+    cluster = start(simulate, "abcbca", **options) if kind == "classic" else simulate(**options)
+    cluster.run(3)
+    return cluster, cluster.owner_of_key("b")
+
+
+@pytest.mark.ci_cases("classic-memory", "planner-disk")
+@pytest.mark.parametrize("shortage", ["disk", "memory"])
+@pytest.mark.parametrize("kind", ["classic", "planner"])
+def test_returned_node_only_takes_over_once_it_can_store_the_data(
+    simulate: SimulatedClusterFactory, kind: str, shortage: str
+) -> None:
+    cluster, first = start_either(simulate, kind)
+    assert first.call("SETRANGE", "b", 3_000_000, "x") == 3_000_001
+    cluster.run(1)
+    if shortage == "memory":
+        first.directives |= {"maxmemory": "2mb", "maxmemory_policy": "allkeys-lru"}
+    else:
+        first.directives |= {"save": "3600 1"}
+    (replica,) = first.replicas
+    first.kill()
+    cluster.run(2)
+    first.start()
+    assert cluster.run_until(lambda: first.primary is replica and not first.not_ready_reason, 10)
+    if shortage == "disk":
+        first.disk.is_full = True
+        first.call("BGSAVE")
+        assert cluster.run_until(lambda: first.not_ready_reason, 1)
+    assert not cluster.run_until(lambda: first.is_primary or not first.is_up, DECISION_S)
+    first.disk.is_full = False
+    assert first.call("CONFIG", "SET", "maxmemory", "1gb", "save", "") == b"OK"
+    assert cluster.run_until(lambda: not count_single_points_of_failure(first), DECISION_S)
+    assert cluster.call("STRLEN", "b") == 3_000_001
+
+
+@pytest.mark.ci_cases("classic-kill", "planner-terminate")
+@pytest.mark.parametrize("fault", ["kill", "pause", "terminate"])
+@pytest.mark.parametrize("kind", ["classic", "planner"])
+def test_node_that_fails_soon_after_a_failback_backs_off_unless_it_was_shut_down(
+    simulate: SimulatedClusterFactory, kind: str, fault: str
+) -> None:
+    cluster, first = start_either(simulate, kind)
+    for each in "kill", fault:
+        assert first.is_primary
+        cluster.run(6)
+        (replica,) = first.replicas
+        getattr(first, each)()
+        cluster.run(6)
+        assert replica.is_primary
+        (first.resume if each == "pause" else first.start)()
+        assert cluster.run_until(lambda: first.primary, 10)
+        cluster.run_until(lambda: first.is_primary, DECISION_S)
+    assert first.is_primary == (fault == "terminate")
+    if not first.is_primary:
+        replica.kill()
+        assert cluster.run_until(lambda: first.is_primary, 0.3), "the backoff delayed a repair"
+
+
+def test_failed_attempt_is_repeated_after_a_backoff_that_doubles(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failback, "BACKOFF_MS", 10_000, raising=False)
+    monkeypatch.setattr(failback, "QUIET_MS", 1000)
+    cluster, first = start_either(simulate, "classic")
+    fail_over(cluster, first)
+    times = []
+    assert cluster.nodes[3].call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 8) == b"OK"  # MFSTART
+    for _ in range(3):
+        assert cluster.run_until_logged("Taking over from the primary", 30)
+        times.append(cluster.now)
+    assert 10 <= times[1] - times[0] < 20 <= times[2] - times[1]
+
+
+def test_failback_waits_for_a_primary_that_is_running_a_long_command(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = start(simulate, enable_debug_command="yes")
+    first, busy = cluster.nodes[0], cluster.nodes[3]
+    fail_over(cluster, first)
+    cluster.run(QUIET_MS / 1000 - 3)
+    cluster.run_to_completion(cluster.new_client(30).call_node(busy.ip, "DEBUG", "SLEEP", 12))
+    assert cluster.run_until(lambda: first.is_primary, 3)

@@ -2,12 +2,17 @@
 primary.
 """
 
+from contextlib import suppress
+
+import hiredis
 import pytest
 
 from clustrio.gossip.elections.replica_lag import ANNOUNCE_INTERVAL_MS
 from clustrio.gossip.model.failover_state import Phase
-from clustrio.tools.dev.sim.cluster.cluster import Cluster
+from clustrio.tools.dev.sim.cluster.clients import PORT, SimCoroutine
+from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 from clustrio.tools.dev.sim.cluster.history import Workload
+from clustrio.tools.dev.sim.cluster.system.tcp import Socket
 
 from .conftest import SimulatedClusterFactory
 
@@ -204,3 +209,124 @@ def test_restarted_primary_does_not_serve_if_it_is_isolated_during_its_startup_d
     assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "no") == b"OK"
     assert not cluster.run_until(lambda: primary.gossip_state.is_ok, 3)
     assert replica.is_primary
+
+
+def send_pipeline(cluster: Cluster, node: Node, requests: list[str]) -> Socket:
+    """Send requests in one packet on a new connection, without waiting for the replies."""
+    connection = Socket(cluster._client_process)
+    connection.start_connecting((node.ip, PORT))
+    cluster.run(0.01)
+    connection.send(b"".join(hiredis.pack_command((*each.split(),)) for each in requests))
+    return connection
+
+
+def slow(request: str, seconds: float) -> list[str]:
+    return ["MULTI", f"DEBUG SLEEP {seconds}", request, "EXEC"]
+
+
+@pytest.mark.parametrize("was_held", [False, True], ids=["new", "released from a hold"])
+def test_long_pipeline_stops_writing_when_the_lease_ends(
+    simulate: SimulatedClusterFactory, was_held: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, enable_debug_command="yes")
+    primary = cluster.nodes[0]
+    if was_held:
+        assert primary.call("CLIENT", "PAUSE", 100, "WRITE") == b"OK"
+    cluster.isolate(primary)
+    send_pipeline(cluster, primary, slow("APPEND b x", 0.1) * 30)
+    cluster.run(4)
+    assert len(primary.string_values()["b"]) <= 8
+
+
+def test_blocked_client_is_not_served_by_a_write_that_outlasts_the_lease(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, enable_debug_command="yes")
+    primary = cluster.nodes[0]
+    blocked = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "BLPOP", "b", 0))
+    cluster.run(0.1)
+    cluster.isolate(primary)
+    writer = send_pipeline(cluster, primary, slow("RPUSH b job", 1))
+    cluster.run(2)
+    assert writer.recv(100).endswith(b":1\r\n")
+    assert not blocked.is_done
+
+
+@pytest.mark.parametrize("after_s", [0, 1])
+def test_longer_lease_does_not_extend_an_earlier_endorsement(
+    simulate: SimulatedClusterFactory, after_s: float
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=5000)
+    primary = cluster.nodes[0]
+    cluster.run(20)
+    cluster.isolate(primary)
+    cluster.run(after_s)
+    assert primary.call("CONFIG", "SET", "cluster-fast-failover", "no") == b"OK"
+    cluster.run(0.8)
+    assert primary.call("SET", "b", "lost") != b"OK"
+
+
+@pytest.mark.parametrize("timeout_ms", [15_000, 2000])
+def test_link_that_is_busy_with_published_messages_is_not_replaced(
+    simulate: SimulatedClusterFactory, timeout_ms: int
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=timeout_ms)
+    primary, *others = cluster.nodes
+    # With the fixed TCP window, this limits each link to 2.5 MB per second.
+    cluster.delay_packets([primary], others, 0.1)
+    script = "for i = 1, 10 do redis.call('PUBLISH', 'news', string.rep('x', 1e6)) end"
+    assert primary.call("EVAL", script, 0) is None
+    cluster.run(6)
+    for node in others:
+        assert b"publish_received:10\r" in node.call("CLUSTER", "INFO")
+
+
+@pytest.mark.ci_cases("2-1-yes")
+@pytest.mark.parametrize("allows_reads", ["yes", "no"])
+@pytest.mark.parametrize(("reader_count", "seconds"), [(2, 1), (20, 0.05)])
+def test_slow_reads_do_not_starve_writers(
+    simulate: SimulatedClusterFactory, allows_reads: str, reader_count: int, seconds: float
+) -> None:
+    cluster = simulate.classic(
+        1, 0, 0, enable_debug_command="yes", cluster_allow_reads_when_down=allows_reads
+    )
+    primary, writer = cluster.nodes[0], cluster.new_client(30)
+    request = "".join(f"{each}\r\n" for each in slow("GET b", seconds)).encode()
+
+    def keep_reading(connection: Socket) -> SimCoroutine[None]:
+        while True:
+            connection.send(request)
+            replies = b""
+            while b"*2" not in replies:
+                yield 0.002
+                with suppress(BlockingIOError):
+                    replies += connection.recv(100)
+
+    assert cluster.run_to_completion(writer.call_node(primary.ip, "SET", "b", 0)) == b"OK"
+    for connection in [send_pipeline(cluster, primary, []) for _ in range(reader_count)]:
+        cluster.spawn(keep_reading(connection))
+    for _ in range(6):
+        started = cluster.now
+        assert cluster.run_to_completion(writer.call_node(primary.ip, "SET", "b", 1)) == b"OK"
+        assert cluster.now - started < 2.2 * reader_count * seconds
+
+
+def test_long_pipeline_takes_turns_with_other_clients(simulate: SimulatedClusterFactory) -> None:
+    cluster = simulate.classic(1, 0, 0, enable_debug_command="yes")
+    send_pipeline(cluster, cluster.nodes[0], slow("APPEND b x", 0.1) * 50)
+    cluster.run(0.1)
+    write = cluster.new_client(30).call_node(cluster.nodes[0].ip, "APPEND", "b", "y")
+    assert cluster.run_to_completion(write) <= 25, "the write waited for over three leases"
+    assert cluster.run_until(lambda: len(cluster.nodes[0].string_values()["b"]) == 51, 6)
+
+
+def test_idle_node_delivers_a_message_from_the_bus_without_waiting_for_a_timer(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 0)
+    subscriber = send_pipeline(cluster, cluster.nodes[1], ["SUBSCRIBE news"])
+    for _ in range(3):
+        cluster.run(0.77)
+        assert cluster.nodes[0].call("PUBLISH", "news", "hello") == 0
+        cluster.run(0.005)
+        assert subscriber.recv(1000).endswith(b"hello\r\n")

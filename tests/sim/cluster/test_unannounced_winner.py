@@ -203,13 +203,8 @@ def test_later_writes_survive_if_nodes_restart_after_the_election(
         pytest.fail("the winner rolled back an acknowledged write")
 
 
-@pytest.mark.xfail(
-    reason="the lease assumes that all nodes have the same voters",
-    raises=pytest.fail.Exception,
-    strict=True,
-)
 @pytest.mark.usefixtures("short_ban")
-def test_lease_ends_if_a_forgotten_replica_becomes_a_voter_behind_a_partition(
+def test_forgotten_replica_that_becomes_a_voter_behind_a_partition_gets_no_vote(
     simulate: SimulatedClusterFactory,
 ) -> None:
     """With one known replica, the primary is the only voter. The other nodes count three."""
@@ -223,7 +218,27 @@ def test_lease_ends_if_a_forgotten_replica_becomes_a_voter_behind_a_partition(
     cluster.run(11)
     cluster.isolate(primary)
     assert replica.call("CLUSTER", "MEET", forgotten.ip, PORT) == b"OK"
-    assert cluster.run_until(lambda: forgotten.is_primary or replica.is_primary, 15)
-    cluster.run(1)
-    if primary.call("SET", KEY, "lost") == b"OK":
-        pytest.fail("a replaced primary acknowledged a write after its lease")
+    assert not cluster.run_until(lambda: forgotten.is_primary or replica.is_primary, 15)
+    assert primary.call("SET", KEY, "kept") == b"OK"
+
+
+def test_restarted_replica_still_waits_for_the_former_voters_unless_it_is_forced(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        1, cluster_node_timeout=1000, cluster_replicas_vote="yes", cluster_replica_validity_factor=0
+    )
+    primary, replica = cluster.nodes
+    cluster.write_keys(3)
+    added = cluster.add_node(cluster_replica_no_failover="yes")
+    cluster.isolate(primary)
+    assert cluster.run_until(lambda: added.call("CLUSTER", "MEET", replica.ip, PORT) == b"OK")
+    cluster.replicate(added, primary)
+    cluster.run(3)
+    for node in replica, added:
+        node.restart()
+    assert not cluster.run_until(lambda: replica.is_primary, 15)
+    assert primary.call("SET", KEY, "kept") == b"OK"
+    primary.kill()
+    assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert cluster.run_until(lambda: replica.call("SET", KEY, "new") == b"OK", 10)

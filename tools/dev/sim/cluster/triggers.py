@@ -68,7 +68,7 @@ _MIGRATION_STATES: Final = (
     "snapshotting", "streaming", "prepared", "failover-paused", "failover-granted", "accepted",
     "claimed", "success", "failed",
 )  # fmt: skip
-_PLANNER_STEP_KINDS: Final = ("follow", "detach", "forget", "lead", "take-over", "move")
+_PLANNER_STEP_KINDS: Final = ("follow", "detach", "forget", "lead", "spread", "take-over", "move")
 #: The events that a long series of runs must contain.
 COVERAGE_REQUIRED_EVENT_NAMES: Final = (
     *_EVENT_NAMES_BY_TYPE.values(),

@@ -154,6 +154,13 @@ class Process(Peer):
         """Return False, because the model moves keys instantly."""
         return False
 
+    def is_ready_for_promotion(self) -> bool:
+        """Return whether this replica is in sync. The model's disk and memory are never full."""
+        return self.is_synced and self.link_down_since is None
+
+    def link_backlog_bytes(self, link_id: int) -> None:
+        """Return None, because the model has no acknowledgments."""
+
     def is_loaded(self) -> bool:
         """Return whether all data is loaded. A full sync replaces the old data atomically."""
         return not self.is_loading

@@ -212,7 +212,8 @@ class AvailabilityChecks:
             if machine.loading.is_active or config.cluster_replica_no_failover:
                 return False
             if idle_ms is None:
-                return _tip_of(replica) != NO_TIP and machine.keyspace.key_count() > 0
+                may_stand = bool(config.cluster_join) or replica.gossip_state.elections.was_replaced
+                return may_stand and _tip_of(replica) != NO_TIP and machine.keyspace.key_count() > 0
         limit_ms = config.cluster_node_timeout * config.cluster_replica_validity_factor
         return idle_ms < limit_ms + 1000 * config.repl_ping_replica_period
 
