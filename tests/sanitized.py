@@ -22,7 +22,7 @@ _DEFAULT_TESTS: Final = (
     *("tests/node/core", "tests/fuzz/test_core.py", "tests/security"),
     *("tests/node/formats/rdb/test_corruption.py", "tests/node/runtime/test_held_replies.py"),
     *("tests/node/runtime/test_threads.py", "tests/node/commands/test_edge_cases.py"),
-    "tests/differential/test_blocking.py",
+    *("tests/differential/test_blocking.py", "tests/cluster/test_racing_queues.py"),
     # This would take a minute.
     "--ignore=tests/node/core/test_expired_keys.py",
     # This measures Lua's memory usage.

@@ -3,8 +3,6 @@
 from collections.abc import Collection
 
 from ...gossip.protocol.messages import NodeId
-from ...slots.router import RoutingState, route_blocked_client
-from ..dispatch.clients import Clients
 from ..dispatch.gate import Gate
 from ..dispatch.holds import FOREVER_MS, PauseMode, RequestHolds
 from ..features.blocking import BlockedClients
@@ -20,7 +18,6 @@ class ClusterClients:
 
     def __init__(
         self,
-        clients: Clients,
         gate: Gate,
         holds: RequestHolds,
         blocked: BlockedClients,
@@ -29,10 +26,9 @@ class ClusterClients:
         watched_keys: WatchedKeys,
         maintenance: MaintenanceNotifier,
     ) -> None:
-        self._clients = clients
         self._gate = gate
         self._request_holds = holds
-        self._blocked_clients = blocked
+        self.blocked = blocked
         self._leases = leases
         self._watched_keys = watched_keys
         self._maintenance = maintenance
@@ -86,17 +82,3 @@ class ClusterClients:
             self._request_holds.pause("out_of_contact", PauseMode.WRITE, FOREVER_MS)
         else:
             self._request_holds.resume("out_of_contact")
-
-    def redirect_blocked_clients(self, view: RoutingState, routing: Routing) -> None:
-        """Redirect blocked clients whose keys have moved to another node."""
-        for waiter in self._blocked_clients.waiters():
-            for _, key in waiter.db_keys:
-                is_readonly = waiter.session.is_readonly
-                decision = route_blocked_client(
-                    view, key, is_write=waiter.is_write, is_readonly=is_readonly
-                )
-                if decision is not None:
-                    error = routing.error_for_decision(decision, waiter.session)
-                    assert error is not None
-                    self._clients.unpark(waiter.session, error)
-                    break

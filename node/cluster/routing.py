@@ -23,18 +23,20 @@ from ...slots.router import (
     ServeLocally,
     TryAgain,
 )
-from ..dispatch.bypass import (
+from ..core import Waiter
+from ..dispatch.checks import (
     REDIRECTS_OTHERS,
     SERVES_AFTER_ASKING,
     SERVES_ALL,
     SERVES_EXISTING_KEYS,
     SERVES_REPLICA_READS,
+    ClusterAwareClient,
 )
-from ..dispatch.checks import ClusterAwareClient
 from ..dispatch.context import NodeContext
 from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
 from ..errors import CROSS_SLOT, REQUEST_SPANS_ALL_NODES, CommandError, RedirectError
+from ..features.blocking import BlockedClients
 from ..features.maintenance import NodeAddresses
 from ..features.watching import remote_watched_keys
 from .replica_reads import ReplicaReads
@@ -70,12 +72,13 @@ class Routing:
         context: NodeContext,
         core: GossipCore,
         view: router.RoutingState,
+        blocked: BlockedClients,
         get_replication_offset: Callable[[], int],
     ) -> None:
         self._context = context
-        self._core = core
+        self._core, self._unblock_if = core, blocked.unblock_if
         self._routing_state = view
-        #: One byte per slot: the requests that need no routing. See `dispatch/bypass.py`.
+        #: One byte per slot: the requests that need no routing. See `dispatch/checks.py`.
         self.slot_permissions = bytearray(SLOT_COUNT)
         #: Cached addresses by node, and by whether the client uses TLS and is a forwarding node.
         self._redirect_addresses: dict[tuple[NodeId, bool, bool], bytes] = {}
@@ -83,14 +86,28 @@ class Routing:
         #: Slots that this primary must not serve, even if it owns them according to the bus.
         self.slots_not_to_serve: set[int] = set()
         self._allowed_slot_mask = _ALL_SLOTS
-        self.replica_reads = ReplicaReads(
-            core.view, get_replication_offset, self.refresh_fast_path_slots
-        )
+        self.replica_reads = ReplicaReads(core.view, get_replication_offset, self.on_change)
         context.served_slots = lambda: (
             view.table.slots_of(view.my_id).mask & self._allowed_slot_mask
         )
 
-    def refresh_fast_path_slots(self, slots: Collection[int]) -> None:
+    def on_change(self, slots: Collection[int]) -> None:
+        """Apply a change of the routing of some slots to the compiled loop and blocked clients."""
+        self._refresh_permissions(slots)
+        self._unblock_if(self._redirect_for_waiter)
+
+    def _redirect_for_waiter(self, waiter: Waiter) -> CommandError | None:
+        session, own_slots = waiter.session, self._core.view.myself.slot_mask
+        for _, key in waiter.db_keys:
+            decision = router.route_blocked_client(
+                self._routing_state, key, is_write=waiter.is_write, is_readonly=session.is_readonly
+            )
+            # A promotion consists of several changes, and the slots only arrive with the last.
+            if decision and not (isinstance(decision, Moved) and own_slots >> decision.slot & 1):
+                return self.error_for_decision(decision, session)
+        return None
+
+    def _refresh_permissions(self, slots: Collection[int]) -> None:
         """Recompute `slot_permissions` for the given slots. Nothing else may write to it."""
         view, permissions = self._routing_state, self.slot_permissions
         table = view.table
@@ -158,7 +175,7 @@ class Routing:
         if changed:
             changed_slots = set(slots_in(changed))
             self.slots_not_to_serve ^= changed_slots
-            self.refresh_fast_path_slots(changed_slots)
+            self.on_change(changed_slots)
 
     def is_served_elsewhere(self, slot: int) -> bool:
         """Return whether all requests for a slot would get a MOVED redirect."""

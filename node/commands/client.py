@@ -2,11 +2,11 @@
 
 from ..core.call.call import parse_int_or_raise
 from ..dispatch.acl.accounts import Accounts
-from ..dispatch.clients import Clients, NoReply
+from ..dispatch.clients import Clients
 from ..dispatch.gate import NoTouch
 from ..dispatch.holds import PauseMode, RequestHolds
 from ..dispatch.registry import Trait, command, since
-from ..dispatch.session import ClientFeature, ClientKind, Session
+from ..dispatch.session import ClientFeature, ClientKind, NoReply, Session
 from ..dispatch.transaction import ClientWatchState
 from ..errors import SYNTAX_ERROR, CommandError, subcommand_syntax_error
 from ..features.client_eviction import NoEvict, client_bytes, queued_transaction_bytes
@@ -15,7 +15,7 @@ from ..features.tracking import TrackingState
 from ..replication.rejections import RedirectCapability
 from ..replication.replica import LinkState
 from ..replication.state import Replication
-from ..resp.encoder import OK, bulk, integer
+from ..resp.encoder import NO_REPLY, OK, bulk, integer
 from ..values.timeouts import parse_milliseconds_timeout
 from .client_filters import CLIENT_FILTER_SYNTAX, client_capabilities, client_flags, select_clients
 from .container_commands import declare_container_command
@@ -24,8 +24,6 @@ _NON_ADMIN_FLAGS = "noscript loading stale"
 _ADMIN_FLAGS = "admin noscript loading stale"
 _DEBUG_SCRIPT_SAFE_TRAITS = (Trait.SCRIPTABLE_WITH_DEBUG_SWITCH,)
 _UNBLOCKED_ERROR = CommandError(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
-#: The waits that CLIENT UNBLOCK may end. Interrupting MIGRATE, for example, would lose its reply.
-_INTERRUPTIBLE_WAIT_REASONS = ("blocked", "forwarded", "loading", "saving", "serving", "wait")
 
 _KEEPS_CLIENT_CACHING_TRAITS = (Trait.KEEPS_CLIENT_CACHING,)
 declare_container_command(
@@ -172,6 +170,8 @@ def client_info(session: Session, args: list[bytes]) -> bytes:
 
 def _kill_client(other: Session, session: Session, replication: Replication) -> None:
     other.close(after_reply=other is session)
+    if other.is_subscribed and other is not session:
+        other.stop_all_features()  # PUBLISH would count it until the end of the pass.
     if other.kind is ClientKind.MASTER:
         # Closing the link is deferred while a transaction is running, which may take a while.
         # Update the link state now.
@@ -190,7 +190,7 @@ def client_kill(
     """Closes connections."""
     if len(args) == 3:
         for other in list(clients.sessions.values()):
-            if other.address.encode() == args[2]:
+            if other.address.encode() == args[2] and not other.is_closing_now:
                 _kill_client(other, session, replication)
                 return OK
         raise CommandError(b"ERR No such client")
@@ -242,7 +242,7 @@ def client_unblock(session: Session, args: list[bytes], clients: Clients) -> byt
     number = parse_int_or_raise(args[2])
     other = clients.sessions.get(number)
     wait = None if other is None else other.current_wait
-    if other is None or wait is None or wait.reason not in _INTERRUPTIBLE_WAIT_REASONS:
+    if other is None or wait is None or wait.on_timeout is None:
         return integer(0)
     clients.unpark(other, _UNBLOCKED_ERROR if as_error else wait.on_timeout())
     return integer(1)
@@ -264,7 +264,7 @@ def client_reply(session: Session, args: list[bytes]) -> bytes:
             session.start_feature(NoReply(2))
     else:
         raise SYNTAX_ERROR
-    return b""
+    return NO_REPLY
 
 
 def _set_client_feature(session: Session, kind: type[ClientFeature], text: bytes) -> bytes:

@@ -104,7 +104,7 @@ def select_clients(
     return [
         other
         for other in clients.sessions.values()
-        if not (skip_me and other is session)
+        if not (other.is_closing_now or (skip_me and other is session))
         and all(
             matches(other) != name.startswith(_NEGATION_PREFIX) for name, matches in filters.items()
         )

@@ -50,7 +50,7 @@ def cluster_meet(session: Session, args: list[bytes], cluster: Cluster, clients:
     host = decode_lossless(args[2])
     if not _is_host_name(host) or not session.may_block:
         return execute_cluster_request(session, ask.MeetNode(host, port, bus_port), cluster)
-    wait = Wait("lookup", None, bytes, do_nothing)
+    wait = Wait(do_nothing)
 
     def on_found(ip: str) -> None:
         if session.current_wait is not wait:

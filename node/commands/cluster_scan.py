@@ -12,7 +12,7 @@ from typing import Final
 from ...slots.hashing import SLOT_COUNT, hash_tag_for_slot, key_slot
 from ...slots.keyspec import single_key_spec
 from ..cluster_mode import Cluster
-from ..dispatch.bypass import SERVES_ALL
+from ..dispatch.checks import SERVES_ALL
 from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError

@@ -24,7 +24,7 @@ from ..errors import (
     wrong_arity,
 )
 from ..replication.state import Replication
-from ..resp.encoder import OK, bulk, bulk_array, integer
+from ..resp.encoder import NO_REPLY, OK, bulk, bulk_array, integer
 from ..values.numbers import parse_integer
 from ..values.timeouts import parse_milliseconds_timeout
 from .arguments import parse_options, parse_slot
@@ -208,7 +208,7 @@ def add_slots(session: Session, args: list[bytes], cluster: Cluster, parts: Node
     """Assigns unowned slots to this node."""
     slots = _parse_slot_list(args[2:])
     if _wait_for_outdated_keys(session, args, slots, parts):
-        return b""
+        return NO_REPLY
     return execute_cluster_request(session, ask.AddSlots(slots), cluster)
 
 
@@ -220,7 +220,7 @@ def add_slots_range(
     """Assigns ranges of unowned slots to this node."""
     slots = _parse_slot_ranges(args)
     if _wait_for_outdated_keys(session, args, slots, parts):
-        return b""
+        return NO_REPLY
     return execute_cluster_request(session, ask.AddSlots(slots), cluster)
 
 
@@ -328,7 +328,7 @@ def cluster_setslot(
         check_can_open_slot(cluster, migration.job_log, slot)
     is_returning = is_taken or isinstance(request, ask.SetSlotImporting)
     if is_returning and _wait_for_outdated_keys(session, args, (slot,), parts):
-        return b""
+        return NO_REPLY
     if is_taken and slot in view.table.importing and session.may_block:
         request = ask.SetSlotNode(slot, view.my_id, is_override=False)
         return parts[OpenSlotWaits].run_when_endorsed(

@@ -9,10 +9,9 @@ from ..dispatch.checks import (
     ClusterAwareClient,
     ScriptErrorMarkingFeature,
 )
-from ..dispatch.clients import NoReply
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import Trait, command_group, since
-from ..dispatch.session import FORWARDER_CLIENT_NAME, Session
+from ..dispatch.session import FORWARDER_CLIENT_NAME, NoReply, Session
 from ..dispatch.transaction import discard_transaction
 from ..errors import (
     DB_OUT_OF_RANGE,
@@ -43,7 +42,7 @@ def ping(call: Call) -> None:
     """Returns PONG, or the given message."""
     if call.arg_count > 2:
         raise _PING_ARITY_ERROR
-    if call.client.is_subscribed and not call.is_resp3:
+    if call.client.is_subscribed and not (call.is_resp3 or call.client.is_in_script):
         call.reply_raw(b"*2\r\n$4\r\npong\r\n")
         if call.arg_count == 1:
             call.reply_raw(b"$0\r\n\r\n")
@@ -69,11 +68,8 @@ def echo(session: Session, args: list[bytes]) -> bytes:
 @since("1.0.0")
 def quit_(session: Session, args: list[bytes]) -> bytes:
     """Closes the connection after the reply."""
-    # Send the reply, but read nothing more.
-    if NoReply not in session.features:
-        session.outbox.append(OK)
     session.close(after_reply=True)
-    return b""
+    return OK
 
 
 @command(

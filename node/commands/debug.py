@@ -29,6 +29,7 @@ from ..errors import (
     CommandError,
     subcommand_syntax_error,
 )
+from ..formats.rdb import encode_value
 from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..resp.encoder import OK, array, bulk, integer, simple_string
@@ -135,15 +136,17 @@ def _value_even_if_expired(session: Session, key: bytes) -> Any:
 
 @_register_subcommand("OBJECT key", 3, 3)
 def _debug_object(session: Session, args: list[bytes]) -> bytes:
-    """Shows how a key's value is stored. The serialized length is always reported as 0."""
+    """Shows how a key's value is stored."""
     db = session.db
     key = args[2]
     value = _value_even_if_expired(session, key)
+    # A dump also has the type, a version and a checksum.
+    size_bytes = len(encode_value(value, compress=session.context.config.rdbcompression)) - 11
     idle_s = db.idle_s(key)
     last_access_s = session.context.clock.now_ms // 1000 - idle_s
     return simple_string(
-        b"Value at:0x%012x refcount:1 encoding:%b serializedlength:0 lru:%d lru_seconds_idle:%d"
-        % (id(value), encoding_name(value), last_access_s & _LRU_CLOCK_MASK, idle_s),
+        b"Value at:0x%012x refcount:1 encoding:%b serializedlength:%d lru:%d lru_seconds_idle:%d"
+        % (id(value), encoding_name(value), size_bytes, last_access_s & _LRU_CLOCK_MASK, idle_s),
     )
 
 

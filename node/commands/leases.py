@@ -8,7 +8,7 @@ from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR
 from ..features.blocking import BlockedClients
 from ..features.leases import Leases
-from ..resp.encoder import ONE, ZERO, array, bulk, integer
+from ..resp.encoder import NO_REPLY, ONE, ZERO, array, bulk, integer
 from ..values.timeouts import parse_milliseconds_timeout
 from .container_commands import declare_container_command
 from .strings import parse_expiry_ms
@@ -63,7 +63,7 @@ def lease_get(
         session,
         [key],
         timeout_ms,
-        lambda _: None if is_loading() else reply(),
+        lambda _: NO_REPLY if is_loading() else reply(),
         reply(),
         is_write=False,
         wakes_on_delete=True,

@@ -4,7 +4,7 @@ from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..features.monitors import Monitors
-from ..resp.encoder import OK
+from ..resp.encoder import NO_REPLY, OK
 
 
 @command("MONITOR", "admin noscript loading stale", group="server")
@@ -14,6 +14,6 @@ def monitor(session: Session, args: list[bytes], monitors: Monitors) -> bytes:
     if not session.may_block:
         raise CommandError(b"ERR MONITOR isn't allowed for DENY BLOCKING client")
     if Monitors in session.features:
-        return b""
+        return NO_REPLY
     monitors.add(session)
     return OK

@@ -18,13 +18,12 @@ from ..core import (
     remove_subscription,
 )
 from ..core.call.call import Call, slice_to_bytes
-from ..dispatch.clients import NoReply
 from ..dispatch.parts import NodeParts
 from ..dispatch.registry import Trait, command_group, since
-from ..dispatch.session import Session
+from ..dispatch.session import NoReply, Session
 from ..errors import CommandError, subcommand_syntax_error
 from ..features.pubsub import PubSub, SubscriberTable
-from ..resp.encoder import bulk_array, integer
+from ..resp.encoder import NO_REPLY, bulk_array, integer
 from ..values.glob import compile_glob
 from .container_commands import declare_container_command
 
@@ -42,7 +41,7 @@ def _deliver_subscribe_replies(session: Session, confirmations: bytes) -> bytes:
     if NoReply not in session.features:
         return confirmations
     session.push(confirmations)
-    return b""
+    return NO_REPLY
 
 
 def _reject_in_script_or_multi(session: Session, name: bytes, *, also_in_transaction: bool) -> None:

@@ -14,7 +14,7 @@ from ..replication.failover import FailoverState
 from ..replication.primary import ConnectedReplica
 from ..replication.state import Replication
 from ..replication.waiting import NO_LOCAL_AOF_ERROR
-from ..resp.encoder import OK, simple_string
+from ..resp.encoder import NO_REPLY, OK, simple_string
 from ..values.numbers import parse_integer
 from ..values.timeouts import parse_milliseconds_timeout
 from .arguments import parse_options
@@ -110,7 +110,7 @@ def _start_sync(
 ) -> bytes:
     replication, cluster = parts[Replication], parts.get(Cluster)
     if session.kind is ClientKind.REPLICA:
-        return b""
+        return NO_REPLY
     _check_can_serve_sync(replication, cluster)
     if session.outbox:
         raise CommandError(b"ERR SYNC and PSYNC are invalid with pending output")
@@ -123,7 +123,7 @@ def _start_sync(
         raise _DURABLE_SHARD_SYNC_DENIED
     peer.uses_legacy_sync = is_legacy_sync
     replication.handle_psync(peer, replication_id, offset)
-    return b""
+    return NO_REPLY
 
 
 @command("PSYNC replicationid offset:integer", "admin noscript no_async_loading no_multi", arity=-3)
@@ -177,11 +177,11 @@ def replconf(
                 if (on_disk := parse_integer(extra_fields.get(b"ONDISK", b""))) is not None:
                     peer.on_disk_offset = on_disk
                 replication.on_ack(peer, offset, parse_integer(extra_fields.get(b"FACK", b"")))
-            return b""
+            return NO_REPLY
         if name == b"getack":
             # Only primaries send GETACK. It arrives in the replication stream, and the replication
             # link replies to it.
-            return b""
+            return NO_REPLY
         if name == b"primary-id":
             if value != parts[Cluster].core.node_id.encode():
                 raise CommandError(b"ERR This node has a different ID")

@@ -29,7 +29,7 @@ from ..formats.rdb import (
 )
 from ..formats.rewriting import commands_to_replace_key
 from ..migration.key_by_key.transfers import DISCARD_OPTION, SETTLE_OPTION
-from ..resp.encoder import OK, bulk
+from ..resp.encoder import NO_REPLY, OK, bulk
 from ..values.numbers import INTEGER_MAXIMUM
 from .arguments import parse_options
 
@@ -235,7 +235,7 @@ def restore_asking(
     if waits is not None and waits.may_be_replaced_source(session, args[1]):
         # After an error reply, the current source would keep using its cached connection.
         session.close(after_reply=False)
-        return b""
+        return NO_REPLY
     if option is None or waits is None:
         return restore(session, args, switches)
     if option == SETTLE_OPTION:

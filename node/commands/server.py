@@ -7,7 +7,7 @@ from ..dispatch.session import Session
 from ..errors import NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
 from ..extensions.declaring import encode_module_list
 from ..replication.shutdown import Shutdown, ShutdownOptions
-from ..resp.encoder import OK
+from ..resp.encoder import NO_REPLY, OK
 from ..scripting.scripts import ScriptCache
 from ..values.numbers import parse_integer
 from ..version import CLUSTRIO_VERSION, REDIS_VERSION
@@ -58,7 +58,7 @@ def shutdown(
     # Later commands in the same pipeline must not run.
     session.close(after_reply=True)
     running.abort_for_shutdown()
-    return b""
+    return NO_REPLY
 
 
 # --- modules -------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from ..dispatch.session import ClientKind, Session
 from ..errors import SYNTAX_ERROR, CommandError, wrong_arity
 from ..replication.state import Replication
 from ..replication.waiting import HEALTHY_REPLICA_IDLE_MAX_MS
-from ..resp.encoder import OK, bulk, integer
+from ..resp.encoder import NO_REPLY, OK, bulk, integer
 from ..values.numbers import parse_integer
 from .arguments import parse_slot
 from .cluster_requests import CLUSTER_ADMIN_FLAGS, execute_cluster_request
@@ -300,7 +300,7 @@ def _syncslots_establish(
         session, name, source_id, ranges, is_requested=_SYNCSLOTS_TASK_KEYWORD in names
     ):
         slot_migration.retry_after_set_aside(session, args)
-        return b""
+        return NO_REPLY
     return (
         bulk(cluster.durable_shard.shard_id.encode())
         if cluster.durable_shard.is_durable_mode_on
@@ -344,7 +344,7 @@ def _syncslots_start_valkey_import(
     session: Session, args: list[bytes], slot_migration: SlotMigrationCoordinator
 ) -> bytes:
     slot_migration.start_valkey_import(session)
-    return b""
+    return NO_REPLY
 
 
 def _syncslots_probe(session: Session, args: list[bytes]) -> bytes:

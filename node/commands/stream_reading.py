@@ -33,6 +33,7 @@ from ..dispatch.registry import UPDATE_KEY_SPECS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..features.blocking import BlockedClients
+from ..resp.encoder import NO_REPLY
 from ..values.streamids import StreamId, format_stream_id
 from ..values.timeouts import parse_milliseconds_timeout
 from .stream_options import parse_xread_options, split_xread_request
@@ -487,10 +488,10 @@ def _block_xread(session: Session, args: list[bytes], blocked: BlockedClients) -
         if args[id_index] == b"$":
             retry_args[id_index] = format_stream_id(0 if stream is None else stream.last_id)
 
-    def try_again(key: bytes) -> bytes | None:
+    def try_again(key: bytes) -> bytes:
         if type(db.lookup_no_touch(key)) is not StreamValue:
-            return None
-        return _xread_fast_path(session, retry_args) or None
+            return NO_REPLY
+        return _xread_fast_path(session, retry_args)
 
     return blocked.block_on_keys(
         session,
@@ -517,7 +518,7 @@ def _block_xreadgroup(session: Session, args: list[bytes], blocked: BlockedClien
         session,
         keys,
         parse_milliseconds_timeout(options[b"BLOCK"][0], session.context.clock.now_ms),
-        lambda key: _xreadgroup_fast_path(session, retry_args) or None,
+        lambda key: _xreadgroup_fast_path(session, retry_args),
         session.encoder.null_array,
         wakes_on_delete=True,
         retries_every_tick=b"CLAIM" in options,

@@ -102,7 +102,6 @@ class Waiter:
     awaited_type: Any
     #: Whether the command modifies data, and therefore must not run on a replica or a paused node.
     is_write: bool
-    reason: str
     deadline_ms: Any
     waiting_request: tuple[Any, list[bytes]] | None
     command_run_time_ns: int
@@ -115,7 +114,7 @@ class Waiter:
         self.session, self.awaited_type, self.is_write = session, awaited_type, True
         self.db_keys = [(session.db.index, key) for key in dict.fromkeys(keys)]
         self.deadline_ms = session.db.clock.now_ms + timeout_ms if timeout_ms else None
-        self.reason, self.waiting_request, self.command_run_time_ns = "blocked", None, 0
+        self.waiting_request, self.command_run_time_ns = None, 0
         self.buffered_input_max_bytes, self.survives_disconnect = maxsize, False
 
     def on_timeout(self) -> bytes:

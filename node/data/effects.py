@@ -368,7 +368,7 @@ class Effects(EffectsBase):
         self, database: int, args: list[bytes], dirty_before: int
     ) -> None:
         """Finish a command that changed or recorded something, and deliver its effects."""
-        if not (
+        if args and not (
             self.has_pending_effects
             or self.wants_events
             or self.wants_full_effects

@@ -7,6 +7,7 @@ from typing import Final, Protocol
 from ..core import GateBase
 from ..data.effects import Effects
 from ..errors import CommandError
+from ..resp.encoder import NO_REPLY
 from .registry import Command
 from .session import ClientFeature, Session
 from .slot_stats import SlotStats
@@ -23,11 +24,16 @@ ForwardFunction = Callable[[Session, Command, list[bytes]], bool]
 MonitorCallback = Callable[[Session, list[bytes]], None]
 HotkeysCostCallback = Callable[[Command, list[bytes], int, bytes], None]
 
-#: The checks that a caller of `Gate.can_skip_gate` may omit. `core/loop/bypass.pxi` has the same
-#: ones.
-CLIENT_CHECK, ACL_CHECK, ARITY_CHECK = 1, 2, 4
-SLOT_CHECK, SNAPSHOT_CHECK, MEMORY_CHECK = 8, 16, 32
-WRITE_CHECK, HOLD_CHECK, TRACKING_CHECK = 64, 128, 256
+#: The bits of `Gate.slot_permissions`. Without any, the gate routes all requests for the slot.
+SERVES_ALL: Final = 1
+#: Reads are served to clients that have sent READONLY.
+SERVES_REPLICA_READS: Final = 2
+#: A request is served if all of its keys exist.
+SERVES_EXISTING_KEYS: Final = 4
+#: A request with one key is served after ASKING.
+SERVES_AFTER_ASKING: Final = 8
+#: The compiled core answers the requests that aren't served with `Gate.redirect_reply`.
+REDIRECTS_OTHERS: Final = 16
 #: The extremes of `Gate.accepts_writes_until_ms`.
 WRITES_NEVER_MS, WRITES_ALWAYS_MS = -(1 << 62), 1 << 62
 
@@ -115,8 +121,7 @@ class GateHooks(GateBase):
         self.after_top_level_command: Callable[[], None] | None = None
         #: Called after each command (client tracking).
         self.after_each_command: Check | None = None
-        #: The session whose request is running, possibly as several commands. Only tracked while
-        #: `after_each_command` is set.
+        #: The session whose request is running, possibly as several commands.
         self.running_session: Session | None = None
 
     def set_replication_rules(self, replication_rules: ReplicationRules) -> None:
@@ -149,11 +154,6 @@ class GateHooks(GateBase):
         self.after_each_command = listener
         self.effects.on_key_changed = on_touch
 
-    def swap_running_session(self, session: Session | None) -> Session | None:
-        """Attribute further changes to `session`, and return the previous session."""
-        before, self.running_session = self.running_session, session
-        return before
-
 
 def disconnect_replica_on_error(
     session: Session, command: Command, failure: CommandError | None = None
@@ -171,4 +171,4 @@ def disconnect_replica_on_error(
         f"{session.address}"
     )
     session.close(after_reply=False)
-    return b""
+    return NO_REPLY

@@ -7,6 +7,7 @@ any other requests, so disconnecting isn't a way around the memory limit.
 
 from collections.abc import Callable
 
+from ..resp.encoder import NO_REPLY
 from .clients import Clients
 from .session import ClientKind, Session, Wait
 
@@ -24,7 +25,7 @@ class ChoreWait(Wait):
         session: Session,
         release: Callable[["ChoreWait"], None] = lambda wait: None,
     ) -> None:
-        super().__init__("paused", None, bytes, lambda: release(self))
+        super().__init__(lambda: release(self))
         self._clients, self.session = clients, session
 
     @staticmethod
@@ -48,4 +49,4 @@ class ChoreWait(Wait):
     def resume_client(self) -> None:
         """Resume the client and recheck its request, unless the wait has already ended."""
         if self.session.current_wait is self:
-            self._clients.unpark(self.session, b"")
+            self._clients.unpark(self.session, NO_REPLY)

@@ -10,40 +10,18 @@ from ..errors import CommandError
 from ..resp.stream import RequestStream
 from .acl.users import User
 from .context import NodeContext
-from .session import ClientFeature, ClientKind, Session
+from .registry import Command
+from .session import ClientKind, Session
 
 #: The heap of deadlines is rebuilt after at least this many waits.
 _WAITS_PER_HEAP_REBUILD_MIN: Final = 1024
 
 
-class NoReply(ClientFeature):
-    """CLIENT REPLY OFF or SKIP: the client gets no replies."""
-
-    __slots__ = ("replies_to_skip",)
-
-    def __init__(self, left: int = 0) -> None:
-        #: The number of replies left to suppress, including the current one. 0 means all.
-        self.replies_to_skip = left
-
-    def needs_gate(self, session: Session) -> bool:
-        """Return True, because the gate discards the replies."""
-        return True
-
-
-def filter_reply(session: Session, reply: bytes) -> bytes:
-    """Return a reply, or b"" if the client has turned it off. Call this when a request finishes."""
-    no_reply = session.feature_state(NoReply)
-    if no_reply is None:
-        return reply
-    if no_reply.replies_to_skip:
-        no_reply.replies_to_skip -= 1
-        if not no_reply.replies_to_skip:
-            session.stop_feature(NoReply)
-    return b""
-
-
 class Clients(ClientsBase):
     """All sessions, by ID."""
+
+    #: Set by the gate. Takes a finished request, its run time in nanoseconds and its reply.
+    record_call: Callable[[Session, Command, list[bytes], int, bytes], None]
 
     def __init__(self, context: NodeContext, default_user: User) -> None:
         self._context, self._clock = context, context.clock
@@ -107,13 +85,12 @@ class Clients(ClientsBase):
     ) -> None:
         """End the wait, send the reply, and resume with any requests that arrived since.
 
-        An empty reply means that the request hasn't finished, and will run again. `ahead` is the
-        number of queued messages to send before the reply. None means all.
+        NO_REPLY means that the request will run again. For `ahead`, see `Session.reply`.
         """
-        wait, records = session.current_wait, self._context.request_stats
+        wait = session.current_wait
         assert wait is not None
         if isinstance(reply, CommandError):
-            records.count_error(reply)
+            self._context.request_stats.count_error(reply)
             reply = reply.encoded()
         session.current_wait = None
         wait.on_release()
@@ -123,10 +100,9 @@ class Clients(ClientsBase):
             if command.accesses_data:
                 session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
             command.statistics.failed += reply.startswith(b"-")
-            command.statistics.record_calls(wait.command_run_time_ns, 1)
-            records.record_if_slow(session, command, args, wait.command_run_time_ns)
-        if reply and filter_reply(session, reply):
-            session.outbox.insert(len(session.outbox) if ahead is None else ahead, reply)
+            self.record_call(session, command, args, wait.command_run_time_ns, reply)
+        if reply:
+            session.reply(reply, ahead)
         session.notify_runtime()
 
     def _on_wait_deadlines_changed(self) -> None:
@@ -160,6 +136,7 @@ class Clients(ClientsBase):
         while self._next_timeout_ms() <= self._context.clock.monotonic_ms:
             session = self.sessions[heappop(self._wait_deadlines)[1]]
             assert session.current_wait is not None
+            assert session.current_wait.on_timeout is not None
             self.unpark(session, session.current_wait.on_timeout())
 
     def close_idle(self) -> None:

@@ -1,7 +1,7 @@
 """The gate, which checks requests between parsing and execution.
 
-The request loop runs most requests itself, as long as `Gate.can_skip_gate` allows it. It passes the
-remaining requests to `Gate.check_and_run`, which performs all checks. `update_needs_gate`
+The compiled loop runs most requests itself, as long as `core/loop/bypass.pxi` allows it. All other
+requests go to `Gate.check_and_run`, which performs all checks. `update_needs_gate`
 determines which clients must always go through the gate.
 
 The checks run in the same order as in Redis, because the order determines which error a client
@@ -24,18 +24,9 @@ from ..errors import (
     unknown_subcommand,
     wrong_arity,
 )
-from ..resp.encoder import QUEUED, RESP2
-from .bypass import SERVES_ALL, key_rules_allow, may_be_held, slot_permits
+from ..resp.encoder import NO_REPLY, QUEUED
 from .checks import (
-    ACL_CHECK,
-    ARITY_CHECK,
-    CLIENT_CHECK,
-    HOLD_CHECK,
-    MEMORY_CHECK,
-    SLOT_CHECK,
-    SNAPSHOT_CHECK,
-    TRACKING_CHECK,
-    WRITE_CHECK,
+    SERVES_ALL,
     Check,
     CheckStep,
     ClusterAwareClient,
@@ -46,7 +37,7 @@ from .checks import (
     PostponeCheck,
     disconnect_replica_on_error,
 )
-from .clients import Clients, filter_reply
+from .clients import Clients
 from .context import NodeContext
 from .parts import NodeParts
 from .registry import Command, Flag, Trait, build_commands
@@ -59,6 +50,8 @@ from .unsupported import maybe_unsupported_error
 _DATA_ACCESS_FLAGS: Final = Flag.READONLY | Flag.WRITE | Flag.MAY_REPLICATE
 #: Administrative commands are not shown to MONITOR.
 _HIDDEN_FROM_MONITOR_FLAGS: Final = Flag.SKIP_MONITOR | Flag.ADMIN
+#: The reasons for using the gate that also apply to the commands from a primary.
+_OBSERVERS: Final = frozenset(("monitor", "sizes", "keys", "slowlog", "latency"))
 
 
 class NoTouch(ClientFeature):
@@ -77,7 +70,7 @@ class Gate(GateHooks):
     def __init__(self, context: NodeContext, clients: Clients) -> None:
         super().__init__(context.keyspace.effects)
         self._context = context
-        self._clients = clients
+        self._clients, clients.record_call = clients, self._record_call
         self._request_stats = context.request_stats
         #: All commands by their original names.
         self.commands_by_original_name = build_commands()
@@ -85,8 +78,6 @@ class Gate(GateHooks):
         self.commands_by_name = dict(self.commands_by_original_name)
         #: The cached reply to COMMAND, by encoder.
         self.command_table_replies: dict[object, bytes] = {}
-        #: Like `commands_by_name`, but including the lowercase spellings, for the request loop.
-        self.commands_by_either_case: dict[bytes, Command] = {}
         #: One byte per slot, with bits such as `SERVES_ALL`. None outside cluster mode.
         self.slot_permissions: bytearray | None = None
         self._make_redirect: Callable[[Session, int], bytes] = lambda session, slot: b""
@@ -99,6 +90,8 @@ class Gate(GateHooks):
         self.postpones_before_checks = False
         #: The reasons why all clients must currently go through the gate.
         self._reasons_to_gate_all_clients: set[CheckStep | str] = set()
+        #: Whether one of those reasons is that every command has to be reported.
+        self.has_observers = False
         #: The checks after `CheckStep.MEMORY` that are set, split at the checks of a client's
         #: features.
         self._write_checks: list[Check] = []
@@ -112,9 +105,6 @@ class Gate(GateHooks):
 
     def _rebuild_command_lookup(self) -> None:
         self.command_table_replies.clear()
-        self.commands_by_either_case = self.commands_by_name | {
-            name.lower(): each for name, each in self.commands_by_name.items()
-        }
         self.on_loop_tables_changed()
 
     # --- which clients go through the gate --------------------------------------------------------
@@ -139,63 +129,6 @@ class Gate(GateHooks):
         session.is_gated_only_by_multi = session.multi_queue is not None and not is_special
         session.must_use_gate = session.multi_queue is not None or is_special
 
-    def can_skip_gate(
-        self, session: Session, command: Command, args: list[bytes], omitted_checks: int = 0
-    ) -> bool:
-        """Return whether a request may run without the gate, ignoring the `omitted_checks` checks.
-
-        Every shortcut must use this rule or its compiled twin of the same name.
-        """
-        allowed_commands, slots = session.always_allowed_commands, self.slot_permissions
-        is_denied_to_subscriber = (
-            session.is_subscribed
-            and not command.is_allowed_while_subscribed
-            and session.push_encoder is RESP2
-        )
-        if (session.must_use_gate or is_denied_to_subscriber) and not omitted_checks & CLIENT_CHECK:
-            return False
-        if (
-            not command.min_args <= len(args) <= command.max_args
-            and not omitted_checks & ARITY_CHECK
-        ):
-            return False
-        if (
-            allowed_commands is not None
-            and command.full_name not in allowed_commands
-            and not omitted_checks & ACL_CHECK
-            and not key_rules_allow(session, command, args)
-        ):
-            return False
-        if (
-            slots is not None
-            and not omitted_checks & SLOT_CHECK
-            and not slot_permits(slots, session, command, args)
-        ):
-            return False
-        if (
-            command.is_write
-            and self._context.clock.unfrozen_now_ms >= self.accepts_writes_until_ms
-            and not omitted_checks & WRITE_CHECK
-        ):
-            return False
-        if (
-            self.held_slots is not None
-            and not omitted_checks & HOLD_CHECK
-            and may_be_held(self.held_slots, command, args)
-        ):
-            return False
-        is_tracked = session.tracks_own_writes or (session.tracks_reads and command.is_read)
-        if is_tracked and not omitted_checks & TRACKING_CHECK:
-            return False
-        may_wait = session.db.saver is not None and (command.is_write or command.first_key < 0)
-        if may_wait and not omitted_checks & SNAPSHOT_CHECK:
-            return False
-        return (
-            not session.db.budget.is_exceeded
-            or bool(omitted_checks & MEMORY_CHECK)
-            or (self.reads_ignore_maxmemory and command.is_read and session.multi_queue is None)
-        )
-
     def serves_whole_slot(self, slot: int) -> bool:
         """Return whether this node serves all requests for a slot, as it does without a cluster."""
         return self.slot_permissions is None or bool(self.slot_permissions[slot] & SERVES_ALL)
@@ -208,6 +141,7 @@ class Gate(GateHooks):
         """Add or remove a reason why all clients must go through the gate."""
         if enabled != (reason in self._reasons_to_gate_all_clients):
             self._reasons_to_gate_all_clients ^= {reason}
+            self.has_observers = not _OBSERVERS.isdisjoint(self._reasons_to_gate_all_clients)
             self._update_needs_gate_for_all()
 
     def set_check(
@@ -373,14 +307,14 @@ class Gate(GateHooks):
             and self.postpone_check
             and self.postpone_check(session, checked, args)
         ):
-            return b""
+            return NO_REPLY
         if self.eviction_postpone_check is not None and self.eviction_postpone_check(
             session, checked, args
         ):
-            return b""
+            return NO_REPLY
         try:
             if self._run_checks_or_forward(session, checked, args):
-                return self.reply_with_pending_pushes(session, b"")
+                return session.take_output_with_reply(NO_REPLY)
         except CommandError as error:
             command.statistics.rejected += 1
             raise handle_rejected_request(session, error, command) from None
@@ -389,21 +323,21 @@ class Gate(GateHooks):
                 command.statistics.rejected += 1
                 raise handle_rejected_request(session, NOT_ALLOWED_IN_MULTI)
             session.multi_queue.append((command, args))
-            return self.reply_with_pending_pushes(session, QUEUED)
+            return session.take_output_with_reply(QUEUED)
         if (self.postpone_check is not None and self.postpone_check(session, checked, args)) or (
             self.snapshot_postpone_check is not None
             and self.snapshot_postpone_check(session, checked, args)
         ):
             # Restore ASKING, because the request will be checked again.
             session.asking = was_asking
-            return b""
+            return NO_REPLY
         session.hold_ticket = 0
         # Invalidation messages for keys evicted by this request come before its reply.
         messages_before_reply = len(session.outbox)
         reply = self.run_checked_command(session, command, args)
         if reply and session.kind is ClientKind.REPLICA:
             reply = disconnect_replica_on_error(session, command)
-        return self.reply_with_pending_pushes(session, reply, messages_before_reply)
+        return session.take_output_with_reply(reply, messages_before_reply)
 
     def _resolve_and_check_arity(
         self, session: Session, command: Command, args: list[bytes]
@@ -465,70 +399,90 @@ class Gate(GateHooks):
             raise REPLICA_KEYSPACE_ACCESS_DENIED
         return False
 
-    def run_checked_command(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        """Run a command that has passed its checks; count it, time it, and deliver its effects."""
-        effects, timer = self.effects, self._context.timer_ns
-        dirty_before, offset_before = effects.dirty, effects.replication_offset
-        database = session.db.index
-        after_run = self.after_each_command
-        is_outermost = after_run is not None and self.running_session is None
-        if is_outermost:
-            self.running_session = session
-        is_no_touch = NoTouch in session.features
-        if is_no_touch:
-            self._context.keyspace.pause_access_tracking(
-                Trait.IGNORES_NO_TOUCH not in command.traits
-            )
-        if command.accesses_data:
-            session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
-        statistics = command.statistics
-        reply = b""
-        started = timer()
+    def check_again(self, session: Session, command: Command, args: list[bytes]) -> None:
+        """Repeat all steps for a request that has waited, or raise CommandError.
+
+        Its client has been idle since, so the arity, the login and the features can't have changed.
+        The request keeps its place instead of waiting for a snapshot or for eviction.
+        """
+        session.asking = session.was_asking
         try:
-            reply = command.function(session, args)
-            if self.commandlog_size_callback is not None:
-                self.commandlog_size_callback(session, command, args, reply)
+            self.rerun_checks(tuple(CheckStep), session, command, args)
+        finally:
+            session.asking = False
+
+    def run_checked_command(
+        self,
+        session: Session,
+        command: Command,
+        args: list[bytes],
+        resume: Callable[[], bytes] | None = None,
+        *,
+        is_replayed: bool = False,
+    ) -> bytes:
+        """Run a command that has passed its checks, report it, and deliver its effects.
+
+        No other Python code runs a command. A client that is waiting continues its command, with
+        `resume` if that is given, and `Clients.unpark` reports it. A replayed command has already
+        run elsewhere, and is only reported if it comes from this node's primary.
+        """
+        effects, context, earlier_wait = self.effects, self._context, session.current_wait
+        dirty_before, offset_before = effects.dirty, effects.replication_offset
+        database, is_no_touch = session.db.index, NoTouch in session.features
+        outer_session, self.running_session = self.running_session, session
+        if is_no_touch:
+            context.keyspace.pause_access_tracking(Trait.IGNORES_NO_TOUCH not in command.traits)
+        if is_replayed:
+            context.clock.is_replaying = True
+        elif command.accesses_data:
+            session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
+        reply, started = NO_REPLY, context.timer_ns()
+        try:
+            reply = command.function(session, args) if resume is None else resume()
             return reply
         except CommandError:
-            statistics.failed += 1
+            command.statistics.failed += earlier_wait is None
             raise
         finally:
-            elapsed = timer() - started
-            wait = session.current_wait
-            if wait is None:
-                statistics.record_calls(elapsed, 1)
-                self._request_stats.record_if_slow(session, command, args, elapsed)
-            else:
-                wait.waiting_request, wait.command_run_time_ns = (command, args), elapsed
-            if self.slot_stats is not None and not session.is_in_script:
-                self.slot_stats.record_request(command, args, elapsed, len(reply))
-            if self.hotkeys_cost_callback is not None and not session.is_in_script:
-                self.hotkeys_cost_callback(command, args, elapsed, reply)
+            elapsed = context.timer_ns() - started
+            if is_replayed:
+                context.clock.is_replaying, reply = False, NO_REPLY
             if is_no_touch:
-                self._context.keyspace.pause_access_tracking(False)
-            if self.monitor_callback is not None and not command.flags & _HIDDEN_FROM_MONITOR_FLAGS:
-                self.monitor_callback(session, args)
+                context.keyspace.pause_access_tracking(False)
+            if earlier_wait is not None:
+                earlier_wait.command_run_time_ns += elapsed
+            elif not is_replayed or session.kind is ClientKind.MASTER:
+                if (wait := session.current_wait) is None:
+                    self._record_call(session, command, args, elapsed, reply)
+                else:
+                    wait.waiting_request, wait.command_run_time_ns = (command, args), elapsed
+                if self.monitor_callback and not command.flags & _HIDDEN_FROM_MONITOR_FLAGS:
+                    self.monitor_callback(session, args)
             if effects.has_consumers:
                 if effects.has_pending_effects or effects.dirty != dirty_before:
-                    effects.finish_command_and_deliver(database, args, dirty_before)
+                    # A request that can wait is never propagated as it is.
+                    request = args if earlier_wait is None else []
+                    effects.finish_command_and_deliver(database, request, dirty_before)
                     if effects.replication_offset != offset_before:
                         session.last_write_offset = effects.replication_offset
                 if self.after_top_level_command is not None and not effects.nesting_depth:
                     self.after_top_level_command()
-            if after_run is not None:
-                after_run(session, command, args)
-                if is_outermost:
-                    self.running_session = None
+            if self.after_each_command is not None:
+                self.after_each_command(session, command, args)
+            self.running_session = outer_session
 
-    def reply_with_pending_pushes(self, session: Session, reply: bytes, ahead: int = 0) -> bytes:
-        """Return the client's output: the reply, then any push messages its command caused."""
-        if session.current_wait is None:
-            reply = filter_reply(session, reply)
-        if session.outbox:
-            session.outbox.insert(ahead, reply)
-            reply = b"".join(session.outbox)
-            session.outbox.clear()
-        return reply
+    def _record_call(
+        self, session: Session, command: Command, args: list[bytes], elapsed_ns: int, reply: bytes
+    ) -> None:
+        """Report a finished command to all statistics and logs."""
+        command.statistics.record_calls(elapsed_ns, 1)
+        self._request_stats.record_if_slow(session, command, args, elapsed_ns)
+        if self.commandlog_size_callback is not None:
+            self.commandlog_size_callback(session, command, args, reply)
+        if self.slot_stats is not None and not session.is_in_script:
+            self.slot_stats.record_request(command, args, elapsed_ns, len(reply))
+        if self.hotkeys_cost_callback is not None and not session.is_in_script:
+            self.hotkeys_cost_callback(command, args, elapsed_ns, reply)
 
 
 def _may_forward(session: Session, command: Command) -> bool:

@@ -20,6 +20,7 @@ from typing import Final
 
 from ...slots.hashing import key_slot
 from ..data.timers import NEVER_MS
+from ..resp.encoder import NO_REPLY
 from .clients import Clients
 from .context import NodeContext
 from .gate import Gate
@@ -85,8 +86,8 @@ class RequestHolds:
             None if affects_all_slots else slots,
         )
         for session in sorted(self._waiting_requests, key=attrgetter("hold_ticket")):
-            if not self._must_wait(session, *self._waiting_requests[session]):
-                self._clients.unpark(session, b"")
+            if not self.must_wait(session, *self._waiting_requests[session]):
+                self._clients.unpark(session, NO_REPLY)
 
     # --- pauses ------------------------------------------------------------------------------
 
@@ -195,20 +196,21 @@ class RequestHolds:
         """Return whether a request must wait, and park its session if so."""
         if session.kind in (ClientKind.REPLICA, ClientKind.MASTER):
             return False
-        if not self._must_wait(session, command, args):
+        if not self.must_wait(session, command, args):
             return False
         session.request_backlog.insert(0, args)
         # A request keeps its place until it runs, or one long pipeline could use up every lease.
         session.hold_ticket = session.hold_ticket or next(self._tickets)
         self._waiting_requests[session] = (command, args)
-        wait = Wait("paused", None, bytes, lambda: self._remove_waiter(session))
+        wait = Wait(lambda: self._remove_waiter(session))
         self._clients.park(session, wait)
         return True
 
     def _remove_waiter(self, session: Session) -> None:
         self._waiting_requests.pop(session, None)
 
-    def _must_wait(self, session: Session, command: Command, args: list[bytes]) -> bool:
+    def must_wait(self, session: Session, command: Command, args: list[bytes]) -> bool:
+        """Return whether a request has to be postponed."""
         if self._holds_data_requests and any(
             each.accesses_data or each.key_finder is not None or Flag.WRITE in each.flags
             for each, _ in effective_requests(session, command, args)

@@ -224,6 +224,8 @@ class CommandSpec:
         """The maximum number of arguments for which a request is always fast."""
         if self.subcommands or Flag.BLOCKING in self.flags:
             return 0  # A blocking command is only counted when it completes.
+        if Flag.FAST in self.flags and self.args_syntax.endswith("[count]"):
+            return abs(self.arity)  # LPOP, for example, is flagged as fast whatever the count.
         if Flag.FAST in self.flags or self.complexity.startswith("O(1)"):
             return self.max_args
         return SHORT_REQUEST_MAX_ARGS if Trait.TIME_LINEAR_IN_ARG_COUNT in self.traits else 0

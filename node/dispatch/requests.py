@@ -1,34 +1,29 @@
 """The request path: parse, look up, check, run, reply and propagate.
 
 The compiled core runs most requests in `Loop.run`, and calls methods of `RequestRunner` for
-anything that needs Python. `_run_requests_until_blocked` implements the same loop in Python. It
+anything that needs Python. `_run_requests_until_blocked` passes every request to the gate. It
 handles the input that the core leaves over (the later parts of long requests, and requests that
 follow a blocked one). With the pure-Python core, it handles all requests.
 """
 
 from typing import Final
 
-from ..core import DEPENDS_ON_ALL_WRITES, Loop, can_get_memory, check_reserve_after_input
+from ..core import Loop, can_get_memory, check_reserve_after_input
 from ..data.database import Database
 from ..errors import INTERNAL_ERROR, SYSTEM_OUT_OF_MEMORY, CommandError, ProtocolError
-from ..resp.encoder import error
+from ..resp.encoder import NO_REPLY, error
 from ..values.numbers import parse_integer
 from .acl.accounts import Accounts
-from .checks import ARITY_CHECK, MEMORY_CHECK, SLOT_CHECK, SNAPSHOT_CHECK
 from .context import NodeContext
 from .gate import Gate
 from .registry import Command
 from .session import DRAINING, Session
 
 _CONCAT_BYTE_STRINGS: Final = b"".join
-#: Refresh the clock after this many consecutive calls of the same fast command.
-_CALLS_PER_CLOCK_READ: Final = 32
 #: The core's memory reserve is large enough for requests up to this size.
 _LARGE_REQUEST_BYTES: Final = 1 << 20
 #: How many times a request is copied: as arguments, as a value, and for the AOF and replicas.
 _MEMORY_COPIES_PER_REQUEST: Final = 6
-#: These checks were made before EXEC, and must not interrupt a running transaction.
-_CHECKS_SKIPPED_DURING_EXEC: Final = ARITY_CHECK | SLOT_CHECK | SNAPSHOT_CHECK | MEMORY_CHECK
 
 
 class RequestRunner:
@@ -39,7 +34,6 @@ class RequestRunner:
         self._log = context.log
         self._request_stats = context.request_stats
         self._clock = context.clock
-        self._timer = context.timer_ns
         self._effects = context.keyspace.effects
         self._compression = context.compression
         self._gate = gate
@@ -83,11 +77,11 @@ class RequestRunner:
         """Continue where the core stopped, and return `reply` plus any further output."""
         self._save_unprocessed_input(session, reply, data)
         # If the core stopped at a blocking command, another client may have woken it since.
-        return self._finish_turn(session, [*filter(None, (reply, *self._take_outbox(session)))])
+        return self._finish_turn(session, [*filter(None, (reply, *session.take_output()))])
 
     def run_backlog(self, session: Session) -> bytes:
         """Run the requests in the session's backlog, unless the session is waiting."""
-        return self._finish_turn(session, self._take_outbox(session))
+        return self._finish_turn(session, session.take_output())
 
     @staticmethod
     def _save_unprocessed_input(session: Session, reply: bytes, data: bytes) -> None:
@@ -97,12 +91,6 @@ class RequestRunner:
             session.request_stream.hold_at_front(data)
         elif data:
             session.request_backlog += session.request_stream.parse_requests(data)
-
-    @staticmethod
-    def _take_outbox(session: Session) -> list[bytes]:
-        """Remove and return the output that must precede the next reply (delayed replies)."""
-        pushed, session.outbox = session.outbox, []
-        return pushed
 
     def _finish_turn(self, session: Session, replies: list[bytes]) -> bytes:
         """Run the remaining requests, and handle protocol errors and input limits.
@@ -143,8 +131,7 @@ class RequestRunner:
         elif session.has_partial_request and stream.pending_bytes > _LARGE_REQUEST_BYTES:
             self._reject_if_out_of_memory(session)
         if session.outbox:
-            replies += session.outbox
-            session.outbox.clear()
+            replies += session.take_output()
         return replies[0] if len(replies) == 1 else _CONCAT_BYTE_STRINGS(replies)
 
     def _close_for_query_buffer_limit(self, session: Session) -> None:
@@ -164,14 +151,14 @@ class RequestRunner:
         self._request_stats.count_error(SYSTEM_OUT_OF_MEMORY)
         session.request_stream.discard_input()
         if not session.request_backlog and session.current_wait is None:
-            session.outbox.append(SYSTEM_OUT_OF_MEMORY.encoded())
+            session.reply(SYSTEM_OUT_OF_MEMORY.encoded())
         session.close(after_reply=True)
 
     def _close_on_protocol_error(self, session: Session, failure: ProtocolError) -> None:
         """Report a protocol error to the client and close the connection."""
         session.request_stream.discard_input()
         self._log.verbose(f"{failure.text.decode('latin-1')} from client {session.address}")
-        session.outbox.append(error(b"ERR " + failure.text))
+        session.reply(error(b"ERR " + failure.text))
         session.close(after_reply=True)
 
     # --- the loop --------------------------------------------------------------------------------
@@ -182,48 +169,13 @@ class RequestRunner:
         """Run requests until one has to wait or the replies exceed `free_bytes` bytes.
 
         Leave the remaining requests in the backlog, and return the remaining room.
-
-        Consecutive calls of the same command are timed together, and the time is split evenly. The
-        gate times potentially slow commands individually.
         """
-        timer = self._timer
-        spellings, can_skip_gate = self._gate.commands_by_either_case, self._gate.can_skip_gate
-        is_measured = self._gate.slot_stats is not None
-        previous: Command | None = None
-        batch_count = calls_until_clock_read = 0
         earlier_requests = session.request_count
-        started = timer()
         for index, args in enumerate(requests):
             session.request_count += 1
-            command = spellings.get(args[0]) if args else None
-            if command is not previous or not calls_until_clock_read:
-                self._gate.advance_clock()
-                calls_until_clock_read = _CALLS_PER_CLOCK_READ
-            if (
-                command is None
-                or is_measured
-                or len(args) > command.untimed_max_args
-                or not can_skip_gate(session, command, args)
-            ):
-                reply, calls_until_clock_read = self.run_request(session, args), 0
-            else:
-                calls_until_clock_read -= 1
-                if command is not previous:
-                    if batch_count and previous is not None:
-                        now = timer()
-                        previous.statistics.record_calls(now - started, batch_count)
-                        started, batch_count = now, 0
-                    previous = command
-                session.last_command = command
-                if not command.keeps_asking:
-                    session.was_asking, session.asking = session.asking, False
-                batch_count += 1
-                reply = self._run_without_checks(session, command, args)
-            if reply:
+            if reply := self.run_request(session, args):
                 replies.append(reply)
                 free_bytes -= len(reply)
-                if session.outbox:
-                    replies += self._take_outbox(session)
             if (
                 free_bytes < 0
                 or session.current_wait is not None
@@ -231,33 +183,17 @@ class RequestRunner:
             ):
                 session.request_backlog += requests[index + 1 :]
                 break
-        if batch_count and previous is not None:
-            previous.statistics.record_calls(timer() - started, batch_count)
         if session.request_count > earlier_requests:
             self.loop.pipeline_count += 1
             self.loop.pipelined_requests += session.request_count - earlier_requests
         return free_bytes
-
-    def _run_without_checks(self, session: Session, command: Command, args: list[bytes]) -> bytes:
-        """Run a command that needs no further checks."""
-        effects = self._effects
-        dirty_before = effects.dirty
-        if command.accesses_data:
-            session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
-        try:
-            reply = command.function(session, args)
-        except Exception as failure:
-            reply = self.on_failure(session, command, args, failure)
-        if effects.has_consumers and (effects.has_pending_effects or effects.dirty != dirty_before):
-            self.on_effects(session, args, dirty_before)
-        return reply
 
     # --- callbacks from the core's loop -----------------------------------------------------------
 
     def run_request(self, session: Session, args: list[bytes]) -> bytes:
         """Run a request that needs further checks. This method never raises."""
         if not args or session.connection_state >= DRAINING:
-            return b""
+            return NO_REPLY
         self._gate.advance_clock()
         try:
             if (
@@ -267,36 +203,31 @@ class RequestRunner:
                 return reply
             if session.on_durable_ack is not None and len(args) == 3 and args[0].upper() == b"ACK":
                 session.on_durable_ack(parse_integer(args[1]) or 0, parse_integer(args[2]) or 0)
-                return b""
+                return NO_REPLY
             command = self._gate.find_command_or_reject(session, args)
-            return b"" if command is None else self._gate.check_and_run(session, command, args)
-        except CommandError as failure:
-            self._request_stats.count_error(failure)
-            reply = failure.encoded()
+            return NO_REPLY if command is None else self._gate.check_and_run(session, command, args)
         except Exception as failure:
-            reply = self._on_unexpected_exception(session, failure)
-        return self._gate.reply_with_pending_pushes(session, reply)
+            return session.take_output_with_reply(self._error_reply(session, failure))
 
     def on_failure(
         self, session: Session, command: Command, args: list[bytes], failure: Exception
     ) -> bytes:
-        """Return the error reply for an exception in a command. A bug only fails that request."""
-        if not isinstance(failure, CommandError):
-            return self._on_unexpected_exception(session, failure)
-        self._request_stats.count_error(failure)
-        command.statistics.failed += 1
-        return failure.encoded()
+        """Return the error reply for an exception in a command."""
+        command.statistics.failed += isinstance(failure, CommandError)
+        return self._error_reply(session, failure)
 
-    def _on_unexpected_exception(self, session: Session, failure: Exception) -> bytes:
+    def _error_reply(self, session: Session, failure: Exception) -> bytes:
+        """Count an error and return its reply. A bug only fails one request."""
         if isinstance(failure, MemoryError):
             self._log.warning(
                 f"Out of memory while running a command from client {session.address}"
             )
-            self._request_stats.count_error(SYSTEM_OUT_OF_MEMORY)
-            return SYSTEM_OUT_OF_MEMORY.encoded()
-        self._log.exception(f"A command of client {session.address} failed", failure)
-        self._request_stats.count_error(INTERNAL_ERROR)
-        return INTERNAL_ERROR.encoded()
+            failure = SYSTEM_OUT_OF_MEMORY
+        elif not isinstance(failure, CommandError):
+            self._log.exception(f"A command of client {session.address} failed", failure)
+            failure = INTERNAL_ERROR
+        self._request_stats.count_error(failure)
+        return failure.encoded()
 
     def on_slow_command(
         self, session: Session, command: Command, args: list[bytes], nanoseconds: int
@@ -320,24 +251,12 @@ class RequestRunner:
         """Run a queued request during EXEC."""
         if command.is_write:
             self._compression.compress_if_over_limit()
-        if (
-            self._gate.can_skip_gate(session, command, args, _CHECKS_SKIPPED_DURING_EXEC)
-            and self._gate.slot_stats is None
-            and len(args) <= command.untimed_max_args
-        ):
-            started = self._timer()
-            reply = self._run_without_checks(session, command, args)
-            command.statistics.record_calls(self._timer() - started, 1)
-            return reply
         try:
             if self._gate.acl_check is not None:
                 self._accounts.authorize_queued_request(session, command, args)
             return self._gate.run_checked_command(session, command, args)
-        except CommandError as failure:
-            self._request_stats.count_error(failure)
-            return failure.encoded()
         except Exception as failure:
-            return self._on_unexpected_exception(session, failure)
+            return self._error_reply(session, failure)
 
     def on_output_limit_exceeded(self, session: Session) -> None:
         """Disconnect a client whose replies exceed its limit."""
@@ -346,10 +265,6 @@ class RequestRunner:
     def on_nested_change(self, session: Session, args: list[bytes]) -> None:
         """Record a command that this client's script or transaction ran in the core."""
         self._effects.finish_command(session.db.index, args, -1)
-
-    def output_after_transaction(self, session: Session, reply: bytes) -> bytes:
-        """Return the output for a client whose transaction changed what it receives."""
-        return self._gate.reply_with_pending_pushes(session, reply)
 
     def propagate_core_commands(
         self, sessions: list[Session], database: Database, encoded: bytes

@@ -2,7 +2,8 @@
 
 A session never touches a socket. Commands return the reply to the current request. Everything else
 that a client receives (pub/sub messages, invalidations, the late reply of a blocked command) is
-added to `outbox` by `push`, and the runtime sends it.
+added to `outbox` by `push` or `reply`, and the runtime sends it. Only `Session` and `core/loop`
+modify the outbox.
 """
 
 import sys
@@ -12,7 +13,7 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from ..core import SessionBase, Waiter
 from ..errors import NO_MEMORY_FOR_REPLY
-from ..resp.encoder import RESP2, RESP3, Resp2
+from ..resp.encoder import NO_REPLY, RESP2, RESP3, Resp2
 from ..resp.stream import RequestStream
 from .acl.selectors import KeyRule
 from .acl.users import User
@@ -61,7 +62,7 @@ class Wait:
 
     Blocking commands subclass this or set its fields, unless they wait for keys with a `Waiter`.
     `deadline_ms` is a Unix time, or None for no timeout. `on_timeout` returns the reply to send
-    after a timeout, and `on_release` frees all resources.
+    after a timeout or CLIENT UNBLOCK, which can't end other waits. `on_release` frees resources.
     """
 
     __slots__ = (
@@ -69,7 +70,6 @@ class Wait:
         "deadline_ms",
         "on_release",
         "on_timeout",
-        "reason",
         "waiting_request",
     )
 
@@ -81,12 +81,10 @@ class Wait:
 
     def __init__(
         self,
-        reason: str,
-        deadline_ms: int | None,
-        on_timeout: Callable[[], bytes],
         release: Callable[[], None],
+        on_timeout: Callable[[], bytes] | None = None,
+        deadline_ms: int | None = None,
     ) -> None:
-        self.reason = reason
         self.deadline_ms = deadline_ms
         self.on_timeout = on_timeout
         self.on_release = release
@@ -134,6 +132,20 @@ class ClientFeature:
 
     def on_stop(self, session: "Session") -> None:
         """Clean up when the client stops using the feature."""
+
+
+class NoReply(ClientFeature):
+    """CLIENT REPLY OFF or SKIP: the client gets no replies."""
+
+    __slots__ = ("replies_to_skip",)
+
+    def __init__(self, left: int = 0) -> None:
+        #: The number of replies left to suppress, including the current one. 0 means all.
+        self.replies_to_skip = left
+
+    def needs_gate(self, session: "Session") -> bool:
+        """Return True, because the gate discards the replies."""
+        return True
 
 
 F = TypeVar("F", bound=ClientFeature)
@@ -321,7 +333,7 @@ class Session(SessionBase):
         if self.is_in_script:
             raise NO_MEMORY_FOR_REPLY
         self.close_for_output_limit()
-        return b""
+        return NO_REPLY
 
     def close_for_output_limit(self, reason: str = "hard limit") -> None:
         """Disconnect a client whose output exceeds a limit."""
@@ -366,6 +378,32 @@ class Session(SessionBase):
             # If the outbox isn't empty, the runtime has already been notified.
             self._sessions_to_process.append(self)
         self.outbox.append(data)
+
+    def reply(self, data: bytes, ahead: int | None = None) -> None:
+        """Finish a request, and queue its reply unless CLIENT REPLY suppresses it.
+
+        `ahead` is the number of queued messages that precede the reply. None means all.
+        """
+        no_reply = self.feature_state(NoReply)
+        if no_reply is None:
+            self.outbox.insert(len(self.outbox) if ahead is None else ahead, data)
+        elif no_reply.replies_to_skip:
+            no_reply.replies_to_skip -= 1
+            if not no_reply.replies_to_skip:
+                self.stop_feature(NoReply)
+
+    def take_output(self) -> list[bytes]:
+        """Remove and return the queued output, which precedes the reply to the next request."""
+        output, self.outbox = self.outbox, []
+        return output
+
+    def take_output_with_reply(self, data: bytes, ahead: int = 0) -> bytes:
+        """Return the result of a request, followed by the push messages that it has caused."""
+        if not (self.outbox or self.features):
+            return data
+        if self.current_wait is None:
+            self.reply(data, ahead)
+        return b"".join(self.take_output())
 
     def notify_runtime(self) -> None:
         """Notify the runtime of new output or of a connection to be closed."""

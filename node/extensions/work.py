@@ -26,6 +26,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import Command
 from ..dispatch.session import Session, Wait
 from ..errors import CommandError
+from ..resp.encoder import NO_REPLY
 from .budget import Budget
 from .running import THREAD_STATE
 
@@ -129,7 +130,7 @@ class SuspendedCommands:
             self._release_held_bytes(coroutine)
             generator.close()
 
-        wait = Wait("blocked", None, lambda: session.encoder.null, close)
+        wait = Wait(close, lambda: session.encoder.null)
         self._start_job(session, wait, coroutine, job)
         return self._clients.park(session, wait)
 
@@ -165,32 +166,28 @@ class SuspendedCommands:
         self._release_held_bytes(coroutine)
         if session.current_wait is not wait:
             return  # The client has disconnected or been unblocked.
-        effects, gate = self._context.keyspace.effects, self._gate
-        previous_session, dirty_before = gate.swap_running_session(session), effects.dirty
-        started_ns = self._context.timer_ns()
-        answer: bytes | CommandError | ThreadJob | AllShardsRequest
+
+        def resume() -> bytes:
+            outcome = coroutine.resume(result, failure, self._total_held_bytes)
+            if isinstance(outcome, bytes):
+                return outcome
+            self._start_job(session, wait, coroutine, outcome)
+            return NO_REPLY
+
+        assert wait.waiting_request is not None
+        answer: bytes | CommandError
         try:
-            if wait.waiting_request is not None:
-                self._check_may_resume(
-                    session, *wait.waiting_request, has_written=coroutine.has_written
-                )
-            answer = coroutine.resume(result, failure, self._total_held_bytes)
-            if not isinstance(answer, bytes):
-                self._start_job(session, wait, coroutine, answer)
+            self._check_may_resume(
+                session, *wait.waiting_request, has_written=coroutine.has_written
+            )
+            answer = self._gate.run_checked_command(session, *wait.waiting_request, resume)
         except CommandError as error:
             answer = error
         except Exception as bug:
             self._context.log.exception(f"A command of client {session.address} failed", bug)
             answer = CommandError(b"ERR internal error: the command failed, see the server's log")
-        finally:
-            wait.command_run_time_ns += self._context.timer_ns() - started_ns
-            effects.finish_command(session.db.index, (), dirty_before)
-            effects.deliver()
-            session.last_write_offset = effects.replication_offset
-            gate.swap_running_session(previous_session)
-        if isinstance(answer, bytes | CommandError):
+        if answer:
             self._clients.unpark(session, answer)
-        gate.wake_blocked_clients()
 
     def _check_may_resume(
         self, session: Session, command: Command, args: list[bytes], *, has_written: bool

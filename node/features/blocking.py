@@ -7,38 +7,32 @@ waiters on ready keys retry in FIFO order, at most once per round each, until th
 to consume.
 
 A successful retry counts as a separate command: it has effects, is propagated in its non-blocking
-form, and may make more keys ready. While clients are paused, keys remain ready and are served when
-the pause ends.
+form, and may make more keys ready. It is checked like a new request. If it has to be postponed, for
+example during a pause, its key remains ready.
 
 Blocking pops call `Call.block` instead of `block_on_keys`. The compiled core blocks them, marks
 their keys and usually wakes them by itself, using the same tables; see `core/loop/waking.pxi`.
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from ..core import Waiter, WaiterTable
 from ..data.effects import ConsumerInterest, EffectBatch
 from ..data.timers import NEVER_MS
-from ..dispatch.checks import CheckStep
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.holds import RequestHolds
+from ..dispatch.registry import Command
 from ..dispatch.session import Session
 from ..errors import CommandError
+from ..resp.encoder import NO_REPLY
 
-#: Retries the command when `key` is ready; returns the reply, or None if there is still nothing.
-RetryCallback = Callable[[bytes], bytes | None]
+#: Retries the command when `key` is ready. Returns NO_REPLY if there is still nothing.
+RetryCallback = Callable[[bytes], bytes]
 DbKey = tuple[int, bytes]
-
-#: Checks that are repeated, because their result may have changed during the wait.
-_CHECKS_REPEATED_AFTER_WAIT: Final = (
-    CheckStep.RIGHTS,
-    CheckStep.MEMORY,
-    CheckStep.DISK,
-    CheckStep.REPLICATION,
-)
 
 
 class CallbackWaiter(Waiter):
@@ -180,19 +174,20 @@ class BlockedClients(WaiterTable):
         """Retry the waiters of ready keys; called after each command, and on every tick."""
         if not self.ready_keys or self._is_serving_ready_keys:
             return
-        self._gate.advance_clock()
-        if self._request_holds.is_active:
-            self._ticker.update()  # The keys may be migrating to another node, so retry later.
-            return
-        self._is_serving_ready_keys = True
+        self._is_serving_ready_keys, postponed = True, []
         try:
             while self.ready_keys:
                 db_key, _ = self.ready_keys.popitem(last=False)
-                self._serve_key_waiters(db_key)
+                if not self._serve_key_waiters(db_key):
+                    postponed.append(db_key)
         finally:
             self._is_serving_ready_keys = False
+        if postponed:
+            self.ready_keys.update(dict.fromkeys(postponed))
+            self._ticker.update()
 
-    def _serve_key_waiters(self, db_key: DbKey) -> None:
+    def _serve_key_waiters(self, db_key: DbKey) -> bool:
+        """Retry a key's waiters in order. Return False if one of them has to be postponed."""
         index, key = db_key
         database = self._context.keyspace.database(index)
         for waiter in list(self.waiters_by_key.get(db_key, ())):
@@ -201,74 +196,48 @@ class BlockedClients(WaiterTable):
                 # The waiter is no longer waiting, or its client is being closed and would lose the
                 # data.
                 continue
+            self._gate.advance_clock()
             if not database.is_unexpired(key):
                 if not self._deletion_waiters:
-                    return
+                    break
                 if waiter not in self._deletion_waiters:
                     continue
+            assert waiter.waiting_request is not None
+            if self._request_holds.must_wait(session, *waiter.waiting_request):
+                return False
             messages_before_reply = len(session.outbox)
-            reply = self._retry_command(waiter, index, key)
-            if reply is not None:
+            # Effects are no longer recorded once the last client is unblocked, so that comes last.
+            if reply := self._retry_command(waiter, key, *waiter.waiting_request):
                 self._clients.unpark(session, reply, messages_before_reply)
+        return True
 
-    def _retry_command(self, waiter: Waiter, index: int, key: bytes) -> bytes | CommandError | None:
-        """Retry a command, delivering its effects before its client is unblocked.
-
-        The order matters, because effects are no longer recorded once the last client is unblocked.
-        """
-        session, gate, effects = waiter.session, self._gate, self._effects
-        # Attribute the changes to the blocked client, not to the client that woke it.
-        previous_session = gate.swap_running_session(session)
-        dirty_before = effects.dirty
-        started = self._context.timer_ns()
+    def _retry_command(
+        self, waiter: Waiter, key: bytes, command: Command, args: list[bytes]
+    ) -> bytes | CommandError:
+        session, resume = waiter.session, None
+        if isinstance(waiter, CallbackWaiter):
+            resume = partial(waiter.retry_callback, key)
+        elif type(session.db.lookup_no_touch(key)) is not waiter.awaited_type:
+            return NO_REPLY
         try:
-            self._repeat_gate_checks(waiter)
-            if isinstance(waiter, CallbackWaiter):
-                return waiter.retry_callback(key)
-            return _retry_pop(waiter, key)
+            self._gate.check_again(session, command, args)
         except CommandError as failure:
-            return failure
-        finally:
-            waiter.command_run_time_ns += self._context.timer_ns() - started
-            effects.finish_command(index, (), dirty_before)
-            effects.deliver()
-            session.last_write_offset = effects.replication_offset
-            if gate.after_each_command is not None and waiter.waiting_request is not None:
-                gate.after_each_command(session, *waiter.waiting_request)
-            gate.swap_running_session(previous_session)
-
-    def _repeat_gate_checks(self, waiter: Waiter) -> None:
-        """Repeat the checks in `_CHECKS_REPEATED_AFTER_WAIT`, and raise CommandError if one
-        fails.
-        """
-        if waiter.waiting_request is None:
-            return
-        command, args = waiter.waiting_request
-        try:
-            self._gate.rerun_checks(_CHECKS_REPEATED_AFTER_WAIT, waiter.session, command, args)
-        except CommandError:
             command.statistics.rejected += 1
             waiter.waiting_request = None
-            raise
+            return failure
+        try:
+            return self._gate.run_checked_command(session, command, args, resume)
+        except CommandError as failure:
+            return failure
 
     # --- forced unblocking ------------------------------------------------------------------------
 
+    def unblock_if(self, error_for: Callable[[Waiter], CommandError | None]) -> None:
+        """Unblock each client for which a function returns an error."""
+        for waiter in self.waiters():
+            if (error := error_for(waiter)) is not None:
+                self._clients.unpark(waiter.session, error)
+
     def unblock_all(self, reply: CommandError, *, only_writes: bool = False) -> None:
         """Unblock all clients, or only writers, after the node's role has changed."""
-        for waiter in self.waiters():
-            if waiter.is_write or not only_writes:
-                self._clients.unpark(waiter.session, reply)
-
-
-def _retry_pop(waiter: Waiter, key: bytes) -> bytes | None:
-    """Run a blocking pop again, and return its reply or None.
-
-    A key of the wrong type doesn't wake the client. However, if the command encounters such a key
-    before the awaited one, it fails, just as it would have on the first attempt.
-    """
-    if type(waiter.session.db.lookup_no_touch(key)) is not waiter.awaited_type:
-        return None
-    assert waiter.waiting_request is not None
-    command, args = waiter.waiting_request
-    reply: bytes = command.spec.function(waiter.session, args)
-    return reply or None
+        self.unblock_if(lambda waiter: reply if waiter.is_write or not only_writes else None)

@@ -165,13 +165,8 @@ class ClientTracking:
     def after_command(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Called after each command: record the keys that it has read."""
         tracker = self._sessions.get(session)
-        reader = session
         if tracker is None:
-            # The reads of a script are attributed to the client that runs it.
-            reader = self._gate.running_session or session
-            tracker = self._sessions.get(reader)
-            if tracker is None:
-                return
+            return
         # The reads of a script are recorded for each of its commands.
         if command.is_read and not command.runs_script:
             if tracker.is_opt_in:
@@ -181,7 +176,7 @@ class ClientTracking:
             else:
                 should_track = not tracker.is_broadcast
             if should_track and command.key_finder is not None:
-                self._track_read_keys(reader.id, command.key_finder(args))
+                self._track_read_keys(session.id, command.key_finder(args))
         if (
             tracker.is_client_caching_pending
             and session.multi_queue is None
@@ -189,7 +184,7 @@ class ClientTracking:
             and Trait.KEEPS_CLIENT_CACHING not in command.traits
         ):
             tracker.is_client_caching_pending = False
-            reader.reevaluate_gating()
+            session.reevaluate_gating()
 
     def _track_read_keys(self, session_id: int, keys: Sequence[bytes]) -> None:
         table, clients = self.readers_by_key, self._clients

@@ -8,7 +8,6 @@ The compiled core replays most writes and transactions directly from their encod
 (`core/loop/replay.pxi`). Only the other commands are parsed into lists and passed to `apply`.
 """
 
-from collections.abc import Sequence
 from typing import Final
 
 from ..core import Loop
@@ -51,11 +50,10 @@ class CommandReplayer:
         self._commands = gate.commands_by_original_name
         self._loop = loop
         #: The core looks up the names from `rename-command`, which may be those of other commands.
-        self.can_use_core = all(
+        self._has_original_names = all(
             self._commands.get(name, command) is command
             for name, command in gate.commands_by_name.items()
         )
-        self._clock = context.clock
         self._effects = context.keyspace.effects
         self._value_packer = context.keyspace.collection_packer
         self._is_from_primary = kind is ClientKind.MASTER
@@ -70,6 +68,11 @@ class CommandReplayer:
     def in_transaction(self) -> bool:
         """Whether commands are being queued because a MULTI hasn't been followed by EXEC yet."""
         return self._transaction_queue is not None
+
+    @property
+    def can_use_core(self) -> bool:
+        """Whether the compiled core may run commands without the gate."""
+        return self._has_original_names and not (self._is_from_primary and self._gate.has_observers)
 
     def apply_in_core(self, data: bytes, start: int) -> int:
         """Run encoded commands, and return the offset of the first one that needs `apply`."""
@@ -122,8 +125,8 @@ class CommandReplayer:
             self._transaction_queue.append((command, args))
         else:
             self._run_command(command, args)
-            if self._effects.has_consumers:
-                self._deliver_effects()
+        if name in (b"MULTI", b"EXEC") and self._is_from_primary and self._gate.monitor_callback:
+            self._gate.monitor_callback(self.session, args)
         self._pack_values()
 
     def _pack_values(self) -> None:
@@ -179,50 +182,26 @@ class CommandReplayer:
                 self._run_command(command, args)
         finally:
             effects.nesting_depth -= 1
-        if effects.has_consumers:
-            self._deliver_effects()
+        effects.deliver()
+        self._gate.wake_blocked_clients()
 
-    def _run_command(self, command: Command, args: Sequence[bytes]) -> None:
-        session = self.session
-        effects = self._effects
-        dirty_before = effects.dirty
-        database = session.db.index
-        request = list(args)
-        clock = self._clock
-        started_ns = self._context.timer_ns()
-        clock.is_replaying = True
-        is_failure = False
+    def _run_command(self, command: Command, args: list[bytes]) -> None:
         try:
-            command.function(session, request)
+            self._gate.run_checked_command(self.session, command, args, is_replayed=True)
+            return
         except CommandError as failure:
-            is_failure = True
-            command.statistics.failed += 1
             self._on_failure(command.full_name, failure.text.decode("latin-1"))
         except Exception as failure:
             if command.spec.group != "module":
                 raise
             # The primary may be running a different version of the extension.
-            is_failure = True
             command.statistics.failed += 1
             self._context.log.exception(f"The command {command.full_name} failed", failure)
             self._on_failure(command.full_name, "internal error")
         finally:
-            clock.is_replaying = False
-        if self._is_from_primary:
-            elapsed_ns = self._context.timer_ns() - started_ns
-            command.statistics.record_calls(elapsed_ns, 1)
-            if self._gate.slot_stats is not None:
-                self._gate.slot_stats.record_request(command, args, elapsed_ns, 0)
-        if session.outbox:
-            session.outbox.clear()
-        if effects.has_consumers:
-            effects.finish_command(database, request, dirty_before)
-        if is_failure and self._is_failure_fatal():
+            self.session.take_output()
+        if self._is_failure_fatal():
             raise ReplayError(f"Command '{command.full_name}' failed")
-
-    def _deliver_effects(self) -> None:
-        self._effects.deliver()
-        self._gate.wake_blocked_clients()
 
     def _on_failure(self, name: str, text: str) -> None:
         """Count and log the failure of a command that succeeded at its source."""

@@ -183,7 +183,7 @@ class ConnectedReplica(ClientFeature):
         """Start streaming after `offset`, beginning with the `missing` chunks of the backlog."""
         self.state, self.stream_start_offset = ReplicaState.ONLINE, offset
         if sum(map(len, missing)) <= _SPOOL_OUTPUT_ABOVE_BYTES:
-            self.session.outbox += missing
+            self.session.push(b"".join(missing))
         else:
             # The output buffer would copy all of it in one step.
             self._on_output_backed_up(self)

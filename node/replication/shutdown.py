@@ -155,7 +155,7 @@ class Shutdown:
     def block_client(self, session: Session) -> bytes:
         """Block a client, which gets a reply only if the shutdown fails."""
         self._blocked_sessions.append(session)
-        wait = Wait("shutdown", None, bytes, lambda: self._blocked_sessions.remove(session))
+        wait = Wait(lambda: self._blocked_sessions.remove(session))
         return self._clients.park(session, wait)
 
     def advance(self) -> None:

@@ -493,7 +493,7 @@ class Replication:
         backlog = self.backlog
         if backlog is not None and can_partial_resync(self.ids, backlog, replid, offset):
             name = b" " + self.ids.replid if replica.supports_psync2 else b""
-            session.outbox.append(b"+CONTINUE%b\r\n" % name)
+            session.push(b"+CONTINUE%b\r\n" % name)
             missing = backlog.chunks_since(offset)
             replica.resume_stream(offset - 1, missing)
             self.stats.partial_syncs += 1

@@ -95,10 +95,9 @@ class AckWaits:
         self._pending_waits.append(ack_wait)
         deadline_ms = self._context.clock.now_ms + timeout_ms if timeout_ms else None
         wait = Wait(
-            "wait",
-            deadline_ms,
-            lambda: self._end_wait_and_reply(ack_wait),
             lambda: self._remove_wait(ack_wait),
+            lambda: self._end_wait_and_reply(ack_wait),
+            deadline_ms,
         )
         reply = self._clients.park(session, wait)
         self._replication.request_acks()

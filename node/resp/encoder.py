@@ -18,6 +18,8 @@ from ..values.numbers import format_double_shortest
 
 CRLF: Final = b"\r\n"
 OK: Final = b"+OK\r\n"
+#: The result of a request whose reply comes later, or that has none.
+NO_REPLY: Final = b""
 QUEUED: Final = b"+QUEUED\r\n"
 PONG: Final = b"+PONG\r\n"
 ZERO: Final = b":0\r\n"

@@ -13,7 +13,7 @@ import hiredis
 
 from ...slots.hashing import key_slot
 from ..dispatch.acl.accounts import Accounts
-from ..dispatch.checks import SNAPSHOT_CHECK, CheckStep
+from ..dispatch.checks import CheckStep
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.gate import Gate
@@ -81,8 +81,6 @@ _RESP_BULK_BYTE, _RESP_INTEGER_BYTE, _RESP_STATUS_BYTE, _RESP_ARRAY_BYTE, _MINUS
 _PARSE_ARRAY_IN_PYTHON_MIN_BYTES: Final = 64
 _FLAT_ARRAY_ITEMS_MAX: Final = 1000
 _FLAT_ARRAY_ITEM_TYPES: Final = frozenset({bytes, int, bool})
-#: On the fast path, commands that take less time than this are never recorded in the slow log.
-_SLOWLOG_MIN_NS: Final = 1_000_000
 
 
 class ScriptCommandRunner:
@@ -104,7 +102,6 @@ class ScriptCommandRunner:
         self._eviction = memory
         self._gate = gate
         self._running_script = running
-        self._timer = context.timer_ns
         #: Returns whether Lua has memory for this many bytes.
         self.has_lua_memory_for = has_room
         self._reply_parser = hiredis.Reader()
@@ -139,33 +136,8 @@ class ScriptCommandRunner:
             ) or self._find_allowed_command(args)
             if not min_args <= len(args) <= max_args:
                 raise _WRONG_ARITY_ERROR
-            if (
-                running.allows_any_slot
-                and not session.db.effects.has_consumers
-                # A running script can't wait for a snapshot.
-                and self._gate.can_skip_gate(session, command, args, SNAPSHOT_CHECK)
-            ):
-                if may_write and running.command_rules.read_only:
-                    raise _READ_ONLY_SCRIPT_ERROR
-                running.has_written |= command.is_write
-                started_ns = self._timer()
-                try:
-                    reply = command.function(session, args)
-                except CommandError:
-                    command.statistics.failed += 1
-                    raise
-                finally:
-                    elapsed_ns = self._timer() - started_ns
-                    command.statistics.record_calls(elapsed_ns, 1)
-                    # A lower slow log threshold forces all clients through the gate, so this path
-                    # isn't used.
-                    if elapsed_ns >= _SLOWLOG_MIN_NS:
-                        self._context.request_stats.record_if_slow(
-                            session, command, args, elapsed_ns
-                        )
-            else:
-                self._check_command_allowed(session, command, args, may_write)
-                reply = self._gate.run_checked_command(session, command, args)
+            self._check_command_allowed(session, command, args, may_write)
+            reply = self._gate.run_checked_command(session, command, args)
         except Exception as failure:
             return self.error_reply_for(failure)
         reply = reply or b"*0\r\n"
@@ -264,14 +236,13 @@ class ScriptCommandRunner:
     ) -> None:
         gate, running = self._gate, self._running_script
         flags = command.flags
-        if Flag.STALE not in flags and gate.replication_rules.stale_data_error() is not None:
+        if gate.replication_rules.stale_data_error() is not None and Flag.STALE not in flags:
             raise CommandError(b"ERR Can not execute the command on a stale replica")
         if gate.acl_check is not None:
             self._accounts.authorize_in_script(session, command, args)
         if may_write and running.command_rules.read_only:
             raise _READ_ONLY_SCRIPT_ERROR
-        is_write = Flag.WRITE in flags
-        if is_write and not running.has_written:
+        if command.is_write and not running.has_written:
             gate.rerun_checks((CheckStep.DISK, CheckStep.REPLICATION), session, command, args)
             if (
                 not running.command_rules.allow_oom
@@ -279,7 +250,7 @@ class ScriptCommandRunner:
                 and self._eviction.is_out_of_memory
             ):
                 raise OUT_OF_MEMORY
-        if is_write:
+        if command.is_write:
             running.has_written = True
             self._context.compression.compress_if_over_limit()
         if gate.routing_check is not None and session.kind is not ClientKind.MASTER:

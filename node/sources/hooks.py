@@ -11,6 +11,7 @@ from ...slots.keyspec import compile_key_finder
 from ..dispatch.gate import Gate
 from ..dispatch.registry import Command, Trait
 from ..dispatch.session import Session
+from ..resp.encoder import NO_REPLY
 from .loads import SourceLoads
 from .read_through import ReadThrough
 from .write_behind import WriteBehindQueue
@@ -71,7 +72,7 @@ class SourceHooks:
                 unsaved.validate_and_get_save_timeout(keys, is_deleting=is_deleting) if keys else 0
             )
             if needs_value and self._read_through.park_if_loading(session, command, args):
-                return b""
+                return NO_REPLY
             if runs_commands:
                 return self._save_confirmations.run_and_hold_reply(function, session, args)
             dirty = session.db.effects.dirty

@@ -20,6 +20,7 @@ from ..dispatch.context import NodeContext
 from ..dispatch.session import ClientFeature, Session, Wait
 from ..errors import CommandError
 from ..features.leases import Leases
+from ..resp.encoder import NO_REPLY
 from .patterns import KeyPattern, combine_patterns
 
 #: The timeout for a load. A worker that takes longer has probably lost track of the key.
@@ -165,10 +166,7 @@ class SourceLoads:
         """Park a worker until there is something to load."""
         self._idle_workers[worker] = args
         wait = Wait(
-            "serving",
-            until_ms,
-            lambda: worker.encoder.null_array,
-            lambda: self._remove_idle_worker(worker),
+            lambda: self._remove_idle_worker(worker), lambda: worker.encoder.null_array, until_ms
         )
         return self._clients.park(worker, wait)
 
@@ -183,11 +181,9 @@ class SourceLoads:
         """Rerun a parked request through all checks, counting it only once in the statistics."""
         wait = session.current_wait
         assert wait is not None
-        if wait.waiting_request is None and session.last_command is not None:
-            session.last_command.statistics.record_calls(0, -1)
         wait.waiting_request = None
         session.request_backlog.insert(0, args)
-        self._clients.unpark(session, b"")
+        self._clients.unpark(session, NO_REPLY)
 
 
 def declare_source_from_client(loads: SourceLoads, text: bytes, wait_ms: int | None) -> Source:

@@ -143,12 +143,7 @@ class ReadThrough:
 
         self._clients.park(
             session,
-            Wait(
-                "loading",
-                reader.deadline_ms,
-                give_up,
-                lambda: self._remove_waiting_client(session, reader),
-            ),
+            Wait(lambda: self._remove_waiting_client(session, reader), give_up, reader.deadline_ms),
         )
 
     def _remove_waiting_client(self, session: Session, reader: _WaitingClientState) -> None:

@@ -82,7 +82,7 @@ class SaveConfirmations:
         for key, payload in changes.items():
             self._held_replies.setdefault(key, {})[held] = payload
         until_ms = self._context.clock.now_ms + wait_ms
-        wait = Wait("saving", until_ms, self._on_timeout, lambda: self._remove_held_reply(held))
+        wait = Wait(lambda: self._remove_held_reply(held), self._on_timeout, until_ms)
         return self._clients.park(session, wait)
 
     def _on_timeout(self) -> bytes:
@@ -126,7 +126,7 @@ class SaveConfirmations:
         """Park a worker until a client changes a key that matches the pattern."""
         self._idle_workers[worker] = pattern, args
         empty = worker.encoder.null_array
-        wait = Wait("serving", until_ms, lambda: empty, lambda: self._remove_idle_worker(worker))
+        wait = Wait(lambda: self._remove_idle_worker(worker), lambda: empty, until_ms)
         return self._clients.park(worker, wait)
 
     def _remove_idle_worker(self, worker: Session) -> None:

@@ -129,6 +129,14 @@ def test_cli_pins_transaction_to_node_of_its_first_key(
     assert replies[4] == "OK"
 
 
+def test_cli_does_not_treat_a_queued_command_as_executed(
+    run_cli: CliRunner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lines = f"MULTI\nSELECT x\nSELECT 5\nEXEC\nSET {SECOND_SHARD_KEY} 1\nSET {FIRST_SHARD_KEY} 1\n"
+    monkeypatch.setattr(sys, "stdin", io.StringIO(lines))
+    assert run_cli("--no-raw").splitlines()[-2:] == ["OK", "OK"]
+
+
 def test_cli_explain_shows_slot_owner_type_and_ttl_of_key(
     run_cli: CliRunner, cluster: LocalCluster
 ) -> None:

@@ -206,12 +206,20 @@ class ClusterConnection:
         self, name: bytes, args: Sequence[bytes], reply: TypedReply
     ) -> None:
         """Remember settings that the next connection must restore."""
+        queued = self.queued_multi_commands
         if reply.is_error and name != b"exec":
             return
-        if name == b"multi":
+        if queued is not None and reply.value == b"QUEUED":
+            queued.append(args)
+        elif name == b"multi":
             self.queued_multi_commands = []
-        elif name in (b"exec", b"discard", b"reset"):
+        elif name == b"reset":
+            self.queued_multi_commands, self._database, self._protocol = None, 0, 2
+        elif name in (b"exec", b"discard"):
             self.queued_multi_commands = None
+            results = reply.value if isinstance(reply.value, list) else []
+            for request, result in zip(queued or (), results, strict=False):
+                self._record_connection_state(request[0].lower(), request, result)
         elif name == b"select":
             self._database = int(args[1])
         elif name == b"hello" and len(args) > 1:
@@ -221,8 +229,6 @@ class ClusterConnection:
             self._connection_options = evolve(
                 self._connection_options, user=user[0] if user else None, password=password
             )
-        elif self.queued_multi_commands is not None and reply.value == b"QUEUED":
-            self.queued_multi_commands.append(args)
 
     def _round_trip(self, args: Sequence[Argument]) -> TypedReply:
         assert self._resp_connection is not None

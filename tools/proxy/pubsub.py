@@ -75,12 +75,7 @@ class ChannelListener:
         self._waiting_subscribe_requests[session] = args
         clock = self._machine.clock
         release = partial(self._remove_waiting_client, session)
-        wait = Wait(
-            "subscribing",
-            clock.now_ms + _SUBSCRIBE_TIMEOUT_MS,
-            lambda: _SUBSCRIBE_FAILED_ERROR,
-            release,
-        )
+        wait = Wait(release, lambda: _SUBSCRIBE_FAILED_ERROR, clock.now_ms + _SUBSCRIBE_TIMEOUT_MS)
         self._machine.clients.park(session, wait)
         was_running, self._is_running = self._is_running, True
         return not was_running

@@ -1,7 +1,10 @@
-"""The rule that decides whether a request may skip the gate. `dispatch/bypass.py` is its twin."""
+"""The rule that decides whether a request may skip the gate.
+
+It only answers whether the checks are certain to pass. In case of doubt, the gate runs them.
+"""
 
 cdef enum:
-    # The checks that a caller of `can_skip_gate` may omit. See `dispatch/checks.py`.
+    # The checks that a caller of `can_skip_gate` may omit.
     CLIENT_CHECK = 1
     ACL_CHECK = 2
     ARITY_CHECK = 4
@@ -14,7 +17,7 @@ cdef enum:
     # The checks that don't apply to a write that is replayed, because it was accepted earlier.
     CHECKS_OF_PRIMARY = (CLIENT_CHECK | ACL_CHECK | SLOT_CHECK | MEMORY_CHECK | WRITE_CHECK
                          | HOLD_CHECK | TRACKING_CHECK)
-    # What a slot permits. See `dispatch/bypass.py`.
+    # What a slot permits. See `dispatch/checks.py`.
     SERVES_ALL = 1
     SERVES_REPLICA_READS = 2
     SERVES_EXISTING_KEYS = 4
@@ -27,7 +30,7 @@ cdef enum Route:
 
 cdef inline bint can_skip_gate(
         Loop loop, SessionBase client, CommandBase command, int count, int omitted) except -1:
-    """Return whether `loop.args` may run without the gate. The twin of `Gate.can_skip_gate`."""
+    """Return whether `loop.args` may run without the gate."""
     return (
         (omitted & CLIENT_CHECK or not (client.must_use_gate or (
             client.is_subscribed and is_denied_to_subscriber(client, command))))
@@ -182,6 +185,4 @@ cdef int track_read_keys(Loop loop, SessionBase client, CommandBase command, int
         index += step
     if keys:
         loop.gate.on_tracked_read(client.id, keys)
-        if client.outbox:
-            loop._add_outbox(client)  # The table was full, so other keys were invalidated.
     return 0

@@ -386,24 +386,18 @@ cdef int serve_in_turns(
     On return, the threads are idle and the replies of the last turn haven't been sent yet.
     """
     cdef IoThreads threads = loop.threads
-    cdef bint is_over = False
+    cdef bint is_over = False, may_send = False
     while not is_over or threads.processed_count < threads.arrived_count:
-        threads.take_replies(loop)
+        if may_send:
+            threads.take_replies(loop)
         threads.take_events(loop, clients, count)
         threads.begin()
         try:
             threads.run(loop)
         finally:
             threads.finish(loop)
-        count = 0
-        if is_over:
-            continue
-        if loop.clients_with_replies or plane.clients_with_output:
-            loop._prepare_send(plane, clients, loop.unsent)
-        if (loop.unhandled_events or loop.unfinished or loop.unsent or plane.clients_with_output
-                or plane.must_return_to_scheduler
-                or now_ns() >= deadline_ns or loop.held_replies is not None
-                or (plane.is_waiting_for_trio and loop.has_called_python)):
+        count, may_send = 0, not is_over and loop._prepare_send(plane, clients)
+        if is_over or loop._needs_python(plane) or now_ns() >= deadline_ns:
             is_over = True
         else:
             loop.pass_count += 1

@@ -14,9 +14,6 @@ cdef enum:
     LONG_READ_BYTES = 262144
     # Replies are sent before the end of a pass once they exceed this size. See `_send_early`.
     EARLY_SEND_BYTES = 98304
-    # The minimum duration reported to `on_slow_command`. If the configured threshold is lower, all
-    # requests go through the gate instead.
-    SLOW_NS = 1000000
     # The maximum number of keys to evict before one request.
     EVICTIONS_PER_REQUEST_MAX = 32
     # Must match `state.py`.
@@ -79,18 +76,6 @@ def read_clocks():
     return now_ns(), unix_time_ns()
 
 
-cdef int64_t count_calls(CommandBase command, int64_t started, int64_t calls) noexcept:
-    """Record `calls` calls that together ran since `started`, and return the current time."""
-    cdef int64_t now = now_ns()
-    command.statistics.count(now - started, calls)
-    return now
-
-
-cdef inline void count_calls_if_any(CommandBase command, int64_t started, int64_t calls) noexcept:
-    if calls:
-        count_calls(command, started, calls)
-
-
 cdef class Loop(Requests):
     """The request loop. Everything that needs Python goes to `owner`; see `RequestRunner`."""
 
@@ -144,10 +129,11 @@ cdef class Loop(Requests):
     cdef public int64_t read_count, write_count, input_bytes, output_bytes, pass_count
     #: How many batches of requests have run, and how many requests they contained.
     cdef public int64_t pipeline_count, pipelined_requests
+    cdef public int64_t slow_ns
 
     def __init__(
             self, ClockBase clock, EffectsBase effects, MemoryBudget budget, GateBase gate, owner):
-        self.call, self.gate = Call.__new__(Call), gate
+        self.call, self.gate, self.slow_ns = Call.__new__(Call), gate, 1000000
         self.clock, self.effects, self.budget, self.owner = clock, effects, budget, owner
         self.commands, self.writers, self.clients_with_replies, self.hot_key_samples = (
             [], [], [], [])
@@ -213,105 +199,66 @@ cdef class Loop(Requests):
             self, SessionBase client, const char *data, size_t size, size_t limit) except? 0:
         """Execute the requests in `data`, and return the number of bytes consumed.
 
-        Each request takes the fastest of three paths that applies. `_try_in_core` runs the command
-        in C. `_call` calls its Python function directly, after the checks in `_may_run`.
-        `_run_in_python` hands the request to Python, which performs all checks and reports errors.
-
-        `calls` counts the consecutive calls of `command` since `started` that haven't been added to
-        the statistics yet.
+        Each request takes the fastest of three paths that applies: `execute`, `execute_in_python`,
+        or the gate, which performs all checks and reports errors.
         """
         cdef const char *at = data
         cdef const char *end = data + size
-        cdef const char *start
         cdef CommandEntry *found
         cdef CommandBase command = None
-        cdef int64_t started = 0, began = 0, calls = 0
         cdef int count, number = 0
-        cdef Outcome outcome
-        cdef size_t slot, before = 0
+        cdef bint may_continue = True
+        cdef Batch batch = new_batch(FROM_CLIENT)
         cdef ReplyLimits outer = self._begin_turn(client, limit)
         self._use_client(client)
-        while at < end and self.replies.size < self.replies.bounds.enough:
+        while may_continue and at < end and self.replies.size < self.replies.bounds.enough:
             if number % PREFETCH_KEYS == 0:
                 self._prefetch_pipeline(client.db, at, end)
                 self._advance_clock(now_ns())
-            start, number = at, number + 1
+            batch.request.at, number = at, number + 1
             count = self._parse(&at, end)
             if count <= 0:
                 break
+            batch.request.size = at - batch.request.at
             client.request_count += 1
             found = self._find(count)
             if client.must_use_gate or found == NULL:  # Inside MULTI, for example.
-                count_calls_if_any(command, started, calls)
-                command, calls = None, 0
-                if not self._run_gated(client, found, count):
-                    break
+                stop_timing(&batch)
+                may_continue = self._run_gated(client, found, count)
                 continue
-            if <PyObject *>command != found.command:
-                # Consecutive calls of a command are timed together, to avoid reading the clock.
-                started = count_calls(command, started, calls) if calls else now_ns()
-                command, calls = <CommandBase>found.command, 0
-                self._advance_clock(started)
-            client.last_command = command
+            if batch.command != found.command:
+                client.last_command = command = <CommandBase>found.command
+                self._advance_clock(start_timing(&batch, found.command))
             if not self._may_run(client, found, command, count):
-                if not self._redirect_or_run_in_python(client, command, count):
-                    break
-                continue
-            # `SLOT_COUNT` means that no per-slot statistics are collected for this request.
-            slot = SLOT_COUNT if self.slot_usage is None else self._first_slot(command, count)
-            if slot != SLOT_COUNT:
-                before, began = self.replies.size, now_ns()
-            outcome = self._try_in_core(client, found, command, count)
-            if outcome == NOT_RUN and self._has_blocked(client, command, count):
-                break
-            if outcome == NOT_RUN and self._return_to_gate(client, found, command, count):
-                if not self._run_in_python(client, count):
-                    break
-                continue
-            # Potentially slow commands are timed individually, for the slow log.
-            if outcome == NOT_RUN and count > command.untimed_max_args:
-                started, calls = count_calls(command, started, calls) if calls else started, 0
-                if not self._call_timed(client, command, count, started):
-                    break
-                started = now_ns()
+                stop_timing(&batch)
+                may_continue = (try_redirect(self, client, command, count)
+                                or self._run_in_gate(client, count))
+            elif execute(self, client, found, count, &batch, None) == NOT_RUN:
+                stop_timing(&batch)
+                may_continue = self._run_declined(client, found, count, batch.started)
             else:
-                calls += 1
-                if outcome == NOT_RUN and not self._call(client, command, self._arguments(count)):
-                    break
-            # Buffer writes made in the core for the replicas and the AOF.
-            if outcome > READ and self.effects.has_propagation_consumers:
-                self._buffer_change(client, outcome, start, at - start)
-            if count > command.untimed_max_args and calls and found.run != NULL:
-                started, calls = self._count_slow(client, command, count, started, calls), 0
-            if slot != SLOT_COUNT and self.slot_usage is not None:
-                self._count_slot_usage(
-                    slot, now_ns() - began, at - start, self.replies.size - before)
-            if self.has_ready_keys:
-                serve_ready_keys(self, client)
-        count_calls_if_any(command, started, calls)
+                if (client.tracks_reads or not command.first_key) and client.outbox:
+                    self._add_outbox(client)  # Its own message, or the tracking table was full.
+                if self.has_ready_keys:
+                    stop_timing(&batch)
+                    serve_ready_keys(self, client)
+        stop_timing(&batch)
         self._end_turn(client, outer)
         return at - data
 
-    cdef bint _redirect_or_run_in_python(
-            self, SessionBase client, CommandBase command, int count) except -1:
-        return try_redirect(self, client, command, count) or self._run_in_python(client, count)
-
-    cdef bint _has_blocked(self, SessionBase client, CommandBase command, int count) except -1:
-        """Return whether a command has blocked in the core. If so, save its request for later."""
-        if client.current_wait is None:
+    cdef bint _run_declined(
+            self, SessionBase client, CommandEntry *found, int count, int64_t started) except -1:
+        """Handle a request that `execute` hasn't finished. Return whether to continue."""
+        cdef CommandBase command = <CommandBase>found.command
+        if client.current_wait is not None:  # It has blocked in the core.
+            client.current_wait.waiting_request = command, self._arguments(count)
             return False
-        client.current_wait.waiting_request = command, self._arguments(count)
-        return True
-
-    cdef bint _return_to_gate(
-            self, SessionBase client, CommandEntry *found, CommandBase command, int count) noexcept:
-        """Return whether a request that the core declined needs the gate. If so, restore ASKING."""
-        if not (is_tracked(client, command)
+        if not (is_tracked(client, command) or (self.slot_usage is not None and command.first_key)
                 or (count > command.ungated_max_args and found.run != NULL)):
-            return False
+            return execute_in_python(self, client, command, count, started)
         if self.served is not None and not command.keeps_asking:
             client.asking = client.was_asking
-        return True
+        return self._run_in_gate(client, count)
 
     cdef bint _run_gated(self, SessionBase client, CommandEntry *found, int count) except -1:
         """Handle a request that can't take the fast path. Return whether to continue.
@@ -320,15 +267,15 @@ cdef class Loop(Requests):
         """
         cdef CommandBase command
         if client.on_durable_ack is not None and count == 3 and self._handle_ack(client):
-            return self._reply(client, b"")
+            return True
         if client.is_gated_only_by_multi and found != NULL:
             command = <CommandBase>found.command
             if queue_request(self, client, command, count):
                 return True
             if can_run_exec(self, client, command, count):
                 client.last_command = command
-                return self._call_timed(client, command, count, now_ns())
-        return self._run_in_python(client, count)
+                return execute_in_python(self, client, command, count, now_ns())
+        return self._run_in_gate(client, count)
 
     cdef inline bint _may_run(
             self, SessionBase client, CommandEntry *found, CommandBase command,
@@ -349,39 +296,9 @@ cdef class Loop(Requests):
             client.was_asking, client.asking = client.asking, False
         return True
 
-    cdef inline Outcome _try_in_core(
-            self, SessionBase client, CommandEntry *found, CommandBase command,
-            int count) except FAILED:
-        if found.run == NULL or not self._can_run_in_core(client.db, command, count):
-            return NOT_RUN
-        if client.tracks_reads and command.is_read:
-            return self._try_tracked_read(client, found, command, count)
-        if self.write_through is not None:
-            self._prepare_to_publish(command)
-        cdef Outcome outcome = run_in_core(self, client.db, found, count)
-        if not command.first_key and outcome != NOT_RUN and client.outbox:
-            self._add_outbox(client)  # The client has published a message to itself.
-        return outcome
-
-    cdef inline int _prepare_to_publish(self, CommandBase command) except -1:
-        """Update the replication offset before PUBLISH uses the bus, whose messages contain it."""
-        if not command.first_key and command.may_write and self.served is not None:
-            self._close_write_through()
-        return 0
-
-    cdef Outcome _try_tracked_read(
-            self, SessionBase client, CommandEntry *found, CommandBase command,
-            int count) except FAILED:
-        if command.first_key <= 0:
-            return NOT_RUN
-        cdef Outcome outcome = run_in_core(self, client.db, found, count)
-        if outcome != NOT_RUN:
-            track_read_keys(self, client, command, count)
-        return outcome
-
     cdef bint _may_run_script(self, SessionBase client, CommandBase command) except -1:
         """Return whether the request runs a script that needs no checks by the gate."""
-        if not command.runs_script or self.slot_usage is not None:
+        if not command.runs_script:
             return False
         if self._is_simple_script(command):
             return True
@@ -528,7 +445,7 @@ cdef class Loop(Requests):
             commands if stream is None else stream, writers, plane.clients_with_output)
         cdef bint is_written = through.descriptor < 0 or through.add_to_file_in_c(commands)
         through.last_duration_ns = now_ns() - started
-        if not is_written or through.last_duration_ns >= SLOW_NS:
+        if not is_written or through.last_duration_ns >= self.slow_ns:
             self._close_write_through()  # Python handles errors and reports latency.
         return True
 
@@ -553,88 +470,12 @@ cdef class Loop(Requests):
         # A command that has just blocked has no reply yet, but `text` may contain push messages.
         return client.connection_state < DRAINING and client.current_wait is None
 
-    cdef bint _run_in_python(self, SessionBase client, int count) except -1:
+    cdef bint _run_in_gate(self, SessionBase client, int count) except -1:
         """Let Python check and run a request."""
         self.has_called_python = True
         self._propagate_changes()
         reply = self.owner.run_request(client, self._arguments(count))
         self._advance_clock(now_ns())
-        return self._reply(client, reply)
-
-    cdef bint _call_timed(
-            self, SessionBase client, CommandBase command, int count, int64_t started) except -1:
-        """Call and time the Python function of a potentially slow command."""
-        cdef list args = self._arguments(count)
-        cdef int64_t dirty = self.effects.dirty
-        reply = self._call_function(client, command, args)
-        wait = client.current_wait
-        if wait is not None:
-            # Do this first, because the command's own effects may already wake the client.
-            wait.waiting_request, wait.command_run_time_ns = (command, args), now_ns() - started
-        cdef bint may_continue = self._finish_call(client, command, args, dirty, reply)
-        cdef int64_t nanoseconds = now_ns() - started
-        self._advance_clock(started + nanoseconds)
-        if wait is None:
-            self._count_call(client, command, args, nanoseconds)
-        elif client.current_wait is None:
-            self._add_outbox(client)  # It contains the reply, which the next one must not overtake.
-        return may_continue
-
-    cdef int _count_call(
-            self, SessionBase client, CommandBase command, list args, int64_t nanoseconds
-    ) except -1:
-        command.statistics.count(nanoseconds, 1)
-        if nanoseconds >= SLOW_NS:
-            self.owner.on_slow_command(client, command, args, nanoseconds)
-        return 0
-
-    cdef int64_t _count_slow(
-            self, SessionBase client, CommandBase command, int count, int64_t started, int64_t calls
-    ) except -1:
-        """Record the duration of a potentially slow core command, and return the current time."""
-        cdef int64_t ended = count_calls(command, started, calls)
-        self._advance_clock(ended)
-        if ended - started >= SLOW_NS:
-            self.owner.on_slow_command(client, command, self._arguments(count), ended - started)
-        return ended
-
-    cdef bint _call(self, SessionBase client, CommandBase command, list args) except -1:
-        """Run a command in Python. Return whether the client's next request may run."""
-        cdef int64_t dirty = self.effects.dirty
-        reply = self._call_function(client, command, args)
-        return self._finish_call(client, command, args, dirty, reply)
-
-    cdef object _call_function(self, SessionBase client, CommandBase command, list args):
-        """Call the Python function of a command, and return its reply."""
-        cdef bint is_script = type(command.function) is EvalCommand
-        if can_start_without_python(self, client, command, args):
-            self.effects.buffers_nested_changes = True
-        else:
-            self._propagate_changes()
-        # Scripts, value commands and EXEC can only wake a task by having effects or by calling back
-        # into Python, and both of those set `has_called_python`.
-        if not (is_script or isinstance(command.function, (SingleValueCommandBase, ExecCommand))):
-            self.has_called_python = True
-        if command.accesses_data:
-            client.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
-        try:
-            return ((<EvalCommand>command.function).run_script_in_c(client, args) if is_script
-                    else command.function(client, args))
-        except Exception as failure:
-            return self.owner.on_failure(client, command, args, failure)
-
-    cdef bint _finish_call(
-            self, SessionBase client, CommandBase command, list args, int64_t dirty, reply
-    ) except -1:
-        """Deliver a command's effects and its reply. `dirty` is the change count before it ran."""
-        if not finish_nested_changes(self, client, dirty) and self.effects.has_consumers and (
-                self.effects.has_pending_effects or self.effects.dirty != dirty):
-            self.has_called_python = True
-            self.owner.on_effects(client, args, dirty)
-        if self.has_ready_keys:
-            serve_ready_keys(self, client)
-        if command.is_exec and client.must_use_gate:
-            reply = self.owner.output_after_transaction(client, reply)
         return self._reply(client, reply)
 
     # --- replay -----------------------------------------------------------------------------------
@@ -736,25 +577,24 @@ cdef class Loop(Requests):
                 serve_in_turns(self, plane, clients, count, deadline_ns)
             else:
                 self._read_ready(count, clients, plane)
-            # If Python has work to do in this pass, it sends the replies afterward.
-            if not self.unhandled_events and not self.unfinished and (
-                    self.clients_with_replies or plane.clients_with_output
-                    or (self.held_replies is not None and self.held_replies._is_due())):
-                self._prepare_send(plane, clients, self.unsent)
+            if self._prepare_send(plane, clients):
                 if self._should_use_threads(<int>len(self.clients_with_replies)):
                     self.threads.send(self)
                 else:
                     self._send(self.unsent)
             now = now_ns()
-            if (self.unhandled_events or self.unfinished or self.unsent or plane.clients_with_output
-                    or plane.must_return_to_scheduler
-                    or now >= deadline_ns or self.clock.has_earlier_expiry
-                    or (self.input_bytes + (plane.command_totals.nanoseconds >> 3)
-                        > plane.burst_limit_bytes)
-                    or (self.held_replies is not None and self.held_replies._is_due())
-                    or (plane.is_waiting_for_trio and self.has_called_python)):
+            if self._needs_python(plane) or now >= deadline_ns:
                 return True
             self.pass_count += 1
+
+    cdef inline bint _needs_python(self, DataPlaneBase plane) except -1:
+        """Return whether the loop has to return after this pass."""
+        return (self.unhandled_events or self.unfinished or self.unsent or plane.clients_with_output
+                or plane.must_return_to_scheduler or self.clock.has_earlier_expiry
+                or (self.input_bytes + (plane.command_totals.nanoseconds >> 3)
+                    > plane.burst_limit_bytes)
+                or (self.held_replies is not None and self.held_replies._is_due())
+                or (plane.is_waiting_for_trio and self.has_called_python))
 
     cdef int _read_ready(self, int count, list clients, DataPlaneBase plane=None) except -1:
         """Read and run the requests of the sockets with events.
@@ -1024,10 +864,18 @@ cdef class Loop(Requests):
         client.has_buffered_reply = True
         return 0
 
-    cdef int _prepare_send(self, DataPlaneBase plane, list clients, list unsent) except -1:
-        """Call `before_sending_replies`, and add push messages to the replies."""
+    cdef bint _prepare_send(self, DataPlaneBase plane, list clients) except -1:
+        """Write the AOF, add push messages to the replies, and return whether to send them now.
+
+        If Python has work to do in this pass, it sends everything afterward, because it may have a
+        client's earlier replies.
+        """
+        if self.unhandled_events or self.unfinished or not (
+                self.clients_with_replies or plane.clients_with_output
+                or (self.held_replies is not None and self.held_replies._is_due())):
+            return False
         if self.held_replies is not None and clients:
-            self._send_stream_to_members(plane.clients_with_output, unsent)
+            self._send_stream_to_members(plane.clients_with_output, self.unsent)
         # If only held replies are due, their writes are already in the AOF.
         if (plane.before_sending_replies is not None and self.write_through is None
                 and not self.is_aof_flushed
@@ -1039,7 +887,7 @@ cdef class Loop(Requests):
             self.held_replies.end_pass()
         if clients:
             self._add_push_messages(plane.clients_with_output)
-        return 0
+        return True
 
     cdef bint _any_reply_depends_on_data(self, list awake) except -1:
         """Like `needs_durability_guard`, but also check the clients that a write has unblocked.

@@ -237,7 +237,7 @@ class LoopCallbacks(Protocol):
     def on_slow_command(
         self, session: Any, command: Any, args: list[bytes], nanoseconds: int
     ) -> None:
-        """Record a command that took at least a millisecond."""
+        """Record a command that took at least `Loop.slow_ns`."""
 
     def run_transaction_request(self, session: Any, command: Any, args: list[bytes]) -> bytes:
         """Run a request of a transaction."""
@@ -247,9 +247,6 @@ class LoopCallbacks(Protocol):
 
     def on_nested_change(self, session: Any, args: list[bytes]) -> None:
         """Record a write that this client's script or transaction has run in the core."""
-
-    def output_after_transaction(self, session: Any, reply: bytes) -> bytes:
-        """Return the output for a client whose transaction has changed what it receives."""
 
     def propagate_core_commands(self, sessions: list[Any], database: Any, encoded: bytes) -> None:
         """Propagate commands of these clients that ran in the core."""
@@ -336,6 +333,8 @@ class Loop:
         self.pass_count = 0
         #: How many batches of requests have run, and how many requests they contained.
         self.pipeline_count = self.pipelined_requests = 0
+        #: Slower commands are reported. With a lower threshold, all requests go through the gate.
+        self.slow_ns = 1_000_000
         #: Set while replies are held.
         self.held_replies: HeldReplies | None = None
         #: The first bytes of one in every `READS_PER_HOT_KEY_SAMPLE` reads, for hot key detection.

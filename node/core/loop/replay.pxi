@@ -12,37 +12,28 @@ cdef class Replay:
 
     cdef Loop loop
     cdef SessionBase client
-    cdef bint is_from_primary
+    cdef Batch batch
     cdef object finish_transaction
     # The next request, and the end of the input.
     cdef const char *at
     cdef const char *end
     cdef int prefetched_count
-    # The consecutive calls of one command that haven't been added to the statistics yet.
-    cdef CommandBase command
-    cdef int64_t started, calls
 
     cdef int run(self) except -1:
         """Replay writes and transactions until one is incomplete or needs Python."""
         cdef size_t size
         self.loop._use_client(self.client)
-        self.started = now_ns()
         try:
             while self.at < self.end:
                 self.loop.clock.is_replaying = True
-                size = 0 if self.is_from_primary else annotation_size(self.at, self.end)
+                size = annotation_size(self.at, self.end) if self.batch.origin == FROM_FILE else 0
                 self.at += size
                 if not (size or self._run_write(False) or self._run_transaction()):
                     break
         finally:
             self.loop.clock.is_replaying = False
-            self._count_calls()
+            stop_timing(&self.batch)
         return 0
-
-    cdef void _count_calls(self) noexcept:
-        if self.calls and self.is_from_primary:
-            self.started = count_calls(self.command, self.started, self.calls)
-        self.calls = 0
 
     cdef CommandEntry *_find_write(self, int count) except? NULL:
         """Return the command of the parsed request, if it is a write that the core can replay."""
@@ -61,10 +52,7 @@ cdef class Replay:
         cdef Loop loop = self.loop
         cdef Store store = self.client.db
         cdef const char *after = self.at
-        cdef size_t size = loop.replies.size
-        cdef uint32_t slot = SLOT_COUNT
-        cdef int64_t began = 0
-        if (store.codec is not None and (is_nested or not self.is_from_primary)
+        if (store.codec is not None and (is_nested or self.batch.origin == FROM_FILE)
                 and (loop.budget._is_exceeded() or not has_memory_to_thaw(store))):
             return False  # No chore can run, so Python has to compress after each command.
         if not self.prefetched_count:
@@ -73,26 +61,9 @@ cdef class Replay:
         self.prefetched_count -= 1
         cdef int count = loop._parse(&after, self.end)
         cdef CommandEntry *found = self._find_write(count)
-        if found == NULL:
+        self.batch.request = Slice(self.at, after - self.at)
+        if found == NULL or execute(loop, self.client, found, count, &self.batch, None) == NOT_RUN:
             return False
-        if <PyObject *>self.command != found.command:
-            self._count_calls()
-            self.command = <CommandBase>found.command
-        if loop.slot_usage is not None and self.is_from_primary:
-            slot, began = loop._first_slot(self.command, count), now_ns()
-        cdef Outcome outcome = run_in_core(loop, store, found, count)
-        cdef Slice reply = Slice(loop.replies.at + size, loop.replies.size - size)
-        loop.replies.size = size
-        if outcome == NOT_RUN:
-            return False
-        if (starts_with_byte(reply, c"-")
-                and copy_to_bytes(&reply) == SYSTEM_OUT_OF_MEMORY.encoded()):
-            raise MemoryError  # Nobody reads the reply, so the write would be lost unnoticed.
-        self.calls += 1
-        if outcome > READ and loop.effects.has_propagation_consumers:
-            loop._buffer_change(self.client, outcome, self.at, after - self.at)
-        if slot != SLOT_COUNT and loop.slot_usage is not None:
-            loop._count_slot_usage(slot, now_ns() - began, after - self.at, 0)
         self.at = after
         return True
 
@@ -143,8 +114,17 @@ cdef class Replay:
         for args in changes:
             loop.owner.on_nested_change(self.client, args)
         view.at, view.size = <char *>self.at, last - self.at
+        stop_timing(&self.batch)
         self.finish_transaction(decode_requests(&view, []))
         return loop._use_client(self.client)
+
+
+cdef int discard_replayed_reply(Loop loop, size_t start) except -1:
+    cdef Slice reply = Slice(loop.replies.at + start, loop.replies.size - start)
+    loop.replies.size = start
+    if starts_with_byte(reply, c"-") and copy_to_bytes(&reply) == SYSTEM_OUT_OF_MEMORY.encoded():
+        raise MemoryError  # Nobody reads the reply, so the write would be lost unnoticed.
+    return 0
 
 
 cdef inline bint is_bare_command(Loop loop, int count, const char *name) noexcept:
@@ -155,8 +135,8 @@ cdef size_t replay_from(Loop loop, SessionBase client, Slice text, size_t start,
                         bint is_from_primary, finish_transaction) except? 0:
     """Like `Loop.replay_writes`, but leave the changes in `loop.changes`."""
     cdef Replay replay = Replay.__new__(Replay)
-    replay.loop, replay.client = loop, client
-    replay.is_from_primary, replay.finish_transaction = is_from_primary, finish_transaction
+    replay.loop, replay.client, replay.finish_transaction = loop, client, finish_transaction
+    replay.batch = new_batch(FROM_PRIMARY if is_from_primary else FROM_FILE)
     replay.at, replay.end = text.at + min(start, text.size), text.at + text.size
     replay.run()
     return replay.at - text.at

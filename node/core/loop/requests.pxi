@@ -304,8 +304,17 @@ cdef class Requests:
         return slot_of(self.args[command.first_key].at, self.args[command.first_key].size)
 
     cdef void _count_slot_usage(
-            self, uint32_t slot, int64_t nanoseconds, size_t read, size_t written) noexcept:
-        cdef int64_t *counters = <int64_t *>PyByteArray_AS_STRING(self.slot_usage) + 3 * slot
+            self, CommandBase command, int count, int64_t nanoseconds, size_t written) noexcept:
+        """Add the current request to the counters of its slot, if it has keys."""
+        cdef char digits[24]
+        cdef int last = 0, step = 0, index = self._find_keys(command, count, &last, &step)
+        if not 0 < index <= min(last, count - 1):
+            return
+        cdef int64_t *counters = <int64_t *>PyByteArray_AS_STRING(self.slot_usage)
+        counters += 3 * slot_of(self.args[index].at, self.args[index].size)
         counters[0] += nanoseconds
-        counters[1] += read
+        counters[1] += format_digits(digits + 24, count) + 3
+        for index in range(count):
+            counters[1] += format_digits(digits + 24, self.args[index].size) + 5
+            counters[1] += self.args[index].size
         counters[2] += written

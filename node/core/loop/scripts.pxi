@@ -171,7 +171,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
     cdef CommandEntry *found = loop._find(count)
     cdef CommandBase command
     cdef Outcome outcome
-    cdef int64_t started
+    cdef Batch batch = new_batch(FROM_SCRIPT)
     cdef ReplyLimits outer = loop.replies.bounds
     cdef size_t start = loop.replies.size
     cdef bint is_exceeded
@@ -184,16 +184,13 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
             # Some commands without keys, such as PUBLISH, have side effects. Let Python decide.
             or (state.read_only and (command.may_write or not command.first_key))
             or (loop.served is not None and command.first_key
-                and not (state.allows_any_slot or state.slot == loop._first_slot(command, count)))
-            or not loop._can_run_in_core(client.db, command, count)):
+                and not (state.allows_any_slot or state.slot == loop._first_slot(command, count)))):
         return False
-    started = now_ns()
     loop._use_client(client)
-    loop._prepare_to_publish(command)
     # The client's output limit doesn't apply to replies that its script receives.
     loop.replies.bounds = ReplyLimits(start, 0, start + SCRIPT_REPLY_MAX_BYTES, False)
     try:
-        outcome = run_in_core(loop, client.db, found, count)
+        outcome = execute(loop, client, found, count, &batch, None)
         is_exceeded = loop.replies.bounds.is_exceeded
     finally:
         loop.replies.bounds = outer
@@ -201,9 +198,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
         return False
     if command.is_write:
         state.has_written = True
-    if outcome != READ and loop.effects.has_propagation_consumers:
-        record_change(loop, client, outcome, count, None)
-    command.statistics.count(now_ns() - started, 1)
+    stop_timing(&batch)
     if is_exceeded:
         loop.replies.size = start
         raise NO_MEMORY_FOR_REPLY

@@ -22,50 +22,38 @@ cdef bint can_run_exec(Loop loop, SessionBase client, CommandBase command, int c
     """Return whether the request is an EXEC that needs no further checks."""
     return (command.is_exec and can_skip_gate(loop, client, command, count, CLIENT_CHECK)
             and not client.is_multi_aborted and not client.watches_remote_keys
-            and loop.slot_usage is None
             and may_use_queued_keys(loop, client))
 
 
 cdef int run_queue(Loop loop, SessionBase client, list queue) except -1:
     """Run the requests of a transaction, and add their replies."""
-    cdef CommandBase command, previous = None
-    cdef CommandEntry *found = NULL
-    cdef Outcome outcome
-    cdef int64_t started = 0, calls = 0
+    cdef CommandBase command
+    cdef CommandEntry *found
+    cdef Batch batch = new_batch(FROM_TRANSACTION)
     cdef list args
     cdef bytes reply
     loop._use_client(client)
     for command, args in queue:
-        if command is not previous:
-            started = count_calls(previous, started, calls) if calls else now_ns()
-            calls, previous = 0, command
-        outcome = NOT_RUN
-        # The arity was checked when the request was queued, and its keys before EXEC.
-        if (loop.slot_usage is None and load_args(loop, args)
+        found = load_request(loop, command, args)
+        # The arity was checked when the request was queued, and its keys before EXEC. In a cluster,
+        # commands whose keys only Python can find need extra checks.
+        if not (found != NULL and (loop.served is None or command.first_key != -1)
                 and can_skip_gate(
                     loop, client, command, len(args), ARITY_CHECK | SLOT_CHECK | SNAPSHOT_CHECK)
-                # In a cluster, commands whose keys only Python can find need extra checks.
-                and (loop.served is None or command.first_key != -1)
-                and loop._can_run_in_core(client.db, command, len(args))):
-            found = loop._lookup_name(&loop.args[0])
-            if found != NULL and found.command == <PyObject *>command and found.run != NULL:
-                loop._prepare_to_publish(command)
-                outcome = run_in_core(loop, client.db, found, <int>len(args))
-        if outcome == NOT_RUN:
-            if calls:
-                count_calls(previous, started, calls)
-            calls, previous = 0, None
+                and execute(loop, client, found, len(args), &batch, args) != NOT_RUN):
+            stop_timing(&batch)
             hand_changes_to_python(loop)
             reply = loop.owner.run_transaction_request(client, command, args)
             add(&loop.replies, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
             loop._use_client(client)
-            continue
-        calls += 1
-        if outcome != READ and loop.effects.has_propagation_consumers:
-            record_change(loop, client, outcome, <int>len(args), args)
-    if calls:
-        count_calls(previous, started, calls)
+    stop_timing(&batch)
     return 0
+
+
+cdef CommandEntry *load_request(Loop loop, CommandBase command, list args) except? NULL:
+    """Load the arguments of an earlier request, and return its entry, or NULL for the gate."""
+    cdef CommandEntry *found = loop._lookup_name(&loop.args[0]) if load_args(loop, args) else NULL
+    return found if found != NULL and found.command == <PyObject *>command else NULL
 
 
 cdef bint load_args(Loop loop, list args) except -1:

@@ -66,30 +66,21 @@ cdef bint try_to_wake(Loop loop, Waiter waiter) except -1:
     cdef list args = waiter.waiting_request[1]
     cdef int count = <int>len(args)
     cdef size_t start = loop.replies.size
-    cdef int64_t started = now_ns()
-    loop._advance_clock(started)
+    cdef CommandEntry *found = load_request(loop, command, args)
+    cdef Batch batch = new_batch(FROM_WAITER)
+    loop._advance_clock(start_timing(&batch, <PyObject *>command))
     # The current output limit is that of the running client.
-    if (client.connection_state or loop.slot_usage is not None or loop.replies.bounds.limit
-            or not load_args(loop, args)):
-        return False
-    cdef CommandEntry *found = loop._lookup_name(&loop.args[0])
-    if not (found != NULL and found.command == <PyObject *>command and found.run != NULL
-            and can_skip_gate(loop, client, command, count, 0)
-            and loop._can_run_in_core(client.db, command, count)):
+    if (found == NULL or client.connection_state or loop.replies.bounds.limit
+            or not can_skip_gate(loop, client, command, count, 0)):
         return False
     if loop.held_replies is not None:
         loop.held_replies.track_keys(loop, client, found, count)
     loop._use_client(client)
-    cdef Outcome outcome = run_in_core(loop, client.db, found, count)
-    if outcome == NOT_RUN:
+    if execute(loop, client, found, count, &batch, args) == NOT_RUN:
         return False
-    # A blocking command is never propagated as it is.
-    if outcome == REWRITTEN and loop.effects.has_propagation_consumers:
-        loop._buffer_change(client, outcome, NULL, 0)
     client.outbox.append(
         PyBytes_FromStringAndSize(loop.replies.at + start, loop.replies.size - start))
     loop.replies.size, client.current_wait = start, None
     loop.effects.waiter_table.remove_waiter_in_c(waiter)
     loop.effects.waiter_table.clients.sessions_to_process.append(client)
-    loop._count_call(client, command, args, waiter.command_run_time_ns + now_ns() - started)
     return True

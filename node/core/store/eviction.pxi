@@ -88,7 +88,8 @@ cdef class AccessStats(Table):
                     self.identity_of(key_of(entry), key_size(entry)), eviction_bytes_of(entry))
             else:
                 stamp |= old_stamp & 15
-        elif self.access_metric == TRACK_FREQUENCY and old_stamp >= 0:
+        elif old_stamp >= 0 and (self.access_metric == TRACK_FREQUENCY or (
+                self.is_no_touch and self.access_metric != TRACK_LAST_CHANGE)):
             entry.access = <uint32_t>old_stamp << 8 | (entry.access & 255)
             return self.touch(entry_ref)
         entry.access = stamp << 8 | (entry.access & 255)

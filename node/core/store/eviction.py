@@ -133,10 +133,12 @@ class AccessStats:
             self._access_stamps[key] = (
                 self.adaptive_policy.current_tick_stamp | self._access_stamps[key] & 15
             )
-        elif is_new or (is_access and self.access_metric != TRACK_FREQUENCY):
-            self._access_stamps[key] = self._fresh_stamp()
-        elif is_access:
+        elif not is_new and is_access and self.access_metric == TRACK_FREQUENCY:
             self._touch(key)
+        elif is_new or (
+            is_access and (self.access_metric == TRACK_LAST_CHANGE or not self.is_no_touch)
+        ):
+            self._access_stamps[key] = self._fresh_stamp()
 
     def record_modification(self, key: bytes) -> None:
         """Record that a command has modified a key, if the policy is LRM."""

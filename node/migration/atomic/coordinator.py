@@ -443,9 +443,7 @@ class SlotMigrationCoordinator:
         """Return the reply to a source, or delay it while value compression is behind."""
         if job.has_ended or not (pause_ms := self._imports[job].throttle_delay_ms(args)):
             return reply
-        wait = ImportThrottleWait(
-            "paused", self._context.clock.now_ms + pause_ms, lambda: reply, do_nothing
-        )
+        wait = ImportThrottleWait(do_nothing, lambda: reply, self._context.clock.now_ms + pause_ms)
         return self._clients.park(session, wait)
 
     # --- importing from a Valkey node -------------------------------------------------------------

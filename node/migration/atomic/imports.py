@@ -119,16 +119,12 @@ class SlotImport:
             raise CommandError(b"ERR A command changes keys outside the slots of this migration")
         if not self._eviction.evict_to_limit():
             raise OUT_OF_MEMORY
-        clock, effects, session = self._context.clock, self._effects, self._session
-        dirty_before, may_block = effects.dirty, session.may_block
-        clock.is_replaying, session.may_block, session.db = True, False, self._selected_db
+        session = self._session
+        may_block, session.may_block, session.db = session.may_block, False, self._selected_db
         try:
-            command.function(session, list(args))
+            self._gate.run_checked_command(session, command, args, is_replayed=True)
         finally:
-            clock.is_replaying, session.may_block = False, may_block
-        must_propagate = effects.dirty != dirty_before and effects.has_propagation_consumers
-        if must_propagate or effects.has_pending_effects:
-            effects.finish_command_and_deliver(session.db.index, args, dirty_before)
+            session.may_block = may_block
 
     def _writes_only_imported_slots(self, command: Command, args: list[bytes]) -> bool:
         if Flag.WRITE not in command.flags or Trait.MIGRATES_KEYS in command.traits:

@@ -18,6 +18,7 @@ from typing import Final, Protocol
 from ...data.propagation import encode_command
 from ...dispatch.session import Session
 from ...errors import CommandError
+from ...resp.encoder import NO_REPLY
 from .exports import DELETED_KEY_PAYLOAD, RAW_STRING_MARKER, SELECT_DB_MARKER
 from .imports import SlotImport
 
@@ -105,7 +106,7 @@ class ValkeyImportHandler:
                 self._handle_control_message(name)
         except CommandError as failure:
             self._coordinator.fail_import(self._session, failure.text.decode("latin-1"))
-        return b""
+        return NO_REPLY
 
     def _handle_control_message(self, name: bytes) -> None:
         expected = self._expected_control_messages

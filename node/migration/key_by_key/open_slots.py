@@ -81,7 +81,7 @@ class OpenSlotWaits:
     def on_new_mark(self, slot: int) -> None:
         """Keep serving a slot that wasn't open before, so that none of its keys have moved."""
         self._cluster.routing_state.slots_with_new_mark.add(slot)
-        self._cluster.routing.refresh_fast_path_slots((slot,))
+        self._cluster.routing.on_change((slot,))
         self._hold_unsettled_slots()
 
     def _hold_unsettled_slots(self) -> None:
@@ -98,7 +98,7 @@ class OpenSlotWaits:
         )
         if opened := new - unsettled:
             new -= opened
-            self._cluster.routing.refresh_fast_path_slots(opened)
+            self._cluster.routing.on_change(opened)
             # From now on, clients may change the missing keys on the target.
             self._leases.on_slots_lost(opened)
         held = unsettled if self._state.is_serving_primary else set()
@@ -219,9 +219,7 @@ class OpenSlotWaits:
         if (reply := attempt()) is not None:
             return reply
         self._blocked[session] = attempt
-        return self._clients.park(
-            session, Wait("migrating", None, bytes, lambda: self._unblock(session))
-        )
+        return self._clients.park(session, Wait(lambda: self._unblock(session)))
 
     def _unblock(self, session: Session) -> None:
         self._blocked.pop(session, None)

@@ -27,7 +27,7 @@ from ...dispatch.session import Session, Wait
 from ...errors import SYNTAX_ERROR, CommandError
 from ...formats.rdb import RdbDialect, encode_value
 from ...protocol_events import KeysMigrated
-from ...resp.encoder import OK
+from ...resp.encoder import NO_REPLY, OK
 
 #: Commands are buffered up to this size before being passed to the runtime.
 _SEND_BUFFER_BYTES: Final = 64 * 1024
@@ -219,10 +219,10 @@ class KeyTransfers:
             return self._delete_confirmed_and_reply(transfer)
         self._request_holds.lock_keys(transfer.keys)
         self._sessions[transfer] = session
-        wait = Wait("migrating", None, _no_reply, lambda: self._detach_client(transfer))
+        wait = Wait(lambda: self._detach_client(transfer))
         self._clients.park(session, wait)
         self._transport.start_transfer(transfer)
-        return b""
+        return NO_REPLY
 
     def was_demoted_during(self, transfer: KeyTransfer) -> bool:
         """Return whether another primary may have changed or moved the keys despite their locks."""
@@ -279,7 +279,3 @@ class KeyTransfers:
             return False
         database.record_change(key, "g", b"del")
         return True
-
-
-def _no_reply() -> bytes:
-    return b""

@@ -18,6 +18,7 @@ from ...dispatch.session import DRAINING, Session, Wait
 from ...features.pending_logins import PendingLogins, PortPendingLogins
 from ...machine import Machine
 from ...platforms.polling import READABLE
+from ...resp.encoder import NO_REPLY
 from .connection import Connection
 from .scheduler import Scheduler
 
@@ -115,14 +116,14 @@ class LoginQueue:
         def release() -> None:
             del self._waiting_clients[session]
 
-        self._clients.park(session, _QueuedClientWaitState("paused", None, bytes, release))
+        self._clients.park(session, _QueuedClientWaitState(release))
         session.notify_runtime()
         self._chore.wake()
 
     def _serve_waiting_clients(self, is_time_up: Callable[[], bool]) -> bool:
         while self._waiting_clients:
             session, throttle = next(iter(self._waiting_clients.items()))
-            self._clients.unpark(session, b"")
+            self._clients.unpark(session, NO_REPLY)
             throttle.take_turn(is_time_up)
             if is_time_up():
                 break
@@ -193,7 +194,7 @@ class _LoginThrottle:
     def run_backlog(self, session: Session) -> bytes:
         """Continue after a wait, unless it isn't the client's turn yet."""
         if isinstance(session.current_wait, _QueuedClientWaitState):
-            return b""
+            return NO_REPLY
         reply = self._original_handler.run_backlog(session)
         return reply + self._process_pending_input(session) if self._pending_input else reply
 

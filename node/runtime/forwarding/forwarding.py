@@ -33,9 +33,8 @@ from ...client.topology import Topology
 from ...dispatch import registry
 from ...dispatch.acl.accounts import Credentials
 from ...dispatch.checks import SCRIPT_ERROR_MARK_HELLO_FIELD, CheckStep
-from ...dispatch.clients import NoReply
 from ...dispatch.registry import Trait
-from ...dispatch.session import FORWARDER_CLIENT_NAME, Session, Wait
+from ...dispatch.session import FORWARDER_CLIENT_NAME, NoReply, Session, Wait
 from ...dispatch.transaction import ClientWatchState, discard_transaction
 from ...errors import WRONG_PASSWORD, CommandError, RedirectError
 from ...features.watching import WatchedKeys, remote_watched_keys
@@ -142,8 +141,8 @@ class Forwarder:
             links = ForwardingLinks()
             session.start_feature(links)
         scope = trio.CancelScope()
-        reason = "forwarded" if can_block(command.spec) else "paused"
-        wait = Wait(reason, None, lambda: session.encoder.null_array, scope.cancel)
+        on_unblock = (lambda: session.encoder.null_array) if can_block(command.spec) else None
+        wait = Wait(scope.cancel, on_unblock)
         self._clients.park(session, wait)
         self.tasks.start(session, partial(self._forward_and_reply, session, links, call, scope))
         self._plane.scheduler.call_soon()

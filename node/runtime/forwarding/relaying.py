@@ -27,9 +27,9 @@ from ...data.timers import NEVER_MS
 from ...dispatch import registry
 from ...dispatch.acl.accounts import Credentials
 from ...dispatch.checks import CheckStep
-from ...dispatch.clients import Clients, NoReply
+from ...dispatch.clients import Clients
 from ...dispatch.registry import Flag, Trait
-from ...dispatch.session import ClientFeature, Session, Wait
+from ...dispatch.session import ClientFeature, NoReply, Session, Wait
 from ...errors import CommandError
 from ...features.watching import remote_watched_keys
 from ...platforms import sockets
@@ -174,7 +174,7 @@ class Relay:
         if slot is None or address is None:
             return False
         batch = RelayBatch(session, links, [ForwardedRequest(command, args)], [slot], [address])
-        wait = Wait("paused", None, lambda: b"", partial(self._clean_up_batch, batch))
+        wait = Wait(partial(self._clean_up_batch, batch))
         self._clients.park(session, wait)
         if not self._unsent_batches:
             self._plane.scheduler.call_soon(self._send_batches)

@@ -29,7 +29,8 @@ def collect_young_garbage() -> None:
     # An embedded server sets the threshold to 0, because the application's finalizers must not run
     # in the server's thread.
     if gc.get_threshold()[0]:
-        gc.collect(0)
+        # Nothing else would collect the survivors of an earlier call. Frozen objects are skipped.
+        gc.collect(2 if YoungGenerationCollector.replaces_automatic_gc else 0)
 
 
 class YoungGenerationCollector:

@@ -301,3 +301,21 @@ def test_client_info_reports_total_bytes_and_commands_of_connection(threads: str
 
 def parse_client_totals(line: Reply) -> dict[bytes, int]:
     return {name: int(count) for name, count in re.findall(rb"tot-(net-\w+|cmds)=(\d+)", line.text)}
+
+
+def test_killed_client_is_gone_for_the_rest_of_the_pipeline(node: MemoryNode) -> None:
+    subscriber = node.connect()
+    subscriber.call("SUBSCRIBE", "news")
+    kill = ("CLIENT", "KILL", "ID", subscriber.session.id)
+    assert node.send(kill, kill, ("PUBLISH", "news", "hello")) == [1, 0, 0]
+
+
+def test_client_reply_off_suppresses_protocol_errors(node: MemoryNode) -> None:
+    assert node.machine.process_input(node.session, b"CLIENT REPLY OFF\r\n*x\r\n") == b""
+    assert node.session.closes_after_reply
+
+
+def test_ping_in_script_of_subscribed_client_returns_pong(node: MemoryNode) -> None:
+    client = node.connect_resp3()
+    client.call("SUBSCRIBE", "news")
+    assert client.call("EVAL", "return redis.call('PING')", 0) == "PONG"

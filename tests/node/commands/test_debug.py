@@ -164,3 +164,9 @@ def test_debug_can_inspect_expired_key_that_is_not_yet_deleted() -> None:
     assert "val_sds_len:1" in str(node.call("DEBUG", "SDSLEN", "k"))
     assert str(node.call("DEBUG", "HTSTATS-KEY", "k")) == "ERR no such key"
     assert node.call("DEBUG", "DIGEST-VALUE", "k") == ["0" * 40]
+
+
+def test_debug_object_reports_the_length_of_the_value_in_a_snapshot() -> None:
+    node = MemoryNode(enable_debug_command="yes")
+    node.call("SET", "key", "hello")
+    assert " serializedlength:6 " in node.call("DEBUG", "OBJECT", "key")

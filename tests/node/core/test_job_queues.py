@@ -77,9 +77,9 @@ def test_client_woken_during_its_own_command_gets_replies_in_order(node: MemoryN
     mover.send(("BLMOVE", "a", "b", "LEFT", "LEFT", 0))
     node.call("SET", "b", "old", "PX", 10)
     holds = node.machine.parts[RequestHolds]
-    holds.lock_keys([b"other"])
+    holds.lock_keys([b"b"])
     node.call("RPUSH", "a", "x")
-    holds.unlock_keys([b"other"])
+    holds.unlock_keys([b"b"])
     node.advance(20)
     assert mover.take_pushed() == []
     # BLPOP deletes the expired key and blocks. That effect serves BLMOVE, which wakes BLPOP.

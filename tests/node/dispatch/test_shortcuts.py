@@ -1,18 +1,21 @@
-"""Every way to run a command, tried against every reason not to run it.
+"""Every way to run a command, tried against every reason not to run it, and every observer.
 
 Each entry point sends a request after an obstacle has appeared, and returns whether the request was
 accepted. It must only be accepted if `_EXEMPT` lists that obstacle.
 """
 
+import re
 from collections.abc import Callable
 from contextlib import closing, suppress
+from importlib import import_module
+from itertools import count
+from pathlib import Path
 
 import pytest
 
+from clustrio.node import core
 from clustrio.node.core import IS_COMPILED, plain
-from clustrio.node.dispatch import checks
 from clustrio.node.dispatch.checks import CheckStep
-from clustrio.node.dispatch.gate import Gate
 from clustrio.node.dispatch.holds import RequestHolds
 from clustrio.node.dispatch.registry import Command
 from clustrio.node.dispatch.session import ClientKind, Session
@@ -25,7 +28,7 @@ from clustrio.node.runtime.http.connection import HttpConnection
 from clustrio.node.runtime.replication.primary_stream import StreamApplier
 
 from ...support.fake_replicas import make_synced_replica
-from ...support.memory_node import node_without_effect_recording
+from ...support.memory_node import MemoryClient, MemoryNode, node_without_effect_recording
 from ...support.raw import encode_command
 
 pytestmark = pytest.mark.slow
@@ -63,7 +66,7 @@ class ObstacleScenario:
     def obstruct(self) -> bytes | None:
         machine = self.machine
         if self.obstacle == "RIGHTS":
-            machine.accounts.set_user(b"default", [b"-@hash", b"-@string"], None)
+            machine.accounts.set_user(b"default", [b"-@hash", b"-@string", b"-@list"], None)
         elif self.obstacle == "ROUTE":
             machine.gate.set_routing_check(_reject_keys, bytearray(16384))
         elif self.obstacle == "MEMORY":
@@ -77,7 +80,7 @@ class ObstacleScenario:
         elif self.obstacle == "too few replicas":
             assert self.node.call("CONFIG", "SET", "min-replicas-to-write", 1) == "OK"
         elif self.obstacle == "locked key":
-            machine.parts[RequestHolds].lock_keys([b"hash", b"string"])
+            machine.parts[RequestHolds].lock_keys([b"hash", b"string", b"queue"])
         elif self.obstacle == "snapshot":
             machine.snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple, large_value_bytes=100)
         return None
@@ -123,6 +126,12 @@ def _via_script(scenario: ObstacleScenario) -> bool:
 def _via_running_script(scenario: ObstacleScenario) -> bool:
     scenario.client.send(["EVAL", f"redis.call('LOLWUT') {_SCRIPT}", 1, "hash", *scenario.args])
     return scenario.has_written
+
+
+def _via_waking(scenario: ObstacleScenario) -> bool:
+    assert scenario.client.send(["BLPOP", "queue", 0]) == []
+    scenario.node.connect().send(["MULTI"], ["RPUSH", "queue", "job"], ["LOLWUT"], ["EXEC"])
+    return scenario.client.take_pushed() == [[b"queue", b"job"]]
 
 
 def _send_http_request(scenario: ObstacleScenario, request: bytes) -> bytes:
@@ -190,6 +199,8 @@ _EXEMPT: dict[Callable[[ObstacleScenario], bool], set[str]] = {
     _via_script: set(),
     # A script asks `ReplicationRules` whether the data is stale, instead of running that step.
     _via_running_script: {*_STATES, "STALE", "LOADING", "RESTORE", "BUSY"} - {"too few replicas"},
+    # See `Gate.check_again`. A pop is allowed above `maxmemory`.
+    _via_waking: {*_WRONG_ARITY_ARGS, "authentication", "snapshot", "MEMORY"},
     # An HTTP request always becomes a well-formed command.
     _via_http_read: {*_WRONG_ARITY_ARGS, "MEMORY", "snapshot", "too few replicas"},
     _via_http_write: {*_WRONG_ARITY_ARGS},
@@ -217,31 +228,133 @@ def test_command_entry_point_applies_every_check_unless_exempt(
     assert _mishandled_obstacles(entry) == []
 
 
-def _are_reads_tracked() -> bool:
-    client = node_without_effect_recording().connect_resp3()
-    replies = client.send(["CLIENT", "TRACKING", "ON"], ["GET", "key"], ["SET", "key", "value"])
-    return [b"invalidate", [b"key"]] in replies
+# --- everything that must notice a command --------------------------------------------------------
+
+#: Both are fast commands that run in the core, but their count can make them slow.
+_POP, _BLOCKING_POP = "LPOP list 2", "BLMPOP 0 1 list LEFT COUNT 2"
+_FILL = ("RPUSH", "list", *["x" * 100] * 5)
+Way = Callable[[MemoryNode, MemoryClient], None]
 
 
-def _assert_pipeline_is_checked() -> None:
-    assert _are_reads_tracked(), "a read was ignored"
-    assert not _mishandled_obstacles(_via_pipeline), "an obstacle was ignored"
+def _pop_directly(node: MemoryNode, client: MemoryClient) -> None:
+    client.send(_POP.split())
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize("name", [name for name in vars(checks) if name.endswith("_CHECK")])
-def test_removing_check_from_fast_path_condition_is_detected(
-    name: str, monkeypatch: pytest.MonkeyPatch
+def _pop_inline(node: MemoryNode, client: MemoryClient) -> None:
+    node.machine.process_input(client.session, f"{_POP}\r\n".encode())
+
+
+def _pop_in_transaction(node: MemoryNode, client: MemoryClient) -> None:
+    client.send(["MULTI"], _POP.split(), ["EXEC"])
+
+
+def _pop_in_script(node: MemoryNode, client: MemoryClient) -> None:
+    client.send(["EVAL", _SCRIPT, 1, "list", *_POP.split()])
+
+
+def _pop_when_woken(node: MemoryNode, client: MemoryClient) -> None:
+    """Wake the client with a command that neither touches nor names the list."""
+    node.send(["SWAPDB", 0, 1])
+    assert client.send(_BLOCKING_POP.split()) == []
+    node.send(["SWAPDB", 0, 1])
+
+
+def _pop_when_woken_by_a_push(node: MemoryNode, client: MemoryClient) -> None:
+    node.send(["DEL", "list"])
+    assert client.send(_BLOCKING_POP.split()) == []
+    node.send(_FILL)
+
+
+def _pop_from_primary(node: MemoryNode, client: MemoryClient, requests: str = _POP) -> None:
+    replayer = node.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
+    commands = [each.split() for each in requests.encode().split(b"|")]
+    if not replayer.apply_in_core(b"".join(map(encode_command, commands)), 0):
+        for args in commands:
+            replayer.apply(args)
+
+
+def _pop_from_primary_in_transaction(node: MemoryNode, client: MemoryClient) -> None:
+    _pop_from_primary(node, client, f"MULTI|{_POP}|EXEC")
+
+
+#: For each observer: the requests that turn it on, the request that reads it (if it doesn't push),
+#: and the pattern that must then occur exactly once.
+_OBSERVERS = {
+    "monitor": ("MONITOR", "", "POP"),
+    "slow log": ("PING", "SLOWLOG GET", r"\[b'B?LM?POP"),
+    "command log": (
+        "CONFIG SET commandlog-reply-larger-than 200",
+        "COMMANDLOG GET 9 LARGE-REPLY",
+        r"\[b'B?LM?POP",
+    ),
+    "statistics": ("PING", "INFO commandstats", "pop:calls=1,"),
+    "slot statistics": ("PING", "", ""),
+    "tracking": ("CLIENT TRACKING ON|LLEN list", "", "invalidate', .b'list"),
+    "notifications": ("CONFIG SET notify-keyspace-events El|PSUBSCRIBE *", "", ":lpop"),
+    "access time": ("PING", "OBJECT IDLETIME list", "^0$"),
+    "no-touch": ("PING", "OBJECT IDLETIME list", "^60$"),
+}
+#: The observers that don't apply to a way.
+_UNOBSERVED: dict[Way, set[str]] = {
+    _pop_directly: set(),
+    _pop_inline: set(),
+    _pop_in_transaction: set(),
+    _pop_in_script: set(),
+    _pop_when_woken: set(),
+    _pop_when_woken_by_a_push: {"no-touch"},  # The list is new.
+    # A primary gets no replies, and isn't the client that has sent CLIENT NO-TOUCH.
+    _pop_from_primary: {"command log", "no-touch"},
+    _pop_from_primary_in_transaction: {"command log", "no-touch"},
+}
+
+
+def _is_observed(way: Way, name: str) -> bool:
+    node = node_without_effect_recording(maxmemory_policy="allkeys-lru")
+    client, observer, gate = node.connect(), node.connect_resp3(), node.machine.gate
+    node.send(_FILL, ["SCRIPT", "LOAD", _SCRIPT])
+    start, read, pattern = _OBSERVERS[name]
+    observer.send(*map(str.split, start.split("|")))
+    client.call("CLIENT", "NO-TOUCH", "ON" if name == "no-touch" else "OFF")
+    gate.set_slot_stats_enabled(name == "slot statistics")
+    node.advance(60_000)
+    way(node, client)
+    if gate.slot_stats is not None:
+        _, received, sent = map(sum, gate.slot_stats.totals())
+        return received > 0 and sent // 200 == ("primary" not in way.__name__)
+    report = str(observer.call(*read.split()) if read else observer.take_pushed())
+    if name == "monitor":
+        report = re.sub(r'"EVAL".*?POP', "", report)
+    return len(re.findall(pattern, report)) == 1
+
+
+@pytest.mark.parametrize("loop", ["compiled", "python"] if IS_COMPILED else ["python"])
+@pytest.mark.parametrize("way", _UNOBSERVED, ids=lambda way: way.__name__[1:])
+def test_every_way_to_run_a_command_reports_it_to_every_observer(
+    way: Way, loop: str, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
-    if IS_COMPILED and name == "ARITY_CHECK":
-        pytest.skip("a compiled command would read past the end of its arguments")
+    # Every command that is timed appears to be slow.
+    times_ns = count(0, 20_000_000)
+    monkeypatch.setattr(MemoryNode, "_tick_timer", lambda _: next(times_ns))
+    if loop == "python":
+        monkeypatch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
+    else:
+        compiled = import_module("clustrio.node.core.compiled")
+        compiled.use_time_source(lambda _: next(times_ns))
+        request.addfinalizer(lambda: compiled.use_time_source(None))
+    assert {name for name in _OBSERVERS if not _is_observed(way, name)} == _UNOBSERVED[way]
 
-    def can_skip(*args: object, rule: Callable[..., bool] = Gate.can_skip_gate) -> bool:
-        return rule(*args[:4], getattr(checks, name))
 
-    monkeypatch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
-    assert _are_reads_tracked()
-    monkeypatch.setattr(Gate, "can_skip_gate", can_skip)
-    # Without the arity check, the command fails with an exception, which `MemoryNode` reports.
-    with pytest.raises(AssertionError, match=r"ignored|A command of client"):
-        _assert_pipeline_is_checked()
+def test_only_the_gate_and_the_core_loop_call_the_function_of_a_command() -> None:
+    """Any other caller would need its own copy of the bookkeeping that is tested above."""
+    root = Path(core.__file__).parents[1]
+    call = re.compile(r"(?<!self)(?<!job)\.function\(|(?<!Outcome )\brun_in_core\(")
+    callers = [
+        path.relative_to(root).as_posix()
+        for path in sorted([*root.rglob("*.py"), *root.rglob("*.pxi")])
+        for _ in call.findall(path.read_text("utf-8"))
+    ]
+    assert callers == [
+        *["core/loop/execute.pxi"] * 2,  # One for the C functions, and one for those in Python.
+        "dispatch/gate.py",
+        "extensions/declaring.py",  # A command's stub calls the function that has replaced it.
+    ]

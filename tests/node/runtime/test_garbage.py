@@ -1,12 +1,14 @@
 """Python's garbage collector must only ever have a small number of young objects to scan."""
 
 import gc
+import weakref
+from collections import deque
 from collections.abc import Iterator
 
 import pytest
 
 from clustrio.node.data.keyspace import Keyspace
-from clustrio.node.runtime.system.garbage import YoungGenerationCollector
+from clustrio.node.runtime.system.garbage import YoungGenerationCollector, collect_young_garbage
 
 from ...support.cycles import collect_young_cycles, collections_disabled
 from ...support.memory_node import MemoryNode, node_without_effect_recording
@@ -58,3 +60,16 @@ def test_keyspace_of_full_sync_leaves_no_reference_cycles_after_swap() -> None:
         machine.keyspace.replace_keys_from(loaded)
         del loaded
         assert not collect_young_cycles()
+
+
+@pytest.mark.usefixtures("node")
+def test_cycle_that_has_survived_one_collection_is_freed_by_the_next() -> None:
+    """A canceled link to a primary leaves such cycles."""
+    gc.freeze()
+    cycle: deque[object] = deque()
+    cycle.append(cycle)
+    reference = weakref.ref(cycle)
+    collect_young_garbage()
+    del cycle
+    collect_young_garbage()
+    assert reference() is None

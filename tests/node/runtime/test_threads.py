@@ -155,3 +155,27 @@ def test_io_threads_keep_replies_intact_and_ordered_as_clients_disconnect(
         plane.serve_until(monotonic_ns() + 10**9)
     for each in all_clients + killed:
         each.socket.close()
+
+
+def test_reply_of_a_woken_client_does_not_overtake_its_earlier_replies(
+    plane: DataPlane, seed: int
+) -> None:
+    random = Random(seed)
+    *clients, busy = (CheckingClient(plane, b"%d" % number) for number in range(9))
+    for _ in range(10):
+        random.shuffle(clients)
+        for worker, pusher in zip(clients[::2], clients[1::2], strict=True):
+            job = b"*2\r\n" + bulk(worker.name) + bulk(b"second")
+            worker.queue_request(b"ECHO", b"first", reply=bulk(b"first"))
+            worker.queue_request(b"BLPOP", worker.name, b"0", reply=job)
+            worker.queue_request(b"ECHO", b"third", reply=bulk(b"third"))
+            pusher.queue_request(b"RPUSH", worker.name, b"second", reply=b":1\r\n")
+        # This takes several reads, so the threads keep taking turns.
+        busy.queue_request(b"SET", b"long", b"x" * 150_000, reply=OK)
+        while any(each.expected for each in (*clients, busy)):
+            for each in random.sample([*clients, busy], len(clients) + 1):
+                each.send(1 << 20)
+                each.receive_and_verify()
+            plane.serve_until(monotonic_ns() + 10**9)
+    for each in (*clients, busy):
+        each.socket.close()

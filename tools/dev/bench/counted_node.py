@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from ....gossip.core import GossipCore
 from ....gossip.model.inputs import ConfigChanged
 from ....gossip.model.nodes_conf import decode_nodes_conf
 from ....gossip.serving.availability import skip_startup_delay
@@ -47,11 +48,12 @@ def _enable_cluster_mode(server: Server) -> None:
         f"{PEER_ID} {HOST}:3@4 master - 0 0 2 connected {AWAY_SLOT} {IMPORTING_SLOT}\n"
         "vars currentEpoch 2 lastVoteEpoch 0\n".encode()
     )
+    # The lease ends in real time, so on a busy machine the cluster would tick during a workload.
+    GossipCore.may_serve_until = sys.maxsize  # type: ignore[assignment, method-assign]
     bus = Bus(server.machine, server.log, NodesFile("nodes.conf", server.persistence.disk))
     cluster = server.machine.enable_cluster_mode(bus, stored)
     skip_startup_delay(cluster.core.state, server.machine.clock.monotonic_ms)
     cluster.process_bus_input(ConfigChanged(cluster.core.config))
-    server.machine.clock.set_cluster_tick_deadline(sys.maxsize)
 
 
 def _add_tls_client(server: Server, client: socket.socket, context: ssl.SSLContext) -> None:
@@ -90,9 +92,11 @@ def main() -> None:
     config = Config()
     config.load(f"maxmemory 2gb\nmaxmemory-policy allkeys-lru\n{sys.argv[1]}")
     config.load("cluster-node-timeout 86400000\nmin-replicas-max-lag 86400")
+    config.load("slowlog-log-slower-than -1")
     config.load("save ''\nappendfsync no\nenable-debug-command yes")
     server = Server(config, RedisLog(os.devnull, config.loglevel))
-    # Under Callgrind, a few commands take long enough to count as a burst.
+    # Under Callgrind, a few commands take long enough to count as a burst, or as slow.
+    server.machine.request_loop.slow_ns = sys.maxsize
     server.plane.command_totals = CommandStats()
     if config.cluster_enabled:
         _enable_cluster_mode(server)
