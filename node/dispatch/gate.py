@@ -426,7 +426,10 @@ class Gate(GateHooks):
         `resume` if that is given, and `Clients.unpark` reports it. A replayed command has already
         run elsewhere, and is only reported if it comes from this node's primary.
         """
-        effects, context, earlier_wait = self.effects, self._context, session.current_wait
+        effects, context, wait_before = self.effects, self._context, session.current_wait
+        # A command that continues may call others, which have nothing to do with its wait.
+        waiting_request = wait_before and wait_before.waiting_request
+        earlier_wait = wait_before if waiting_request and waiting_request[1] is args else None
         dirty_before, offset_before = effects.dirty, effects.replication_offset
         database, is_no_touch = session.db.index, NoTouch in session.features
         outer_session, self.running_session = self.running_session, session
@@ -452,7 +455,7 @@ class Gate(GateHooks):
             if earlier_wait is not None:
                 earlier_wait.command_run_time_ns += elapsed
             elif not is_replayed or session.kind is ClientKind.MASTER:
-                if (wait := session.current_wait) is None:
+                if (wait := session.current_wait) is None or wait is wait_before:
                     self._record_call(session, command, args, elapsed, reply)
                 else:
                     wait.waiting_request, wait.command_run_time_ns = (command, args), elapsed

@@ -175,6 +175,7 @@ class BlockedClients(WaiterTable):
         if not self.ready_keys or self._is_serving_ready_keys:
             return
         self._is_serving_ready_keys, postponed = True, []
+        self._context.clock.refresh_time()  # Keys may have expired during a slow command.
         try:
             while self.ready_keys:
                 db_key, _ = self.ready_keys.popitem(last=False)

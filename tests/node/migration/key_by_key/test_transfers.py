@@ -216,11 +216,11 @@ def test_migrate_in_transaction_runs_synchronously() -> None:
     assert [command.args for command in batch.commands] == [(b"DEL", b"a")]
 
 
-def test_blocked_clients_are_served_only_after_migrate_finishes() -> None:
+def test_blocked_client_is_only_served_once_none_of_its_keys_is_migrating() -> None:
     node = MigrateSourceNode()
     other = node.connect()
-    assert other.send(("BLPOP", "list", 0)) == []
-    node.call("SET", "d", 1)
+    assert other.send(("BLMOVE", "list", "d", "LEFT", "LEFT", 0)) == []
+    node.call("RPUSH", "d", 1)
     transfer = node.begin("d")
     node.connect().call("RPUSH", "list", 1)
     assert other.session.current_wait is not None
