@@ -204,14 +204,15 @@ def _must_wait_for_data_report(turn: GossipTurn, node: Node, *, is_strict: bool)
     if _has_reported_data(node):
         # A former primary that has just returned is about to become a replica, and a candidate.
         is_returning = (
-            node.is_primary and not node.slot_mask and turn.now - node.created_at < limit_ms
+            node.is_primary and not node.slot_mask and not turn.is_due(node.created_at + limit_ms)
         )
         return is_returning and peer_has_newer_data(turn, node)
     if is_strict or not has_report_wait_expired(turn, node):
         return True
     # Without `cluster-join`, a replica's elections are as prompt as in Redis.
     may_wait_longer = turn.config.has_planner or turn.state.myself.is_primary
-    is_recent = node.data_report is not None and turn.now - node.data_report.received_at < limit_ms
+    report = node.data_report
+    is_recent = report is not None and not turn.is_due(report.received_at + limit_ms)
     return may_wait_longer and is_recent and peer_has_newer_data(turn, node)
 
 
@@ -225,7 +226,7 @@ def must_wait_for_newer_data(turn: GossipTurn) -> bool:
 
 def _is_past_deadline(turn: GossipTurn, waiting_since: int) -> bool:
     limit_ms = _NEWER_DATA_WAIT_TIMEOUT_FACTOR * election_node_timeout_ms(turn)
-    return turn.now - waiting_since > limit_ms and not turn.config.waits_for_all_shard_nodes
+    return turn.is_due(waiting_since + limit_ms + 1) and not turn.config.waits_for_all_shard_nodes
 
 
 def _awaited_members(turn: GossipTurn) -> list[Node]:

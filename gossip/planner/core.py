@@ -58,6 +58,8 @@ _STEP_RETRY_MS: Final = 1_000
 _TOLERATED_MEMBER_ABSENCE_MS: Final = 1_000
 _DISCOVERY_INTERVAL_MS: Final = 200
 _IDLE_SLEEP_MS: Final = 2_450
+#: A plan that has been waiting for longer than this is only checked once per second.
+_BUSY_AFTER_CHANGE_MS: Final = 3_000
 _EMPTY_REPORT: Final = NodeReport()
 _IDLE_STATES: Final = (PlanState.DONE, PlanState.OFF)
 
@@ -104,7 +106,7 @@ class Planner:
         # Steps.
         self._received_proposals: dict[NodeId, tuple[int, Proposal]] = {}
         self._consent_round: ConsentRound | None = None
-        self._step_planned_at = now
+        self._planned_at = self._step_planned_at = now
         self._step_attempts: StepAttempts | None = None
 
     # ---- operators ----
@@ -256,17 +258,27 @@ class Planner:
 
     # ---- the timer ----
 
-    @property
-    def max_tick_delay_ms(self) -> int:
-        """How long ticks may be skipped, unless a message arrives or the bus state changes.
+    def next_tick_at(self, now: int) -> int:
+        """Return until when ticks may be skipped, unless a message arrives or the bus changes.
 
         Every step is preceded by one of those events, so statuses are current when it matters.
         """
-        is_searching = bool(self._absent_ids) or self.discovery.has_pending_work
-        return _IDLE_SLEEP_MS if self.plan.state in _IDLE_STATES and not is_searching else 0
+        if self.discovery.has_pending_work or self.declaration is None:
+            return now
+        if self.plan.state in _IDLE_STATES and not self._absent_ids:
+            return now + _IDLE_SLEEP_MS
+        if self.plan.step or now < self._planned_at + _BUSY_AFTER_CHANGE_MS:
+            return now
+        due_at = self._silent_nodes_compared_at + FAST_PROBE_INTERVAL_MS
+        availability = self._availability_of_silent_node
+        is_about_to_change = now < self._membership_stable_at < due_at or any(
+            availability(since, now) is not availability(since, due_at)
+            for since in self._silent_since.values()
+        )
+        return now if is_about_to_change else due_at
 
     def tick(self, now: int) -> None:
-        """Call this about every 100 ms."""
+        """Call this about every 100 ms, but see `next_tick_at`."""
         local = self._host.local_status()
         self._refresh_peers(now)
         if self.declaration is None:
@@ -438,7 +450,7 @@ class Planner:
             plan = self._plan_function(self._planner_input)
             if plan.step != self.plan.step:
                 self._step_planned_at = now
-            self.plan = plan
+            self.plan, self._planned_at = plan, now
 
     def _is_membership_stable(self, now: int) -> bool:
         """Return whether no member has been missing recently. Joining nodes don't count."""

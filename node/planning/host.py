@@ -257,7 +257,7 @@ class NodePlannerHost:
         )
 
     def on_planner_woken(self) -> None:
-        """Make the cluster tick soon, even if it is quiet."""
+        """Make the planner tick soon."""
         self._cluster.timer.update()
 
     def send(self, link_ids: Sequence[int], message: Message) -> None:

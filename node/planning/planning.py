@@ -102,7 +102,7 @@ class NodePlanning:
             return
         planner.tick(now_ms)
         self._host.cluster_members = planner.members
-        self._next_tick_ms = now_ms + planner.max_tick_delay_ms
+        self._next_tick_ms = planner.next_tick_at(now_ms)
         self._log_plan(now_ms)
 
     @property

@@ -39,7 +39,7 @@ def test_primary_stays_within_its_budget_of_calls(tmp_path: Path) -> None:
     with ExitStack() as stack:
         nodes = LightLoad(stack, COMMAND, PRODUCTION_CLUSTER, tmp_path)
         nodes.fill()
-        # On a busy machine, a late heartbeat ends a quiet period, so one good attempt is enough.
+        # On a busy machine, a late heartbeat causes extra ticks, so one good attempt is enough.
         assert any(calls_of_first_primary(nodes, 0) <= 800 for _ in range(10))
         # The replicas serve a fifth of the reads, which leaves the primary 700 requests per second.
         assert any(calls_of_first_primary(nodes, 860) <= 1500 for _ in range(10))

@@ -12,7 +12,7 @@ from clustrio.gossip.model.commands import AddSlots, MeetNode, Replicate
 from clustrio.gossip.model.config import TICK_MS
 from clustrio.gossip.model.liveness import parse_gossip_section
 from clustrio.gossip.model.state import ClusterState, Link, Node
-from clustrio.gossip.model.turn import GossipTurn
+from clustrio.gossip.model.turn import NEVER, GossipTurn
 from clustrio.gossip.protocol.messages import GossipEntry, Heartbeat, Meet, NodeFlag, Ping
 
 from ..support.gossip_world import World, id_of
@@ -75,7 +75,7 @@ def connect_all(state: ClusterState, now: int) -> None:
         node.outbound_link = Link(number + 1, now, is_inbound=False, is_up=True, node=node)
 
 
-def test_large_cluster_spreads_pings_evenly_over_ticks() -> None:
+def test_large_cluster_spreads_pings_evenly_over_rounds() -> None:
     turn = make_turn_with_peers(500, node_timeout_ms=15_000)
     turn.now += 10_000
     state = turn.state
@@ -86,14 +86,15 @@ def test_large_cluster_spreads_pings_evenly_over_ticks() -> None:
         before = len(turn.packets_to_send)
         on_tick(turn)
         pinged.append(len(turn.packets_to_send) - before)
+        turn.now += TICK_MS
     assert len(state.failures.awaiting_pong) == 500
-    assert max(pinged) <= 500 // tick_count + 2
+    assert max(pinged) <= 500 // 3 + 2
 
 
 def test_large_cluster_skips_ping_of_peer_that_gossip_reports_alive() -> None:
     turn = make_turn_with_peers(100)
     state = turn.state
-    state.ticks = 1  # no ping at random
+    state.heartbeats.next_random_ping_at = NEVER
     connect_all(state, turn.now)
     answered_peers, others = state.heartbeats.gossip_order[:60], state.heartbeats.gossip_order[60:]
     for node in state.heartbeats.gossip_order:
@@ -104,6 +105,7 @@ def test_large_cluster_skips_ping_of_peer_that_gossip_reports_alive() -> None:
         parse_gossip_section(gossip, state.heartbeats.liveness.bit_index), now_s
     )
     for _ in range(ping_interval_ms(turn) // TICK_MS):
+        state.heartbeats.next_round_at = 0
         on_tick(turn)
     assert set(state.failures.awaiting_pong) == set(others)
 
@@ -215,6 +217,6 @@ def test_thirty_nodes_ping_rarely_except_within_their_shard() -> None:
     world.run(15_000)
     for sim, peer in ((primary, replica), (replica, primary)):
         pings = [(at, to) for at, to, m in sim.sent if at > since and isinstance(m, Ping)]
-        assert len(pings) <= 5 * 15
+        assert len(pings) <= 9 * 15
         times = [since, *(at for at, to in pings if to == peer.name), world.now]
         assert max(later - earlier for earlier, later in pairwise(times)) <= 1_000

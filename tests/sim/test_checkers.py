@@ -256,8 +256,7 @@ def test_failure_checker_detects_delayed_fail_flag(world: World) -> None:
 def test_failure_checker_detects_dead_node_that_is_never_suspected(world: World) -> None:
     observer, dead = world.processes[:2]
     world.kill(dead)
-    world.queue.now += 10_000
-    observer.core.state.ticks = 0
+    world.queue.now += 10_000 - world.queue.now % 1000
     with pytest.raises(Violation, match="thinks that n2 lives"):
         checker_of(world, "failure").on_tick(observer)
 

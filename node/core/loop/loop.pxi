@@ -628,7 +628,7 @@ cdef class Loop(Requests):
         return 0
 
     cdef bint _read_heartbeat(self, DataPlaneBase plane, int descriptor) except -1:
-        """Call the reader of a quiet bus link. Return False if Python has to handle the event."""
+        """Call the reader of an idle bus link. Return False if Python has to handle the event."""
         reader = plane.heartbeat_readers.get(descriptor)
         if reader is None or self.changes.size or self.has_touched_keys:
             return False

@@ -288,7 +288,7 @@ class DataPlaneBase:
     #: On a replica, the link to the primary and its descriptor. Otherwise, None and -1.
     stream_reader: StreamReader | None
     stream_descriptor: int
-    #: The readers of quiet bus links, by descriptor, which the loop calls without ending its pass.
+    #: The readers of idle bus links, by descriptor, which the loop calls without ending its pass.
     #: They may read the replication offsets, but must not touch the data, the stream or the AOF.
     #: They return False if they may have woken a task or moved the next timer.
     heartbeat_readers: dict[int, Callable[[], bool]]

@@ -111,6 +111,7 @@ class _Side:
 
     def _send(self, node_id: NodeId, text: str) -> None:
         payload = HANDOVER_MESSAGE_PREFIX + text.encode()
+        self._cluster.migration_steps.on_wait()
         self._cluster.run_command(commands.SendShardMessage(node_id, payload))
 
     def _claim(self, slots: int, above_epoch: int) -> str | None:

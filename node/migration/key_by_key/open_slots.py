@@ -214,7 +214,7 @@ class OpenSlotWaits:
         return bool(self._blocked) or self._snapshot_due_ms is not None
 
     def _reply_when_ready(self, session: Session, attempt: Callable[[], bytes | None]) -> bytes:
-        # The owner of a slot can receive keys without any mark, so it may be quiet.
+        # The owner of a slot can receive keys without any mark, so it may be skipping ticks.
         self._cluster.migration_steps.on_wait()
         if (reply := attempt()) is not None:
             return reply

@@ -6,8 +6,8 @@ doesn't read is disconnected at `cluster-link-sendbuf-limit`. Unknown peers shar
 until they identify themselves (see `bus_budget`). With `cluster-secret`, no data passes between a
 peer and the core until the peer has authenticated (see `bus_secret`).
 
-While a link only carries repeated heartbeats (see `gossip/quiet.py`), the data plane reads it, and
-both tasks sleep. Any other data is handed back to the reading task.
+While a link only carries repeated heartbeats (see `gossip/routine.py`), the data plane reads it,
+and both tasks sleep. Any other data is handed back to the reading task.
 """
 
 from collections.abc import Callable, Sequence

@@ -12,7 +12,7 @@ from ...core import TlsCodec
 from ...platforms import sockets
 from ..clients.dataplane import DataPlane
 
-#: Enough for a heartbeat in a cluster that can be quiet.
+#: Enough for any heartbeat that `gossip/routine.py` remembers.
 _REPEAT_READ_BYTES: Final = 8 * 1024
 
 

@@ -72,7 +72,7 @@ def test_primary_skips_rejoin_delay_after_its_process_was_suspended() -> None:
     world = World().cluster(3)
     sim = world.sims["A"]
     world.freeze("A")
-    world.run(NODE_TIMEOUT_MS + 100)
+    world.run(NODE_TIMEOUT_MS + 1)
     world.thaw("A")
     assert not sim.core.state.is_ok
     assert world.run_until(lambda: sim.core.state.is_ok) <= 500

@@ -286,7 +286,7 @@ def test_node_must_tick_before_it_serves_a_request_after_the_end_of_its_lease() 
     world = make_cluster()
     primary = world.sims["A"]
     world.cut("A")
-    world.run(200)
+    world.run(400)
     ends_at = primary.core.state.lease.ends_at
     assert primary.core.may_serve_until == ends_at - 1
     assert PhaseChanged(Phase.FENCED) in primary.core.tick(ends_at).node_state_changes

@@ -23,7 +23,7 @@ from .....node.runtime.clients.listeners import CannotListenError
 from .....node.runtime.server import Server
 from .....node.runtime.system.config_files import DiskFiles
 from .....slots.hashing import SLOT_COUNT, key_slot
-from .checks.quiet import check_skipped_work
+from .checks.skipped_work import check_skipped_work
 from .clients import PORT, Argument, Client, SimCoroutine, Task
 from .configuration import DEFAULT_DIRECTIVES, DNS_NAME, MergedLog
 from .network import FaultyNetwork

@@ -7,11 +7,12 @@ order. Nodes only communicate via messages and replication.
 import random
 from typing import Protocol
 
-from attrs import define
+from attrs import define, evolve
 
+from .....gossip.actions.packets import send_ping
 from .....gossip.core import GossipCore
 from .....gossip.model.commands import CommandResult, Request
-from .....gossip.model.config import Config
+from .....gossip.model.config import TICK_MS, Config
 from .....gossip.model.failover_state import Phase
 from .....gossip.model.inputs import Input
 from .....gossip.model.liveness import NodeBitIndex
@@ -29,7 +30,7 @@ from .....gossip.model.outputs import (
     UnpauseWrites,
 )
 from .....gossip.model.state import Node
-from .....gossip.protocol.messages import NodeId, slot_ranges
+from .....gossip.protocol.messages import NodeId, Ping, slot_ranges
 from .....slots.history import NO_TIP, BranchTip
 from ..common.clock import Clocks
 from ..common.network import Network, Peer
@@ -37,6 +38,16 @@ from ..common.queue import EventQueue
 from .data import DataChange, Dataset
 from .disk import FakeDisk
 from .swarm import RunOptions
+
+#: One in this many of the ticks that a server would skip runs anyway, and must change nothing.
+SKIPPED_TICKS_PER_CHECK = 47
+
+
+def assert_only_pings(outputs: Outputs) -> None:
+    """Check the outputs of a tick that no rule has asked for. Pings may be a little early."""
+    others = tuple(each for each in outputs.packets_to_send if type(each.message) is not Ping)
+    outputs = evolve(outputs, packets_to_send=others)
+    assert outputs == Outputs(), f"a skipped tick had effects: {outputs}"
 
 
 class Environment(Protocol):
@@ -198,12 +209,28 @@ class Process(Peer):
         self.world.after_step(self, event)
         self.apply_outputs(outputs)
 
-    def tick(self) -> None:
-        """Run the core's periodic tick, which is due every 100 ms."""
-        now = self.world.queue.now
-        outputs = self.core.tick(self.clock.monotonic(now))
+    def run_timers(self) -> int:
+        """Ping or tick if a server would, and return the time until the next deadline."""
+        now, routine = self.clock.monotonic(self.world.queue.now), self.core.routine
+        if links := routine.links_to_ping(now):
+            turn = self.core.turn_at(now)
+            for node in filter(None, (link.node for link in links)):
+                send_ping(turn, node)
+            self.apply_outputs(turn.outputs())
+        if now >= routine.tick_at:
+            self.tick()
+        elif (now // TICK_MS + self.index) % SKIPPED_TICKS_PER_CHECK == 0:
+            assert_only_pings(self.tick())
+        else:
+            self.world.after_tick(self)
+        return min(routine.pings_at, routine.tick_at) - now
+
+    def tick(self) -> Outputs:
+        """Run a tick of the core."""
+        outputs = self.core.tick(self.clock.monotonic(self.world.queue.now))
         self.world.after_tick(self)
         self.apply_outputs(outputs)
+        return outputs
 
     def run_command(self, request: Request) -> CommandResult:
         """Run an operator's command and return the reply."""

@@ -202,8 +202,14 @@ class World:
             tick_replication(
                 process, self.network, options.replication_lag_ms, options.full_sync_ms
             )
-            process.tick()
+            self._run_timers(process, self.queue.now + TICK_MS)
         self.queue.push(self.queue.now + TICK_MS, self._tick, process, boot)
+
+    def _run_timers(self, process: Process, next_tick_at: int) -> None:
+        if process.is_up and not process.is_paused:
+            due_at = self.queue.now + process.run_timers()
+            if self.queue.now < due_at < next_tick_at:
+                self.queue.push(due_at, self._run_timers, process, next_tick_at)
 
     def run(self, duration_ms: int) -> None:
         """Advance the simulation by the given duration."""

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
+from ......gossip.model.config import TICK_MS
 from ......gossip.model.events import Event, NodeFailed, NodeRecovered, NodeSuspected
 from ......gossip.model.outputs import Outputs
 from ......gossip.model.reasons import FailureSource
@@ -89,10 +90,7 @@ class FailureDetectionChecker(Checker):
 
     def on_tick(self, process: "Process") -> None:
         """Check that the process has detected every node that has been down for long enough."""
-        if (
-            not self.world.down_or_paused_node_indexes
-            or process.core.state.ticks % CHECK_EVERY_TICKS
-        ):
+        if not self.world.down_or_paused_node_indexes or self.now // TICK_MS % CHECK_EVERY_TICKS:
             return
         timeout_ms = process.config.node_timeout_ms
         detection_timeout_ms = (

@@ -1,4 +1,4 @@
-"""Checks that a quiet period (`gossip/quiet.py`) only skips work that would change nothing.
+"""Checks that `gossip/routine.py` only skips work that would change nothing.
 
 A copy of the gossip core gets each skipped heartbeat, or ticks while the node would sleep.
 """
@@ -10,15 +10,17 @@ from typing import Any
 
 from attrs import fields
 
+from ......gossip.actions.packets import send_ping
 from ......gossip.core import GossipCore
 from ......gossip.model.inputs import MessageReceived
-from ......gossip.model.state import ClusterState, Node
-from ......gossip.protocol.messages import Heartbeat, HistoryTipExtension, Ping
+from ......gossip.model.outputs import Outputs
+from ......gossip.model.state import ClusterState, Link, Node
+from ......gossip.protocol.messages import Heartbeat, HistoryTipExtension, Message
 from ......gossip.protocol.wire import decode_untrusted
-from ......gossip.quiet import is_uneventful
-from ......gossip.serving import lease
+from ......gossip.routine import Routine, is_uneventful
 from ......node.cluster.cluster import Cluster
 from ......node.machine import Machine
+from ...gossip.process import assert_only_pings
 from .timers import check_timers
 
 #: Copying the gossip core takes as long as dozens of heartbeats.
@@ -32,10 +34,10 @@ _NODE_FIELDS = [each.name for each in fields(Node) if each.name not in _IGNORED_
 
 
 def _copy_core(cluster: Cluster) -> GossipCore:
-    """Return a copy that isn't quiet, and that reads the data of the same node."""
-    on_end, config = cluster.core.quiet.on_end, cluster.core.config
-    core = deepcopy(cluster.core, {id(cluster): cluster, id(on_end): bool, id(config): config})
-    core.quiet.end()
+    """Return a copy that skips nothing, and that reads the data of the same node."""
+    listener, config = cluster.core.routine.on_deadline_changed, cluster.core.config
+    core = deepcopy(cluster.core, {id(cluster): cluster, id(listener): bool, id(config): config})
+    core.routine.suspend()
     return core
 
 
@@ -57,13 +59,20 @@ def _assert_equal(actual: dict[str, Any], expected: dict[str, Any]) -> None:
     differences = {
         key: (actual[key], each) for key, each in expected.items() if actual[key] != each
     }
-    assert not differences, f"a quiet period differs from the core: {differences}"
+    assert not differences, f"the routine differs from the core: {differences}"
 
 
-def _without_gossip(message: Heartbeat) -> tuple[object, ...]:
+def _without_gossip(message: Message) -> tuple[object, ...]:
     """Return the contents, except for a flag that may be as old as the core's last tick."""
+    assert isinstance(message, Heartbeat)
     extensions = [e.tip if isinstance(e, HistoryTipExtension) else e for e in message.extensions]
     return type(message), message.header, extensions
+
+
+def _assert_same_heartbeats(frame: bytes, outputs: Outputs) -> None:
+    actual = [_without_gossip(decode_untrusted(frame))] if frame else []
+    expected = [_without_gossip(each.message) for each in outputs.packets_to_send]
+    assert actual == expected, f"the routine sent {actual} instead of {expected}"
 
 
 def check_skipped_work(machine: Machine) -> None:
@@ -71,10 +80,23 @@ def check_skipped_work(machine: Machine) -> None:
     machine.timers.add_check(partial(check_timers, machine))
     if (cluster := machine.cluster) is None:
         return
+    routine, ping_numbers = cluster.core.routine, count(1)
+
+    def encode_and_check_ping(link: Link) -> bytes:
+        if next(ping_numbers) % HEARTBEATS_PER_CHECK:
+            return Routine.encode_ping(routine, link)
+        assert link.node is not None
+        turn = _copy_core(cluster).turn_at(routine.last_run_at)
+        send_ping(turn, turn.state.nodes[link.node.node_id])
+        frame = Routine.encode_ping(routine, link)
+        _assert_same_heartbeats(frame, turn.outputs())
+        return frame
+
+    routine.encode_ping = encode_and_check_ping  # type: ignore[method-assign]
     receive, numbers = cluster.timer.receive_repeated_heartbeat, count(1)
 
     def receive_and_check(link_id: int, frame: bytes) -> bytes | None:
-        if not cluster.core.state.heartbeats.is_quiet or next(numbers) % HEARTBEATS_PER_CHECK:
+        if not routine.tick_at or next(numbers) % HEARTBEATS_PER_CHECK:
             return receive(link_id, frame)
         core = _copy_core(cluster)
         reply = receive(link_id, frame)
@@ -82,7 +104,7 @@ def check_skipped_work(machine: Machine) -> None:
             if reply is not None:
                 event = MessageReceived(link_id, decode_untrusted(frame))
                 _check_heartbeat(cluster, core, event, reply)
-            if reply is not None and cluster.core.state.heartbeats.is_quiet:
+            if reply is not None and routine.tick_at > machine.clock.monotonic_ms:
                 _check_skipped_tick(cluster, core)
         except AssertionError as failure:
             # The bus would only close the link, whereas a timer's exception stops the node.
@@ -99,27 +121,24 @@ def _raise(failure: AssertionError) -> None:
 def _check_heartbeat(
     cluster: Cluster, core: GossipCore, event: MessageReceived, reply: bytes
 ) -> None:
-    state, now = cluster.core.state, cluster.core.quiet.last_run_at
+    state, now = cluster.core.state, cluster.core.routine.last_run_at
     outputs = core.step(event, now)
     assert is_uneventful(outputs), f"a skipped heartbeat had effects: {outputs}"
-    sent = [each.message for each in outputs.packets_to_send]
-    replies = [decode_untrusted(reply)] if reply else []
-    assert [_without_gossip(each) for each in replies if isinstance(each, Heartbeat)] == [
-        _without_gossip(each) for each in sent if isinstance(each, Heartbeat)
-    ], f"a quiet period replied {replies} instead of {sent}"
+    assert not outputs.link_actions
+    _assert_same_heartbeats(reply, outputs)
+    for node in state.nodes.values():
+        # A repeated gossip section is skipped. At worst, that causes an unnecessary ping.
+        copy = core.state.nodes[node.node_id]
+        if event.message.header and node.node_id != event.message.header.sender:
+            assert (node.pong_received_at or 0) <= (copy.pong_received_at or 0)
+            copy.pong_received_at = node.pong_received_at
     _assert_equal(_describe(state), _describe(core.state))
-    lease.renew(core.turn_at(now))
-    assert state.lease.ends_at <= core.state.lease.ends_at, "a quiet period overextended the lease"
 
 
 def _check_skipped_tick(cluster: Cluster, core: GossipCore) -> None:
     """Check that a tick just before the node wakes up would only send pings."""
-    quiet = cluster.core.quiet
-    now = max(quiet.last_run_at, quiet.due_at - 1)
+    routine = cluster.core.routine
+    now = max(routine.last_run_at, min(routine.tick_at, routine.pings_at) - 1)
     before = _describe(core.state, includes_pings=False)
-    outputs = core.tick(now)
-    is_idle = is_uneventful(outputs) and all(
-        isinstance(each.message, Ping) for each in outputs.packets_to_send
-    )
-    assert is_idle, f"a skipped tick had effects: {outputs}"
+    assert_only_pings(core.tick(now))
     _assert_equal(_describe(core.state, includes_pings=False), before)

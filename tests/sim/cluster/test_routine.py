@@ -1,4 +1,4 @@
-"""Quiet periods of the gossip core, and the Python calls of an idle node."""
+"""The work that the gossip core skips, and the Python calls of an idle node."""
 
 import sys
 from collections import Counter
@@ -12,7 +12,7 @@ import clustrio.gossip
 import clustrio.node
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev.sim.cluster import cluster as sim_cluster
-from clustrio.tools.dev.sim.cluster.checks import quiet
+from clustrio.tools.dev.sim.cluster.checks import skipped_work
 from clustrio.tools.dev.sim.cluster.cluster import Cluster
 
 from .conftest import SimulatedClusterFactory
@@ -23,7 +23,7 @@ _SERVER_DIRECTORIES = tuple(
 
 
 def are_all_quiet(cluster: Cluster) -> bool:
-    return all(node.gossip_state.heartbeats.is_quiet for node in cluster.nodes if node.is_up)
+    return all(node.cluster_part.core.routine.tick_at for node in cluster.nodes if node.is_up)
 
 
 def quiet_cluster(simulate: SimulatedClusterFactory, *replicas: int, **options: object) -> Cluster:
@@ -46,19 +46,69 @@ def server_calls_per_second(cluster: Cluster, seconds: int) -> Counter[str]:
         cluster.run(seconds)
     finally:
         sys.setprofile(None)
-    return Counter({name: each / seconds / len(cluster.nodes) for name, each in calls.items()})
+    node_count = sum(node.is_up for node in cluster.nodes)
+    return Counter({name: each / seconds / node_count for name, each in calls.items()})
+
+
+def enter_state(cluster: Cluster, state: str) -> None:
+    primary, second, third = (node for node in cluster.nodes if node.is_primary)
+    replicas, primary_id = primary.replicas, primary.node_id
+    slot = primary.gossip_state.myself.slot_mask.bit_length() - 1
+    dead_nodes = {
+        "dead replica": replicas[:1],
+        "dead primary": [primary],
+        "forgotten node": [primary],
+        "dead shard": [primary, *replicas],
+        "no majority": [second, third],
+    }
+    for node in dead_nodes.get(state, ()):
+        node.kill()
+    match state:
+        case "hung replica":
+            replicas[0].pause()
+        case "lost machine":
+            primary.suspend_machine()
+        case "forgotten node":
+            cluster.run(3)
+            assert second.call("CLUSTER", "FORGET", primary_id) == b"OK"
+        case "open slot":
+            assert second.call("CLUSTER", "SETSLOT", slot, "IMPORTING", primary_id) == b"OK"
+            assert primary.call("CLUSTER", "SETSLOT", slot, "MIGRATING", second.node_id) == b"OK"
+        case "unclaimed slot":
+            assert primary.call("CLUSTER", "DELSLOTS", slot) == b"OK"
+
+
+_OTHER_STATES = [
+    ("classic", "healthy", 700),
+    ("classic", "dead primary", 1000),
+    ("classic", "lost machine", 1000),
+    ("classic", "forgotten node", 1000),
+    ("classic", "open slot", 1000),
+    ("classic", "unclaimed slot", 1000),
+    ("classic", "dead shard", 1000),
+    # These nodes serve no clients, and the last primary reconnects every 400 ms.
+    ("classic", "no majority", 3800),
+    ("classic", "hung replica", 1500),
+    ("managed", "healthy", 1000),
+    ("managed", "dead replica", 1500),
+    ("durable", "healthy", 3500),
+    ("durable", "dead replica", 3500),
+]
 
 
 @pytest.mark.parametrize(
-    ("kind", "budget"),
+    ("kind", "state", "budget"),
     [
-        ("classic", 800),
-        pytest.param("managed", 900, marks=pytest.mark.nightly),
-        pytest.param("durable", 9000, marks=pytest.mark.nightly),
+        ("classic", "dead replica", 1000),
+        *(pytest.param(*each, marks=pytest.mark.slow) for each in _OTHER_STATES),
     ],
 )
 def test_idle_node_stays_within_its_budget_of_calls(
-    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, kind: str, budget: int
+    simulate: SimulatedClusterFactory,
+    monkeypatch: pytest.MonkeyPatch,
+    kind: str,
+    state: str,
+    budget: int,
 ) -> None:
     monkeypatch.setattr(sim_cluster, "check_skipped_work", lambda _: None)
     options: dict[str, Any] = {
@@ -72,7 +122,9 @@ def test_idle_node_stays_within_its_budget_of_calls(
         is_durable = "yes" if kind == "durable" else "no"
         cluster = simulate(shards=3, replicas=2, cluster_durable=is_durable, **options)
     cluster.write_keys(30)
-    cluster.run(15)
+    cluster.run(2)
+    enter_state(cluster, state)
+    cluster.run(30)
     calls = server_calls_per_second(cluster, 10)
     assert calls.total() <= budget, calls.most_common(30)
 
@@ -81,7 +133,7 @@ def test_idle_node_stays_within_its_budget_of_calls(
 def test_skipped_heartbeats_and_ticks_would_have_changed_nothing(
     simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, timeout_ms: int
 ) -> None:
-    monkeypatch.setattr(quiet, "HEARTBEATS_PER_CHECK", 2)
+    monkeypatch.setattr(skipped_work, "HEARTBEATS_PER_CHECK", 2)
     cluster = quiet_cluster(simulate, 1, 0, 0, cluster_node_timeout=timeout_ms)
     for number in range(5):
         cluster.write_keys(10, prefix=f"round{number}")
@@ -135,7 +187,7 @@ def test_quiet_owner_settles_and_saves_the_keys_that_migrate_returns_to_it(
         other.call("ASKING")
         assert other.call("SET", "b", "stray") == b"OK"
         cluster.run(2)
-        assert owner.gossip_state.heartbeats.is_quiet
+        assert owner.cluster_part.core.routine.tick_at
         assert other.call("MIGRATE", owner.ip, 6379, "b", 0, 200, "REPLACE") == b"OK"
         cluster.run(1.5)
         assert b"rdb_changes_since_last_save:0\r" in owner.call("INFO", "persistence")
