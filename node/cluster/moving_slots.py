@@ -85,11 +85,11 @@ class MovingSlots:
         except ValueError as failure:
             self._context.log.verbose(f"Unreadable message from node {sender}: {failure}")
 
-    def info_fields(self, reported_wait: str) -> list[tuple[str, str]]:
+    def info_fields(self, reported_wait: str, durable_offer: int) -> list[tuple[str, str]]:
         """Return the INFO fields of unfinished migrations, for which a successor has no jobs."""
         fields = {
             "cluster_migration_slots": SlotSet(self._moving_slots).text(),
-            "cluster_migration_closed_slots": SlotSet(self._closed_slots).text(),
+            "cluster_migration_closed_slots": SlotSet(self._closed_slots | durable_offer).text(),
             "cluster_migration_wait": reported_wait,
         }
         return [(name, value) for name, value in fields.items() if value]

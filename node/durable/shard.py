@@ -452,6 +452,12 @@ class Shard:
         return None if self.member is None else self.member.state.config
 
     @property
+    def offered_slots(self) -> int:
+        """The slots that this primary is handing over, and therefore doesn't serve."""
+        config = self.latest_shard_record
+        return config.handover.slots if config and config.handover and self.is_primary else 0
+
+    @property
     def has_log(self) -> bool:
         """Whether this node has a shard's log, rather than waiting to join or create a shard."""
         return self.latest_shard_record is not None

@@ -205,7 +205,8 @@ def cluster_mode_and_plan_info(context: NodeContext, parts: NodeParts) -> Sequen
     plan = [] if found is None or found.planning is None else found.planning.info_fields()
     set_aside = [] if found is None else found.data_guard.info_fields()
     wait = "" if found is None else found.migration_steps.reported_wait
-    migration = [] if found is None else found.moving_slots.info_fields(wait)
+    offered = 0 if found is None else found.durable_shard.offered_slots
+    migration = [] if found is None else found.moving_slots.info_fields(wait, offered)
     backup_s = None if found is None else found.nodes_conf.last_backup_unix_s
     backup = [] if backup_s is None else [("cluster_last_backup_time", backup_s)]
     layout = []

@@ -21,8 +21,9 @@ from .durable import DurableShard
 from .failures import AdminError, join_hint_lines
 from .load_samples import durable_shards_from_samples, sample_all_nodes
 from .moving import read_handover_slots, read_migration_jobs
+from .probing import find_unserved_slots
 from .screen import format_count
-from .survival import read_layout
+from .survival import read_layout, read_settings
 from .topology import Cluster, Member
 
 _MAX_RANGES_SHOWN: Final = 3
@@ -109,6 +110,13 @@ def find_delayed_migrations(cluster: Cluster) -> list[Problem]:
             closed = SlotSet.of_text(info.get("cluster_migration_closed_slots", ""))
             effect = f" does not serve slots {format_slot_ranges(closed)}" if closed else ""
             hint = "remove the cause of the wait; the migration then continues automatically"
+            if closed and "yes" in read_settings(node.connection, ["cluster-durable"]).values():
+                bounds = (str(slot) for pair in closed.ranges() for slot in pair)
+                add = node.connection.hint_cli_command_line("CLUSTER", "ADDSLOTSRANGE", *bounds)
+                hint += (
+                    ". If the target's shard is permanently lost, forget its nodes, and take the "
+                    f"slots back without the writes that it has accepted: {add}"
+                )
             found.append(
                 Problem("migration", f"{node.name}{effect}: {wait}", (node.name,), closed, hint)
             )
@@ -184,6 +192,7 @@ def find_problems(
         if node.query_error is not None
     ]
     found += [_non_member_replica_problem(name) for shard in shards for name in shard.non_members]
+    found += [each for each in find_delayed_migrations(cluster) if each.slots]
     uncovered = cluster.uncovered_slots()
     if is_single_empty_node(cluster):
         text = f"{cluster.nodes[0].name} is not in a cluster yet: it has no slots and no peers"
@@ -211,7 +220,17 @@ def find_problems(
     )
     if with_stray_keys:
         found += _stray_key_problems(cluster, shards)
-    return found
+    return found or _unserved_slot_problems(cluster)
+
+
+def _unserved_slot_problems(cluster: Cluster) -> list[Problem]:
+    slots, errors = find_unserved_slots(cluster)
+    if not slots:
+        return []
+    text = f"requests fail in slots {format_slot_ranges(slots)}"
+    text += "".join(f"; {name}: {error}" for name, error in errors.items())
+    hint = "remove the cause of that error, which the node's log may explain, and check again"
+    return [Problem("unserved", text, tuple(errors), slots, hint)]
 
 
 def is_self_managing(cluster: Cluster) -> bool:

@@ -17,9 +17,11 @@ services:
       # Publish your application's ports here as well.
     healthcheck:
       test: ["CMD", "clustrio", "cluster", "check", "127.0.0.1:7001"]
-      interval: 5s
+      # Each check sends a request to every slot, which would clutter MONITOR and the live page.
+      interval: 10m
+      start_interval: 2s
       timeout: 30s
-      start_period: 30s
+      start_period: 2m
 
   # Replace this with your own application.
   application:

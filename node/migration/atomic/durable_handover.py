@@ -25,6 +25,7 @@ from .jobs import (
 DURABILITY_MISMATCH_MESSAGE: Final = (
     "Slots cannot be migrated between a durable and a non-durable shard"
 )
+_WAIT_MESSAGE: Final = "A slot handover is waiting for an answer from the target's shard"
 
 
 class DurableHandovers:
@@ -35,6 +36,7 @@ class DurableHandovers:
         self._shard = cluster.durable_shard
         self._migration = migration
         cluster.durable_shard.slots.set_migration_handler(self)
+        cluster.migration_steps.add(lambda: _WAIT_MESSAGE if self._shard.offered_slots else None)
 
     @property
     def is_any_migration_active(self) -> bool:

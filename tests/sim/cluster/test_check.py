@@ -1,4 +1,4 @@
-"""`clustrio cluster check` predicts what happens to simulated nodes when a machine fails."""
+"""`clustrio cluster check` verifies that slots serve, and predicts the effect of failures."""
 
 import io
 import json
@@ -21,6 +21,7 @@ from clustrio.tools.admin.connection import Connection
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
+from .test_durable_moves import FIRST_SHARD_KEY, lose_target_during_handover
 
 _MODES: dict[str, dict[str, Any]] = {
     "classic": {},
@@ -41,7 +42,8 @@ def connect_cli(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[.
     def call_pipeline(connection: Connection, commands: Sequence[Sequence[Any]]) -> list[Any]:
         host = connection.address.host
         node = cluster.nodes[0] if host == "localhost" else cluster.node_at(host)
-        replies = [node.call(*command) for command in commands]
+        replies: list[Any] = []
+        cluster.run_to_completion(cluster.client.pipeline(node.ip, commands, replies))
         return [hiredis.ReplyError(str(r)) if isinstance(r, Exception) else r for r in replies]
 
     def run(name: str, *args: str) -> str:
@@ -140,3 +142,40 @@ def test_check_reports_crowded_primaries_shared_zone_and_unsynced_replica(
     cluster.replicate(replica, primary)
     cluster.run(2)
     assert "unsynced" in kinds("problems")
+
+
+@pytest.mark.ci_cases("one slot")
+@pytest.mark.parametrize("obstacle", ["one slot", "min-replicas-to-write", "maxmemory"])
+def test_check_and_fix_fail_if_a_slot_rejects_requests_for_an_unreported_reason(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
+    cluster = simulate.classic(0, **_OPTIONS)
+    admin, (node,) = connect_cli(cluster, monkeypatch), cluster.nodes
+    if obstacle == "one slot":
+        node.cluster_part.routing.restrict_to_slots(node.gossip_state.myself.slot_mask ^ 1 << 777)
+    else:
+        assert node.call("CONFIG", "SET", obstacle, 1) == b"OK"
+    found = [(p["kind"], p["slots"]) for p in json.loads(admin("check", "--json"))["problems"]]
+    assert found == [("unserved", "777" if obstacle == "one slot" else "0-16383")]
+    for option in ("--yes", "--dry-run"):
+        assert not json.loads(admin("fix", option, "--json"))["ok"]
+    assert node.info("persistence")["rdb_changes_since_last_save"] == "0"
+    assert node.info("stats")["keyspace_misses"] == "0"
+
+
+def test_check_names_the_command_that_takes_back_slots_from_a_lost_durable_shard(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = simulate.classic(0, 0, **_OPTIONS, **_MODES["durable"])
+    admin, (source, target) = connect_cli(cluster, monkeypatch), cluster.nodes
+    keys = cluster.write_keys(3, FIRST_SHARD_KEY)
+    lose_target_during_handover(source, target)
+    assert source.call("CLUSTER", "FORGET", target.node_id) == b"OK"
+    assert source.call("CLUSTER", "ADDSLOTSRANGE", 8192, 16383) == b"OK"
+    cluster.run(3)
+    assert not json.loads(admin("fix", "--yes", "--no-search", "--json"))["ok"]
+    assert cluster.log_lines_containing("A slot handover is waiting")
+    (command,) = re.findall(r"CLUSTER ADDSLOTSRANGE.*", admin("check"))
+    assert source.call(*command.split()) == b"OK"
+    assert cluster.missing_keys(keys) == []
+    assert json.loads(admin("check", "--json"))["ok"]

@@ -56,9 +56,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         problems += find_unsynced_replicas(cluster)
         layout = read_layout(cluster)
         plan = maybe_read_cluster_plan(cluster.reachable_nodes[0].connection)
-        warnings: list[Problem] = []
-        for each in find_delayed_migrations(cluster):
-            (problems if each.slots else warnings).append(each)
+        warnings = [each for each in find_delayed_migrations(cluster) if not each.slots]
         if plan is None or plan.state == "off":
             problems += find_crowded_primaries(cluster, layout)
             warnings += layout_warnings(cluster, layout)

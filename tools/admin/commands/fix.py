@@ -6,7 +6,7 @@ their replicas.
 
 import argparse
 
-from ..diagnosis import find_delayed_migrations, find_problems, read_durable_shards
+from ..diagnosis import find_problems, read_durable_shards
 from ..failures import AdminError
 from ..moving import SlotMover
 from ..options import (
@@ -83,8 +83,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 screen.print_result(f"  {text}")
         cluster.refresh()
         remaining = find_problems(cluster, read_durable_shards(cluster))
-        remaining += [each for each in find_delayed_migrations(cluster) if each.slots]
-    is_ok = bool(options.dry_run) or not remaining
+    is_ok = bool(options.dry_run and plan.repairs) or not remaining
     if not plan.repairs:
         screen.print_result("no slots need repair", "green")
     elif not options.dry_run:

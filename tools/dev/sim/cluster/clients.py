@@ -113,10 +113,11 @@ class Client:
             yield SocketWait(connection, WRITABLE, self.timeout_s)
         else:
             connection = self._connections.pop(ip)
-        request = hiredis.pack_command(arguments)  # type: ignore[arg-type]
+        reader = hiredis.Reader(notEnoughData=_INCOMPLETE_REPLY)
         connection.on_peer_send = on_reply_sent and _reply_parser(ip, on_reply_sent)
         try:
-            reply = yield from self._send_and_receive(connection, request)
+            yield from self._send(connection, arguments)
+            reply = yield from self._receive(connection, reader)
         except OSError as failure:
             connection.close()
             return NoReplyError(f"{ip}: {failure}")
@@ -138,6 +139,21 @@ class Client:
             )
         )
 
+    def pipeline(
+        self, ip: str, commands: Sequence[Sequence[Argument]], replies: list[Any]
+    ) -> SimCoroutine[None]:
+        """Send commands together on a new connection, and append each reply as it arrives."""
+        connection, reader = Socket(self._process), hiredis.Reader(notEnoughData=_INCOMPLETE_REPLY)
+        connection.start_connecting((ip, PORT))
+        yield SocketWait(connection, WRITABLE, self.timeout_s)
+        try:
+            yield from self._send(connection, *commands)
+            for _ in commands:
+                replies.append((yield from self._receive(connection, reader)))
+        except OSError as failure:
+            replies += [NoReplyError(f"{ip}: {failure}")] * (len(commands) - len(replies))
+        connection.close()
+
     def _is_connected(self, ip: str) -> bool:
         # An idle connection is only readable if the node has closed it.
         return ip in self._connections and not self._connections[ip].pending_event_mask() & READABLE
@@ -152,10 +168,12 @@ class Client:
         for ip in [*self._connections]:
             self.disconnect(ip)
 
-    def _send_and_receive(self, connection: Socket, request: bytes) -> SimCoroutine[Any]:
+    def _send(self, connection: Socket, *commands: Sequence[Any]) -> SimCoroutine[None]:
+        request = b"".join(hiredis.pack_command(tuple(command)) for command in commands)
         while request := request[connection.send(request) :]:
             yield SocketWait(connection, WRITABLE, self.timeout_s)
-        reader = hiredis.Reader(notEnoughData=_INCOMPLETE_REPLY)
+
+    def _receive(self, connection: Socket, reader: hiredis.Reader) -> SimCoroutine[Any]:
         while (reply := reader.gets()) is _INCOMPLETE_REPLY:
             yield SocketWait(connection, READABLE, self.timeout_s)
             if not (data := connection.recv(1 << 20)):
