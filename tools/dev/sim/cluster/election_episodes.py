@@ -5,12 +5,13 @@ Each starts in a healthy cluster, so it can require more than the general invari
 
 from collections.abc import Callable
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from .....gossip.durable.messages import VoteRequest
 from .....gossip.model import events
 from .....node.protocol_events import ProtocolEvent, ShardMessageSent
 from ..common.verdict import NotConverged, Violation
+from .checks.stored_writes import UNTRACKED_KEY_MARKER
 from .cluster import Cluster, Node
 from .faults import FaultInjector
 from .load import ClientLoad
@@ -61,6 +62,32 @@ class ElectionEpisodes:
         self._played.append(episode)
         self._cluster.log_line("app", f"== election:{episode.__name__.replace('_', ' ')}")
         episode(tag, primary)
+
+    def play_slow_pipeline(self, tag: str, primary: Node) -> None:
+        """Send slow transactions together. None may start after the primary's lease has ended."""
+        cluster, rng, lease_s = self._cluster, self._rng, self._settings.lease_s
+        total_s, count = lease_s + rng.uniform(0.5, 3), rng.choice([5, 20, 60])
+        each_s, key = total_s / count, f"{tag}{UNTRACKED_KEY_MARKER}slow"
+        commands = [("MULTI",), ("INCR", key), ("DEBUG", "SLEEP", str(each_s)), ("EXEC",)] * count
+        if is_cut_off := rng.random() < 0.6:
+            cluster.isolate(primary)
+        primary.log_action(f"receives {count} transactions of {each_s:.2f} s each")
+        replies: list[Any] = []
+        task = cluster.spawn(cluster.new_client(3600).pipeline(primary.ip, commands, replies))
+        cluster.record_disturbance(primary, seconds=total_s + 0.5)
+        cluster.run(total_s + 0.5)
+        # The other checks use the time of the world, which stands still while a process is busy.
+        last_start_s = (sum(isinstance(reply, list) for reply in replies) - 1) * each_s
+        if is_cut_off and last_start_s > lease_s:
+            text = f"{primary} acknowledged a transaction that started {last_start_s:.2f} s"
+            raise Violation("lease", f"{text} into a partition")
+        cluster.heal()
+        deadline_s = cluster.now + 2 * total_s + 5 * self._timeout_s + 3
+        while not task.is_done:
+            if cluster.now > deadline_s:
+                raise NotConverged("progress", f"{primary} doesn't finish a slow pipeline")
+            cluster.record_disturbance(primary, seconds=0.1)
+            cluster.run(0.1)
 
     def _successor(self, tag: str, primary: Node) -> Node | None:
         others = self._faults.other_nodes(primary)

@@ -26,6 +26,7 @@ from .operators import OperatorStep, SlotMigrationOperator
 from .swarm import ClusterKind, Settings
 from .system.world import FirewallAction
 from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
+from .unhealthy_returns import UnhealthyReturns
 
 F = TypeVar("F", bound=Callable[..., None])
 
@@ -40,7 +41,13 @@ _DENSE_RUN_TIMEOUT_S: Final = 0.5
 #: After this share of the episodes, the faults last until the shards serve.
 _LASTING_FAULTS_SHARE: Final = 0.15
 #: The cluster can't recover unless these episodes are played to their end.
-_INDIVISIBLE_EPISODES: Final = ("empty-disks", "replace-machine", "endless-sync")
+_INDIVISIBLE_EPISODES: Final = (
+    "empty-disks",
+    "replace-machine",
+    "endless-sync",
+    "unhealthy-return",
+    "slow-pipeline",
+)
 
 
 def _register_episode(weight: float, *, needs_healthy_cluster: bool = False) -> Callable[[F], F]:
@@ -68,6 +75,7 @@ class FaultEpisodeRunner:
         self.faults = FaultInjector(cluster, settings, checks)
         self._election_episodes = ElectionEpisodes(cluster, settings, load, self.faults)
         self._lasting_faults = LastingFaults(cluster, settings, checks, load, self.faults)
+        self._unhealthy_returns = UnhealthyReturns(cluster, settings, checks.ledger, self.faults)
         self.triggers = FaultTriggers(cluster, self.faults, load)
         self.migration_operator = SlotMigrationOperator(
             cluster, settings, checks, load, self.triggers.on_step
@@ -459,6 +467,20 @@ class FaultEpisodeRunner:
     def elections(self, tag: str, primary: Node) -> None:
         """a few elections with lost votes, rivals, or a primary that returns or is only busy"""
         self.play_elections()
+
+    @_register_episode(1.5, needs_healthy_cluster=True)
+    def slow_pipeline(self, tag: str, primary: Node) -> None:
+        """a pipeline of slow transactions outlasts the lease of a primary, which may be cut off"""
+        if self._can_elect_successor(primary):
+            self._election_episodes.play_slow_pipeline(tag, primary)
+
+    @_register_episode(1.5, needs_healthy_cluster=True)
+    def unhealthy_return(self, tag: str, primary: Node) -> None:
+        """a replaced primary returns with a full disk or too little memory, or hangs again"""
+        if self._can_elect_successor(primary) and self._unhealthy_returns.is_applicable:
+            self._unhealthy_returns.merge_zones()
+            if self._wait_for_recovery() and primary.owns_key(tag):
+                self._unhealthy_returns.play(tag, primary)
 
     def move_slots_beforehand(self) -> None:
         """Give the cluster a past, because epochs and records of old migrations stay around."""

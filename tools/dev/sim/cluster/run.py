@@ -84,7 +84,9 @@ class Run(Cluster):
             (layout.node_count, 0) if layout.replica_counts else layout.alternating_shapes[0]
         )
         spares = layout.node_count - shards * (replicas + 1)
-        super().__init__(seed, shards, replicas, spares, **settings.directives)
+        super().__init__(
+            seed, shards, replicas, spares, enable_debug_command="yes", **settings.directives
+        )
         self.latency_s = settings.latency_s
         self._settings, self._fork_options, self._keeps_log = settings, fork_options, keeps_log
         limits.set_ban(settings.ban_s)

@@ -42,6 +42,7 @@ _EVENT_NAMES_BY_TYPE: Final = {
     events.VoteRefused: "vote refused",
     events.ElectionWon: "election won",
     events.PausedOffsetReceived: "manual failover: primary paused",
+    events.FailbackStarted: "failback",
     events.BecameReplica: "became a replica",
     events.ConfigEpochTaken: "epoch taken without a vote",
     events.EpochCollision: "epoch collision",
