@@ -72,6 +72,7 @@ class VoteRefusal(enum.Enum):
     PRIMARY_UP = "the candidate's primary has not failed"
     VOTED_RECENTLY = "this node has just voted for another replica of the same primary"
     BEHIND = "the candidate lags behind its primary, which may restart within the node timeout"
+    OUTDATED = "the candidate is a former primary, whose successor has served for too long"
     STALE_SLOTS = "the owner of a claimed slot has a greater config epoch"
     NO_MAJORITY = "this node is in a minority itself"
     PROMISED = (

@@ -222,7 +222,9 @@ class Eviction:
     def has_room_for_data(self) -> bool:
         """Whether this replica could be promoted without rejecting writes or evicting many keys."""
         limit, budget = self._memory_limit, self._context.keyspace.budget
-        can_evict = budget.eviction_order != NO_EVICTION and not budget.only_volatile
+        keyspace, can_evict = self._context.keyspace, budget.eviction_order != NO_EVICTION
+        if budget.only_volatile:
+            can_evict &= 2 * keyspace.database(0).volatile_key_count > keyspace.key_count()
         margin_bytes = limit.maxmemory_bytes * _REPLICA_EXCESS_FRACTION if can_evict else 0
         fits = not budget.is_limited or budget.used_bytes <= limit.data_limit_bytes + margin_bytes
         return fits and not limit.is_far_above_maxmemory and can_allocate_pages()

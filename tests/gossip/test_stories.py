@@ -46,10 +46,12 @@ def test_gossip_scenarios_cover_every_event_and_reason() -> None:
     # The other two are covered by `test_late_replies.py` and `test_failback.py` in `sim/cluster`.
     missing = {events.AssertionFailed, events.LeaseTooShort, events.FailbackStarted}
     assert set(get_args(events.Event)) - kinds == missing
-    # These need real data, and are covered by `sim/cluster/test_avoidable_losses.py`.
+    # These need real data, and are covered by `test_avoidable_losses.py` and
+    # `test_data_history.py` in `sim/cluster`.
     assert set(REASONS) - seen_reasons == {
         reasons.LinkCloseReason.CLONE,
         reasons.VoteRefusal.BEHIND,
+        reasons.VoteRefusal.OUTDATED,
     }
 
 

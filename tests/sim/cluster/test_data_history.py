@@ -205,7 +205,9 @@ def test_restarted_replica_without_keys_is_not_elected(simulate: SimulatedCluste
     assert cluster.missing_keys(keys) == []
 
 
-@pytest.mark.parametrize("role", ["replica", "former primary", "former primary of Redis"])
+@pytest.mark.parametrize(
+    "role", ["replica", "former primary", "former primary of Redis", "primary long ago"]
+)
 def test_restarted_node_without_cluster_join_is_only_elected_if_it_was_the_primary(
     simulate: SimulatedClusterFactory, role: str
 ) -> None:
@@ -218,7 +220,11 @@ def test_restarted_node_without_cluster_join_is_only_elected_if_it_was_the_prima
     _stop(cluster, outdated)
     assert cluster.run_until(lambda: primary.is_primary, 10)
     keys = cluster.write_keys(3, "{b}")
+    cluster.run(6 if role == "primary long ago" else 0.3)
     _stop(cluster, primary)
+    for voter in cluster.nodes[1:3]:
+        _stop(cluster, voter)
+        voter.start()
     outdated.start()
     assert cluster.run_until(lambda: outdated.primary is primary, 10)
     if role == "former primary of Redis":

@@ -160,6 +160,19 @@ def test_returned_node_only_takes_over_once_it_can_store_the_data(
     assert cluster.call("STRLEN", "b") == 3_000_001
 
 
+def test_primary_is_not_paused_for_a_replica_that_cannot_record_its_failback(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, first = start_either(simulate, "classic")
+    (replica,) = first.replicas
+    first.kill()
+    cluster.run(8)
+    first.start()
+    cluster.run(8)
+    first.disk.is_full = True
+    assert not cluster.run_until(lambda: replica.gossip_state.manual_failover, DECISION_S)
+
+
 @pytest.mark.ci_cases("classic-kill", "planner-terminate")
 @pytest.mark.parametrize("fault", ["kill", "pause", "terminate"])
 @pytest.mark.parametrize("kind", ["classic", "planner"])

@@ -252,6 +252,19 @@ def test_blocked_client_is_not_served_by_a_write_that_outlasts_the_lease(
     assert not blocked.is_done
 
 
+def test_blocked_client_is_not_overtaken_while_the_lease_is_renewed(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, enable_debug_command="yes", cluster_node_timeout=5000)
+    primary = cluster.nodes[0]
+    blocked = cluster.spawn(cluster.new_client(30).call_node(primary.ip, "BLPOP", "b", 0))
+    cluster.run(0.1)
+    writer = send_pipeline(cluster, primary, [*slow("RPUSH b job", 1), "LPOP b"])
+    cluster.run(2)
+    assert writer.recv(100).endswith(b"$-1\r\n")
+    assert blocked.is_done
+
+
 @pytest.mark.parametrize("after_s", [0, 1])
 def test_longer_lease_does_not_extend_an_earlier_endorsement(
     simulate: SimulatedClusterFactory, after_s: float
