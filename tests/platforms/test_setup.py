@@ -29,13 +29,25 @@ def _setup_arguments(
 
 
 @pytest.mark.parametrize(
-    ("system", "is_free_threaded", "has_core"),
-    [("darwin", False, True), ("win32", False, False), ("linux", True, False)],
+    ("system", "is_free_threaded", "compiler", "has_core"),
+    [
+        pytest.param("darwin", False, "true", True, marks=pytest.mark.posix),
+        pytest.param("linux", False, "false", False, marks=pytest.mark.posix),
+        pytest.param("linux", False, "no-such-compiler", False, marks=pytest.mark.posix),
+        ("win32", False, "true", False),
+        ("linux", True, "true", False),
+    ],
 )
 def test_setup_builds_compiled_core_only_on_supported_platforms(
-    monkeypatch: pytest.MonkeyPatch, system: str, is_free_threaded: bool, has_core: bool
+    monkeypatch: pytest.MonkeyPatch,
+    system: str,
+    is_free_threaded: bool,
+    compiler: str,
+    has_core: bool,
 ) -> None:
     monkeypatch.delenv("CLUSTRIO_PURE", raising=False)
+    monkeypatch.setenv("CC", compiler)
+    monkeypatch.setenv("LDSHARED", compiler)
     settings = _setup_arguments(monkeypatch, system, is_free_threaded=is_free_threaded)
     assert ("ext_modules" in settings) == has_core
 
