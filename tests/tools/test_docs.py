@@ -23,8 +23,10 @@ from ..support.servers import start_clustrio
 
 
 @pytest.mark.slow
-def test_docs_navigation_and_pages_match(tmp_path: Path) -> None:
+def test_docs_navigation_and_pages_match(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Links between pages are also checked, because `write_pages` exits on a broken link."""
+    # A source archive has no Git repository.
+    monkeypatch.setenv("GIT_DIR", str(tmp_path / "missing"))
     write_pages(tmp_path, defaultdict(str))
     text = (REPOSITORY_ROOT / "docs" / "zensical.toml").read_text(encoding="utf-8")
     tomllib.loads(text)

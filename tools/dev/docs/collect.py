@@ -7,11 +7,11 @@ to the source code instead.
 import os
 import re
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Final
 
 from .. import REPOSITORY_ROOT
+from ..check.sources import project_files
 from .scenes import embed_scenes
 
 _DOCS_DIRECTORY: Final = REPOSITORY_ROOT / "docs"
@@ -104,17 +104,7 @@ def _convert_prose(text: str, path: Path) -> str:
 def collect_pages(directory: Path) -> None:
     """Write all pages and pictures."""
     shutil.rmtree(directory, ignore_errors=True)
-    command = ["git", "-c", "safe.directory=*", "ls-files", "--cached", "--others"]
-    listed = subprocess.run(
-        [*command, "--exclude-standard"],
-        cwd=REPOSITORY_ROOT,
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    for source in sorted(
-        filter(Path.exists, (REPOSITORY_ROOT / name for name in listed.stdout.splitlines()))
-    ):
+    for source in project_files(REPOSITORY_ROOT):
         target = directory / site_path_of(source)
         if source.suffix in _IMAGE_SUFFIXES:
             target.parent.mkdir(parents=True, exist_ok=True)
