@@ -188,7 +188,9 @@ def test_commands_evict_only_what_they_need_after_maxmemory_is_lowered() -> None
     used_bytes, evicted = budget.used_bytes, budget.evicted_count
     node.send(*[("GET", "any")] * 100)
     assert budget.evicted_count == evicted < 100
-    node.send_undecoded(*[("SET", f"new{number}", "v" * 1000) for number in range(100)], ["PING"])
+    writes = [("SET", f"new{number}", "v" * 1000) for number in range(100)]
+    # A command evicts what the previous one added, but reads may skip that while eviction is slow.
+    node.send_undecoded(*writes, ("DEL", "any"))
     assert budget.used_bytes <= used_bytes
     node.machine.chores.run_until(lambda: False)
     limit_bytes = node.machine.config.maxmemory
