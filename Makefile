@@ -14,6 +14,7 @@ UP_ARGUMENTS ?=
 KUBERNETES_ARGUMENTS ?=
 LOCK_ARGUMENTS ?=
 WINDOWS_ARGUMENTS ?=
+SETUPS_ARGUMENTS ?=
 FROM ?= HEAD
 
 VENV := .venv
@@ -22,15 +23,20 @@ BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --quiet --disable-pip-version-check install --no-compile
 LOCKS := tools/dev/locks
 PIP_LOCKED := $(PIP) --require-hashes --no-deps --requirement
+# Building a package from source can take many minutes, and need any number of other tools.
+PIP_WHEELS := $(PIP) --only-binary :all: --require-hashes --no-deps --requirement
 # Without an index, this fails if the locked packages don't satisfy pyproject.toml.
 PIP_EDITABLE := CLUSTRIO_PURE=1 $(PIP) --no-index --no-build-isolation --editable
-LOCK = $(VENV)/uv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes \
+UV := $(VENV)/uv/bin/uv
+LOCK = $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes \
 	--no-annotate --custom-compile-command 'make lock' $(LOCK_ARGUMENTS) --output-file
 export PYTHONDONTWRITEBYTECODE =
 LISTED = $(PYTHON) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))$(1), sep="\n")'
 
-# Stamp files for the runtime dependencies, the test tools, Playwright and the first test collection.
+# Stamp files for each set of installed packages, and for the first test collection.
+BUILD_TOOLS := $(VENV)/.builds
 RUNTIME := $(VENV)/.runs
+TEST_TOOLS := $(VENV)/.tests
 STAMP := $(VENV)/.installed
 PLAYWRIGHT := $(VENV)/.playwright
 COLLECTED := $(VENV)/.collected
@@ -40,12 +46,12 @@ FAILED := $(VENV)/.not-compiled
 COMPILE := CLUSTRIO_PURE=0 $(BIN)/python setup.py --quiet build_ext --inplace
 # Compares digests rather than timestamps, so that editing a comment doesn't trigger a build.
 IS_COMPILED := CLUSTRIO_PURE=0 $(BIN)/python -W ignore -c \
-	'from clustrio.node.core import IS_COMPILED; raise SystemExit(not IS_COMPILED)'
+	'from clustrio.node.core import IS_COMPILED; raise SystemExit(not IS_COMPILED)' 2>/dev/null
 DIGEST := $(BIN)/python -P node/core/sources.py
 HAS_FAILED = [ -f $(FAILED) ] && [ "$$(cat $(FAILED))" = "$$($(DIGEST))" ]
-HAS_COMPILER = echo '\#include <Python.h>' | $${CC:-cc} -E -I "$$($(BIN)/python -c \
-	'import sysconfig; print(sysconfig.get_path("include"))')" - >/dev/null 2>&1
-GET_COMPILER := install a C compiler and Python's headers (Debian and Ubuntu: apt-get install gcc python3-dev)
+# If the core can't be compiled, this fails and leaves the reason in a shell variable.
+CAN_COMPILE := obstacle=$$(CLUSTRIO_PURE=0 $(BIN)/python setup.py --version 2>&1)
+REPORT_PURE_CORE := echo "using the slower pure-Python core, because $$obstacle"
 # mypy and editors need a directory with the package's name, so this links to the repository.
 SOURCE_LINK := $(VENV)/source/clustrio
 # Each generator accepts --check, which reports whether its output is outdated.
@@ -55,6 +61,8 @@ COVERED := gossip slots node/cluster node/durable node/planning node/migration n
 COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/cluster
 # The tests in which the gossip, durable and sentinel simulators must find their own planted bugs.
 PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/gossip/durable/test_hunts.py tests/sentinel/test_sim.py
+# The other packages with which our pytest plugin is tested.
+PLUGIN_TEST_PACKAGES := fakeredis pytest-asyncio pytest-redis rq
 EARLIER := build/earlier
 EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-check install
 MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
@@ -62,6 +70,7 @@ MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
 OFF_LINUX := --no-warn-unreachable --exclude /clustrio/tests/ --exclude /clustrio/tools/dev/
 COVERAGE := $(BIN)/python -m coverage
 PYTEST := $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal
+COLLECT := CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet
 # Other servers and processes don't compress, so tests that mainly run them are left out, as is the
 # long test of expired keys.
 PYTEST_COMPRESSED := $(BIN)/python -m pytest -n 2 --dist worksteal --compress-values \
@@ -73,14 +82,14 @@ PYTEST_COMPRESSED := $(BIN)/python -m pytest -n 2 --dist worksteal --compress-va
 .PHONY: help install core up test test-all test-servers test-slow test-compressed test-pure
 .PHONY: test-sanitized test-portable test-nightly test-shuffled test-langchain test-kubernetes
 .PHONY: test-upgrade test-windows mutants soak coverage check format bench instructions docs lock
-.PHONY: playwright check-platforms collect release clean
+.PHONY: playwright check-platforms test-setups test-versions test-oldest test-newest collect release clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
 
 install: $(STAMP) core ## create the virtual environment and install everything into it
 
-$(RUNTIME): pyproject.toml setup.py $(LOCKS)/build.txt $(LOCKS)/all.txt
+$(BUILD_TOOLS): $(LOCKS)/build.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
 		echo "Clustrio needs Python 3.11 or later: make PYTHON=/path/to/python3.11" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' || { \
@@ -89,24 +98,48 @@ $(RUNTIME): pyproject.toml setup.py $(LOCKS)/build.txt $(LOCKS)/all.txt
 	@echo "installing Clustrio into $(VENV)"
 	@# Creating it again with another Python would mix the two installations.
 	@[ -x $(BIN)/python ] && [ -x $(BIN)/pip ] || $(PYTHON) -m venv $(VENV)
-	@$(PIP_LOCKED) $(LOCKS)/build.txt
-	@$(PIP_LOCKED) $(LOCKS)/all.txt && $(PIP_EDITABLE) '.[all]' || { \
-		echo "installation failed; retrying without the optional dependencies" >&2; \
-		$(PIP_LOCKED) $(LOCKS)/base.txt && $(PIP_EDITABLE) .; }
+	@$(PIP_WHEELS) $(LOCKS)/build.txt
+	@touch $@
+
+# Only a required package is ever built from source. pip also reports a network failure as a missing
+# wheel, so its output is shown before giving up.
+$(RUNTIME): $(BUILD_TOOLS) pyproject.toml setup.py $(LOCKS)/base.txt $(LOCKS)/all.txt
+	@if output=$$($(PIP_WHEELS) $(LOCKS)/base.txt 2>&1); then :; \
+	elif package=$$(echo "$$output" | sed -n 's/.*No matching distribution found for //p'); \
+		[ -z "$$package" ]; then echo "$$output" >&2; exit 1; \
+	elif $(CAN_COMPILE); then \
+		echo "found no wheel for $$package, so it is built from source; this takes a few minutes"; \
+		$(PIP_LOCKED) $(LOCKS)/base.txt; \
+	else \
+		echo "$$output" >&2; \
+		echo "found no wheel for $$package, and can't build it because $$obstacle" >&2; \
+		echo "Python 3.11 to 3.14 need no compiler: make clean up PYTHON=python3.14" >&2; exit 1; \
+	fi
+	@if $(PIP_WHEELS) $(LOCKS)/all.txt; then $(PIP_EDITABLE) '.[all]'; else \
+		echo "continuing without the optional dependencies" >&2; $(PIP_EDITABLE) .; fi
 	@mkdir -p $(dir $(SOURCE_LINK))
 	@ln -sfn ../.. $(SOURCE_LINK)
 	@touch $@
 
-# Always runs, because only node/core/sources.py has the list of the core's inputs.
-core: $(RUNTIME)
-	@if $(IS_COMPILED); then :; else \
-		echo "compiling the core; this takes one to three minutes"; \
-		$(COMPILE) || { echo "failed to compile the core: $(GET_COMPILER)" >&2; exit 1; }; \
+# Always runs, because only node/core/sources.py has the list of the core's inputs. The first build
+# can start while the other packages are being installed.
+core: $(if $(wildcard node/core/*.so),$(RUNTIME),$(BUILD_TOOLS))
+	@if $(IS_COMPILED); then :; \
+	elif $(CAN_COMPILE); then \
+		echo "compiling the core; this takes a minute or two"; \
+		$(COMPILE); \
+	else \
+		rm -f node/core/*.so; $(REPORT_PURE_CORE); \
 	fi
 
-$(STAMP): $(RUNTIME) $(LOCKS)/dev.txt
+$(TEST_TOOLS): $(RUNTIME) $(LOCKS)/quick.txt
+	@echo "installing the test tools"
+	@$(PIP_WHEELS) $(LOCKS)/quick.txt
+	@touch $@
+
+$(STAMP): $(TEST_TOOLS) $(LOCKS)/dev.txt
 	@echo "installing the development dependencies"
-	@$(PIP_LOCKED) $(LOCKS)/dev.txt
+	@$(PIP_WHEELS) $(LOCKS)/dev.txt
 	@touch $@
 
 # Playwright is large, and the fast tests don't need it. It never downloads a browser.
@@ -121,29 +154,32 @@ up: $(RUNTIME) ## start a local cluster and display its status (UP_ARGUMENTS='--
 	@if $(IS_COMPILED); then :; \
 	elif $(HAS_FAILED); then \
 		echo "using the slower pure-Python core because compilation failed; run 'make install' to retry"; \
-	elif rm -f node/core/*.so && $(HAS_COMPILER); then \
+	elif rm -f node/core/*.so && $(CAN_COMPILE); then \
 		echo "compiling the core in the background; servers started after it finishes will use less CPU"; \
 		nohup nice sh -c 'digest=$$($(DIGEST)); $(COMPILE) || echo $$digest >$(FAILED)' >$(VENV)/compiled.log 2>&1 & \
 	else \
-		echo "using the slower pure-Python core; to compile the faster one, $(GET_COMPILER)"; \
+		$(REPORT_PURE_CORE); \
 	fi
 	@$(BIN)/clustrio up $(UP_ARGUMENTS)
 
 # See tests/README.md for which tests each target runs.
 test: ## run the tests that aren't marked slow (PYTEST_ARGUMENTS='-k resp')
-	@$(MAKE) --no-print-directory --jobs=2 install collect
-	$(PYTEST) -m 'not slow' $(PYTEST_ARGUMENTS)
+	@$(MAKE) --no-print-directory --silent --jobs=2 core $(COLLECTED)
+	$(PYTEST) -m 'not slow' -rfE $(PYTEST_ARGUMENTS)
 
 test-all: install playwright ## run all tests
 	$(PYTEST) $(PYTEST_ARGUMENTS)
 
 # In a fresh clone, every pytest worker would otherwise byte-compile the same modules at the same
 # time. This uses the pure-Python core, so that it can run while the other core is being compiled.
-collect: $(COLLECTED)
-$(COLLECTED): $(STAMP)
-	@CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet --quiet --no-summary >/dev/null || \
-		CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet
+$(COLLECTED): $(TEST_TOOLS)
+	@$(COLLECT) -m 'not slow' >/dev/null || $(COLLECT) -m 'not slow'
 	@touch $@
+
+# The same for all tests, which CI runs.
+collect: $(STAMP)
+	@$(COLLECT) >/dev/null || $(COLLECT)
+	@touch $(COLLECTED)
 
 test-servers: install ## install the newest Redis and Valkey for the tests; needs micromamba
 	$(BIN)/python -m clustrio.tests.support.engines
@@ -157,22 +193,37 @@ test-compressed: install ## run the tests of the core and the commands with ever
 		$(patsubst %,tests/node/commands/test_%.py,hashes sort strings)
 
 test-pure: install ## run the command tests on the pure-Python core
-	CLUSTRIO_PURE=1 $(PYTEST) -m 'not slow' tests/node/commands
+	CLUSTRIO_PURE=1 $(PYTEST) -m 'bulk or not slow' tests/node/commands
 
 test-sanitized: install ## test a build of the core that checks every memory access; needs gcc
 	$(BIN)/python -m clustrio.tests.sanitized -m 'not nightly'
 
 test-portable: install ## test the code that macOS and Windows use in place of Linux's features
-	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'not slow' \
+	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'bulk or not slow' \
 		$(addprefix tests/,cli cluster control local node/runtime platforms runtime security)
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'slow and not nightly' \
 		$(addprefix tests/,local/test_run.py platforms runtime/test_persistence.py test_smoke.py)
 
-test-nightly: check-platforms test-compressed test-portable
+test-nightly: check-platforms test-compressed test-portable test-versions
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours
 
 test-shuffled: install playwright ## run all tests with a new seed for their order
 	$(PYTEST) --shuffle $(shell date +%s) $(PYTEST_ARGUMENTS)
+
+test-versions: test-oldest test-newest ## test with the oldest and newest pytest, trio and redis-py
+
+# The oldest versions are the lower bounds in pyproject.toml. These environments aren't locked.
+test-oldest: PINS = $(shell grep -oE '"(pytest|redis|trio)>=[0-9.]+"' pyproject.toml | tr '>' =)
+test-oldest test-newest: $(UV) core
+	@$(UV) venv --quiet --clear --python $(BIN)/python build/$@
+	CLUSTRIO_PURE=1 $(UV) pip install --quiet --python build/$@ --editable '.[all]' --group quick \
+		$(PLUGIN_TEST_PACKAGES) $(PINS)
+	@$(UV) pip freeze --python build/$@ | grep -E '^(pytest|redis|trio)=='
+	build/$@/bin/python -m pytest -n $(WORKERS) --dist worksteal -m 'not nightly' \
+		tests/plugin tests/node/runtime tests/test_one_cluster.py $(PYTEST_ARGUMENTS)
+
+test-setups: $(TEST_TOOLS) ## run `make up` and `make test` in fresh copies; needs micromamba (SETUPS_ARGUMENTS=--help)
+	$(BIN)/python -m clustrio.tools.dev.release.setups $(SETUPS_ARGUMENTS)
 
 # This installs a pytest plugin that slows every later start of pytest by a second.
 test-langchain: install ## test the LangChain example
@@ -252,14 +303,18 @@ instructions: install ## report workloads whose instruction counts have grown; n
 docs: $(STAMP) ## build the documentation into build/site (the simulator needs npm)
 	@$(BIN)/python -m clustrio.tools.dev.docs build
 
-# This doesn't depend on `install`, which fails while the lock files are outdated.
-lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--upgrade)
+$(UV): $(LOCKS)/uv.txt
 	@$(PYTHON) -m venv $(VENV)/uv
 	@$(VENV)/uv/bin/python -m pip --quiet --disable-pip-version-check install \
 		--require-hashes --requirement $(LOCKS)/uv.txt
+	@touch $@
+
+# This doesn't depend on `install`, which fails while the lock files are outdated.
+lock: $(UV) ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--upgrade)
 	@$(LOCK) $(LOCKS)/dev.txt pyproject.toml --extra all --group dev
 	@$(LOCK) $(LOCKS)/all.txt --constraints $(LOCKS)/dev.txt pyproject.toml --extra all
 	@$(LOCK) $(LOCKS)/base.txt --constraints $(LOCKS)/dev.txt pyproject.toml
+	@$(LOCK) $(LOCKS)/quick.txt --constraints $(LOCKS)/dev.txt --group quick
 	@$(call LISTED,["build-system"]["requires"]) | \
 		$(LOCK) $(LOCKS)/build.txt --constraints $(LOCKS)/dev.txt -
 	@$(LOCK) $(LOCKS)/release.txt --group release
@@ -267,7 +322,8 @@ lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--u
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
 	@$(LOCK) $(LOCKS)/queues.txt --constraints $(LOCKS)/dev.txt --group queues
-	@$(LOCK) $(LOCKS)/uv.txt --group uv
+	@$(LOCK) $(LOCKS)/uv.txt --constraints $(LOCKS)/dev.txt --group uv
+	@$(VENV)/uv/bin/python $(LOCKS)/check_wheels.py
 
 release: install ## build wheels for all systems into dist/ and test them (needs Linux and gcc)
 	$(BIN)/python -m clustrio.tests.sanitized

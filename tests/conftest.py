@@ -21,6 +21,7 @@ from clustrio.node.extensions.running import THREAD_STATE, RunningCommand
 from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, fast_launchers
 
+from .support.bulk import SLOW_MODULE_PATTERN, is_bulk
 from .support.ci_cases import select_nightly_cases
 from .support.compressing import ForcedCompressionPatch
 from .support.cpu_times import CpuTimes
@@ -49,7 +50,6 @@ _SERVERS: dict[str, tuple[Callable[[], bool], str]] = {
 }
 #: Seconds that a round may take on a busy machine.
 _CRASH_ROUND_MAX_S = 30
-_SLOW_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.slow\b", re.MULTILINE)
 _POSIX_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.posix\b", re.MULTILINE)
 #: Every test in these directories is marked `posix`.
 _POSIX_DIRECTORIES = [Path(__file__).parent / name for name in ("deploy", "sim/cluster")]
@@ -146,9 +146,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Avoid importing modules in which every test would be deselected."""
     if IS_WINDOWS and _is_in_posix_directory(collection_path):
         return True
+    if config.option.markexpr == "not slow" and is_bulk(collection_path):
+        return True
     unwanted = [_POSIX_MODULE] if IS_WINDOWS else []
-    if config.option.markexpr == "not slow":
-        unwanted.append(_SLOW_MODULE)
+    if config.option.markexpr in ("not slow", "bulk or not slow", "bulk"):
+        unwanted.append(SLOW_MODULE_PATTERN)
     if not unwanted or not collection_path.match("test_*.py"):
         return None
     source = collection_path.read_bytes()
@@ -163,6 +165,9 @@ def _is_in_posix_directory(path: Path) -> bool:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if _is_in_posix_directory(item.path):
         item.add_marker(pytest.mark.posix)
+    if is_bulk(item.path) and item.get_closest_marker("slow") is None:
+        item.add_marker(pytest.mark.slow)
+        item.add_marker(pytest.mark.bulk)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -211,14 +216,20 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    for is_available, hint in _SERVERS.values():
-        if not is_available():
-            terminalreporter.write_line(f"tests that need a server were left out: {hint}")
-    if not IS_COMPILED and os.environ.get("CLUSTRIO_PURE") != "1":
+    if terminalreporter.config.option.markexpr == "not slow":
+        core = "compiled" if IS_COMPILED else "pure-Python"
         terminalreporter.write_line(
-            "the compiled core is missing or outdated, so the tests ran on the pure-Python core: "
-            "run `make install` to build it"
+            f"These are the quick tests, on the {core} core. `make test-all` runs the full suite."
         )
+    else:
+        for marker, (is_available, hint) in _SERVERS.items():
+            if not is_available():
+                terminalreporter.write_line(f"to include the tests marked {marker}, {hint}")
+        if not IS_COMPILED and os.environ.get("CLUSTRIO_PURE") != "1":
+            terminalreporter.write_line(
+                "the compiled core is missing or outdated, so the tests ran on the pure-Python "
+                "core: run `make install` to build it"
+            )
     # pytest hides its header with -q, but the seed is needed to reproduce a failure.
     seed = terminalreporter.config.option.seed
     terminalreporter.write_line(f"seed: {seed} (repeat with --seed {seed})")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from .support.bulk import BULK_PATHS, SLOW_MODULE_PATTERN, is_bulk
 from .test_readmes import blocks_of
 
 #: These tests parse all of the source code.
@@ -24,7 +25,7 @@ ALL_PACKAGES = (*SERVER_PACKAGES, "tools")
 #: Optional imports of packages that users of LocalCluster or `clustrio.Cache` install themselves.
 USER_PROVIDED_DISTRIBUTIONS = {"pytest", "Django", "SQLAlchemy", "Flask-Caching"}
 USER_PROVIDED_DISTRIBUTIONS |= {"pydantic", "pydantic_core"}
-#: pytest requires it, and only `make test-windows` imports it.
+#: pytest requires it, and only development tools import it.
 USER_PROVIDED_DISTRIBUTIONS |= {"packaging"}
 #: Development dependencies, with which the benchmarks create certificates and run job queues.
 USER_PROVIDED_DISTRIBUTIONS |= {"trustme", "celery", "rq"}
@@ -125,3 +126,29 @@ def test_all_extra_covers_every_import_in_documentation_examples() -> None:
             if not requirement_names(owners.get(module, [module])) & (installed | added):
                 missing.append(f"{page.relative_to(ROOT)}: {module}")
     assert missing == []
+
+
+def test_quick_tests_import_only_packages_that_make_test_installs() -> None:
+    """CI has all development packages, so running the quick tests there wouldn't reveal this."""
+    locks = [ROOT / f"tools/dev/locks/{name}.txt" for name in ("build", "base", "quick")]
+    installed = requirement_names(line for lock in locks for line in lock.read_text().splitlines())
+    owners = packages_distributions()
+    missing = [
+        f"{path.relative_to(ROOT)}: {module}"
+        for pattern in ("**/test_*.py", "**/conftest.py", "support/**/*.py")
+        for path in (ROOT / "tests").glob(pattern)
+        if not is_bulk(path) and not SLOW_MODULE_PATTERN.search(path.read_bytes())
+        for module in re.findall(r"^(?:from|import) (\w+)", path.read_text(), re.MULTILINE)
+        if module in owners and not requirement_names(owners[module]) & {"clustrio", *installed}
+    ]
+    assert missing == [], "mark these modules as slow"
+
+
+def test_every_path_of_bulk_tests_exists() -> None:
+    assert [path for path in BULK_PATHS if not path.exists()] == []
+
+
+def test_architecture_page_describes_every_dependency() -> None:
+    table = (ROOT / "docs/pages/how/overview.md").read_text().partition("## Dependencies")[2]
+    first_column = " ".join(re.findall(r"^\|(.*?)\|", table, re.MULTILINE))
+    assert declared_dependencies() <= set(re.findall(r"[\w-]+", first_column))

@@ -12,18 +12,27 @@ import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from clustrio.tools.dev.locks.check_wheels import packages_without_wheel
+
 ROOT = Path(__file__).parents[1]
 LOCKS = ROOT / "tools/dev/locks"
 _PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 _BASE_DEPENDENCIES = _PYPROJECT["project"]["dependencies"]
 _EXTRAS = _PYPROJECT["project"]["optional-dependencies"]
 _GROUPS = _PYPROJECT["dependency-groups"]
+
+
+def _group_requirements(name: str) -> Iterator[str]:
+    for each in _GROUPS[name]:
+        yield from [each] if isinstance(each, str) else _group_requirements(each["include-group"])
+
+
 _REQUIREMENTS_BY_LOCK_FILE = {
     "build": _PYPROJECT["build-system"]["requires"],
     "base": _BASE_DEPENDENCIES,
     "all": [*_BASE_DEPENDENCIES, *_EXTRAS["all"]],
     **_GROUPS,
-    "dev": [*_BASE_DEPENDENCIES, *_EXTRAS["all"], *_GROUPS["dev"]],
+    "dev": [*_BASE_DEPENDENCIES, *_EXTRAS["all"], *_group_requirements("dev")],
 }
 _PIN_PATTERN = re.compile(r"([\w.-]+)==([\w.!+]+)( ; [^\\]+)?( \\ +--hash=sha256:[0-9a-f]{64})+")
 
@@ -83,6 +92,26 @@ def test_indirect_dependencies_are_locked() -> None:
                 assert [*_unsatisfied_requirements(lock, needed)] == [], (
                     f"{pin} in {lock}.txt: run `make lock`"
                 )
+
+
+@pytest.mark.parametrize(
+    ("tag", "marker", "is_missing"),
+    [
+        ("py3-none-any", None, False),
+        ("cp311-abi3-manylinux_2_28_x86_64", None, False),
+        ("cp315-cp315-manylinux2014_x86_64", None, False),
+        ("cp315-cp315t-manylinux2014_x86_64", None, True),
+        ("cp315-cp315-win_amd64", None, True),
+        ("cp314-cp314-manylinux2014_x86_64", None, True),
+        ("cp314-cp314-manylinux2014_x86_64", "python_full_version < '3.15'", False),
+    ],
+)
+def test_wheel_check_reports_packages_that_pip_would_build(
+    tag: str, marker: str | None, is_missing: bool
+) -> None:
+    package = {"name": "a", "wheels": [{"url": f"files/a-1-{tag}.whl"}]}
+    package |= {"marker": marker} if marker else {}
+    assert [*packages_without_wheel([package], "3.15")] == ["a"] * is_missing
 
 
 def test_only_publishing_workflow_jobs_have_write_permissions() -> None:

@@ -25,13 +25,14 @@ def test_make_install_compiles_core_only_if_source_digest_is_outdated(
         variables = {
             "VENV": tmp_path,
             "IS_COMPILED": str(is_compiled).lower(),
+            "CAN_COMPILE": "true",
             "COMPILE": "echo built",
         }
         command = ["make", "install", *(f"{name}={value}" for name, value in variables.items())]
         return subprocess.check_output(command, cwd=ROOT, text=True)
 
-    (tmp_path / ".runs").touch()
-    (tmp_path / ".installed").touch()
+    for stamp in (".builds", ".runs", ".tests", ".installed"):
+        (tmp_path / stamp).touch()
     install(True)
     assert ("built" not in install(is_compiled)) == is_compiled
 

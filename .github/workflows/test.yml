@@ -29,7 +29,9 @@ jobs:
         with:
           python-version: "3.13"
       - run: make test
-      - run: .venv/bin/python -m pytest -m slow tests/platforms tests/node/core
+      - run: make test-all PYTEST_ARGUMENTS='-m bulk'
+        if: ${{ !cancelled() }}
+      - run: .venv/bin/python -m pytest -m 'slow and not bulk' tests/platforms tests/node/core
         if: ${{ !cancelled() }}
 
   # The core is cross-compiled, as in a release.
@@ -78,9 +80,9 @@ jobs:
       - run: python -m pip install --no-index --no-build-isolation --editable .
       - run: python -c "from clustrio.node.core import IS_COMPILED; assert IS_COMPILED"
       - run: python tools/dev/release/smoke_test_install.py dist
-      - run: python -m pytest -n 4 --dist worksteal -m 'not slow'
+      - run: python -m pytest -n 4 --dist worksteal -m 'bulk or not slow'
         if: ${{ !cancelled() }}
-      - run: python -m pytest -m slow tests/platforms tests/node/core
+      - run: python -m pytest -m 'slow and not bulk' tests/platforms tests/node/core
         if: ${{ !cancelled() }}
 
   # The tests visit only a few pages of the site.

@@ -31,8 +31,10 @@ stand_in() { # TAG PACKAGES
 
 # The build has no network, so all that the project needs is downloaded first.
 download() {
-    # pip evaluates markers for its own Python rather than the image's, so remove them.
-    sed 's/ ; .* \\$/ \\/' "$project"/tools/dev/locks/{build,all}.txt >"$images/needs.txt"
+    # pip evaluates markers for its own Python rather than the image's, so remove them, along with
+    # the pins for later versions of Python.
+    sed -e '/ ; python_full_version >= /,/[^\\]$/d' -e 's/ ; .* \\$/ \\/' \
+        "$project"/tools/dev/locks/{build,all}.txt >"$images/needs.txt"
     "$python" -m pip --quiet --quiet --disable-pip-version-check download --python-version 3.11 \
         --no-deps --only-binary :all: --dest "$images/wheels" --requirement "$images/needs.txt"
 }

@@ -19,11 +19,11 @@ from typing import Final
 
 from ....node.version import __version__
 from .. import REPOSITORY_ROOT
-from .building import run_command
+from ..locks.check_wheels import PYTHON_VERSIONS
+from .building import install_python
 from .examples import check_examples_without_compiler
 from .wheels import build_sdist, build_wheels
 
-PYTHON_VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 _DIST_DIRECTORY: Final = REPOSITORY_ROOT / "dist"
 _WORK_DIRECTORY: Final = REPOSITORY_ROOT / "build" / "release"
 _SMOKE_TEST_SCRIPT: Final = Path(__file__).with_name("smoke_test_install.py")
@@ -45,13 +45,9 @@ def write_checksums(directory: Path) -> None:
 
 def python_interpreters(directory: Path) -> Iterator[Path]:
     """Yield an interpreter for each supported Python version, from conda-forge or PATH."""
-    installer = shutil.which("micromamba")
     for version in PYTHON_VERSIONS:
-        if installer:
-            target = directory / version
-            command = [installer, "create", "--yes", "--quiet", "--channel", "conda-forge"]
-            run_command([*command, "--prefix", target, f"python={version}"], directory)
-            yield target / "bin" / "python"
+        if shutil.which("micromamba"):
+            yield install_python(version, directory)
         elif found := shutil.which(f"python{version}"):
             yield Path(found)
         else:

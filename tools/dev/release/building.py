@@ -27,6 +27,13 @@ def run_command(command: Sequence[str | Path], directory: Path, **variables: str
     return done.stdout
 
 
+def install_python(version: str, directory: Path) -> Path:
+    """Install a Python version from conda-forge below a directory, and return the interpreter."""
+    command = ["micromamba", "create", "--yes", "--quiet", "--channel", "conda-forge"]
+    run_command([*command, "--prefix", directory / version, f"python={version}"], directory)
+    return directory / version / "bin" / "python"
+
+
 def bdist_wheel(tree: Path, directory: Path, platform: str, **variables: str) -> Path:
     """Build the wheel with a platform tag from a source tree, and return it."""
     command = [sys.executable, "setup.py", "--quiet", "bdist_wheel"]

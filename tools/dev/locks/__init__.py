@@ -1,0 +1,1 @@
+"""The lock files, and a check of their wheels."""
