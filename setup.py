@@ -10,6 +10,7 @@ error. The core needs GCC or Clang, so its Windows wheel is cross-compiled; see 
 import gc
 import os
 import runpy
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -117,7 +118,9 @@ class BuildCore(build_ext):
 
     def build_extension(self, extension):
         is_optimized = "-O0" not in OPTIMIZATION_FLAGS
-        if is_optimized and can_build(GCC_ONLY_SOURCE, PARALLEL_FLAG):
+        if is_optimized and shutil.which("make") and can_build(GCC_ONLY_SOURCE, PARALLEL_FLAG):
+            # GCC runs its jobs with make, which can't reach the job server of an outer make.
+            os.environ.pop("MAKEFLAGS", None)
             extension.extra_compile_args.append(PARALLEL_FLAG)
             extension.extra_link_args += extension.extra_compile_args
         super().build_extension(extension)

@@ -76,20 +76,27 @@ class Newcomer:
                 f"{done.stdout}\n`{command}` exited with {done.returncode}; expected {exit_code} "
                 f"and the output {prints!r}"
             )
-        last_line = done.stdout.strip().rpartition("\n")[2]
+        last_line = re.findall(r"^(?!make\b).+", done.stdout, re.MULTILINE)[-1]
         print(f"{time.monotonic() - started_s:5.0f} s  {command}: {last_line}", flush=True)
 
 
 def follow_readme(newcomer: Newcomer, version: str, *, has_compiler: bool) -> None:
-    """Run the README's commands in order, or check the error if the setup can't work."""
+    """Run the README's commands, or check the error if the setup can't work."""
     start_cluster = "make up UP_ARGUMENTS=--detach && .venv/bin/clustrio down"
     if not has_compiler and version in REQUIRED_WITHOUT_WHEEL:
         error = f"found no wheel for {REQUIRED_WITHOUT_WHEEL[version][0]}"
         for command in (start_cluster, "make test"):
             newcomer.run(command, prints=error, exit_code=2)
         return
-    newcomer.run(start_cluster, prints="6 nodes are ready")
-    newcomer.run("make test", prints="passed" if has_compiler else "slower pure-Python core")
+    steps = [
+        (start_cluster, "6 nodes are ready"),
+        ("make test", "on the compiled core" if has_compiler else "slower pure-Python core"),
+    ]
+    # Each command has its own way to compile the core, so each comes first in one setup.
+    if has_compiler and version == PYTHON_VERSIONS[0]:
+        steps.reverse()
+    for command, output in steps:
+        newcomer.run(command, prints=output)
     core = "compiled" if has_compiler else "python"
     newcomer.run(".venv/bin/clustrio-server --version", prints=f"core={core}")
     newcomer.run(".venv/bin/python -m pytest tests/test_guides.py -k README", prints="1 passed")
