@@ -23,6 +23,7 @@ _NAMES: Final = (
     *("bench", "differential", "local/test_server_faults.py", "sentinel", "sim", "tools"),
     # These import packages that `make test` doesn't install.
     *("cache/test_errors.py", "cache/test_values.py", "test_lock_files.py"),
+    "test_stable_interface.py",
 )
 BULK_PATHS: Final = frozenset(Path(__file__).parents[1] / name for name in _NAMES)
 

@@ -93,7 +93,7 @@ def follow_readme(newcomer: Newcomer, version: str, *, has_compiler: bool) -> No
         ("make test", "on the compiled core" if has_compiler else "slower pure-Python core"),
     ]
     # Each command has its own way to compile the core, so each comes first in one setup.
-    if has_compiler and version == PYTHON_VERSIONS[0]:
+    if has_compiler and version == PYTHON_VERSIONS[-1]:
         steps.reverse()
     for command, output in steps:
         newcomer.run(command, prints=output)
