@@ -189,8 +189,11 @@ def test_commands_evict_only_what_they_need_after_maxmemory_is_lowered() -> None
     node.send(*[("GET", "any")] * 100)
     assert budget.evicted_count == evicted < 100
     writes = [("SET", f"new{number}", "v" * 1000) for number in range(100)]
-    # A command evicts what the previous one added, but reads may skip that while eviction is slow.
-    node.send_undecoded(*writes, ("DEL", "any"))
+    # In Python, writers wait for their turn until an eviction has been fast again.
+    node.machine.parts[NodeContext].timer_ns = lambda: 0
+    node.send(("SET", "new", "v" * 1000), ("DEL", "any"))
+    assert node.send(*writes, ["PING"]) == ["OK"] * 100 + ["PONG"]
+    assert budget.evicted_count < evicted + 200
     assert budget.used_bytes <= used_bytes
     node.machine.chores.run_until(lambda: False)
     limit_bytes = node.machine.config.maxmemory
