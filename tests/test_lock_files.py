@@ -56,7 +56,9 @@ def _unsatisfied_requirements(lock: str, requirements: Iterable[Requirement]) ->
             yield from _unsatisfied_requirements(lock, map(Requirement, lines))
             continue
         versions = [pin for name, pin in _pins(lock) if name == canonicalize_name(each.name)]
-        if not versions or not all(each.specifier.contains(pin, True) for pin in versions):
+        matches = [each.specifier.contains(pin, True) for pin in versions]
+        # A package can have a pin for each Python version, and a marker only concerns some of them.
+        if not any(matches) or (each.marker is None and not all(matches)):
             yield str(each)
 
 
