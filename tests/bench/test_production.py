@@ -27,7 +27,8 @@ pytestmark = pytest.mark.posix
 def _totals(load: Recording, application: Recording) -> dict[str, float]:
     """Summarize a run in which the events take up seconds 1 to 6."""
     periods = {event.name: range(second, second + 1) for second, event in enumerate(EVENTS, 1)}
-    usage = {0: {"cpu_s": 1, "memory_mb": 9, "node_memory_mb": 1}}
+    used = {"cpu_s": 1, "running_s": 0.5, "core_wait_s": 2, "memory_mb": 9, "node_memory_mb": 1}
+    usage = dict.fromkeys(range(8), used)
     return defaultdict(float, summarize(load, application, usage, periods, range(8)))
 
 
@@ -50,6 +51,15 @@ def test_overlapping_delays_count_once_and_replica_reads_are_not_downtime() -> N
     load.add(4, 6, needs_primary=False)
     assert load.downtime_s(range(8)) == pytest.approx(2, abs=0.02)
     assert (load.p99_ms([1]), load.answered[3]) == (2000, 2)
+
+
+def test_slow_first_second_is_reported_although_the_overall_p99_hides_it() -> None:
+    load = Recording()
+    for due_s, latency_s in [(0, 0.5), (3, 2.0), *[(7, 0.125)] * 199]:
+        load.add(due_s, due_s + latency_s, needs_primary=True)
+    totals = _totals(load, Recording())
+    assert (totals["quiet_p99_ms"], totals["quiet_worst_p99_ms"]) == (125, 500)
+    assert (totals["quiet_running_us"], totals["quiet_core_wait_us"]) == (5000, 20_000)
 
 
 def test_fast_error_does_not_improve_the_latency() -> None:
@@ -109,6 +119,9 @@ def test_results_fill_the_tables_and_the_chart() -> None:
     cases = {name: [Sample(name, totals), Sample(name, second)] for name in versions}
     results = SectionResults(Conditions("", "", "", 0, versions), cases)
     pages = updated_pages(REPOSITORY_ROOT, [PRODUCTION], {"production": results})
-    assert "| Replace the machine | Valkey 9.1 |" in pages.pop(REPOSITORY_ROOT / BENCHMARK_PAGE)
+    page = pages.pop(REPOSITORY_ROOT / BENCHMARK_PAGE)
+    assert "| Replace the machine | Valkey 9.1 |" in page
+    for row in ("p99 latency of the worst second", "Run time of their", "Wait of their"):
+        assert f"| {row}" in page
     (chart,) = pages.values()
     assert "3. Lose a machine" in ElementTree.fromstring(chart).itertext()

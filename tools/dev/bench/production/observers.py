@@ -85,24 +85,41 @@ def _usage_by_server(pids: set[int]) -> tuple[Counter[int], Counter[int]]:
     return ticks, kilobytes
 
 
+def _main_thread_times_ns(pids: set[int]) -> tuple[Counter[int], Counter[int]]:
+    """Return how long the main thread of each server has run, and has waited for a free core."""
+    running, waiting = Counter[int](), Counter[int]()
+    for pid in pids:
+        # The server may just have exited.
+        with suppress(OSError):
+            fields = Path(f"/proc/{pid}/schedstat").read_bytes().split()
+            running[pid], waiting[pid] = int(fields[0]), int(fields[1])
+    return running, waiting
+
+
 def monitor_resources(
     cluster: RoutedCluster, clock: Callable[[], float], stop: threading.Event
 ) -> dict[int, dict[str, float]]:
     """Return the CPU and memory usage of the servers in each second, until `stop` is set."""
 
-    def measure() -> tuple[Counter[int], Counter[int]]:
-        return _usage_by_server({node.pid for node in list(cluster.nodes)})
+    def measure() -> tuple[Counter[int], ...]:
+        pids = {node.pid for node in list(cluster.nodes)}
+        return *_usage_by_server(pids), *_main_thread_times_ns(pids)
 
-    usage, (counted_ticks, _), measured_s = {}, measure(), clock()
+    counted_ticks, _, counted_running_ns, counted_waiting_ns = measure()
+    usage, measured_s = {}, clock()
     while not stop.wait(1 - clock() % 1):
-        ticks, kilobytes = measure()
+        ticks, kilobytes, running_ns, waiting_ns = measure()
         previous_s, measured_s = measured_s, clock()
         usage[int(previous_s)] = {
             "cpu_s": (ticks - counted_ticks).total() / os.sysconf("SC_CLK_TCK"),
+            "running_s": (running_ns - counted_running_ns).total() / 1e9,
+            "core_wait_s": (waiting_ns - counted_waiting_ns).total() / 1e9,
             "memory_mb": kilobytes.total() / 1024,
             "node_memory_mb": max(kilobytes.values(), default=0) / 1024,
         }
         counted_ticks |= ticks
+        counted_running_ns |= running_ns
+        counted_waiting_ns |= waiting_ns
         if len(usage) % _PROGRESS_INTERVAL_S == 0:
             stats = (f"{name} {value:,.2f}" for name, value in usage[int(previous_s)].items())
             print_progress(f"{time.strftime('%X')}   in the last second: {', '.join(stats)}")

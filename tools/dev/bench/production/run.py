@@ -126,7 +126,11 @@ def summarize(
     """Return the metrics of a whole run, and of each of its events."""
     quiet = [each for each in seconds if not any(each in period for period in periods.values())]
     quiet_usage = [usage[each] for each in quiet if each in usage]
-    quiet_cpu_s = sum(each["cpu_s"] for each in quiet_usage)
+    quiet_request_count = max(1, sum(load.answered[each] for each in quiet))
+
+    def quiet_us_per_request(name: str) -> float:
+        return 1e6 * sum(each[name] for each in quiet_usage) / quiet_request_count
+
     metrics = {
         "duration_s": len(seconds),
         "acknowledged_writes": load.write_count + application.write_count,
@@ -134,8 +138,11 @@ def summarize(
         "downtime_s": load.downtime_s(seconds),
         "quiet_errors": (load.errors_in(quiet) + application.errors_in(quiet)).total(),
         "quiet_p99_ms": load.p99_ms(quiet),
+        "quiet_worst_p99_ms": max(load.p99_ms([each]) for each in quiet),
         "quiet_lag_p99_ms": p99_ms(lag for each in quiet for lag in load.lags_s[each]),
-        "quiet_cpu_us": 1e6 * quiet_cpu_s / max(1, sum(load.answered[each] for each in quiet)),
+        "quiet_cpu_us": quiet_us_per_request("cpu_s"),
+        "quiet_running_us": quiet_us_per_request("running_s"),
+        "quiet_core_wait_us": quiet_us_per_request("core_wait_s"),
         "cpu_s": sum(each["cpu_s"] for each in usage.values()),
         "initial_memory_mb": quiet_usage[0]["memory_mb"],
         "peak_memory_mb": max(each["memory_mb"] for each in usage.values()),

@@ -20,7 +20,7 @@ from .run import Scale, run_server
 
 #: This request rate leaves a machine with two cores enough time for syncs and migrations.
 FULL_SCALE: Final = Scale(
-    shard_mb=1024, writes_per_s=200, node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS, quiet_s=4
+    shard_mb=1024, writes_per_s=200, node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS, quiet_s=15
 )
 _QUICK_SCALE: Final = Scale(shard_mb=4, writes_per_s=30, node_timeout_ms=5000, quiet_s=1)
 
@@ -40,8 +40,11 @@ _TOTAL_LABELS: Final = {
     **_PROBLEM_LABELS,
     "retried_operations": "Manual failovers and migrations that were retried",
     "quiet_p99_ms": "p99 latency between events, in ms",
+    "quiet_worst_p99_ms": "p99 latency of the worst second between events, in ms",
     "quiet_lag_p99_ms": "p99 of the load generator's own delay, in ms",
     "quiet_cpu_us": "CPU time of all nodes per request between events, in µs",
+    "quiet_running_us": "Run time of their main threads per request, in µs",
+    "quiet_core_wait_us": "Wait of their main threads for a core per request, in µs",
     "cpu_s": "CPU time of all nodes in the whole run, in seconds",
     "initial_memory_mb": "Memory of all nodes at the start, in MB",
     "peak_memory_mb": "Peak memory of all nodes, in MB",
@@ -89,7 +92,9 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     totals = {results.label(s): results.cases[s][0].metrics for s in (REDIS, VALKEY, CLUSTRIO)}
     rows = [["Measurement", *totals]]
     for metric, label in _TOTAL_LABELS.items():
-        rows.append([label, *(format_number(each[metric]) for each in totals.values())])
+        # The recorded results may be older than a metric.
+        if all(metric in each for each in totals.values()):
+            rows.append([label, *(format_number(each[metric]) for each in totals.values())])
     yield Table("production", rows)
     rows = [["Event", "Server", *_EVENT_LABELS.values()]]
     for event in EVENTS:
@@ -103,7 +108,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 PRODUCTION: Final = Section(
     "production",
     "resharding, failures and restarts with production settings and load",
-    25,
+    30,
     _cases,
     _publish,
     lambda results: find_violations(results.cases[CLUSTRIO][0].metrics),
