@@ -24,6 +24,7 @@ from .data.expiry import ExpiryCycle
 from .data.field_expiry import FieldExpiryCycle
 from .dispatch.acl.accounts import Accounts
 from .dispatch.acl.users import make_default_user
+from .dispatch.chore_waits import SlowReplies
 from .dispatch.clients import Clients
 from .dispatch.context import Log, NodeContext
 from .dispatch.debug_switches import DebugSwitches
@@ -149,6 +150,7 @@ class Machine:
 
     def _add_features(self) -> None:
         add, make = self.parts.add, self.parts.construct
+        add(make(SlowReplies))
         add(make(WatchedKeys))
         add(make(Monitors))
         add(make(PubSub))

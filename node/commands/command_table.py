@@ -1,21 +1,22 @@
 """COMMAND: the command table for clients, derived from the declarations.
 
 The replies are cached, because cluster clients request the whole table when they connect, and
-redis-cli requests the documentation. So are the parts that many commands have in common, which
-makes the first reply faster.
+redis-cli requests the documentation. So are the parts that many commands have in common. The first
+reply still takes tens of milliseconds, so it is built in steps.
 """
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 
 from ...slots import keyspec
 from ..dispatch.argument_syntax import Argument, parse_arguments
+from ..dispatch.chore_waits import SlowReplies
 from ..dispatch.gate import Gate
 from ..dispatch.registry import CommandSpec, Flag, command, since, walk_specs
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError
-from ..resp.encoder import RawReply, Resp2, SetReply, Status, array, bulk_array, integer
+from ..resp.encoder import RawReply, Resp2, SetReply, Status, array, bulk, bulk_array, integer
 from ..values.glob import glob_match
 from .container_commands import declare_container_command
 
@@ -38,6 +39,22 @@ def _find_command_spec(session: Session, name: bytes, gate: Gate) -> CommandSpec
     if command is not None and child:
         command = command.subcommands.get(child)
     return None if command is None else command.spec
+
+
+def _describe_all(
+    gate: Gate, encoder: Resp2, header: bytes, describe: Callable[[Resp2, CommandSpec], bytes]
+) -> Iterator[bytes]:
+    """Yield the steps of a reply about all commands for `SlowReplies`. `describe` is cached."""
+    replies, key, parts = gate.command_table_replies, (encoder, describe), [header]
+    for each in gate.commands_by_name.values():
+        # Another client's request may have finished the reply in the meantime.
+        if key in replies:
+            break
+        for spec in (*each.spec.subcommands.values(), each.spec):
+            yield b""
+            description = describe(encoder, spec)
+        parts.append(description)
+    yield replies.setdefault(key, b"".join(parts))
 
 
 def _simple_string_set(names: Iterable[str]) -> SetReply:
@@ -112,13 +129,12 @@ def command_info_entry(encoder: Resp2, spec: CommandSpec) -> RawReply:
     return RawReply(encoder.encode(fields))
 
 
-def _command_info_for_all(session: Session, args: list[bytes], gate: Gate) -> bytes:
+def _command_info_for_all(
+    session: Session, args: list[bytes], gate: Gate, replies: SlowReplies
+) -> bytes:
     """Returns information about all commands."""
-    encoder, replies = session.encoder, gate.command_table_replies
-    if encoder not in replies:
-        specs = _available_commands(session, gate).values()
-        replies[encoder] = array([command_info_entry(encoder, spec) for spec in specs])
-    return replies[encoder]
+    header = b"*%d\r\n" % len(gate.commands_by_name)
+    return replies.build(session, _describe_all(gate, session.encoder, header, command_info_entry))
 
 
 declare_container_command(
@@ -145,10 +161,10 @@ def command_count(session: Session, args: list[bytes], gate: Gate) -> bytes:
 
 @command("COMMAND INFO [command-name...]", _SUBCOMMAND_FLAGS, categories=_ACL_CATEGORY)
 @since("2.8.13", "O(N) in the number of commands requested", tips="nondeterministic_output_order")
-def command_info(session: Session, args: list[bytes], gate: Gate) -> bytes:
+def command_info(session: Session, args: list[bytes], gate: Gate, replies: SlowReplies) -> bytes:
     """Returns information about some or all commands."""
     if len(args) == 2:
-        return _command_info_for_all(session, args, gate)
+        return _command_info_for_all(session, args, gate, replies)
     encoder = session.encoder
     found = [_find_command_spec(session, name, gate) for name in args[2:]]
     return array(
@@ -188,7 +204,8 @@ def _encode_argument_docs(encoder: Resp2, declaration: str) -> RawReply:
 
 
 @cache
-def _encode_command_docs(encoder: Resp2, spec: CommandSpec) -> RawReply:
+def _encode_command_docs(encoder: Resp2, spec: CommandSpec) -> bytes:
+    """Return a command's name and documentation, as an entry of a map."""
     fields: dict[str, object] = {
         "summary": spec.summary,
         "since": spec.since,
@@ -201,24 +218,25 @@ def _encode_command_docs(encoder: Resp2, spec: CommandSpec) -> RawReply:
     if spec.args_syntax:
         fields["arguments"] = _encode_argument_docs(encoder, spec.args_syntax)
     if spec.subcommands:
-        children = spec.subcommands.values()
-        fields["subcommands"] = {
-            child.full_name: _encode_command_docs(encoder, child) for child in children
-        }
-    return RawReply(encoder.encode(fields))
+        fields["subcommands"] = RawReply(_encode_docs_map(encoder, spec.subcommands.values()))
+    return bulk(spec.full_name.encode()) + encoder.encode(fields)
+
+
+def _encode_docs_map(encoder: Resp2, specs: Iterable[CommandSpec]) -> bytes:
+    entries = [_encode_command_docs(encoder, spec) for spec in dict.fromkeys(specs)]
+    return encoder.map_header(len(entries)) + b"".join(entries)
 
 
 @command("COMMAND DOCS [command-name...]", _SUBCOMMAND_FLAGS, categories=_ACL_CATEGORY)
 @since("7.0.0", "O(N) in the number of commands requested", tips="nondeterministic_output_order")
-def command_docs(session: Session, args: list[bytes], gate: Gate) -> bytes:
+def command_docs(session: Session, args: list[bytes], gate: Gate, replies: SlowReplies) -> bytes:
     """Returns the documentation of some or all commands."""
-    found: Iterable[CommandSpec | None] = _available_commands(session, gate).values()
-    if len(args) > 2:
-        found = [_find_command_spec(session, name, gate) for name in args[2:]]
     encoder = session.encoder
-    return encoder.encode(
-        {spec.full_name: _encode_command_docs(encoder, spec) for spec in found if spec is not None}
-    )
+    if len(args) == 2:
+        header = encoder.map_header(len(gate.commands_by_name))
+        return replies.build(session, _describe_all(gate, encoder, header, _encode_command_docs))
+    found = (_find_command_spec(session, name, gate) for name in args[2:])
+    return _encode_docs_map(encoder, filter(None, found))
 
 
 # --- COMMAND LIST --------------------------------------------------------------------------------

@@ -113,6 +113,11 @@ class Chores:
     def __iter__(self) -> Iterator[Chore]:
         return iter(self._by_name.values())
 
+    @property
+    def has_scheduler(self) -> bool:
+        """Whether chores run by themselves. An in-memory node has to call `run_until` instead."""
+        return self.on_wake is not do_nothing
+
     def _on_wake(self, chore: Chore) -> None:
         # A chore doesn't accumulate credit while it sleeps.
         now_ns = self.timer()

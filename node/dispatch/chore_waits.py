@@ -5,8 +5,9 @@ run, unless the client was so far ahead that the node hadn't read them yet. They
 any other requests, so disconnecting isn't a way around the memory limit.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
+from ..data.chores import Chores
 from .clients import Clients
 from .session import ClientKind, Session, Wait
 
@@ -49,3 +50,32 @@ class ChoreWait(Wait):
         """Resume the client and recheck its request, unless the wait has already ended."""
         if self.session.current_wait is self:
             self._clients.unpark(self.session, b"")
+
+
+class SlowReplies:
+    """Builds expensive replies in a chore, one after the other, so that only their clients wait."""
+
+    def __init__(self, chores: Chores, clients: Clients) -> None:
+        self._chores, self._clients = chores, clients
+        self._pending: dict[ChoreWait, Iterator[bytes]] = {}
+        self._chore = chores.add("replies", self._step, self._pending.__len__, high_backlog=2)
+
+    def build(self, session: Session, steps: Iterator[bytes]) -> bytes:
+        """Return the reply, or park the client. `steps` yields `b""` until it yields the reply."""
+        if not (self._chores.has_scheduler and ChoreWait.can_wait(session)):
+            return b"".join(steps)
+        if reply := next(steps):
+            return reply
+        wait = ChoreWait(self._clients, session, self._pending.__delitem__)
+        self._pending[wait] = steps
+        self._chore.wake()
+        return self._clients.park(session, wait)
+
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        while self._pending:
+            wait = next(iter(self._pending))
+            if reply := next(self._pending[wait]):
+                self._clients.unpark(wait.session, reply)
+            if reply or is_time_up():
+                break
+        return bool(self._pending)

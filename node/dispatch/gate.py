@@ -83,7 +83,7 @@ class Gate(GateHooks):
         self.commands_by_original_name = build_commands()
         #: The commands that clients can call, by upper-case name, after `rename-command`.
         self.commands_by_name = dict(self.commands_by_original_name)
-        #: The cached reply to COMMAND, by encoder.
+        #: The cached replies to COMMAND and COMMAND DOCS.
         self.command_table_replies: dict[object, bytes] = {}
         #: Like `commands_by_name`, but including the lowercase spellings, for the request loop.
         self.commands_by_either_case: dict[bytes, Command] = {}

@@ -171,6 +171,12 @@ def parse_flags(names: str) -> Flag:
     return flags
 
 
+@cache
+def _shown_flag_names(flags: Flag) -> tuple[str, ...]:
+    shown = flags & ~(Flag.PROTECTED | Flag.TOUCHES_ARBITRARY_KEYS | Flag.MAY_REPLICATE)
+    return tuple(name for name, flag in _FLAG_BY_NAME.items() if flag in shown)
+
+
 @frozen
 class CommandSpec:
     """The declaration of a command or subcommand."""
@@ -304,8 +310,7 @@ class CommandSpec:
 
     def flag_names(self) -> list[str]:
         """Return the flags as reported by COMMAND INFO."""
-        shown = self.flags & ~(Flag.PROTECTED | Flag.TOUCHES_ARBITRARY_KEYS | Flag.MAY_REPLICATE)
-        return [name for name, flag in _FLAG_BY_NAME.items() if flag in shown]
+        return [*_shown_flag_names(self.flags)]
 
 
 _DECLARED_COMMANDS: dict[str, CommandSpec] = {}

@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 METRICS_CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+#: INFO ALL would also sample thousands of keys for `keysizes`, which has no metrics.
+INFO_SECTIONS: Final = ("default", "tls", "chores", "commandstats", "cluster_info")
 
 _METRIC_NAME_PREFIX: Final = "redis_"
 #: Numeric values for the states that INFO reports as strings.
@@ -264,7 +266,7 @@ class MetricsPage:
 
 
 def render_metrics(info: str) -> str:
-    """Render a node's metrics from its reply to INFO ALL."""
+    """Render a node's metrics from its reply to INFO."""
     fields = dict(_parse_info_fields(info))
     page = MetricsPage(_METRIC_NAME_PREFIX)
     page.add_sample("up", "Whether the node is responding", "1")

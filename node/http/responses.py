@@ -11,7 +11,7 @@ from xxhash import xxh3_64_hexdigest
 from ..client.channel import Command, Reply
 from . import requests
 from .conversation import HttpError, Response, encode_headers
-from .metrics import METRICS_CONTENT_TYPE, render_metrics
+from .metrics import INFO_SECTIONS, METRICS_CONTENT_TYPE, render_metrics
 
 
 def _headers_for_content_type(content_type: str) -> bytes:
@@ -72,7 +72,7 @@ def commands_for_operation(operation: requests.CommandBackedOperation) -> list[l
                 return [[("DEL", key)]]
             return [[("DELEX", key, "IFDEQ", version)]]
         case requests.MetricsRequest():
-            return [[("INFO", "ALL")]]
+            return [[("INFO", *INFO_SECTIONS)]]
 
 
 def value_and_ttl_commands(key: bytes) -> list[Command]:

@@ -30,8 +30,8 @@ from .traffic import TrafficStats
 
 #: The number of keys sampled for the average TTL.
 _TTL_SAMPLES: Final = 100
-#: The number of keys sampled for the size histograms.
-_KEYSIZES_SAMPLE_COUNT: Final = 2000
+#: The number of keys sampled for the size histograms, which takes about a millisecond.
+_KEYSIZES_SAMPLE_COUNT: Final = 500
 #: Maps a type to the name of its length histogram.
 _LENGTH_HISTOGRAM_NAMES: Final = {
     b"string": "strings_sizes",

@@ -272,9 +272,9 @@ def latencystats_info(context: NodeContext, gate: Gate) -> Sequence[InfoField]:
         return []
     fields: list[InfoField] = []
     for command in all_commands_and_subcommands(gate):
-        histogram = command.statistics.histogram
-        if not any(histogram):
+        if not command.statistics.calls:
             continue
+        histogram = command.statistics.histogram
         text = ",".join(
             f"p{_format_without_trailing_zeros(percentile)}"
             f"={percentile_us(histogram, percentile):.3f}"
