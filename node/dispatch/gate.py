@@ -76,7 +76,7 @@ class Gate(GateHooks):
         self.commands_by_original_name = build_commands()
         #: The commands that clients can call, by upper-case name, after `rename-command`.
         self.commands_by_name = dict(self.commands_by_original_name)
-        #: The cached reply to COMMAND, by encoder.
+        #: The cached replies to COMMAND and COMMAND DOCS.
         self.command_table_replies: dict[object, bytes] = {}
         #: One byte per slot, with bits such as `SERVES_ALL`. None outside cluster mode.
         self.slot_permissions: bytearray | None = None
