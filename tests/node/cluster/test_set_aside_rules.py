@@ -46,7 +46,7 @@ class FormerOwner(ClusteredNode):
         self.serve()
         for key in KEYS:
             assert self.call("SET", key, 1) == "OK"
-        self.files = self.machine.persistence.set_aside_files = FakeFiles()
+        self.storage = self.machine.persistence.set_aside_files = FakeFiles()
         self.machine.replication.add_unstreamed_writes_to_offset()
         lineage = self.machine.replication.lineage
         lineage.branch_tips, lineage.last_write_offset = HISTORY, 100
@@ -69,7 +69,7 @@ class FormerOwner(ClusteredNode):
     def save(self, result: str | OSError | None = "file") -> object:
         """Let the guard write a file with this result, and return the keys that it selected."""
         self.run_chore()
-        selection, on_ended = self.files.saves.pop()
+        selection, on_ended = self.storage.saves.pop()
         on_ended(result)
         return selection
 
