@@ -277,9 +277,7 @@ async def test_lock_holder_is_cancelled_before_unrenewed_lease_expires(
 
 
 @pytest.mark.parametrize("is_connection_lost", [False, True])
-async def test_lock_granted_after_request_timeout_is_released(
-    caplog: pytest.LogCaptureFixture, is_connection_lost: bool
-) -> None:
+async def test_lock_granted_after_request_timeout_is_released(is_connection_lost: bool) -> None:
     # After four seconds, the cache closes the connection while the request is still pending.
     timeout = "4s" if is_connection_lost else "1s"
     with LocalCluster(1, 0, seed=1) as cluster:
@@ -291,8 +289,6 @@ async def test_lock_granted_after_request_timeout_is_released(
             cluster.nodes[0].pause()
             with pytest.raises(UnavailableError):
                 await impatient_cache.lock("late", lease="1h").__aenter__()
-            if is_connection_lost:
-                await wait_until(lambda: "lock:{late}" in caplog.text)
             cluster.nodes[0].resume()
             await acquire_and_release(other, "late", wait="1m")
 

@@ -1,13 +1,16 @@
 """Tests for cached functions while servers are slow or unavailable."""
 
-from typing import cast
+import asyncio  # noqa: TID251
+import subprocess
+import sys
+from typing import Any, cast
 
 import anyio
 import pytest
 import trio
 import trio.testing
 
-from clustrio import Cache
+from clustrio import Cache, Server
 from clustrio.node.client.channel import Command, Reply
 from clustrio.slots.address import Address
 from clustrio.tools.cache import links
@@ -84,12 +87,12 @@ async def test_cache_does_not_mark_overloaded_server_down_while_it_still_replies
     BusyWire.install(monkeypatch)
     async with anyio.create_task_group() as tasks:
         servers = ServerConnections(tasks, ["redis://busy"], 5.0, KeyWatches())
-        await servers.call_fail_fast(b"k", ["GET", "k"])
+        await servers.call(b"k", ["GET", "k"])
         timed_out_at = []
 
         async def read() -> None:
             try:
-                await servers.call_fail_fast(b"k", ["GET", "k"])
+                await servers.call(b"k", ["GET", "k"])
             except UnavailableError:
                 timed_out_at.append(trio.current_time())
 
@@ -98,7 +101,7 @@ async def test_cache_does_not_mark_overloaded_server_down_while_it_still_replies
                 readers.start_soon(read)
         assert 0 < len(timed_out_at) < 9
         await trio.sleep_until(trio.current_time() + 10)
-        assert await servers.call_fail_fast(b"k", ["GET", "k"]) == [b"OK"]
+        assert await servers.call(b"k", ["GET", "k"]) == [b"OK"]
         servers.close()
 
 
@@ -206,6 +209,99 @@ async def test_cache_switches_to_next_server_after_call_to_frozen_one_times_out(
         try:
             with pytest.raises(UnavailableError):
                 await servers.call(b"k", ["DEL", "k"])
+            await servers.failed_shards.wait_for_recovery(b"k")
             assert await servers.call(b"k", ["DEL", "k"]) == [b"OK"]
         finally:
             servers.close()
+
+
+class FreezingWire(FakeWire):
+    """A connection to a server that is frozen for the first ten seconds."""
+
+    def send(self, data: bytes) -> None:
+        self.queue_reply(b"+OK\r\n" * data.count(b"*"), after_s=max(0, 10 - trio.current_time()))
+
+
+@pytest.mark.parametrize(("deadline_s", "total_wait_s"), [(60, 2), (0.5, 2.5)])
+async def test_callers_only_wait_until_outage_is_detected(
+    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: trio.testing.MockClock,
+    deadline_s: float,
+    total_wait_s: float,
+) -> None:
+    FreezingWire.install(monkeypatch)
+    async with Cache("redis://frozen") as cache:
+        waited_s = 0.0
+        while (started_at := trio.current_time()) < 9.9:
+            with trio.move_on_after(deadline_s), pytest.raises(UnavailableError):
+                await cache.invalidate("k")
+            waited_s += trio.current_time() - started_at
+            await trio.sleep_until(trio.current_time() + 0.15)
+        assert 1.9 < waited_s <= total_wait_s
+        await trio.sleep_until(10.5)
+        assert not cache._cache_state.store._pending_invalidations
+        await cache.invalidate("k")
+
+
+async def test_outage_keeps_load_limit_and_leaves_no_task_per_failed_lock() -> None:
+    started, may_finish = list[int](), trio.Event()
+    async with Cache("redis://127.0.0.1:1", timeout="10ms") as cache:
+
+        @cache.of("k:{id}", max_concurrent_loads=3)
+        async def value(id: int) -> int:
+            started.append(id)
+            await may_finish.wait()
+            return id
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(value.get_many, range(20))
+            await wait_until(lambda: value.stats.loads == 20)
+            await trio.testing.wait_all_tasks_blocked()
+            assert len(started) == 3
+            may_finish.set()
+        for _ in range(200):
+            with pytest.raises(UnavailableError):
+                await cache.lock("job").__aenter__()
+        assert trio.lowlevel.current_statistics().tasks_living < 100
+
+
+FORK_DURING_OUTAGE = """
+import os, sys, clustrio
+
+cache = clustrio.Cache(sys.argv[1], timeout="1s")
+value = cache.of("k:{id}")(lambda id: id)
+assert "unavailable" in value.explain(1)[1]
+if os.fork():
+    # Exit with a probe that is still running.
+    clustrio.Cache("redis://127.0.0.1:1", timeout="10ms").blocking.get("k")
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+print(value.explain(1)[1], flush=True)
+while not value.stats.hits:
+    value(1)
+"""
+
+
+@pytest.mark.posix
+def test_child_forked_during_outage_resumes_hits_and_exits() -> None:
+    with Server() as server:
+        server.disconnect()
+        command = [sys.executable, "-c", FORK_DURING_OUTAGE, server.url]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+            assert process.stdout is not None
+            origin = process.stdout.readline()
+            server.heal()
+            assert b"unavailable" in origin
+            assert process.wait(120) == 0
+
+
+def test_async_lock_and_rate_limit_point_synchronous_code_to_blocking_api() -> None:
+    cache: Any = Cache("memory:")
+    limit = cache.rate_limit("api", "1/h")
+    with pytest.raises(TypeError, match=r"cache\.blocking\.rate_limit"):
+        bool(limit("ann"))
+    with pytest.raises(TypeError, match=r"cache\.blocking\.rate_limit"):
+        _ = limit("ann").is_allowed
+    with pytest.raises(TypeError, match=r"cache\.blocking\.lock"), cache.lock("job"):
+        pytest.fail("the block ran without the lock")
+    assert asyncio.run(limit("ann"))
+    assert not trio.run(limit, "ann")

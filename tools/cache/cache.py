@@ -24,7 +24,7 @@ from .function import Cached
 from .keys import escape_glob
 from .leaderboards import Counter, Leaderboard
 from .leases import LeaseCommandBuilder
-from .locks import hold_lock
+from .locks import AsyncOnlyLock, hold_lock
 from .outages import ExceptionFilter
 from .plain_values import read_value, write_value
 from .policy import AdvancedCacheOptions, Stats, make_policy, metrics_text, require_ttl
@@ -85,7 +85,7 @@ class Cache:
 
         enabled: the initial value of `Cache.enabled`.
         timeout: how long to wait for a server. After that, cached functions call their loader
-            directly.
+            directly, and other operations fail immediately, until the server has recovered.
         prefix: a prefix for all keys, such as "shop:", so that several applications can share
             servers.
         servers: independent servers to distribute the keys across, instead of a cluster: a list
@@ -360,7 +360,9 @@ class Cache:
         that it survives a failover.
         """
         timeout_ms = None if wait is None else duration_to_ms(wait)
-        return hold_lock(self._cache_state, name, duration_to_ms(lease), timeout_ms, replicas)
+        return AsyncOnlyLock(
+            hold_lock(self._cache_state, name, duration_to_ms(lease), timeout_ms, replicas)
+        )
 
     def counter(self, name: str, *, parts: int = 1) -> Counter:
         """Return a shared counter: `await views.add("page 7")`, `await views.get("page 7")`.

@@ -47,7 +47,6 @@ class DjangoCache(BaseCache):  # type: ignore[misc]
             settings.SECRET_KEY,
             tuple(settings.SECRET_KEY_FALLBACKS),
             options.get("SOCKET_TIMEOUT") or DEFAULT_TIMEOUT_S,
-            self._ignores_outages,
         )
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:

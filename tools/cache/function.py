@@ -208,9 +208,11 @@ class Cached(Generic[P, R]):
         currently in progress.
         """
         call = self._build_key_and_args(args, kwargs)
-        if self._id_filter is not None:
-            await self._id_filter.add(*call.args_by_name.values())
-        await self._cache_state.store.invalidate(call.key)
+        try:
+            if self._id_filter is not None:
+                await self._id_filter.add(*call.args_by_name.values())
+        finally:
+            await self._cache_state.store.invalidate(call.key)
 
     async def invalidate_all(self) -> None:
         """Invalidate the values for all arguments, in all processes.

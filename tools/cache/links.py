@@ -96,6 +96,7 @@ class ServerLink:
         self._has_unsent = anyio.Event()
         self._has_received_since_ping = False
         self.is_open = True
+        self.has_completed_handshake = False
         #: Held during a WAIT, which blocks the connection.
         self.wait_command_lock = anyio.Lock()
         #: Whether the connection was closed because of a ping timeout. The server may just be slow.
@@ -131,6 +132,7 @@ class ServerLink:
         for reply in await self.call(*login.handshake_commands()):
             if isinstance(reply, hiredis.ReplyError):
                 raise ServerError(f"the server rejected the connection: {reply}")
+        self.has_completed_handshake = True
 
     async def call(self, *commands: Command) -> list[Reply]:
         """Send a pipeline and wait for its replies; raises LinkLostError."""

@@ -7,8 +7,8 @@ token. The protected resource can reject tokens lower than the highest it has se
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from typing import Final
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any, Final, NoReturn
 
 import anyio
 from attrs import define, field
@@ -147,6 +147,7 @@ class _LockLease:
         with self.renewal_scope:
             while not self.critical_section_scope.cancel_called:
                 await anyio.sleep(self.duration_ms / 1000 / _RENEWALS_PER_LEASE)
+                await self.cache_state.store.failed_shards(key).wait_for_recovery(key)
                 if not self.is_held:
                     continue
                 requested_at = anyio.current_time()
@@ -173,10 +174,11 @@ class _LockLease:
 
     async def retry_release(self) -> None:
         """Retry the release until the server responds. It may grant the lock in the meantime."""
-        pause_ms = _RELEASE_RETRY_MS
+        key, pause_ms = self.keys[0], _RELEASE_RETRY_MS
         watch = self.cache_state.store.key_watches.watch_key(self.token)
         while True:
             await wait_for_change(watch, pause_ms)
+            await self.cache_state.store.failed_shards(key).wait_for_recovery(key)
             watch = self.cache_state.store.key_watches.watch_key(self.token)
             if await self._try_release():
                 return
@@ -213,6 +215,26 @@ def lock_keys(name: str, prefix: str = "") -> tuple[bytes, bytes, bytes]:
     return lock, fence, queue
 
 
+@define
+class AsyncOnlyLock:
+    """A lock that rejects a plain `with` statement with a helpful error."""
+
+    _lock: AbstractAsyncContextManager[int]
+
+    async def __aenter__(self) -> int:
+        return await self._lock.__aenter__()
+
+    async def __aexit__(self, *exc_info: Any) -> bool | None:
+        return await self._lock.__aexit__(*exc_info)
+
+    def __enter__(self, *exc_info: object) -> NoReturn:
+        raise TypeError(
+            "this lock needs `async with`: in synchronous code, use cache.blocking.lock()"
+        )
+
+    __exit__ = __enter__
+
+
 @asynccontextmanager
 async def hold_lock(
     open_cache: CacheState, name: str, lease_ms: int, timeout_ms: int | None, replicas: int = 0
@@ -220,6 +242,8 @@ async def hold_lock(
     """Hold a lock; see `Cache.lock`."""
     lease = _LockLease(open_cache, lock_keys(name, open_cache.options.prefix), lease_ms)
     timeout_s = math.inf if timeout_ms is None else timeout_ms / 1000
+    # A request that is never sent must not leave a release to retry.
+    open_cache.store.failed_shards(lease.keys[0]).raise_if_failed(lease.keys[0])
     # Start the renewal task now, so that there is no setup delay once the lock is granted.
     open_cache.start_background_task(lease.renew)
     try:

@@ -61,12 +61,8 @@ class ObjectStore:
         secret: Secret | None,
         fallbacks: Sequence[Secret] = (),
         timeout_s: float = DEFAULT_TIMEOUT_S,
-        fails_fast: bool = False,
     ) -> None:
-        """`name` is the key prefix. Signatures made with `fallbacks` are also accepted.
-
-        With `fails_fast`, most requests don't wait for a server that is known to be down.
-        """
+        """`name` is the key prefix. Signatures made with `fallbacks` are also accepted."""
         if not secret:
             raise ValueError("set SECRET_KEY: cached objects are signed with it")
         self._signing_secrets = [
@@ -75,7 +71,6 @@ class ObjectStore:
         ]
         self._has_warned_of_bad_signature = False
         self._key_prefix = name
-        self._fails_fast = fails_fast
         for url in urls or ("",):
             parse_url(url)
         self._cache_state = CacheState(StoreOptions({tuple(urls): 1.0}, timeout_s))
@@ -230,7 +225,7 @@ class ObjectStore:
 
     async def _call(self, key: str, command: Callable[[bytes], Command]) -> Reply:
         name, store = self._key(key), self._cache_state.store
-        return await (store.call_fail_fast if self._fails_fast else store.call)(name, command(name))
+        return await store.call(name, command(name))
 
     async def _read(self, key: str) -> Reply:
         return await self._call(key, lambda name: ["GET", name])
@@ -273,9 +268,8 @@ def shared_object_store(
     secret: Secret | None,
     fallbacks: tuple[Secret, ...],
     timeout_s: float = DEFAULT_TIMEOUT_S,
-    fails_fast: bool = False,
 ) -> ObjectStore:
     """Return one `ObjectStore` instance per configuration, so that threads share its
     connections.
     """
-    return ObjectStore(urls, name, secret, fallbacks, timeout_s, fails_fast)
+    return ObjectStore(urls, name, secret, fallbacks, timeout_s)

@@ -6,9 +6,10 @@ servers, an equivalent Lua script is used.
 """
 
 import math
-from typing import Final, Literal
+from collections.abc import Coroutine, Generator
+from typing import Any, Final, Literal, NoReturn
 
-from attrs import frozen
+from attrs import fields_dict, frozen
 
 from ...node.client.channel import Command, Reply
 from ...node.sources.durations import duration_to_ms
@@ -100,6 +101,34 @@ class RateLimitResult:
         return self.is_allowed
 
 
+class _PendingResult(Coroutine[Any, Any, RateLimitResult]):
+    """A coroutine that can't be mistaken for its result. A plain one is truthy, like "allowed"."""
+
+    def __init__(self, check: Coroutine[Any, Any, RateLimitResult]) -> None:
+        self._check = check
+
+    def __await__(self) -> Generator[Any, Any, RateLimitResult]:
+        return self._check.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._check.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._check.throw(*error)
+
+    def close(self) -> None:
+        self._check.close()
+
+    def __bool__(self) -> NoReturn:
+        self.close()
+        raise TypeError(
+            "this rate limit needs `await`: in synchronous code, use cache.blocking.rate_limit()"
+        )
+
+    def __getattr__(self, name: str) -> Any:
+        return bool(self) if name in fields_dict(RateLimitResult) else getattr(self._check, name)
+
+
 def parse_rate(rate: str) -> tuple[int, int]:
     """Parse a rate such as "100/m" or "5/10s" into (count, period in ms), or raise ValueError."""
     count, slash, period = rate.partition("/")
@@ -130,8 +159,13 @@ class RateLimit:
         self._burst = burst or self._requests_per_period
         self._use_throttle_command = True
 
-    async def __call__(self, identifier: object = "", cost: int = 1) -> RateLimitResult:
+    def __call__(
+        self, identifier: object = "", cost: int = 1
+    ) -> Coroutine[Any, Any, RateLimitResult]:
         """Check the limit for a user or an address. Raises UnavailableError during an outage."""
+        return _PendingResult(self._check(identifier, cost))
+
+    async def _check(self, identifier: object, cost: int) -> RateLimitResult:
         most = self._burst if self._algorithm == "smooth" else self._requests_per_period
         if not 1 <= cost <= most:
             raise ValueError(f"`cost` must be between 1 and {most}, got {cost}")

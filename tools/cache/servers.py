@@ -6,8 +6,9 @@ This module manages the connections. Routing is implemented in `node/client`.
 import contextlib
 import functools
 import itertools
+import random
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qs, unquote, urlsplit
 
@@ -21,11 +22,10 @@ from ...node.client.topology import Topology
 from ...node.platforms import sockets
 from ...node.platforms.clocks import monotonic
 from ...slots.address import Address
-from ...slots.hashing import key_slot
+from ...slots.hashing import hash_tag, key_slot
 from ..common.tls import TlsSettings
 from ..common.urls import redact_credentials
 from .errors import (
-    LOG,
     CacheError,
     NotReplicatedError,
     OutcomeUnknownError,
@@ -34,6 +34,7 @@ from .errors import (
     UnsupportedError,
 )
 from .event_loops import TaskSpawner
+from .failed_shards import PRIMARY, PROBE_INTERVAL_S, FailedShards
 from .links import PING_REPLY_CHECKS_MAX, ConnectionSettings, LinkLostError, ServerLink
 from .tracking import KeyWatches
 
@@ -49,8 +50,9 @@ _WRITE_REJECTED_ERRORS: Final = ("BUSY ", "OOM", "MISCONF", "NOREPLICAS", "READO
 _REPLICA_ACK_TIMEOUT_MS: Final = 500
 _UNSUPPORTED_ERRORS: Final = ("ERR unknown command", "NOPERM")
 _OUTCOME_UNKNOWN_MESSAGE: Final = "the change may or may not have been applied"
-#: How often to probe a server that isn't responding.
-_DOWN_SERVER_PROBE_INTERVAL_S: Final = 1.0
+_READ_QUORUM: Final = "read quorum"
+#: With this many arbitrary keys per shard, each shard almost certainly owns one.
+_SAMPLE_KEYS_PER_SHARD: Final = 10
 #: Changes aren't reported for a key read after an ASK redirect, so assume one after this time.
 _LOCAL_COPY_TTL_AFTER_ASK_S: Final = 0.01
 _RETRY_DELAY_S: Final = 0.1
@@ -60,6 +62,7 @@ _BACKED_OFF_PING_CHECKS_MAX: Final = 4 * PING_REPLY_CHECKS_MAX
 #: Some commands need a dedicated connection: WAIT blocks all later commands, and READONLY makes a
 #: replica serve reads that it would otherwise redirect.
 _WAIT_LINK_NAME: Final = "waits"
+_WAIT_PROBE_LINK_NAME: Final = "probes replicas"
 _REPLICA_READ_LINK_NAME: Final = "reads replicas"
 #: Subscriptions need one too, since servers disconnect subscribers that read large values slowly.
 SUBSCRIBE_LINK_NAME: Final = "listens"
@@ -124,8 +127,9 @@ class ServerConnections:
         timeout_s: float,
         watches: KeyWatches,
         memory: "MemoryServer | None" = None,
+        prefix: str = "",
     ) -> None:
-        """`watches` is notified when tracked keys change."""
+        """`watches` is notified when tracked keys change. Probes use keys with `prefix`."""
         seeds = [parse_url(url) for url in urls]
         self._tasks = tasks
         self._topology = Topology([address for address, _ in seeds])
@@ -144,11 +148,11 @@ class ServerConnections:
         self._max_ping_checks_by_link: defaultdict[tuple[Address, str], int] = defaultdict(
             lambda: PING_REPLY_CHECKS_MAX
         )
-        #: For each primary, the time of its last reply and, if it's down, of the next probe.
-        self._last_reply_at: dict[Address, float] = {}
-        self._next_probe_at: dict[Address, float] = {}
-        #: The servers whose outage has been logged.
-        self._logged_outages: set[Address] = set()
+        self.failed_shards = FailedShards(tasks, self._topology, self._poll_slot_map)
+        self._probe_prefix = f"{prefix}clustrio:probe:"
+        self._shards_being_checked: set[Address | None] = set()
+        #: When each node last completed a request. Redirects and CLUSTERDOWN don't count.
+        self._last_served_at: dict[Address, float] = {}
         self._is_closed = False
 
     def close(self) -> None:
@@ -156,32 +160,6 @@ class ServerConnections:
         self._is_closed = True
         for link in list(self._links.values()):
             link.close()
-
-    async def call_fail_fast(self, key: bytes, *commands: Command) -> list[Reply]:
-        """Like `call`, but fail fast while the server is down, except for periodic probes."""
-        if self._next_probe_at:
-            primary, now = self._primary_for_key(key), monotonic()
-            if now < self._next_probe_at.get(primary, now):
-                raise UnavailableError("no server has responded recently")
-            if primary in self._next_probe_at:
-                self._next_probe_at[primary] = now + _DOWN_SERVER_PROBE_INTERVAL_S
-        started_at = monotonic()
-        try:
-            replies = await self.call(key, *commands)
-        except UnavailableError:
-            primary = self._primary_for_key(key)
-            # If the server replied to other requests in the meantime, it's just slow.
-            if self._last_reply_at.get(primary, 0.0) < started_at:
-                self._next_probe_at[primary] = monotonic() + _DOWN_SERVER_PROBE_INTERVAL_S
-            raise
-        if self._next_probe_at:
-            self._next_probe_at.pop(self._primary_for_key(key), None)
-        return replies
-
-    def _primary_for_key(self, key: bytes) -> Address:
-        """Return the primary that owns a key, even if it's unreachable."""
-        nodes = self._topology.nodes_of_slot(key_slot(key))
-        return nodes[0] if nodes else self._topology.owner(None)
 
     async def call(
         self,
@@ -196,63 +174,169 @@ class ServerConnections:
         If `replicas` is given, wait until that many replicas have acknowledged the commands. If
         `shield` is true, the request can't be cancelled. Raise OutcomeUnknownError if an
         `NonIdempotentCommand` command was sent but not answered.
+
+        After a timeout, calls for the same shard raise UnavailableError until it has recovered.
         """
+        self.failed_shards.raise_if_failed(key)
         use = use or (_WAIT_LINK_NAME if replicas else "")
+        try:
+            link, replies = await self._send_with_retries(key, commands, use, shield=shield)
+        except anyio.get_cancelled_exc_class():
+            # Callers whose own deadline is shorter than the timeout would never detect an outage.
+            self._check_in_background(key)
+            raise
+        for reply in replies:
+            if isinstance(reply, hiredis.ReplyError):
+                if str(reply).startswith("READONLY"):
+                    # After a Sentinel failover, the primary is at one of the other URLs.
+                    self._topology.deprioritize(link.address)
+                raise _error_for_reply(str(reply))
+        if replicas:
+            part = f"write quorum of {replicas + 1}"
+            if (
+                self.failed_shards.has_failed(key, part)
+                or await self._wait_for_replicas(link, replicas) < replicas
+            ):
+                self._raise_if_closed()
+                probe = functools.partial(self._probe_replicas, key, replicas)
+                self.failed_shards.start_outage(key, part, probe)
+                raise NotReplicatedError(f"fewer than {replicas} replicas have received the change")
+        return replies
+
+    async def _send_with_retries(
+        self,
+        key: bytes,
+        commands: Sequence[Command],
+        use: str = "",
+        *,
+        shield: bool = False,
+        is_probe: bool = False,
+    ) -> tuple[ServerLink, list[Reply]]:
+        """Return the final replies and their link. After a timeout, mark the shard as failed."""
         is_repeatable = NonIdempotentCommand not in map(type, commands)
         exchange = ClusterRequest(
             self._topology, key_slot(key), *commands, is_idempotent=is_repeatable
         )
-        started_at, is_in_flight = monotonic(), False
+        started_at, is_in_flight, unreachable = monotonic(), False, set[Address]()
         with anyio.move_on_after(self._timeout_s, shield=shield):
             while isinstance(send := exchange.next_step, Send):
                 if send.delay_ms:
-                    await anyio.sleep(send.delay_ms / 1000)
+                    await anyio.sleep(PROBE_INTERVAL_S if is_probe else send.delay_ms / 1000)
                 try:
                     link = await self._get_or_open_link(send.address, use)
                     is_in_flight = True
-                    exchange.on_replies(await link.call(*send.commands))
+                    exchange.on_replies(replies := await link.call(*send.commands))
                 except LinkLostError:
                     exchange.on_connection_failed(was_sent=is_in_flight)
+                    unreachable.add(send.address)
                     is_in_flight = False
                     continue
                 is_in_flight = False
-                self._last_reply_at[send.address] = monotonic()
-                if self._logged_outages and send.address in self._logged_outages:
-                    self._logged_outages.remove(send.address)
-                    LOG.info("the cache server at %s:%d is responding again", *send.address)
+                unreachable.discard(send.address)
                 if send.is_asking:
                     self._tasks.start_soon(self._invalidate_after_ask_redirect, key)
                 if self._topology.is_outdated or monotonic() >= self._next_slot_map_refresh_at:
                     self._topology.is_outdated = False
                     self._next_slot_map_refresh_at = monotonic() + _SLOT_MAP_REFRESH_S
                     self._tasks.start_soon(self._refresh_slot_map, link)
-        if isinstance(exchange.next_step, ConnectionLost):
+                if self._has_outage_spread(replies):
+                    self._fail_shard(key)
+                    raise UnavailableError("the cluster is down; try again later")
+        step = exchange.next_step
+        if isinstance(step, Done):
+            self._last_served_at[link.address] = monotonic()
+            return link, step.replies
+        # The ping timeout can close the link to a frozen node shortly before the call times out.
+        if isinstance(step, ConnectionLost) and not (
+            link.has_ping_timed_out and monotonic() - started_at > self._timeout_s / 2
+        ):
             raise OutcomeUnknownError(f"the connection was lost; {_OUTCOME_UNKNOWN_MESSAGE}")
-        if not isinstance(exchange.next_step, Done):
+        # A server that has completed other requests in the meantime is just slow.
+        primary = self.failed_shards.shard_of(key) or step.address
+        if self._last_served_at.get(primary, 0.0) < started_at:
             # A frozen node still accepts connections, so ask other nodes for its replacement.
-            if self._last_reply_at.get(exchange.next_step.address, 0.0) < started_at:
-                self._topology.deprioritize(exchange.next_step.address)
-                self._log_outage(exchange.next_step.address)
-            text = f"no server responded within {self._timeout_s:g} s"
-            if is_in_flight and not is_repeatable:
-                raise OutcomeUnknownError(f"{text}; {_OUTCOME_UNKNOWN_MESSAGE}")
-            raise UnavailableError(text)
-        for reply in exchange.next_step.replies:
-            if isinstance(reply, hiredis.ReplyError):
-                raise _error_for_reply(str(reply))
-        if replicas and await self._wait_for_replicas(link, replicas) < replicas:
-            raise NotReplicatedError(f"fewer than {replicas} replicas have received the change")
-        return exchange.next_step.replies
+            self._topology.deprioritize(step.address)
+            self._fail_shard(key, unreachable)
+        text = f"no server responded within {self._timeout_s:g} s"
+        if isinstance(step, ConnectionLost) or (is_in_flight and not is_repeatable):
+            raise OutcomeUnknownError(f"{text}; {_OUTCOME_UNKNOWN_MESSAGE}")
+        raise UnavailableError(text)
 
-    def _log_outage(self, address: Address) -> None:
-        if address not in self._logged_outages:
-            self._logged_outages.add(address)
-            LOG.warning(
-                "the cache server at %s:%d did not respond within %g s; its values are not cached "
-                "until it does",
-                *address,
-                self._timeout_s,
-            )
+    # --- outages ----------------------------------------------------------------------------------
+
+    def _has_outage_spread(self, replies: list[Reply]) -> bool:
+        """Return whether a shard that has already failed has taken the whole cluster down."""
+        return (
+            isinstance(replies[-1], hiredis.ReplyError)
+            and str(replies[-1]).startswith("CLUSTERDOWN")
+            and any(part == PRIMARY for _, part in self.failed_shards.outages)
+        )
+
+    def _fail_shard(self, key: bytes, unreachable: Collection[Address] = ()) -> None:
+        """Mark a key's shard as failed, along with the shards of the `unreachable` primaries."""
+        if self._is_closed or self.failed_shards.has_failed(key):
+            return
+        is_first = not self.failed_shards.outages
+        self.failed_shards.start_outage(key, PRIMARY, functools.partial(self._probe_primary, key))
+        # The shard no longer reports changes to local copies, or the end of other processes' loads.
+        self._key_watches.notify_changed(None)
+        if is_first:
+            # If the whole cluster is unreachable, callers shouldn't wait once per shard.
+            for number in range(
+                _SAMPLE_KEYS_PER_SHARD * len(self._topology.first_slot_per_primary)
+            ):
+                other = f"{self._probe_prefix}{number}".encode()
+                if self.failed_shards.shard_of(other) in unreachable:
+                    self._fail_shard(other)
+                self._check_in_background(other)
+
+    def _check_in_background(self, key: bytes, read_quorum: int = 1) -> None:
+        """Send a request that marks a key's shard as failed if it times out."""
+
+        async def check() -> None:
+            with contextlib.suppress(CacheError):
+                if read_quorum > 1:
+                    await self.quorum_read(key, read_quorum, ["PTTL", key])
+                await self.call(key, ["PTTL", key])
+            self._shards_being_checked.remove(shard)
+
+        shard = self.failed_shards.shard_of(key)
+        if not self._is_closed and shard not in self._shards_being_checked:
+            self._shards_being_checked.add(shard)
+            self._tasks.start_soon(check)
+
+    def _probe_key(self, key: bytes) -> bytes:
+        """Return an unused key in the same slot as `key`."""
+        tagged = b"%b{%b}" % (self._probe_prefix.encode(), hash_tag(key))
+        slot = key_slot(key)
+        return tagged if key_slot(tagged) == slot else _key_for_slot(slot, self._probe_prefix)
+
+    async def _probe_primary(self, key: bytes) -> None:
+        # Include a write, since a server may only block those, as after CLIENT PAUSE WRITE.
+        commands: list[Command] = [["DEL", self._probe_key(key)], ["PTTL", key]]
+        await self._send_with_retries(key, commands, is_probe=True)
+
+    async def _probe_replicas(self, key: bytes, count: int) -> None:
+        # WAIT only covers the changes that were made on its own connection.
+        write: Command = ["SET", self._probe_key(key), "", "PX", 1]
+        link, _ = await self._send_with_retries(key, [write], _WAIT_PROBE_LINK_NAME, is_probe=True)
+        if await self._wait_for_replicas(link, count) < count:
+            raise NotReplicatedError
+
+    async def _poll_slot_map(self) -> None:
+        """Refresh the slot map from a random node that hasn't failed, if there is one."""
+        nodes = [
+            address
+            for slot in self._topology.first_slot_per_primary
+            for address in self._topology.nodes_of_slot(slot)
+            if (address, PRIMARY) not in self.failed_shards.outages
+        ]
+        # After an error, the next poll tries another node.
+        with anyio.move_on_after(self._timeout_s), contextlib.suppress(LinkLostError, CacheError):
+            if nodes:
+                await self._refresh_slot_map(await self._get_or_open_link(random.choice(nodes)))
+
+    # --- requests to several nodes ----------------------------------------------------------------
 
     async def one_key_per_primary(self, prefix: str) -> list[bytes]:
         """Return a key of each primary, or an empty key if this isn't a cluster."""
@@ -281,12 +365,21 @@ class ServerConnections:
 
     async def quorum_read(self, key: bytes, count: int, *commands: Command) -> list[list[Reply]]:
         """Send commands to all nodes of the key's shard, and return the first `count` answers."""
+        self.failed_shards.raise_if_failed(key, _READ_QUORUM)
+        try:
+            return await self._read_from_nodes(key, count, commands)
+        except anyio.get_cancelled_exc_class():
+            self._check_in_background(key, count)
+            raise
+
+    async def _read_from_nodes(
+        self, key: bytes, count: int, commands: Sequence[Command]
+    ) -> list[list[Reply]]:
         slot, found = key_slot(key), dict[ServerLink, list[Reply]]()
         if len(self._topology.nodes_of_slot(slot)) < count:
-            with contextlib.suppress(LinkLostError):
-                await self._refresh_slot_map(
-                    await self._get_or_open_link(self._topology.owner(slot))
-                )
+            self.failed_shards.raise_if_failed(key)
+            link, (reply,) = await self._send_with_retries(key, [["CLUSTER", "SLOTS"]])
+            self._topology.update_from_cluster_slots(reply, link.address[0])
         if len(nodes := self._topology.nodes_of_slot(slot)) < count:
             raise UnavailableError(
                 f"the read quorum is {count}, but the shard only has {len(nodes)} nodes"
@@ -306,11 +399,13 @@ class ServerConnections:
         async def ask(address: Address) -> None:
             while True:
                 # Ignore errors and retry, since the other nodes may be enough for the quorum.
-                with contextlib.suppress(LinkLostError, ServerError):
+                with contextlib.suppress(LinkLostError, CacheError):
                     link = await self._get_or_open_link(address, _REPLICA_READ_LINK_NAME)
                     replies = await link.call(*commands)
                     if not any(isinstance(reply, hiredis.ReplyError) for reply in replies):
                         break
+                    if self._has_outage_spread(replies):
+                        tasks.cancel_scope.cancel()
                 await anyio.sleep(_RETRY_DELAY_S)
             found[link] = replies
             if len(found) >= count:
@@ -322,6 +417,11 @@ class ServerConnections:
                     tasks.start_soon(ask, address)
                 tasks.start_soon(query_new_replicas)
         if len(found) < count:
+            self._raise_if_closed()
+            if all(link.address != self.failed_shards.shard_of(key) for link in found):
+                self._fail_shard(key)
+            probe = functools.partial(self._read_from_nodes, key, count, [["PTTL", key]])
+            self.failed_shards.start_outage(key, _READ_QUORUM, probe)
             raise UnavailableError(f"fewer than {count} nodes responded")
         return list(found.values())[:count]
 
@@ -393,8 +493,10 @@ class ServerConnections:
             self._max_ping_checks_by_link[link_key] = (
                 longer if link.has_ping_timed_out else PING_REPLY_CHECKS_MAX
             )
-            # Invalidation messages may have been lost with the connection.
-            self._key_watches.notify_changed(None)
+            # Invalidation messages may have been lost with the connection. A probe's failed
+            # handshake, however, must not drop the local copies of other shards.
+            if link.has_completed_handshake:
+                self._key_watches.notify_changed(None)
 
     async def _invalidate_after_ask_redirect(self, key: bytes) -> None:
         await anyio.sleep(_LOCAL_COPY_TTL_AFTER_ASK_S)

@@ -22,7 +22,7 @@ from .event_loops import TaskSpawner
 from .leases import Lease
 from .overload_protection import wait_without_permit
 from .shared_result import SharedResult
-from .store import Store, new_token
+from .store import UNKNOWN_GENERATION, Store, new_token
 from .transactions import Transaction
 
 #: The number of renewals per lease period.
@@ -247,10 +247,10 @@ class InFlightLoads:
                 # The scan for the function's keys may have passed before the value arrived.
                 await self._store.invalidate(lease.key)
             else:
-                flight.was_stored = is_stored
+                flight.was_stored = is_stored and UNKNOWN_GENERATION not in tags.values()
         except CacheError as failure:
             LOG.warning("loaded %s but failed to store it: %s", lease.key.decode(), failure)
-            await self.release_lease(lease)
+            self._tasks.start_soon(self.release_lease, lease)
         except Exception as failure:
             flight.fail(failure)
             await self._store_failure(flight, lease, load, started_at)
@@ -288,7 +288,11 @@ class InFlightLoads:
         del self._failed_by_token[token]
 
     async def release_lease(self, lease: Lease) -> None:
-        """Release a lease without storing a value."""
+        """Release a lease without storing a value, as soon as its shard is available."""
+        await self._store.failed_shards(lease.key).wait_for_recovery(lease.key)
+        if lease.entry_being_refreshed is None:
+            await self._revoke_lease(lease)
+            return
         command = self._store.lease_commands.renew_command(
             evolve(lease, duration_ms=_TTL_MIN_MS), 0
         )
@@ -305,6 +309,7 @@ class InFlightLoads:
         is_granted = True
         while is_granted:
             await anyio.sleep(lease.duration_ms / 1000 / _RENEWALS_PER_LEASE)
+            await self._store.failed_shards(lease.key).wait_for_recovery(lease.key)
             command = self._store.lease_commands.renew_command(lease, _elapsed_ms(started_at))
             try:
                 reply = await self._store.call(lease.key, command)

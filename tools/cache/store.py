@@ -35,6 +35,7 @@ from .errors import (
     UnsupportedError,
 )
 from .event_loops import EventLoop, TaskSpawner, call_soon_threadsafe, current_loop
+from .failed_shards import FailedShards
 from .leases import (
     LeaseCommandBuilder,
     NativeLeaseCommands,
@@ -53,6 +54,9 @@ TAG_TTL_MS: Final = 30 * 86_400_000
 #: Prefixes that mark whether a generation was created by the first entry or by an invalidation.
 _NEW_TAG_GENERATION_PREFIX: Final = b"c"
 _INVALIDATED_GENERATION_PREFIX: Final = b"i"
+#: Stands in for a tag whose shard has failed. The entry is never served, but it sends later calls
+#: straight to their loaders. Without it, all processes would take turns at the key's lease.
+UNKNOWN_GENERATION: Final = b"unknown"
 _INVALIDATE_TAG_SCRIPT: Final = """
 local now = redis.call('TIME')
 local generation = 'i' .. string.format('%010d%06d', now[1], now[2]) .. ARGV[1]
@@ -158,6 +162,7 @@ class Store:
                 options.timeout_s,
                 self.key_watches,
                 options.cross_loop_state.memory_server() if MEMORY_URL in urls else None,
+                options.prefix,
             )
             for urls in options.server_weights
         }
@@ -171,10 +176,10 @@ class Store:
         self._load_waiters: dict[bytes, _LoadWaiter] = {}
         #: Invalidations that couldn't be delivered and must be retried.
         self._pending_invalidations: dict[bytes, Command] = {}
-        self._has_pending_invalidations = anyio.Event()
+        #: Their keys, by shard, so that one shard's outage doesn't delay the others.
+        self._retry_queues: dict[object, set[bytes]] = {}
         self._cached_invalidation_epochs: tuple[KeyWatch, Mapping[Reply, Reply]] | None = None
         options.cross_loop_state.stores[self] = current_loop()
-        tasks.start_soon(self._retry_invalidations)
 
     def close(self) -> None:
         """Close all connections. Pending calls fail with an error."""
@@ -213,9 +218,9 @@ class Store:
         servers = self._servers_for_key(key)
         return (await servers.call(key, *commands, replicas=replicas, use=use, shield=shield))[-1]
 
-    async def call_fail_fast(self, key: bytes, *commands: Command) -> Reply:
-        """Like `call`, but fail immediately while the server is known to be down."""
-        return (await self._servers_for_key(key).call_fail_fast(key, *commands))[-1]
+    def failed_shards(self, key: bytes) -> FailedShards:
+        """Return the outages of a key's server or cluster."""
+        return self._servers_for_key(key).failed_shards
 
     async def scan(self, pattern: str) -> AsyncGenerator[list[bytes], None]:
         """Yield the keys of all strings that match a glob-style pattern, in batches."""
@@ -250,7 +255,7 @@ class Store:
         first: list[Command] = [["CLIENT", "CACHING", "YES"]] if is_tracked else []
         leases = self.lease_commands
         try:
-            replies = await self._servers_for_key(key).call_fail_fast(
+            replies = await self._servers_for_key(key).call(
                 key, *first, *leases.read_entry_commands(key)
             )
         except UnsupportedError:
@@ -323,9 +328,7 @@ class Store:
             name = self._options.key(_INVALIDATION_EPOCHS_KEY)
             watch = self.key_watches.watch_key(name)
             try:
-                found = await self.call_fail_fast(
-                    name, ["CLIENT", "CACHING", "YES"], ["HGETALL", name]
-                )
+                found = await self.call(name, ["CLIENT", "CACHING", "YES"], ["HGETALL", name])
             except CacheError:
                 # The other servers must remain usable while this one is down.
                 return None
@@ -386,6 +389,9 @@ class Store:
         found = {}
         for tag in tags:
             key = self._options.tag_key(tag)
+            if self.failed_shards(key).has_failed(key):
+                found[tag] = UNKNOWN_GENERATION
+                continue
             if self._pending_invalidations:
                 await self._deliver_pending_invalidation(key)
             _, generation, now = await self._servers_for_key(key).call(
@@ -440,7 +446,13 @@ class Store:
         except (UnavailableError, anyio.get_cancelled_exc_class()):
             if len(self._pending_invalidations) < _PENDING_INVALIDATIONS_MAX:
                 self._pending_invalidations[key] = command
-                self._has_pending_invalidations.set()
+                shard = self.failed_shards(key).shard_of(key) or self._servers_for_key(key)
+                if (
+                    shard not in self._retry_queues
+                    and self in self._options.cross_loop_state.stores
+                ):
+                    self._tasks.start_soon(self._retry_invalidations, shard)
+                self._retry_queues.setdefault(shard, set()).add(key)
             else:
                 LOG.warning(
                     "too many pending invalidations; %s may be stale until it expires", key.decode()
@@ -450,26 +462,26 @@ class Store:
     async def _deliver_pending_invalidation(self, key: bytes) -> None:
         """Deliver any pending invalidation for a key. This must happen before the key is read."""
         if (command := self._pending_invalidations.get(key)) is not None:
-            await self._servers_for_key(key).call_fail_fast(key, command)
+            await self._servers_for_key(key).call(key, command)
             if self._pending_invalidations.get(key) is command:
                 del self._pending_invalidations[key]
 
-    async def _retry_invalidations(self) -> None:
-        while True:
-            await self._has_pending_invalidations.wait()
-            await anyio.sleep(_RETRY_INTERVAL_S)
-            for key in list(self._pending_invalidations):
-                try:
-                    await self._deliver_pending_invalidation(key)
-                except UnavailableError:
-                    continue
-                except CacheError as failure:
-                    LOG.warning(
-                        "failed to invalidate %s, so it may be stale: %s", key.decode(), failure
-                    )
-                    self._pending_invalidations.pop(key, None)
-            if not self._pending_invalidations:
-                self._has_pending_invalidations = anyio.Event()
+    async def _retry_invalidations(self, shard: object) -> None:
+        await anyio.sleep(_RETRY_INTERVAL_S)
+        while keys := self._retry_queues[shard]:
+            key = keys.pop()
+            await self.failed_shards(key).wait_for_recovery(key)
+            try:
+                await self._deliver_pending_invalidation(key)
+            except UnavailableError:
+                keys.add(key)
+                await anyio.sleep(_RETRY_INTERVAL_S)
+            except CacheError as failure:
+                LOG.warning(
+                    "failed to invalidate %s, so it may be stale: %s", key.decode(), failure
+                )
+                self._pending_invalidations.pop(key, None)
+        del self._retry_queues[shard]
 
 
 def _invalidation_age_us(generation: Reply, now: Reply) -> float:
