@@ -17,6 +17,7 @@ def test_refused_connections_trigger_failover_before_node_timeout() -> None:
     with LocalCluster(
         mode="processes",
         node_timeout_ms=TIMEOUT_MS,
+        like_redis=False,
         _internal=InternalOptions(uses_test_presets=False),
     ) as cluster:
         first, second = cluster.nodes[:2]
@@ -35,6 +36,7 @@ def test_primary_behind_one_way_firewall_pauses_writes() -> None:
     with LocalCluster(
         mode="processes",
         node_timeout_ms=TIMEOUT_MS,
+        like_redis=False,
         _internal=InternalOptions(uses_test_presets=False),
     ) as cluster:
         primary = cluster.primary_of("key")

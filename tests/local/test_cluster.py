@@ -286,13 +286,33 @@ def test_local_cluster_migrate_moves_slot_with_its_keys(
     assert client.get("{key}249") == b"249"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("server", "like_redis"),
+    [
+        (None, True),
+        (None, False),
+        pytest.param("redis-server", False, marks=pytest.mark.redis_server),
+    ],
+)
+def test_slots_can_move_to_node_that_was_just_added(server: str | None, like_redis: bool) -> None:
+    with LocalCluster(1, 0, server=server, like_redis=like_redis, node_timeout_ms=60_000) as own:
+        own.node(1).call("SET", "foo", 1)
+        assert own.migrate([key_slot(b"foo")], to=own.add_node()) == 1
+        assert own.node(2).call("GET", "foo") == b"1"
+        if server is None:
+            setting = own.node(2).call_list("CONFIG", "GET", "cluster-fast-failover")[1]
+            is_atomic = bool(own.node(1).call("CLUSTER", "GETSLOTMIGRATIONS"))
+            assert (setting, is_atomic) == ((b"no", False) if like_redis else (b"auto", True))
+
+
 @pytest.mark.usefixtures("no_failovers")
 def test_open_slot_leaves_target_unchanged_if_source_refuses(cluster: LocalCluster) -> None:
     source = cluster.primary_of("key")
     target = next(node for node in cluster.nodes[:3] if node is not source)
     source.call("ACL", "SETUSER", "default", "-cluster|setslot")
     try:
-        with pytest.raises(CallError, match="NOPERM"):
+        with pytest.raises(LocalServerError, match="NOPERM"):
             cluster.open_slot(key_slot(b"key"), target)
     finally:
         source.call("ACL", "SETUSER", "default", "+@all")

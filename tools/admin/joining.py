@@ -13,7 +13,7 @@ from ...node.client.nodes import myself_line
 from ...slots.address import Address
 from ...slots.planner.shape import placement_penalty
 from .connection import Connection, is_loopback, resolve_host
-from .failures import AdminError, join_hint_lines
+from .failures import AdminError, ReplyError, join_hint_lines
 from .screen import CommandOutput
 from .survival import read_location, read_settings
 from .topology import Cluster, Member, read_cluster_nodes
@@ -129,32 +129,29 @@ def meet(connection: Connection, address: Address, bus_port: int) -> None:
     connection.call("CLUSTER", "MEET", *args)
 
 
+def describe_missing_link(connections: Sequence[Connection], node_ids: set[str]) -> str:
+    """Describe a node that isn't connected to one of `node_ids`, or return "" if all are."""
+    for connection in connections:
+        lines = read_cluster_nodes(connection)
+        missing = node_ids - lines.keys()
+        if missing:
+            return (
+                f"{connection.address} knows {len(node_ids) - len(missing)} "
+                f"of {len(node_ids)} nodes"
+            )
+        for line in lines.values():
+            if line.node_id in node_ids and not line.is_connected and "myself" not in line.flags:
+                location = f"{line.address} (bus port {line.bus_port})"
+                return f"{connection.address} has no link to {location}"
+    return ""
+
+
 def wait_until_nodes_know_each_other(
     connections: Sequence[Connection], node_ids: set[str], timeout_s: float, screen: CommandOutput
 ) -> float:
     """Wait until all nodes know each other and are connected."""
-
-    def not_ready_reason() -> str:
-        for connection in connections:
-            lines = read_cluster_nodes(connection)
-            missing = node_ids - lines.keys()
-            if missing:
-                return (
-                    f"{connection.address} knows {len(node_ids) - len(missing)} "
-                    f"of {len(node_ids)} nodes"
-                )
-            for line in lines.values():
-                if (
-                    line.node_id in node_ids
-                    and not line.is_connected
-                    and "myself" not in line.flags
-                ):
-                    location = f"{line.address} (bus port {line.bus_port})"
-                    return f"{connection.address} has no link to {location}"
-        return ""
-
     return wait_while_pending(
-        not_ready_reason,
+        lambda: describe_missing_link(connections, node_ids),
         "all nodes know each other",
         timeout_s,
         screen,
@@ -188,3 +185,14 @@ def wait_until_replica_in_sync(
         screen,
         "check the logs of both nodes; if a password is set, masterauth and masteruser must match",
     )
+
+
+def copy_functions(cluster: Cluster, new: Connection, screen: CommandOutput) -> None:
+    """Copy the function libraries to a new primary. Replicas receive them via replication."""
+    source = next(node for node in cluster.primaries if node.is_reachable)
+    try:
+        libraries = source.connection.call("FUNCTION", "DUMP")
+        if isinstance(libraries, bytes):
+            new.call("FUNCTION", "RESTORE", libraries, "REPLACE")
+    except ReplyError as failure:
+        screen.print_progress(f"  functions were not copied: {failure.text}")

@@ -13,6 +13,7 @@ Invariants:
   there. Any other conflict stops the migration, unless `should_replace` is set.
 """
 
+import math
 import time
 from collections.abc import Iterator, Sequence
 from itertools import groupby
@@ -49,6 +50,8 @@ class MoveOptions:
     migrate_timeout_ms: int = 60_000
     should_replace: bool = False
     timeout_s: float = 60.0
+    #: How long to wait for an atomic migration, which continues on the nodes in any case.
+    job_timeout_s: float = math.inf
 
 
 @define
@@ -205,8 +208,8 @@ class SlotMover:
         advance(len(slots), f"to {target.name}")
 
     def _wait_for_job(self, source: Member, name: str) -> None:
-        shown_wait = ""
-        while True:
+        shown_wait, deadline_s = "", time.monotonic() + self.options.job_timeout_s
+        while time.monotonic() < deadline_s:
             job = next(
                 (job for job in read_migration_jobs(source.connection) if job.name == name), None
             )
@@ -223,6 +226,7 @@ class SlotMover:
                 self.screen.print_progress(f"  {wait}")
                 shown_wait = wait
             time.sleep(_POLL_INTERVAL_S)
+        raise AdminError(f"the migration from {source.name} hasn't finished in time", _RETRY_HINT)
 
     def _wait_for_ownership(self, target: Member, slots: SlotSet) -> None:
         deadline_s = time.monotonic() + self.options.timeout_s
@@ -239,7 +243,7 @@ class SlotMover:
     def move_slot(self, slot: int, source: Member, target: Member) -> None:
         """Move one slot, resuming from whatever state an earlier attempt left it in."""
         try:
-            if self._open_slot_migration(slot, source, target):
+            if self.open_slot(slot, source, target):
                 self.stats.moved_key_count += self.move_keys(slot, source, target)
                 target.connection.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
             self._send_new_owner_to_source(slot, source, target)
@@ -251,7 +255,7 @@ class SlotMover:
             ) from None
         self.stats.moved_slot_count += 1
 
-    def _open_slot_migration(self, slot: int, source: Member, target: Member) -> bool:
+    def open_slot(self, slot: int, source: Member, target: Member) -> bool:
         """Mark the slot as open on both nodes. Return False if the target already owns it."""
         try:
             target.connection.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)

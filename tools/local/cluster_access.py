@@ -13,10 +13,8 @@ from typing import TYPE_CHECKING, Final
 from ...node.client.nodes import myself_line
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
-from ..common.wire import CallError
 from .errors import LocalServerError
 from .faults import Fault
-from .migration import count_keys, current_node_id, migrate_slots_atomically, move_keys
 from .node import Node
 from .redis_py import import_redis_class
 from .shape import HOST, middle_slots
@@ -51,6 +49,7 @@ class ClusterAccess(ABC):
     nodes: list[Node]
     #: The value of the `requirepass` option, or None. `url` and the clients include it.
     password: str | None
+    _is_like_redis = False
 
     def __init__(self) -> None:
         self._exit_stack = contextlib.ExitStack()
@@ -283,59 +282,38 @@ class ClusterAccess(ABC):
 
     def open_slot(self, slot: int, to: NodeLike) -> Node:
         """Mark a slot as MIGRATING on its owner and IMPORTING on `to`, and return the owner."""
+        from .resharding import open_slot
+
         target, source = self.node(to), self.primary_of_slot(slot)
         self._record_change(
             f"slot {slot} started migrating from node {source.number} to node {target.number}"
         )
         if source is not target:
-            target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", current_node_id(source))
-            try:
-                source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", current_node_id(target))
-            except CallError:
-                # If the slot was already open, the target must keep serving the moved keys.
-                is_open = slot in source.myself().migrating
-                if not (is_open or target.call("CLUSTER", "COUNTKEYSINSLOT", slot)):
-                    target.call("CLUSTER", "SETSLOT", slot, "STABLE")
-                raise
+            open_slot(source, target, slot, self.password)
         return source
 
     def migrate(self, slots: int | Iterable[int], to: NodeLike) -> int:
         """Move slots and their keys to a node, and return the number of keys moved."""
+        from .resharding import move_slots, wait_for_gossip
+
         if isinstance(slots, str | bytes):
             slot = slot_of(slots)
             raise LocalServerError(
                 f"migrate() takes slot numbers, not {slots!r}: the slot of that key is {slot}"
             )
         target = self.node(to)
-        slots = [slots] if isinstance(slots, int) else [*slots]
-        if "durable" in target.info("replication"):
-            return self._migrate_atomically(SlotSet.of(slots), target)
-        moved = 0
-        for slot in slots:
-            source = self.open_slot(slot, target)
-            if source is target:
-                continue
-            moved += move_keys(source, target, slot, self.password)
-            owner = current_node_id(target)
-            # Update the target first, because the other nodes redirect clients to it as soon as
-            # they are updated.
-            others = [node for node in self.nodes if node not in (source, target) and node.is_up]
-            for node in (target, source, *others):
-                if node in (target, source) or node.role == "primary":
-                    node.call("CLUSTER", "SETSLOT", slot, "NODE", owner)
-        return moved
-
-    def _migrate_atomically(self, slots: SlotSet, target: Node) -> int:
-        """Move slots atomically, which is the only method that durable shards support."""
-        moved = 0
-        while slots:
-            source = self.primary_of_slot(slots.minimum())
-            own = slots & source.myself().slots
-            slots -= own
+        remaining, moved = SlotSet.of([slots] if isinstance(slots, int) else slots), 0
+        # Durable shards only support atomic migrations.
+        is_durable = "durable" in target.info("replication")
+        method = "atomic" if is_durable else "keys" if self._is_like_redis else "auto"
+        while remaining:
+            source = self.primary_of_slot(remaining.minimum())
+            own = remaining & source.myself().slots
+            remaining -= own
             if own and source is not target:
                 self._record_change(f"slots {own.text()} started migrating to node {target.number}")
-                moved += count_keys(source, own)
-                migrate_slots_atomically(source, target, own)
+                moved += move_slots(source, target, own, method, self.password)
+                wait_for_gossip(target, own, self.nodes)
         return moved
 
 

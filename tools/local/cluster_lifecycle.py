@@ -29,7 +29,6 @@ from .engine import (
 from .errors import LocalServerError, NodeStartError, PortInUseError, reject_gevent
 from .faults import Fault
 from .internal_options import DEFAULT_INTERNAL_OPTIONS, InternalOptions
-from .migration import current_node_id
 from .node import Node
 from .off_loop import run_in_worker_thread
 from .ports import ReservedClusterPorts
@@ -43,7 +42,6 @@ from .saved_cluster import (
 )
 from .scripted import RuleFactory
 from .shape import (
-    HOST,
     NodePlan,
     Ports,
     cluster_join_directives,
@@ -97,6 +95,7 @@ class ClusterLifecycle(ClusterAccess):
         directory: str | os.PathLike[str] | None = None,
         fresh: bool = False,
         node_timeout_ms: int | None = None,
+        like_redis: bool = True,
         seed: int | None = None,
         options: Mapping[str, str] | None = None,
         extra_options: Callable[[Node], Mapping[str, str]] = lambda node: {},
@@ -122,6 +121,8 @@ class ClusterLifecycle(ClusterAccess):
         fresh: delete any existing cluster in `directory` instead of resuming it.
         node_timeout_ms: the `cluster-node-timeout`. The default is 1000, and is increased on a
             heavily loaded machine. An explicit value is never changed.
+        like_redis: fail over like Redis, only after the node timeout, and migrate slots key by
+            key. If false, use Clustrio's defaults: fast failover and atomic migrations.
         seed: the random seed for node IDs, gossip and simulated network delays.
         options: redis.conf directives for all nodes, such as `requirepass` for a password.
         extra_options: a callable that returns additional directives for a node, such as its
@@ -148,7 +149,7 @@ class ClusterLifecycle(ClusterAccess):
         )
         self.nodes = []
         self._starts_formed, self._first_port = formed, port
-        self.is_self_managed = join
+        self.is_self_managed, self._is_like_redis = join, like_redis
         self._requested_directory = None if directory is None else Path(directory)
         self._discards_saved_data = fresh
         self._internal_options = _internal
@@ -291,6 +292,7 @@ class ClusterLifecycle(ClusterAccess):
                     self._directives_for_node(node),
                     keeps_data=not self._cluster_directory.is_temporary,
                     presets=self._internal_options.uses_test_presets,
+                    like_redis=self._is_like_redis,
                 ),
                 f"{self.seed} {self._launch_count} {plan.index}",
                 is_fresh,
@@ -420,7 +422,7 @@ class ClusterLifecycle(ClusterAccess):
         self.nodes.append(node)
         self._launch_nodes([node], is_fresh=False)
         if not self.is_self_managed:
-            self.wait_for(lambda: self._meet_new_node(node), f"all nodes know {node}")
+            self._meet_new_node(node)
         self._record_added_nodes(1)
         return node
 
@@ -460,24 +462,16 @@ class ClusterLifecycle(ClusterAccess):
                 return self._ports.add(self._first_port + len(self._node_plans))
         return self._ports.add()
 
-    def _meet_new_node(self, node: Node) -> bool:
-        """Introduce a new node, and return whether it and all running nodes list each other."""
+    def _meet_new_node(self, node: Node) -> None:
+        from .resharding import join
+
         running = [each for each in self.nodes if each.is_up and each is not node]
         # A node that was removed from the cluster keeps running, but lists no slots.
         others = [
             each for each in running if any(line.slots for line in each.cluster_nodes().values())
         ] or running
-        first = others[0] if others else node
-        # Repeat MEET if needed: a handshake expires after the node timeout, and the node may take
-        # longer than that to start.
-        if all(str(line.address) != node.address for line in first.cluster_nodes().values()):
-            first.call(
-                "CLUSTER", "MEET", HOST, node.port, node.launch_plan.ports.announced_bus_port
-            )
-        ids = set(map(current_node_id, others))
-        return ids <= node.cluster_nodes().keys() and all(
-            node.node_id in o.cluster_nodes() for o in others
-        )
+        if others:
+            join(node, others, self.password)
 
     # --- node lifecycle ---------------------------------------------------------------------------
 

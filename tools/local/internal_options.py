@@ -18,7 +18,7 @@ class InternalOptions:
     clients_bypass_relay: bool = False
     #: Make the nodes report their gossip decisions (see `observe/reports.py`).
     reports_gossip_events: bool = False
-    #: Use settings for tests: no snapshots, no sync delay, DEBUG enabled, no fast failover.
+    #: Use settings for tests: no snapshots, no sync delay, DEBUG enabled.
     uses_test_presets: bool = True
     #: The node timeout if none is requested. It is increased on a busy machine.
     default_node_timeout_ms: int = 1000

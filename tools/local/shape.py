@@ -229,6 +229,7 @@ def node_directives(
     *,
     keeps_data: bool = False,
     presets: bool = True,
+    like_redis: bool = False,
 ) -> list[tuple[str, str]]:
     """Return the directives for a cluster node. `extra` takes precedence."""
     ports = plan.ports
@@ -244,7 +245,7 @@ def node_directives(
             ("cluster-announce-port", str(ports.announced_port)),
             ("cluster-announce-bus-port", str(ports.announced_bus_port)),
         ]
-    if presets:
+    if like_redis:
         # Behave like Redis Cluster, which always waits for the node timeout before failing over.
         options.append((_FAST_FAILOVER_DIRECTIVE, "no"))
     # External servers would refuse to start with this directive.

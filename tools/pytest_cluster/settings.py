@@ -25,6 +25,7 @@ SETTING_DEFINITIONS: Final = (
     ("mix", "no", "yes: run the external server on every other node only"),
     ("port", "", "the first port (default: free ports)"),
     ("node_timeout", "", "cluster-node-timeout in ms (default: 1000, or more on a busy machine)"),
+    ("like_redis", "yes", "no: use Clustrio's fast failover and atomic slot migrations"),
     ("start_timeout", "60", "cluster startup timeout in seconds"),
     ("options", "", "directives for every node, such as 'maxmemory=10mb appendonly=no'"),
     ("seed", "", "random seed for node IDs, elections and faults; printed when a test fails"),
@@ -112,6 +113,7 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalClu
         mix=get_bool_setting(config, "mix") if arguments.mix is None else arguments.mix,
         port=choose_optional(arguments.port, "port"),
         node_timeout_ms=choose_optional(arguments.node_timeout_ms, "node_timeout"),
+        like_redis=get_bool_setting(config, "like_redis"),
         seed=choose_optional(arguments.seed, "seed"),
         options=_directives_from_settings(config)
         if arguments.options is None

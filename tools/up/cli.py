@@ -194,7 +194,8 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
                 directory=options.dir,
                 fresh=options.fresh,
                 node_timeout_ms=options.node_timeout,
-                options={"cluster-fast-failover": "auto", **_directives_from_options(options)},
+                like_redis=False,
+                options=_directives_from_options(options),
                 _internal=InternalOptions(
                     clients_bypass_relay=not options.network_faults,
                     reports_gossip_events=True,

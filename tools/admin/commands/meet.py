@@ -19,10 +19,11 @@ from ...local.errors import LocalServerError
 from ...local.node_names import NODE_FORMS, addresses_by_number
 from ..connection import Connection, parse_address
 from ..diagnosis import is_self_managing
-from ..failures import AdminError, ReplyError, UsageError
+from ..failures import AdminError, UsageError
 from ..joining import (
     JoinCandidate,
     choose_primary_for_replica,
+    copy_functions,
     meet,
     require_can_meet,
     require_empty,
@@ -168,7 +169,7 @@ def _add_node(
     if primary is not None:
         replicate_and_wait(cluster, candidate, primary, options.timeout, screen)
     else:
-        _copy_functions(cluster, candidate, screen)
+        copy_functions(cluster, node, screen)
     wait_for_agreement(cluster, options.timeout, screen)
     screen.print_result(f"{new} joined the cluster with ID {candidate.node_id}, as {role}", "green")
     if primary is None:
@@ -278,14 +279,3 @@ def replicate_and_wait(
     )
     with Connection(candidate.connection.address, long_timeout_options) as connection:
         wait_until_replica_in_sync(connection, primary.node_id, timeout_s, screen)
-
-
-def _copy_functions(cluster: Cluster, candidate: JoinCandidate, screen: CommandOutput) -> None:
-    """Copy the function libraries to a new primary. Replicas receive them via replication."""
-    source = next(node for node in cluster.primaries if node.is_reachable)
-    try:
-        libraries = source.connection.call("FUNCTION", "DUMP")
-        if isinstance(libraries, bytes):
-            candidate.connection.call("FUNCTION", "RESTORE", libraries, "REPLACE")
-    except ReplyError as failure:
-        screen.print_progress(f"  functions were not copied: {failure.text}")

@@ -244,6 +244,7 @@ def run_trial(fault: Fault, name: str, server: ClusterServer) -> Sample:
             "repl-diskless-sync-delay": "0",
             **(DURABLE_OPTIONS if name == DURABLE else {}),
         },
+        like_redis=False,
         _internal=InternalOptions(uses_relay=fault.uses_relay, uses_test_presets=False),
     )
     done = threading.Event()

@@ -59,8 +59,11 @@ _PATHS_BY_LAYER: Final = (
     ("node/runtime", "node/__main__"),
     ("tools/common",),
     ("tools/observe",),
-    ("tools/local",),
+    # These modules find the clusters that are running on this machine.
+    ("tools/local/errors", "tools/local/directories", "tools/local/state_files"),
+    ("tools/local/node_names", "tools/local/control_address", "tools/local/remote"),
     ("tools/admin",),
+    ("tools/local",),
     ("tools/cli", "tools/cache"),
     ("tools/browse",),
     ("tools/chaos",),

@@ -31,5 +31,6 @@ def production_cluster(
         node_timeout_ms=timeout_ms,
         options=options,
         extra_options=extra_options,
+        like_redis=False,
         _internal=InternalOptions(uses_relay=False, uses_test_presets=False),
     )

@@ -22,8 +22,8 @@ from ....chaos.checkers.loss_windows import isolated_write_limit_ms
 from ....common.wire import CallError
 from ....local.directories import LOG_FILE
 from ....local.errors import LocalServerError
-from ....local.migration import migrate_slots_atomically
 from ....local.node import Node
+from ....local.resharding import move_slots
 from ....local.server_process import CLUSTRIO_SERVER_COMMAND
 from ....local.views import (
     failover_pending_reason,
@@ -336,7 +336,7 @@ class SoakedCluster:
         return source, target, SlotSet.of(owned[start : start + slot_count])
 
     def _migrate_atomically(self) -> None:
-        migrate_slots_atomically(*self._plan_migration(_ATOMIC_MIGRATION_SLOTS))
+        move_slots(*self._plan_migration(_ATOMIC_MIGRATION_SLOTS), "atomic")
 
     def _migrate_key_by_key(self) -> None:
         source, target, slots = self._plan_migration(_KEY_BY_KEY_MIGRATION_SLOTS)

@@ -18,7 +18,6 @@ from ....local.directories import LOG_FILE
 from ....local.engine import LaunchSpec
 from ....local.errors import NodeStartError, NotSupportedError
 from ....local.faults import Fault
-from ....local.migration import current_node_id
 from ....local.node import Node
 from ....local.ports import Ports
 from ....local.processes import ProcessEngine
@@ -88,7 +87,7 @@ class _RoutedNode(Node):
 
     @property
     def node_id(self) -> str:
-        return current_node_id(self)
+        return self.myself().node_id
 
     def connect(self, database: int = 0, timeout_s: float = 60.0) -> LocalConnection:
         assert database == 0

@@ -9,8 +9,8 @@ from attrs import frozen
 from .....slots.slotset import SlotSet
 from ....common.wire import CallError
 from ....local.errors import LocalServerError
-from ....local.migration import migrate_slots_atomically
 from ....local.node import Node
+from ....local.resharding import move_slots
 from ....local.views import failover_pending_reason, wait_while_pending
 from ..report import print_progress
 from ..servers import CLUSTRIO, REDIS
@@ -144,7 +144,7 @@ class Operator:
             (bounds,) = slots.ranges()
             self._retry(lambda: target.call("CLUSTER", "MIGRATION", "IMPORT", *bounds))
         else:
-            self._retry(lambda: migrate_slots_atomically(source, target, slots))
+            self._retry(lambda: move_slots(source, target, slots, "atomic"))
         self._wait(
             "all nodes list the new owner",
             lambda: any(
