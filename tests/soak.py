@@ -23,6 +23,8 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Final
 
+from clustrio.tools.chaos.verdict import EXIT_INCONCLUSIVE
+
 ROOT: Final = Path(__file__).parents[1]
 _PYTHON: Final = (Path(sys.executable).relative_to(ROOT).as_posix()
                   if Path(sys.executable).is_relative_to(ROOT) else sys.executable)  # fmt: skip
@@ -107,10 +109,12 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
                     print("time is up")
                     break
                 done += 1
-                print(
-                    f"{'ok' if code == 0 else 'FAILED'} ({time.monotonic() - job_started_s:.0f} s)"
-                )
-                if code != 0:
+                result = "ok" if code == 0 else "FAILED"
+                # A random plan may migrate slots from a node that it has just killed.
+                if code == EXIT_INCONCLUSIVE and "chaos" in args:
+                    result = "inconclusive"
+                print(f"{result} ({time.monotonic() - job_started_s:.0f} s)")
+                if result == "FAILED":
                     failed += 1
                     print(*_failure_summary(output), sep="\n")
                     print(f"repeat it with: {_PYTHON} {shlex.join(args)}", flush=True)

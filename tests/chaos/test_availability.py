@@ -7,7 +7,7 @@ from attrs import evolve
 
 from clustrio.slots.address import Address
 from clustrio.tools.chaos.checkers.availability import (
-    count_owner_changes,
+    count_primary_changes,
     find_failovers,
     find_gaps,
     find_late_isolated_writes,
@@ -93,7 +93,7 @@ def test_failover_is_timed_from_fault_that_stopped_primary_replying(
 
 
 def test_failover_counts_as_one_slot_owner_change() -> None:
-    assert count_owner_changes(make_history(FAILOVER_PROBES)) == 1
+    assert count_primary_changes(make_history(FAILOVER_PROBES)) == 1
 
 
 @pytest.mark.parametrize(

@@ -170,6 +170,7 @@ def test_migrate_fault_from_paused_node_is_recorded_as_abandoned(cluster: FakeCl
     runner.start_fault(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
     wait_for(lambda: recorder.history.faults)
     assert recorder.history.faults[0].note.startswith("given up: ")
+    assert not recorder.history.faults[0].has_happened
 
 
 @pytest.mark.parametrize("first_migration", ["running", "abandoned"])
@@ -180,8 +181,8 @@ def test_migrate_fault_skips_slot_of_unfinished_migration(
     runner = FaultRunner(Plan("x"), cluster, recorder, list)
     moves, may_fail = list[tuple[int, int]](), threading.Event()
 
-    def migrate(slot: int, target: Node) -> int:
-        moves.append((slot, target.number))
+    def migrate(slots: set[int], target: Node) -> int:
+        moves.extend((slot, target.number) for slot in slots)
         if target.number == 2:
             may_fail.wait(GENEROUS_TIMEOUT_S)
             raise LocalServerError("interrupted")
@@ -196,6 +197,10 @@ def test_migrate_fault_skips_slot_of_unfinished_migration(
         wait_for(lambda: recorder.history.faults)
     runner.start_fault(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:3",), {}))
     wait_for(lambda: (8, 3) in moves)
+    runner.start_fault(FaultPlan("pause", 0.0, 1.0, ("node:2",)))
     may_fail.set()
     wait_for(lambda: len(recorder.history.faults) == 2)
     assert moves == [(7, 2), (8, 3)]
+    # Only the migration that was still running has been interrupted by the pause.
+    has_happened = all(fault.has_happened for fault in recorder.history.faults)
+    assert has_happened == (first_migration == "running")

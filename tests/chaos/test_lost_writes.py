@@ -148,8 +148,10 @@ def test_loss_is_allowed_only_within_window_and_unless_write_is_confirmed(
     [
         ("clustrio", {"cluster-fast-failover": "yes"}, 3200, None, (), "deposed"),
         ("clustrio", {"cluster-fast-failover": "yes"}, 3400, None, (), ""),
-        ("clustrio", {}, 3400, None, (), "deposed"),
-        ("clustrio", {}, 4000, None, (), ""),
+        ("clustrio", {}, 3400, None, (), ""),
+        ("clustrio", {"appendfsync": "always"}, 3400, None, (), "deposed"),
+        ("clustrio", {"cluster-fast-failover": "no"}, 3400, None, (), "deposed"),
+        ("clustrio", {"cluster-fast-failover": "no"}, 4000, None, (), ""),
         ("redis-server + clustrio", {}, 4000, None, (), "deposed"),
         ("clustrio", {"cluster-durable": "yes"}, 1900, None, (), ""),
         ("redis-server", {"cluster-durable": "yes"}, 1900, None, (), "deposed"),
@@ -215,6 +217,7 @@ def test_lost_write_is_excused_only_within_window_of_relevant_fault(
     run_history = make_history(
         [write_op("k", 1, at_ms - 1)], [final_read("k", [])], [what], [PROMOTED_REPLICA_VIEW]
     )
+    run_history.plan = evolve(run_history.plan, like_redis=True)
     assert lost_values_and_reasons(run_history) == [(1, reason)]
     assert ("lost-writes" in failed_checkers(run_history)) == (not reason)
 

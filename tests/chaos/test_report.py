@@ -10,6 +10,7 @@ from attrs import evolve
 
 from clustrio.tools.chaos.history import History
 from clustrio.tools.chaos.page import DESKTOP_WIDTH, PHONE_WIDTH, html_report
+from clustrio.tools.chaos.plan import Guarantees
 from clustrio.tools.chaos.report import (
     abbreviate_node_names,
     describe_fault,
@@ -48,7 +49,38 @@ def test_chaos_text_report_shows_plan_faults_lost_writes_and_verdict() -> None:
     assert "by-hand on clustrio" in text
     assert "kill n1" in text
     assert re.search(r"lost writes +1 of 26 +acknowledged", text)
-    assert text.endswith("all guarantees held")
+    assert text.startswith("PASSED: all guarantees held\n")
+    assert re.search(r"1.0 s +kill n1 +1.5 s +1 \(allowed\) +cluster-durable yes, append", text)
+    assert "fast failover" in text
+    run_history.plan = evolve(run_history.plan, like_redis=True)
+    assert "fails over like Redis" in text_report(run_history, check_history(run_history))
+
+
+@pytest.mark.parametrize(
+    ("tolerance", "code", "start", "loss"),
+    [("expected", 3, "INCONCLUSIVE: 1 of", "1 (allowed)"), ("none", 1, "FAILED", "1 NOT allowed")],
+)
+def test_run_with_missed_step_is_inconclusive_unless_it_violates_a_guarantee(
+    tolerance: str, code: int, start: str, loss: str
+) -> None:
+    run_history = failover_history()
+    run_history.plan = evolve(run_history.plan, guarantees=Guarantees(lost_writes=tolerance))
+    run_history.faults.append(fault_span("migrate", 10, 20, peers=(1,), has_happened=False))
+    verdict = check_history(run_history)
+    assert (verdict.exit_code, verdict.has_passed) == (code, False)
+    assert [effect.lost_writes for effect in verdict.fault_effects] == [0, 1]
+    text = text_report(run_history, verdict)
+    assert text.startswith(start)
+    assert loss in text
+    assert f"<h1>{start}" in html_report(run_history, verdict)
+
+
+def test_failover_without_fault_is_counted_but_migration_is_not() -> None:
+    run_history = failover_history()
+    run_history.faults = [fault_span("migrate", 10, 20, slots=(probe_op(0).slot,))]
+    assert re.search(r"failovers +1 ", text_report(run_history, check_history(run_history)))
+    run_history.views.clear()
+    assert check_history(run_history).stats.primary_changes == 0
 
 
 def test_chaos_json_report_contains_verdict_stats_faults_and_plan() -> None:

@@ -41,6 +41,7 @@ def make_short_plan(plan: Plan, duration_s: float, *faults: FaultPlan) -> Plan:
         with_light_load(plan),
         duration_s=duration_s,
         faults=faults,
+        like_redis=True,
         node_timeout_ms=800,
         operation_timeout_ms=400,
         guarantees=Guarantees(converge_s=30),
@@ -144,3 +145,10 @@ def test_fill_disk_fault_causes_misconf_errors_but_no_lost_writes(server: str | 
     errors = {each.error[:7] for each in history.operations if each.node in (0, -1)}
     assert "MISCONF" in errors
     assert check_history(history).stats.lost_writes == 0
+
+
+@pytest.mark.nightly
+def test_chaos_run_uses_fast_failover_by_default() -> None:
+    plan = make_short_plan(load_plan("smoke"), 8, FaultPlan("kill", 1, 6, ("primary:1",)))
+    plan = evolve(plan, like_redis=Plan("").like_redis, node_timeout_ms=15_000)
+    assert check_history(run_plan(plan)).stats.primary_changes == 1

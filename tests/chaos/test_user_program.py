@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 #: Kills the node in REDIS_URL as soon as the plan starts.
 PLAN_TEMPLATE = """
 name = "short"
+like_redis = true
 duration_s = 1.5
 primaries = 1
 replicas = 0

@@ -6,6 +6,7 @@ node took over. The limits are copied from docs/pages/learn/failover.md instead 
 from the server, so that a change to the server can't relax them.
 """
 
+from functools import partial
 from math import inf
 from typing import Final, Literal
 
@@ -44,6 +45,8 @@ class LossWindow:
     reason: Literal["crash", "deposed", "reshard"]
     start_ms: float
     end_ms: float
+    #: The start of the failure that opened the window.
+    fault_start_ms: float
 
 
 def allowed_loss(
@@ -61,15 +64,16 @@ def allowed_loss(
         failure.replicated_until_ms,
     )
     noticed_ms = end_ms + MAX_REPLICATION_LAG_MS
-    crash = LossWindow("crash", first_ms, start_ms + SCHEDULING_SLACK_MS)
+    window = partial(LossWindow, fault_start_ms=start_ms)
+    crash = window("crash", first_ms, start_ms + SCHEDULING_SLACK_MS)
     match failure.kind:
         case "crash":
             windows = [crash]
         case "pause":
-            windows = [crash, LossWindow("deposed", end_ms - SCHEDULING_SLACK_MS, noticed_ms)]
+            windows = [crash, window("deposed", end_ms - SCHEDULING_SLACK_MS, noticed_ms)]
         case "partition":
             fenced_ms = start_ms + failure.lease_ms + SCHEDULING_SLACK_MS
-            windows = [LossWindow("deposed", first_ms, min(fenced_ms, noticed_ms))]
+            windows = [window("deposed", first_ms, min(fenced_ms, noticed_ms))]
         case "migration":
-            windows = [LossWindow("reshard", -inf, noticed_ms)]
+            windows = [window("reshard", -inf, noticed_ms)]
     return next((each for each in windows if each.start_ms <= acknowledged_ms <= each.end_ms), None)

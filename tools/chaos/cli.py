@@ -1,8 +1,8 @@
 """Inject faults into a cluster according to a plan, and check its guarantees.
 
 Exit codes: 0 if all guarantees of the plan held, 1 if a guarantee was violated or your own program
-failed, and 2 for a usage error or a plan that cannot run here. With several runs, the worst result
-determines the exit code.
+failed, 2 for a usage error or a plan that cannot run here, and 3 if the run is inconclusive because
+a planned fault didn't happen. With several runs, the worst result determines the exit code.
 """
 
 import argparse
@@ -52,9 +52,11 @@ from .random_faults import plan_from_seed
 from .report import json_report, text_report
 from .run import run_load_on_existing_cluster, run_plan
 from .user_program import DONE_FILE_ENV_VARIABLE, NeverConnectedError, UserProgram
-from .verdict import check_history
+from .verdict import EXIT_GUARANTEE_VIOLATED, EXIT_INCONCLUSIVE, EXIT_OK, check_history
 
 EXIT_USAGE: Final = 2
+_EXIT_CODES_BY_SEVERITY: Final = (EXIT_OK, EXIT_INCONCLUSIVE, EXIT_GUARANTEE_VIOLATED, EXIT_USAGE)
+_COLORS_BY_EXIT_CODE: Final = {EXIT_OK: "green", EXIT_INCONCLUSIVE: "yellow"}
 DEFAULT_ROUNDS: Final = 3
 DEFAULT_PLAN: Final = "smoke"
 ALL_PLANS_KEYWORD: Final = "all"
@@ -194,6 +196,11 @@ def _add_plan_override_options(parser: argparse.ArgumentParser) -> None:
         "--seed", type=int, help="random seed; also generates a plan if none is given"
     )
     parser.add_argument("--duration", type=float, metavar="S", help="scale the plan to S seconds")
+    parser.add_argument(
+        "--like-redis",
+        action="store_true",
+        help="fail over only after the node timeout, and migrate slots key by key",
+    )
 
 
 def _add_report_options(parser: argparse.ArgumentParser) -> None:
@@ -246,7 +253,7 @@ def _apply_plan_overrides(plan: Plan, options: argparse.Namespace) -> Plan:
         plan = evolve(plan, seed=options.seed)
     if options.duration is not None:
         plan = with_duration(plan, options.duration)
-    return plan
+    return evolve(plan, like_redis=plan.like_redis or options.like_redis)
 
 
 def _select_plan(options: argparse.Namespace) -> Plan:
@@ -303,12 +310,14 @@ def _run_plan_command(options: argparse.Namespace) -> int:
     result = options.program.exit_description
     if not options.program.has_passed:
         result = f"the run failed: {result}"
+    elif code == EXIT_INCONCLUSIVE:
+        result = f"the run is inconclusive, although {result}"
     elif code:
         result = f"the run failed: the cluster violated its guarantees, although {result}"
     # If both streams go to one log, the buffered report would otherwise follow this line.
     sys.stdout.flush()
     _print_progress(result)
-    return max(code, int(not options.program.has_passed))
+    return code if options.program.has_passed else EXIT_GUARANTEE_VIOLATED
 
 
 def _check_history_command(options: argparse.Namespace) -> int:
@@ -334,10 +343,10 @@ def _report_results(history: History, options: argparse.Namespace) -> int:
     if options.json:
         print(json_report(history, verdict))
     else:
-        *report, result = text_report(history, verdict).splitlines()
+        result, *report = text_report(history, verdict).splitlines()
+        print(colorize(result, _COLORS_BY_EXIT_CODE.get(verdict.exit_code, "red"), sys.stdout))
         for line in report:
             print(_wrap_to_terminal(line, sys.stdout))
-        print(colorize(result, "green" if verdict.has_passed else "red", sys.stdout))
     return verdict.exit_code
 
 
@@ -418,8 +427,11 @@ def _check_durable_guarantee(options: argparse.Namespace) -> int:
     has_passed = all(each.has_passed for each in totals)
     runs_text = format_count(len(outcomes), "run")
     result = f"the guarantee {'held' if has_passed else 'was violated'} in {runs_text}"
-    print(colorize(result, "green" if has_passed else "red", sys.stdout))
-    return max(_worst_exit_code(outcomes), int(not has_passed))
+    code = max(_worst_exit_code(outcomes), int(not has_passed), key=_EXIT_CODES_BY_SEVERITY.index)
+    if code == EXIT_INCONCLUSIVE:
+        result += ", but some runs were inconclusive"
+    print(colorize(result, _COLORS_BY_EXIT_CODE.get(code, "red"), sys.stdout))
+    return code
 
 
 def _format_duration(seconds: float) -> str:
@@ -441,5 +453,5 @@ def _collect_outcomes(runs: Iterable[RunOutcome]) -> list[RunOutcome]:
 
 def _worst_exit_code(outcomes: Iterable[RunOutcome]) -> int:
     """Return the exit code for the worst outcome."""
-    verdicts = [outcome.verdict for outcome in outcomes]
-    return max(EXIT_USAGE if verdict is None else verdict.exit_code for verdict in verdicts)
+    codes = [EXIT_USAGE if each.verdict is None else each.verdict.exit_code for each in outcomes]
+    return max(codes, key=_EXIT_CODES_BY_SEVERITY.index)

@@ -137,7 +137,8 @@ def _format_guarantee_status(outcomes: Sequence[RunOutcome]) -> str:
         each.verdict.violations for each in outcomes if each.verdict and each.verdict.violations
     ]
     if not broken:
-        return "held"
+        has_passed = all(each.verdict and each.verdict.has_passed for each in outcomes)
+        return "held" if has_passed else "inconclusive"
     names = ", ".join(sorted({finding.checker for findings in broken for finding in findings}))
     return f"violated: {names}" + (f" ({len(broken)} of {len(outcomes)})" if outcomes[1:] else "")
 

@@ -26,6 +26,9 @@ from .targets import CLIENTS_PSEUDO_NODE_INDEX, links_to_cut_for_ring, resolve_t
 
 _EXPECTED_ERRORS: Final = (OSError, CallError, LocalServerError)
 _THREAD_JOIN_TIMEOUT_S: Final = 30.0
+_MIGRATION_BATCHES_MAX: Final = 10
+#: The faults that take as long as they need, in a thread.
+BACKGROUND_FAULTS: Final = ("migrate", "failover")
 
 Undo = Callable[[], None]
 H = TypeVar("H", bound=Hashable)
@@ -63,6 +66,7 @@ class ActiveFaultCounts:
 
     def __init__(self) -> None:
         self._counts: Counter[Hashable] = Counter()
+        self.registered_count = self.released_count = 0
 
     def register_fault(self, what: str, things: Iterable[H]) -> Callable[[], list[H]]:
         """Register a fault on some targets, and return a function that releases it.
@@ -70,9 +74,11 @@ class ActiveFaultCounts:
         That function returns the targets that no longer have a fault of this kind.
         """
         held = list(things)
+        self.registered_count += 1
         self._counts.update((what, target) for target in held)
 
         def release() -> list[H]:
+            self.released_count += 1
             self._counts.subtract((what, target) for target in held)
             return [target for target in held if self._counts[what, target] <= 0]
 
@@ -128,8 +134,14 @@ class FaultRunner:
             nodes = [node.index for node in self._cluster.nodes]
         # Record the start only now, because finding the primary can take time.
         start_ms = self._recorder.now_ms()
+        if not nodes:
+            span = FaultSpan(
+                fault.kind, start_ms, start_ms, (), note="no target", has_happened=False
+            )
+            self._recorder.history.faults.append(span)
+            return lambda: None
         undo = starts[fault.kind]()
-        if fault.kind in ("migrate", "failover"):
+        if fault.kind in BACKGROUND_FAULTS:
             # The fault records its duration itself.
             return undo
         return partial(self._end_fault, fault, start_ms, tuple(nodes), tuple(peers), undo)
@@ -301,9 +313,9 @@ class FaultRunner:
 
         def run() -> None:
             try:
-                note = action()
+                note, has_happened = action(), True
             except _EXPECTED_ERRORS as failure:
-                note = f"given up: {failure}".splitlines()[0][:300]
+                note, has_happened = f"given up: {failure}".splitlines()[0][:300], False
                 self._recorder.add_note(f"{fault} {note}")
             span = FaultSpan(
                 fault,
@@ -313,6 +325,7 @@ class FaultRunner:
                 tuple(peers),
                 slots=tuple(slots),
                 note=note,
+                has_happened=has_happened,
             )
             self._recorder.history.faults.append(span)
 
@@ -327,6 +340,8 @@ class FaultRunner:
         source, target = self._node(nodes[0]), self._node(peers[0])
         used = dict.fromkeys(reversed(self._get_workload_slots()))
         chosen: list[int] = []
+        faults, started_faults = self._active_faults, self._active_faults.registered_count
+        started_without_faults = started_faults == faults.released_count
 
         def move() -> str:
             # This can fail, too: another fault may have frozen the source.
@@ -334,18 +349,28 @@ class FaultRunner:
             hot = [slot for slot in used if slot in owned]
             chosen[:] = [*hot, *(slot for slot in owned if slot not in hot)]
             del chosen[int(settings["slots"]) :]
-            slot_count = keys = 0
-            for slot in chosen:
+            slot_count, batch_size = 0, len(chosen) // _MIGRATION_BATCHES_MAX + 1
+            for start in range(0, len(chosen), batch_size):
                 if self._should_stop.is_set():
-                    return "stopped"
+                    break
                 with self._reserved_slots_lock:
-                    if slot in self._reserved_slots:
-                        continue
-                    self._reserved_slots.add(slot)
-                keys += self._cluster.migrate(slot, target)
-                self._reserved_slots.remove(slot)
-                slot_count += 1
-            return f"{slot_count} slots, {keys} keys"
+                    batch = set(chosen[start : start + batch_size]) - self._reserved_slots
+                    self._reserved_slots |= batch
+                try:
+                    self._cluster.migrate(batch, target)
+                except _EXPECTED_ERRORS as failure:
+                    # Some plans interrupt a migration on purpose, but it must have been under way.
+                    is_new_fault = faults.registered_count > started_faults
+                    if not is_new_fault or not (slot_count or started_without_faults):
+                        raise
+                    self._recorder.add_note(f"migrate was interrupted: {failure}".splitlines()[0])
+                    return f"interrupted after {slot_count} slots"
+                with self._reserved_slots_lock:
+                    self._reserved_slots -= batch
+                slot_count += len(batch)
+            if not slot_count or source is target:
+                raise LocalServerError("no slot was moved")
+            return f"{slot_count} of {len(chosen)} slots"
 
         return self._run_in_background("migrate", nodes, move, peers, chosen)
 

@@ -78,6 +78,8 @@ class FaultSpan:
     reaches_clients: bool = True
     slots: tuple[int, ...] = ()
     note: str = ""
+    #: False if the step failed or was skipped, which makes the run inconclusive.
+    has_happened: bool = True
 
 
 @frozen

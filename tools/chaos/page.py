@@ -7,7 +7,14 @@ from typing import Final
 from ..common.timeline.nodes import LEGEND
 from ..common.timeline.page import render_legend, render_page, render_table
 from .history import History
-from .report import describe_fault, describe_shape, headline, stats_rows
+from .report import (
+    FAULT_TABLE_HEADER,
+    describe_setup,
+    fault_rows,
+    headline,
+    stats_rows,
+    verdict_line,
+)
 from .timeline_svg import draw_timeline, timeline_end_ms
 from .verdict import Verdict
 
@@ -42,27 +49,20 @@ def _timeline_figure(history: History, end_ms: float | None = None) -> str:
 
 def html_report(history: History, verdict: Verdict) -> str:
     plan = history.plan
-    faults = [
-        (f"{fault.start_ms / 1000:.2f} to {fault.end_ms / 1000:.2f} s", describe_fault(fault))
-        for fault in sorted(history.faults, key=lambda each: each.start_ms)
-    ]
+    faults = fault_rows(history, verdict)
     notes = "".join(f"<p>{escape(note)}</p>" for note in history.notes)
-    guarantees = (
-        '<p class="quiet">All guarantees of the plan held.</p>'
-        if verdict.has_passed
-        else f'<p class="wrong">A guarantee was violated: {escape(verdict.violations[0].text)}</p>'
-    )
-    body = f"""<p>{escape(plan.description)}</p>{guarantees}
-<p class="quiet">Plan {escape(plan.name)} on {escape(history.server)}: {describe_shape(plan)}, node
-timeout {plan.node_timeout_ms} ms, seed {plan.seed}</p>
+    violation = "".join(f'<p class="wrong">{escape(v.text)}</p>' for v in verdict.violations[:1])
+    body = f"""<p>{escape(headline(verdict))}</p>{violation}
+{render_table(faults, FAULT_TABLE_HEADER) if faults else ""}
+<p class="quiet">Plan {escape(plan.name)} on {escape(history.server)}: {describe_setup(history)}.
+{escape(plan.description)}</p>
 {_timeline_figure(history)}
 <details><summary>Detailed timeline</summary>
 <div class="scroll">{draw_timeline(history, ZOOMED_TIMELINE_WIDTH)}</div></details>
 {_findings_section(verdict)}
 <h2>Results</h2>{render_table(stats_rows(verdict.stats))}
-<h2>Faults</h2>{render_table(faults)}
 {"<h2>Notes</h2>" + notes if notes else ""}"""
-    return render_page(f"{plan.name} on {history.server}", headline(verdict), body)
+    return render_page(f"{plan.name} on {history.server}", verdict_line(verdict), body)
 
 
 def comparison_page(runs: Sequence[tuple[str, History, Verdict]]) -> str:

@@ -130,6 +130,16 @@ class Plan:
     random_faults: RandomFaultPlan | None = None
     guarantees: Guarantees = Guarantees()
     operation_timeout_ms: int = 1000
+    #: See the argument of `LocalCluster`.
+    like_redis: bool = False
+
+    @property
+    def has_fast_failover(self) -> bool:
+        """Whether Clustrio nodes may fail over before the node timeout."""
+        setting = self.options.get("cluster-fast-failover", "no" if self.like_redis else "auto")
+        is_durable = self.options.get("cluster-durable") == "yes"
+        prefers_disk = self.options.get("appendfsync") == "always" and not is_durable
+        return setting == "yes" or (setting == "auto" and not prefers_disk)
 
 
 #: The default workloads: one of each kind, and one that waits for replicas.
@@ -384,6 +394,7 @@ def plan_from_dict(value: object) -> Plan:
             "node_timeout_ms", _integer_parser(100, 600_000), defaults.node_timeout_ms
         ),
         seed=table.pop_optional("seed", _integer_parser(0, 2**32 - 1), defaults.seed),
+        like_redis=table.pop_optional("like_redis", _parse_bool, defaults.like_redis),
         options=table.pop_optional("options", _parse_server_config, {}),
         workloads=tuple(
             map(_parse_workload, table.pop_optional("workload", _parse_tables, no_tables))

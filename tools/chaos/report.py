@@ -6,13 +6,14 @@ from typing import Final
 
 import attrs
 
-from .checkers.availability import AvailabilityGap
+from .checkers.availability import MIN_GAP_MS, AvailabilityGap
 from .history import FaultSpan, History, node_name, plan_to_dict
 from .plan import Plan
 from .targets import CLIENTS_PSEUDO_NODE_INDEX
 from .verdict import RunStats, Verdict
 
 LISTED_FINDINGS_MAX: Final = 12
+FAULT_TABLE_HEADER: Final = ("at", "fault", "outage", "lost writes", "prevented by")
 
 
 def format_node_names(nodes: Iterable[int]) -> str:
@@ -46,6 +47,61 @@ def describe_fault(fault: FaultSpan) -> str:
 
 def format_seconds_list(values: Iterable[float]) -> str:
     return ", ".join(f"{value:.2f}" for value in values) or "–"
+
+
+def describe_setup(history: History) -> str:
+    """Describe the cluster of a run, including how it fails over."""
+    plan = history.plan
+    if history.server.startswith("cluster at "):
+        return f"{history.node_count} nodes with their own settings, seed {plan.seed}"
+    is_fast = history.server == "clustrio" and plan.has_fast_failover
+    failover = "fast failover" if is_fast else "fails over like Redis"
+    timeout = f"node timeout {plan.node_timeout_ms} ms"
+    return f"{describe_shape(plan)}, {failover}, {timeout}, seed {plan.seed}"
+
+
+def verdict_line(verdict: Verdict) -> str:
+    """Return the first line of a report."""
+    if verdict.violations:
+        checkers = dict.fromkeys(each.checker for each in verdict.violations)
+        return f"FAILED: guarantees were violated ({', '.join(checkers)})"
+    if verdict.missed_steps:
+        return f"INCONCLUSIVE: {verdict.missed_steps} of the planned faults didn't happen"
+    return "PASSED: all guarantees held"
+
+
+def fault_rows(history: History, verdict: Verdict) -> list[tuple[str, ...]]:
+    """Return a row for each fault, with the columns of FAULT_TABLE_HEADER."""
+    rows: list[tuple[str, ...]] = []
+    for effect in verdict.fault_effects:
+        fault, lost, remedy = effect.fault, "none", ""
+        label = describe_fault(
+            fault if fault.has_happened else attrs.evolve(fault, note="didn't happen")
+        )
+        outage = f"{effect.outage_s:.1f} s" if effect.outage_s > MIN_GAP_MS / 1000 else "< 0.5 s"
+        if effect.lost_writes:
+            judgment = (
+                f"{effect.forbidden_losses:,} NOT allowed" if effect.forbidden_losses else "allowed"
+            )
+            lost, remedy = f"{effect.lost_writes:,} ({judgment})", _remedy_for_loss(history)
+        rows.append((f"{fault.start_ms / 1000:.1f} s", label, outage, lost, remedy))
+    if rest := verdict.stats.lost_writes - sum(each.lost_writes for each in verdict.fault_effects):
+        rows.append(("", "no fault", "", f"{rest:,} (unexplained)", ""))
+    return rows
+
+
+def _remedy_for_loss(history: History) -> str:
+    """Return the missing settings with which no fault loses an acknowledged write."""
+    if history.server != "clustrio":
+        return "Clustrio's durable shards"
+    names = ("cluster-durable", "appendonly")
+    missing = [f"{name} yes" for name in names if history.plan.options.get(name) != "yes"]
+    return ", ".join(missing) or "no setting; please report this"
+
+
+def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 def headline(verdict: Verdict) -> str:
@@ -115,8 +171,9 @@ def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
         ("unavailable", f"{stats.unavailable_s:.2f} s",
          f"in total for the worst shard; {stats.unavailable_mean_s:.2f} s on "
          f"average, {stats.longest_gap_s:.2f} s longest outage"),
-        ("failovers", f"{format_seconds_list(stats.failover_s)} s" if stats.failover_s else "none",
-         "from the fault to the first write on the new primary"),
+        ("failovers", str(stats.primary_changes),
+         f"{format_seconds_list(stats.failover_s)} s from a fault to a write on the new primary"
+         if stats.failover_s else "changes of a shard's primary"),
         ("split brain", f"{stats.split_brain_s:.2f} s", "two nodes claimed and served a slot"),
         ("agreement", converged, "after the last fault, until all nodes saw the same cluster"),
         ("test machine", f"{stats.stalled_s:.2f} s",
@@ -124,45 +181,23 @@ def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
     ]  # fmt: skip
 
 
-def finding_lines(verdict: Verdict, limit: int = LISTED_FINDINGS_MAX) -> list[str]:
-    """Format up to `limit` findings, with violations first."""
-    ordered = sorted(verdict.findings, key=lambda finding: not finding.is_violation)
-    lines = [
-        f"{'VIOLATED' if each.is_violation else 'allowed '} {each.checker}: {each.text}"
-        for each in ordered[:limit]
-    ]
-    if len(ordered) > limit:
-        lines.append(f"         and {len(ordered) - limit} more")
-    return lines
-
-
 def text_report(history: History, verdict: Verdict) -> str:
-    plan = history.plan
-    rows = stats_rows(verdict.stats)
-    name_width = max(len(name) for name, _, _ in rows)
-    value_width = max(len(value) for _, value, _ in rows)
-    lines = [
-        headline(verdict),
-        "",
-        f"{plan.name} on {history.server}" + (f": {plan.description}" if plan.description else ""),
-        f"{describe_shape(plan)}, node timeout {plan.node_timeout_ms} ms, seed {plan.seed}",
-        "",
-        *(
-            f"  {fault.start_ms / 1000:6.2f} to {fault.end_ms / 1000:6.2f} s  "
-            f"{describe_fault(fault)}"
-            for fault in sorted(history.faults, key=lambda each: each.start_ms)
-        ),
-        "",
-        *(
-            f"  {name:<{name_width}}  {value:<{value_width}}  {meaning}"
-            for name, value, meaning in rows
-        ),
-        "",
-        *(f"  {note}" for note in history.notes),
-        *finding_lines(verdict),
-        "all guarantees held" if verdict.has_passed else "guarantees violated",
+    """Return the report as text. Only JSON and HTML list the anomalies that the plan allows."""
+    plan, faults = history.plan, fault_rows(history, verdict)
+    violations = [f"VIOLATED {each.checker}: {each.text}" for each in verdict.violations]
+    if rest := violations[LISTED_FINDINGS_MAX:]:
+        violations[LISTED_FINDINGS_MAX:] = [f"         and {len(rest)} more"]
+    title = f"{plan.name} on {history.server}" + (
+        f": {plan.description}" if plan.description else ""
+    )
+    paragraphs = [
+        [verdict_line(verdict), headline(verdict)],
+        _align_columns([FAULT_TABLE_HEADER, *faults]) if faults else [],
+        [*violations, *(f"  {note}" for note in history.notes)],
+        [title, describe_setup(history)],
+        _align_columns(stats_rows(verdict.stats)),
     ]
-    return "\n".join(lines)
+    return "\n\n".join("\n".join(lines) for lines in paragraphs if lines)
 
 
 def json_report(history: History, verdict: Verdict) -> str:

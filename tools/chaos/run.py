@@ -23,7 +23,7 @@ from ..local.errors import LocalServerError, WaitTimeoutError
 from ..local.internal_options import InternalOptions
 from ..local.node import Node
 from .client import query_node
-from .fault_runner import FaultRunner, Undo
+from .fault_runner import BACKGROUND_FAULTS, FaultRunner, Undo
 from .history import History
 from .load import LoadGenerator, NodeAddresses, read_final_values
 from .plan import Plan, with_node_timeout
@@ -33,6 +33,8 @@ from .user_program import UserProgram
 
 #: The load starts before the first fault, and continues after the last one.
 LOAD_AFTER_RECOVERY_S: Final = 1.0
+#: Nodes only take part in a fast failover once they have been running for this long.
+_FAST_FAILOVER_WARM_UP_S: Final = 5.0
 _POLL_S: Final = 0.02
 
 ProgressCallback = Callable[[str], None]
@@ -64,6 +66,7 @@ def run_plan(
         mode=mode,
         server=server,
         mix=mix,
+        like_redis=plan.like_redis,
         seed=plan.seed,
         options=plan.options,
         _internal=InternalOptions(
@@ -77,6 +80,9 @@ def run_plan(
                 f"of {plan.node_timeout_ms} ms"
             )
             plan = with_node_timeout(plan, cluster.node_timeout_ms)
+        if plan.faults and plan.has_fast_failover and server is None:
+            progress("waiting until the nodes are ready for a fast failover")
+            time.sleep(max(0, _FAST_FAILOVER_WARM_UP_S - min(each.at_s for each in plan.faults)))
         name = server if isinstance(server, str) else " ".join(server or ())
         label = f"{name} + clustrio" if mix else name or "clustrio"
         try:
@@ -179,13 +185,15 @@ def _inject_faults(
     while due:
         moment_s, number, description, action = heapq.heappop(due)
         _sleep_until(moment_s, recorder)
-        progress(f"{recorder.now_ms() / 1000:6.1f} s  {description}")
+        if description:
+            progress(f"{recorder.now_ms() / 1000:6.1f} s  {description}")
         undo = action()
         if undo is None:
             on_fault_ended()
             continue
         if ends.get(number, plan.duration_s) < plan.duration_s:
-            at(ends[number], f"end of {description}", undo)
+            ends_itself = plan.faults[number].kind in BACKGROUND_FAULTS
+            at(ends[number], "" if ends_itself else f"end of {description}", undo)
         else:
             pending_undos.append(undo)
     _sleep_until(plan.duration_s, recorder)

@@ -9,7 +9,7 @@ from attrs import frozen
 from .checkers.availability import (
     AvailabilityGap,
     ObservedFailover,
-    count_owner_changes,
+    count_primary_changes,
     find_failovers,
     find_gaps,
     find_late_isolated_writes,
@@ -18,6 +18,7 @@ from .checkers.availability import (
 )
 from .checkers.base import Finding
 from .checkers.convergence import check_convergence
+from .checkers.fault_effects import FaultEffect, count_missed_steps, find_fault_effects
 from .checkers.linearizable import SearchResult, check_linearizability
 from .checkers.loss_windows import LossWindows
 from .checkers.lost_writes import LostWritesResult, check_lost_writes, count_outcomes
@@ -27,6 +28,7 @@ from .plan import Guarantees
 
 EXIT_OK: Final = 0
 EXIT_GUARANTEE_VIOLATED: Final = 1
+EXIT_INCONCLUSIVE: Final = 3
 
 
 @frozen
@@ -52,7 +54,7 @@ class RunStats:
     unavailable_mean_s: float
     longest_gap_s: float
     failover_s: tuple[float, ...]
-    owner_changes: int
+    primary_changes: int
     not_linearizable_keys: int
     inconclusive_keys: int
     checked_keys: int
@@ -68,6 +70,9 @@ class Verdict:
     gaps: tuple[AvailabilityGap, ...]
     failovers: tuple[ObservedFailover, ...]
     split_brains: tuple[tuple[float, float, int, int], ...]
+    fault_effects: tuple[FaultEffect, ...]
+    #: The number of planned faults that didn't happen.
+    missed_steps: int
 
     @property
     def violations(self) -> list[Finding]:
@@ -76,11 +81,13 @@ class Verdict:
 
     @property
     def has_passed(self) -> bool:
-        return not self.violations
+        return self.exit_code == EXIT_OK
 
     @property
     def exit_code(self) -> int:
-        return EXIT_OK if self.has_passed else EXIT_GUARANTEE_VIOLATED
+        if self.violations:
+            return EXIT_GUARANTEE_VIOLATED
+        return EXIT_INCONCLUSIVE if self.missed_steps else EXIT_OK
 
     def as_json(self) -> dict[str, object]:
         return {"has_passed": self.has_passed, **attrs.asdict(self)}
@@ -117,7 +124,7 @@ def check_history(history: History) -> Verdict:
         unavailable_mean_s=round(sum(by_slot.values()) / max(history.plan.primaries, 1), 2),
         longest_gap_s=round(max((gap.duration_s for gap in gaps), default=0.0), 2),
         failover_s=tuple(round(each.duration_s, 2) for each in failovers),
-        owner_changes=count_owner_changes(history),
+        primary_changes=count_primary_changes(history),
         not_linearizable_keys=sum(
             each is SearchResult.NOT_LINEARIZABLE for each in search_results.values()
         ),
@@ -136,7 +143,13 @@ def check_history(history: History) -> Verdict:
         *_no_acknowledged_writes_findings(history, losses),
     ]
     return Verdict(
-        stats, tuple(findings), tuple(gaps), tuple(failovers), tuple(split_brain_periods)
+        stats,
+        tuple(findings),
+        tuple(gaps),
+        tuple(failovers),
+        tuple(split_brain_periods),
+        tuple(find_fault_effects(history, gaps, losses.losses)),
+        count_missed_steps(history),
     )
 
 
@@ -166,8 +179,8 @@ def _exceeded_limit_findings(guarantees: Guarantees, stats: RunStats) -> list[Fi
         if limit is not None and value > limit
     ]
     limit = guarantees.failovers_max
-    if limit is not None and len(stats.failover_s) > limit:
-        message = f"{len(stats.failover_s)} failovers, {limit} at most"
+    if limit is not None and stats.primary_changes > limit:
+        message = f"{stats.primary_changes} failovers, {limit} at most"
         findings.append(Finding("limits", True, message))
     return findings
 

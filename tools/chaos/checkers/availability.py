@@ -120,13 +120,19 @@ def _find_failover_after_fault(
     return None
 
 
-def count_owner_changes(history: History) -> int:
-    """Count how often the node that answers a shard's probe changed."""
-    changes = 0
+def count_primary_changes(history: History) -> int:
+    """Count how often a shard got another primary, whatever the cause."""
+    promotions = changes = 0
+    for node in range(history.node_count):
+        roles = [view.role for view in history.views if view.node == node and view.role]
+        promotions += [*pairwise(roles)].count(("replica", "primary"))
+    migrated = {slot for fault in history.faults for slot in fault.slots}
     for probes in probes_by_key(history).values():
-        nodes = [probe.node for probe in probes if probe.outcome == OUTCOME_OK]
-        changes += sum(one != other for one, other in pairwise(nodes))
-    return changes
+        if probes[0].slot not in migrated:
+            nodes = [probe.node for probe in probes if probe.outcome == OUTCOME_OK]
+            changes += sum(one != other for one, other in pairwise(nodes))
+    # Polling can miss a short-lived primary, and the probes miss one that never serves them.
+    return max(promotions, changes)
 
 
 # ---- split brain ---------------------------------------------------------------------------------

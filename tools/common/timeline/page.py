@@ -29,6 +29,8 @@ td { text-align: left; padding: 6px 14px 6px 0; border-top: 1px solid var(--line
   vertical-align: top; overflow-wrap: anywhere }
 td:first-child { width: 13em } td:nth-child(2) { width: 12em; font-weight: 650 }
 td.text { font-weight: 400; width: auto }
+th { text-align: left; padding: 6px 14px 6px 0; color: var(--quiet); font-weight: 400 }
+table:has(th) { margin: 14px 0 20px } table:has(th) td { width: auto; overflow-wrap: normal }
 @media (max-width: 700px) {
   main { padding: 18px 14px 40px } h1 { font-size: 21px }
   .wide { display: none } .narrow { display: block }
@@ -38,9 +40,10 @@ td.text { font-weight: 400; width: auto }
 """
 
 
-def render_table(rows: Iterable[Sequence[str]]) -> str:
+def render_table(rows: Iterable[Sequence[str]], header: Sequence[str] = ()) -> str:
     """Render a table whose last column is styled as body text."""
-    lines = []
+    headings = "".join(f"<th>{escape(heading)}</th>" for heading in header)
+    lines = [f"<thead><tr>{headings}</tr></thead>"] if header else []
     for *cells, last in rows:
         shown = "".join(f"<td>{escape(cell)}</td>" for cell in cells)
         lines.append(f'<tr>{shown}<td class="text">{escape(last)}</td></tr>')

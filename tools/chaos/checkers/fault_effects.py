@@ -1,0 +1,64 @@
+"""Attributes outages and lost writes to faults, and finds the steps that didn't happen."""
+
+from collections.abc import Iterable, Sequence
+from math import inf
+
+from attrs import frozen
+
+from ..history import FaultSpan, History
+from .availability import MIN_GAP_MS, AvailabilityGap, total_duration_s
+from .base import is_guarantee_violated
+from .lost_writes import LostWrite
+
+
+@frozen
+class FaultEffect:
+    """What clients noticed of one fault."""
+
+    fault: FaultSpan
+    #: How long any shard was unavailable. Faults that overlap report the same outage.
+    outage_s: float
+    lost_writes: int
+    #: How many of these losses violate the plan's guarantees.
+    forbidden_losses: int
+
+
+def find_fault_effects(
+    history: History, gaps: Sequence[AvailabilityGap], losses: Iterable[LostWrite]
+) -> list[FaultEffect]:
+    """Return the effect of each fault, in chronological order."""
+    faults = sorted(history.faults, key=lambda fault: fault.start_ms)
+    causes = [(_cause_of(loss, faults), loss.excusing_window is not None) for loss in losses]
+    tolerance, effects = history.plan.guarantees.lost_writes, []
+    for fault in faults:
+        next_ms = min(
+            (each.start_ms for each in faults if each.start_ms > fault.end_ms), default=inf
+        )
+        outage_s = total_duration_s(
+            (max(gap.start_ms, fault.start_ms), min(gap.end_ms, next_ms))
+            for gap in gaps
+            if gap.start_ms < fault.end_ms + MIN_GAP_MS
+        )
+        violations = [
+            is_guarantee_violated(tolerance, is_excused=is_excused)
+            for cause, is_excused in causes
+            if cause is fault
+        ]
+        effects.append(FaultEffect(fault, round(outage_s, 2), len(violations), sum(violations)))
+    return effects
+
+
+def _cause_of(loss: LostWrite, faults: Sequence[FaultSpan]) -> FaultSpan | None:
+    """Return the fault that explains a loss, or else the next fault of the write's node."""
+    if (window := loss.excusing_window) is not None:
+        return next(fault for fault in faults if fault.start_ms == window.fault_start_ms)
+    write = loss.operation
+    later = [each for each in faults if write.node in each.nodes and each.end_ms > write.start_ms]
+    # If the node also crashed, that is a likelier cause than a slow link or a migration.
+    return min(later, key=lambda fault: fault.kind not in ("kill", "stop"), default=None)
+
+
+def count_missed_steps(history: History) -> int:
+    """Count the planned faults that didn't happen, including those that never ended."""
+    unrecorded = max(0, len(history.plan.faults) - len(history.faults))
+    return unrecorded + sum(not fault.has_happened for fault in history.faults)
