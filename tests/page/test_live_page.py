@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
@@ -21,7 +22,7 @@ pytestmark = [
     pytest.mark.timeout(300),
 ]
 
-#: A failover in slow motion, on a busy machine.
+#: A failover or its replay, on a busy machine.
 FAILOVER_TIMEOUT_S = 150.0
 FAILOVER_PHRASES_IN_ORDER = [
     "You killed node 1",
@@ -39,24 +40,31 @@ FIRST_ARC_COLOR_JS = (
 )
 
 
-@pytest.fixture(scope="module")
-def control() -> Iterator[ControlPort]:
-    cluster = LocalCluster(
+def new_cluster() -> LocalCluster:
+    return LocalCluster(
         mode="processes",
         node_timeout_ms=2000,
-        options={"cluster-fast-failover": "auto"},
+        like_redis=False,
         _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
-    with cluster, ControlPort(cluster) as control:
+
+
+@pytest.fixture(scope="module")
+def control() -> Iterator[ControlPort]:
+    with new_cluster() as cluster, ControlPort(cluster) as control:
         yield control
 
 
 @pytest.fixture(scope="module")
 def browser(control: ControlPort) -> Iterator[Browser]:
     with Browser() as browser:
-        browser.page.goto(control.address.page_url)
-        browser.wait_until_truthy("document.querySelectorAll('.node').length === 6")
+        open_page(browser, control)
         yield browser
+
+
+def open_page(browser: Browser, control: ControlPort) -> None:
+    browser.page.goto(control.address.page_url)
+    browser.wait_until_truthy("document.querySelectorAll('.node').length === 6")
 
 
 def latest_incident_lines(browser: Browser) -> list[str]:
@@ -99,6 +107,48 @@ def test_live_page_kill_button_shows_failover_steps_in_order(browser: Browser) -
     assert browser.page_errors == []
 
 
+def wait_for_headline(browser: Browser, text: str) -> None:
+    browser.wait_until_truthy(
+        f"document.querySelector('#headline').textContent.includes({text!r})", FAILOVER_TIMEOUT_S
+    )
+
+
+def test_live_page_matches_cluster_when_primary_and_then_its_replica_are_killed(
+    browser: Browser, control: ControlPort
+) -> None:
+    with new_cluster() as cluster, ControlPort(cluster) as own, ExitStack() as cleanup:
+        cleanup.callback(open_page, browser, control)
+        open_page(browser, own)
+        wait_for_headline(browser, "All keys are available")
+        cluster.node(1).call("SET", "b", "value")
+        cluster.node(1).wait_for_replicas()
+        browser.page.click("#tools [data-act='kill']")
+        wait_for_headline(browser, "answered again")
+        assert cluster.primary_of("b").number == 4
+        assert browser.text("#advice").startswith("Node 4 took over from node 1 after")
+        assert (browser.text("#behind"), browser.text("#pace")) == ("", "")
+
+        browser.page.click("[data-do='again']")
+        browser.wait_until_truthy("document.querySelector('#pace').textContent.includes('slower')")
+        # An action ends the replay.
+        browser.page.dispatch_event(".node[data-n='4']", "dblclick")
+        wait_for_headline(browser, "All requests fail, and node 4 has no replica")
+        assert (browser.text("#behind"), browser.text("#pace")) == ("", "")
+        assert not cluster.node(2).is_ok()
+        for node in cluster.nodes:
+            assert ("killed" in browser.text(f"[data-pick='{node.number}']")) != node.is_running
+
+        for number in (4, 1):
+            browser.page.dispatch_event(f".node[data-n='{number}']", "dblclick")
+        browser.wait_until_truthy(
+            "document.querySelector('#story').textContent.includes('is now in sync')",
+            FAILOVER_TIMEOUT_S,
+        )
+        wait_for_headline(browser, "keys were lost")
+        assert cluster.primary_of("b").call("GET", "b") is None
+        assert browser.page_errors == []
+
+
 #: Node 4 has taken over from node 1, but the machine is busy.
 SLOW_FAILOVER_EVENTS = [
     {"what": "hello", "timeout": 2000, "slots": [[0, 16383, 1]],
@@ -128,7 +178,7 @@ def test_live_page_headline_reflects_client_request_results(browser: Browser) ->
         }})()"""
     )
     assert headlines == [
-        "The keys are back, but replies are slow.",
+        "Replies are slow.",
         "All requests are answered again.",
     ]
 

@@ -215,7 +215,13 @@ class ClusterObserver:
                 await self.event_stream.wait_for_event_after(self.event_stream.last_sequence_number)
             for number in self._event_log.syncing_nodes:
                 if await self._is_node_in_sync(number):
-                    self.event_stream.add(self._event_log.record_in_sync(self.now_ms(), number))
+                    info = await self._query_text(number, ("INFO", "persistence"))
+                    if not info:
+                        continue
+                    # Whether the node loaded any data when it started.
+                    restored = "aof_enabled:1" in info or "rdb_last_load_keys_loaded:0" not in info
+                    events = self._event_log.record_in_sync(self.now_ms(), number)
+                    self.event_stream.add([{**each, "restored": restored} for each in events])
             await trio.sleep(_IN_SYNC_POLL_S)
 
     async def _is_node_in_sync(self, number: int) -> bool:

@@ -3,8 +3,8 @@
 import { readToken } from './token.js';
 
 const RETRY_MS = 1000;
-// Playback lags by this much, so that it can slow down before an important event.
-const PLAYBACK_DELAY_MS = 300;
+// Playback lags by this much, so that events have arrived by the time they are shown.
+const PLAYBACK_DELAY_MS = 100;
 const ACTION_PATHS = { move: '/slots/move', add: '/nodes', requests: '/requests', shape: '/shape' };
 
 export class Live {

@@ -10,7 +10,8 @@ import { Source } from './source.js';
 import { TimeScale } from './time-scale.js';
 import { paintStats, paintTimeline, visibleRange } from './timeline.js';
 
-const CATCH_UP_SPEED = 4;
+// A replay returns to the present this long after the end of its incident.
+const REPLAY_TAIL_MS = 3000;
 // How long a single step is played.
 const STEP_MS = 1700;
 // The repaint interval for text while there are no new events.
@@ -24,12 +25,12 @@ const source = new Source(text => {
   requestAnimationFrame(paint);
 });
 const stateHistory = new StateHistory();
-const timeScale = new TimeScale();
-const view = { t: 0, earliestTime: 0, latestTime: 0, isPlaying: true, pauseAt: Infinity, speed: 'auto', selectedNode: 1, moveSource: null, searchedKey: '', hasShortcuts: true, followsLive: true, isLive: source.isLive };
+const timeScale = new TimeScale(!source.isLive);
+const view = { t: 0, earliestTime: 0, latestTime: 0, isPlaying: true, pauseAt: Infinity, replayEndsAt: Infinity, speed: 'auto', selectedNode: 1, moveSource: null, searchedKey: '', hasShortcuts: true, followsLive: true, isLive: source.isLive };
 // Return the screen time since `t`. With reduced motion, animations finish immediately.
 view.elapsedSince = t => (reducedMotion.matches ? Infinity : timeScale.toScreenTime(view.t) - timeScale.toScreenTime(t));
 
-// --- playback, which slows down automatically while the nodes reach a decision -------------------
+// --- playback: a live cluster in real time, and simulations and replays in slow motion -----------
 
 function seek(t) {
   timeScale.update(source.log);
@@ -45,8 +46,8 @@ function seek(t) {
 function nextClusterTime(elapsed) {
   timeScale.update(source.log);
   if (view.speed !== 'auto') return view.t + elapsed * view.speed;
-  const isBehind = source.isLive && view.followsLive && presentTime() - view.t > 100 && timeScale.slowdownAt(view.t) === 1;
-  return timeScale.toClusterTime(timeScale.toScreenTime(view.t) + elapsed * (isBehind ? CATCH_UP_SPEED : 1));
+  if (source.isLive && view.followsLive) return presentTime();
+  return timeScale.toClusterTime(timeScale.toScreenTime(view.t) + elapsed);
 }
 
 const presentTime = () => source.now() - source.delay;
@@ -107,9 +108,12 @@ async function sendAction(verb, n, params = {}) {
 
 function goToPresent() {
   view.isPlaying = true;
-  view.pauseAt = Infinity;
+  view.pauseAt = view.replayEndsAt = Infinity;
   view.followsLive = true;
-  if (source.now() - view.t > 2000) seek(presentTime());
+  view.speed = $('speed').value = 'auto';
+  timeScale.setSlowMotion(false);
+  seek(presentTime());
+  paint();
 }
 
 function selectNode(n) {
@@ -160,7 +164,9 @@ function stepToEvent(direction) {
   const event = direction > 0 ? source.log.slice(stateHistory.appliedCount).find(isEvent) : pastEvents.findLast(other => other.t < pastEvents.at(-1).t);
   if (!event) return;
   const next = source.log.find(other => isEvent(other) && other.t > event.t);
+  timeScale.setSlowMotion(true);
   seek(event.t);
+  view.replayEndsAt = Infinity;
   view.followsLive = false;
   view.isPlaying = !reducedMotion.matches;
   const end = timeScale.toClusterTime(timeScale.toScreenTime(event.t) + STEP_MS);
@@ -171,7 +177,10 @@ function stepToEvent(direction) {
 
 function replayFrom(t) {
   view.speed = $('speed').value = 'auto';
-  view.followsLive = view.isPlaying = true;
+  view.isPlaying = true;
+  view.followsLive = false;
+  if (source.isLive) view.replayEndsAt = stateHistory.state.incidents.find(incident => incident.t === t).availableAt + REPLAY_TAIL_MS;
+  timeScale.setSlowMotion(true);
   view.pauseAt = Infinity;
   seek(Math.max(view.earliestTime, t - 400));
   paint();
@@ -205,11 +214,7 @@ const BUTTON_HANDLERS = {
   go: togglePlayback,
   next: () => stepToEvent(1),
   back: () => stepToEvent(-1),
-  now: () => {
-    goToPresent();
-    seek(presentTime());
-    paint();
-  },
+  now: goToPresent,
   send: () => sendAction('requests', null, { on: !stateHistory.state.isSendingRequests }),
   theme: toggleTheme,
   share: copyLink,
@@ -309,6 +314,7 @@ function onAnimationFrame(now) {
   if (isAdvancing) {
     const hasChanged = seek(Math.min(Math.max(presentTime(), view.t), nextClusterTime(elapsed), view.pauseAt));
     if (view.t >= view.pauseAt) togglePlayback();
+    if (view.t >= view.replayEndsAt) goToPresent();
     if (hasChanged) paint();
     else if (now - lastPaintAt > IDLE_REPAINT_MS) paintText(stateHistory.state);
     if (hasChanged || now - lastPaintAt > IDLE_REPAINT_MS) lastPaintAt = now;

@@ -161,6 +161,7 @@ const EVENT_DESCRIPTIONS = {
   ready(state, event) {
     const node = state.nodes.get(event.n);
     if (node.primary) return { text: `Node ${event.n} is now in sync and can take over if node ${node.primary} fails.` };
+    if (state.emptiedNodes.includes(event.n)) return { text: `Node ${event.n} serves its slots again, but their keys are lost.` };
     return { text: slotCountOf(state, event.n) ? `Node ${event.n} serves its slots again.` : `Node ${event.n} is back.` };
   },
   joined: (state, event) => ({ text: `Node ${event.n} has joined${event.total ? ` but has no slots yet. ${formatNumber(event.total)} slots are moving to it` : ''}.` }),

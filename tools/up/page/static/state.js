@@ -22,6 +22,8 @@ export const initialState = () => ({
   // Only set for a self-managing cluster.
   plan: null,
   incidents: [],
+  // The primaries that have restarted without their data since the last fault.
+  emptiedNodes: [],
   shownQuestions: new Map(),
 });
 
@@ -91,13 +93,15 @@ function findOrStartIncident(state, event) {
 
 const EVENT_HANDLERS = {
   fault(state, event, node, incident) {
-    Object.assign(node, { fault: event.fault, ms: event.ms, silentSince: event.t, failureReports: [], votes: [], failedAt: false, hasLostMajority: false });
+    Object.assign(node, { fault: event.fault, ms: event.ms, silentSince: event.t, failureReports: [], votes: [], candidateFor: null, failedAt: false, hasLostMajority: false });
+    state.emptiedNodes = [];
     incident.faultyNodes.push(event.n);
     if (event.fault === 'wipe') (incident.wipedNodes ??= new Set()).add(event.n);
   },
   healed(state, event, node) {
     const isSyncing = event.fault !== 'throttle';
     Object.assign(node, { fault: null, failureReports: [], failedAt: false, hasLostMajority: false, isSyncing });
+    node.isRestarting ||= event.fault === 'kill';
     for (const other of state.nodes.values()) other.isFailoverBlocked = false;
   },
   suspected(state, event, node) {
@@ -147,7 +151,13 @@ const EVENT_HANDLERS = {
     if (incident && event.state === 'done' && event.was !== 'done') incident.healthyAt = event.t;
   },
   sending: (state, event) => (state.isSendingRequests = event.on),
-  ready: (state, event, node) => (node.isSyncing = false),
+  ready(state, event, node, incident) {
+    if (node.isRestarting && event.restored === false && slotCountOf(state, event.n)) {
+      state.emptiedNodes.push(event.n);
+      if (incident) incident.hasLostShard = true;
+    }
+    node.isSyncing = node.isRestarting = false;
+  },
   moving: (state, event) => Object.assign(state.nodes.get(event.to), { targetSlotCount: slotCountOf(state, event.to) + event.total, movingSlotCount: event.total, isNew: false }),
 };
 

@@ -1,5 +1,5 @@
 // Controls the playback speed. An election takes a tenth of a second, which is too fast to follow,
-// so playback slows almost to a stop while the nodes reach a decision.
+// so a simulation or a replay slows almost to a stop while the nodes reach a decision.
 //
 // A TimeScale maps cluster time to screen time by interpolating linearly between keyframes.
 
@@ -24,7 +24,12 @@ export function isDecision(event) {
 }
 
 export class TimeScale {
-  constructor() {
+  constructor(hasSlowMotion) {
+    this.setSlowMotion(hasSlowMotion);
+  }
+
+  setSlowMotion(isOn) {
+    this.hasSlowMotion = isOn;
     this.reset();
   }
 
@@ -52,7 +57,7 @@ export class TimeScale {
     this.lastDecisionTime = t;
     this.sceneDecisionCount = isSameScene ? this.sceneDecisionCount + 1 : 1;
     const [before, end] = this.keyframes.slice(-2);
-    if (this.sceneDecisionCount > SCENE_DECISIONS_MAX) return;
+    if (!this.hasSlowMotion || this.sceneDecisionCount > SCENE_DECISIONS_MAX) return;
     let screenTime = this.toScreenTime(t);
     if (isSameScene && t - before.t < SCENE_GAP_MS) {
       // Keep showing the previous decision until this one.
