@@ -265,6 +265,19 @@ async def test_outage_keeps_load_limit_and_leaves_no_task_per_failed_lock() -> N
         assert trio.lowlevel.current_statistics().tasks_living < 100
 
 
+async def test_retry_on_healthy_shard_avoids_frozen_node() -> None:
+    with LocalCluster(3, 0, seed=1, node_timeout_ms=120_000) as cluster:
+        async with Cache(cluster.url) as cache:
+            await cache.set("a", 1)
+            cluster.pause(cluster.primary_of("b"))
+            assert await cache.get("b") is None
+            # A new slot map makes the frozen node the first choice again.
+            (servers,) = cache._cache_state.store._servers.values()
+            await servers._poll_slot_map()
+            with cluster.inject_error("LOADING", key="a"):
+                assert await cache.get("a") == 1
+
+
 FORK_DURING_OUTAGE = """
 import os, sys, clustrio
 

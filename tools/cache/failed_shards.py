@@ -75,6 +75,8 @@ class FailedShards:
                 await anyio.sleep(PROBE_INTERVAL_S)
             tasks.cancel_scope.cancel()
 
+        # The failed call may end `asyncio.run()`, which warns about tasks that never started.
+        await anyio.sleep(PROBE_INTERVAL_S / 10)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(watch_for_failover)
             # Any other error, such as a wrong password, is a response that callers must see.

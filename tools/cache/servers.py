@@ -222,6 +222,10 @@ class ServerConnections:
             while isinstance(send := exchange.next_step, Send):
                 if send.delay_ms:
                     await anyio.sleep(PROBE_INTERVAL_S if is_probe else send.delay_ms / 1000)
+                    if not is_probe and (send.address, PRIMARY) in self.failed_shards.outages:
+                        # A retry may ask any node for a redirect, but this one may be frozen.
+                        exchange.on_connection_failed(was_sent=False)
+                        continue
                 try:
                     link = await self._get_or_open_link(send.address, use)
                     is_in_flight = True
