@@ -65,7 +65,7 @@ export function headlineFor(state, problem) {
     return { text: 'No majority is left, so no node can take over.', advice: 'All requests are refused. Bring a node back:', nodeToRepair: repairable };
   }
   if (failedPrimary?.failedAt && !inSyncReplicasOf(state, failedPrimary.n).length) {
-    return { text: `${unavailable}, and node ${failedPrimary.n} has no replica to take over.`, advice: failedPrimary.fault === 'kill' ? 'Its keys are lost unless it has saved them to disk.' : 'Its slots will be served again when it returns:', nodeToRepair: failedPrimary.fault && failedPrimary };
+    return { text: `${unavailable}, and node ${failedPrimary.n} has no replica to take over.`, advice: failedPrimary.fault === 'kill' ? 'Its keys are lost unless a disk or another node has a copy.' : 'Its slots will be served again when it returns:', nodeToRepair: failedPrimary.fault && failedPrimary };
   }
   if (candidate || failedPrimary?.failureReports.length) {
     const [text, advice] = describeDecision(state, failedPrimary, candidate);

@@ -148,7 +148,7 @@ const EVENT_DESCRIPTIONS = {
             : 'Yes. Replication is asynchronous: a primary replies to the client first and updates its replicas afterward. A write that it acknowledged just before it died may never have reached a replica. WAIT makes a write safer.',
         },
   orphaned: (state, event) => ({
-    text: `${formatNumber(event.slots)} slots have no replica. ${state.nodes.get(event.n).fault === 'wipe' ? 'Their keys are lost' : `Their keys are unavailable until node ${event.n} returns`}.`,
+    text: `${formatNumber(event.slots)} slots have no replica. ${state.nodes.get(event.n).fault === 'wipe' ? 'Their keys are lost' : `No node serves them until node ${event.n} returns`}.`,
   }),
   stepped: (state, event) => ({ text: `Node ${event.n} cannot reach a majority, so it stops serving.` }),
   lost: (state, event) => ({

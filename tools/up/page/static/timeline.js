@@ -72,7 +72,7 @@ function drawChart(events, timeScale, x, w, h) {
   const samples = events.filter(event => event.what === 'load' && event.ok + event.refused);
   const slowIntervals = timeScale.slowIntervals().filter(([from, to]) => x(to) > 0 && from <= events.at(-1).t);
   const shades = slowIntervals.map(([from, to]) => `<rect x="${coord(x(from))}" width="${coord(x(to) - x(from))}" height="${h}" class="slow"/>`);
-  return shades.join('') + drawRequestOutcomes(events, samples, x, baseline) + drawMarkers(events, x, baseline) + drawRequestRate(samples, x, baseline) + drawTimeAxis(events, x, w, baseline, slowIntervals);
+  return shades.join('') + drawRequestOutcomes(events, samples, x, baseline) + drawMarkers(events, x, baseline, timeScale.hasSlowMotion) + drawRequestRate(samples, x, baseline) + drawTimeAxis(events, x, w, baseline, slowIntervals);
 }
 
 // Draw the shares of answered and failed test requests, stacked to 100%.
@@ -113,13 +113,15 @@ function drawRequestOutcomes(events, samples, x, baseline) {
 }
 
 // Draw event markers, labeled if there is room. Decisions also show the time since the fault.
-function drawMarkers(events, x, baseline) {
+function drawMarkers(events, x, baseline, hasSlowMotion) {
   let html = '';
   let [line, edge, timeEdge] = [-99, -99, -99];
   let faultTime;
   for (const event of events.filter(hasMarker)) {
     const p = x(event.t);
-    if (event.what === 'fault') faultTime = event.t;
+    // In real time, the steps of an election are too close together to be marked.
+    if (!hasSlowMotion && isDecision(event) && event.what !== 'fault') continue;
+    if (hasSlowMotion && event.what === 'fault') faultTime = event.t;
     if (p < line + 3) continue;
     line = p;
     const name = MARKER_LABELS[event.what](event);
