@@ -137,7 +137,7 @@ class Application:
 @pytest.mark.ci_cases(
     "server-disconnect-sync",
     "ring-pause-async",
-    "sentinel-kill-sync",
+    "sentinel-pause-async",
     "cluster-pause-sync",
     "quorums-isolate-async",
 )

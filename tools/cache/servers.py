@@ -135,6 +135,7 @@ class ServerConnections:
         self._topology = Topology([address for address, _ in seeds])
         #: When to refresh the slot map, so that other nodes are known before the seed node fails.
         self._next_slot_map_refresh_at = 0.0
+        self._has_several_urls = len(seeds) > 1
         self._settings = seeds[0][1]
         if memory is not None:
             self._settings = ConnectionSettings(in_process_server=memory)
@@ -187,9 +188,6 @@ class ServerConnections:
             raise
         for reply in replies:
             if isinstance(reply, hiredis.ReplyError):
-                if str(reply).startswith("READONLY"):
-                    # After a Sentinel failover, the primary is at one of the other URLs.
-                    self._topology.deprioritize(link.address)
                 raise _error_for_reply(str(reply))
         if replicas:
             part = f"write quorum of {replicas + 1}"
@@ -229,7 +227,12 @@ class ServerConnections:
                 try:
                     link = await self._get_or_open_link(send.address, use)
                     is_in_flight = True
-                    exchange.on_replies(replies := await link.call(*send.commands))
+                    replies = await link.call(*send.commands)
+                    if self._has_several_urls and _has_error(replies, "READONLY"):
+                        # After a Sentinel failover, the primary is at one of the other URLs.
+                        is_in_flight = False
+                        raise LinkLostError
+                    exchange.on_replies(replies)
                 except LinkLostError:
                     exchange.on_connection_failed(was_sent=is_in_flight)
                     unreachable.add(send.address)
@@ -257,7 +260,7 @@ class ServerConnections:
             raise OutcomeUnknownError(f"the connection was lost; {_OUTCOME_UNKNOWN_MESSAGE}")
         # A server that has completed other requests in the meantime is just slow.
         primary = self.failed_shards.shard_of(key) or step.address
-        if self._last_served_at.get(primary, 0.0) < started_at:
+        if primary in unreachable or self._last_served_at.get(primary, 0.0) < started_at:
             # A frozen node still accepts connections, so ask other nodes for its replacement.
             self._topology.deprioritize(step.address)
             self._fail_shard(key, unreachable)
@@ -271,9 +274,9 @@ class ServerConnections:
     def _has_outage_spread(self, replies: list[Reply]) -> bool:
         """Return whether a shard that has already failed has taken the whole cluster down."""
         return (
-            isinstance(replies[-1], hiredis.ReplyError)
-            and str(replies[-1]).startswith("CLUSTERDOWN")
+            bool(self.failed_shards.outages)
             and any(part == PRIMARY for _, part in self.failed_shards.outages)
+            and _has_error(replies, "CLUSTERDOWN")
         )
 
     def _fail_shard(self, key: bytes, unreachable: Collection[Address] = ()) -> None:
@@ -519,6 +522,12 @@ def _key_for_slot(slot: int, prefix: str) -> bytes:
     """Return a key that hashes to a slot."""
     keys = (f"{prefix}{number}".encode() for number in itertools.count())
     return next(key for key in keys if key_slot(key) == slot)
+
+
+def _has_error(replies: list[Reply], code: str) -> bool:
+    return any(
+        isinstance(each, hiredis.ReplyError) and str(each).startswith(code) for each in replies
+    )
 
 
 def _error_for_reply(text: str) -> CacheError:
