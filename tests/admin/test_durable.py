@@ -12,9 +12,9 @@ from clustrio.node.durable.storage import ShardStorage
 from clustrio.tools.admin.dashboard import Dashboard
 from clustrio.tools.admin.durable import DurableShard, ObservedNode, durable_shards
 from clustrio.tools.admin.screen import strip_colors
+from clustrio.tools.discovery.state_files import RunningCluster
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
-from clustrio.tools.local.state_files import RunningCluster
 from clustrio.tools.up.status import query_cluster_status
 
 from ..support.admin_commands import call_once, run_admin

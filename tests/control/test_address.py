@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.local.control_address import (
+from clustrio.tools.discovery.control_address import (
     ControlAddress,
     find_control_address,
     publish_address,

@@ -10,10 +10,10 @@ import pytest
 from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.browse.view import DataView
+from clustrio.tools.discovery.remote import RemoteCluster
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
-from clustrio.tools.local.remote import RemoteCluster
 from clustrio.tools.observe.sentences import describe_event
 from clustrio.tools.up.control.port import ControlPort
 

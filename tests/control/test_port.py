@@ -13,10 +13,10 @@ import pytest
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.__main__ import main as clustrio
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.discovery.remote import RemoteCluster
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
-from clustrio.tools.local.remote import RemoteCluster
 from clustrio.tools.up.control import cli
 from clustrio.tools.up.control.port import open_control_port
 

@@ -14,8 +14,8 @@ import pytest
 from clustrio import Server
 from clustrio.node.platforms import USES_LINUX_FEATURES, users
 from clustrio.tools.common.wire import LocalConnection, RespConnection
-from clustrio.tools.local import control_address, state_files
-from clustrio.tools.local.directories import MARKER_FILE
+from clustrio.tools.discovery import control_address, state_files
+from clustrio.tools.discovery.directories import MARKER_FILE
 from clustrio.tools.up import cli
 
 _requires_root = pytest.mark.skipif(

@@ -16,8 +16,8 @@ from attrs import frozen
 from ...node.platforms import terminal
 from ...slots.plan_moves import PlanError
 from ..common.argument_parsing import Parser, did_you_mean
-from ..local.node_names import NODE_FORMS
-from ..local.state_files import StateFileError
+from ..discovery.node_names import NODE_FORMS
+from ..discovery.state_files import StateFileError
 from .connection import command_line
 from .failures import AdminError, UsageError
 from .options import add_connection_options, add_output_options, add_redis_cli_address_options

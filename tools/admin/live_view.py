@@ -16,8 +16,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Final
 
-from ..local.errors import LocalServerError
-from ..local.remote import RemoteCluster
+from ..discovery.errors import LocalServerError
+from ..discovery.remote import RemoteCluster
 from ..observe.changes import ClusterSnapshot, changes_between
 from ..observe.plans import ClusterPlanReply
 from ..observe.sentences import describe_event

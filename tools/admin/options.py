@@ -20,8 +20,8 @@ from ..common.argument_parsing import visible_option_names
 from ..common.tls import TlsSettings
 from ..common.urls import has_tls_scheme, redact_credentials
 from ..common.wire import connect
-from ..local.node_names import local_cluster_at
-from ..local.state_files import StateFileError, find_running_cluster, running_clusters
+from ..discovery.node_names import local_cluster_at
+from ..discovery.state_files import StateFileError, find_running_cluster, running_clusters
 from .connection import (
     DEFAULT_PORT,
     Connection,

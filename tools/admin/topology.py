@@ -18,7 +18,7 @@ from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_moves import Primary
 from ...slots.slotset import SlotSet
 from ..common.urls import redact_credentials
-from ..local.node_names import NODE_FORMS, addresses_by_number, is_id_prefix
+from ..discovery.node_names import NODE_FORMS, addresses_by_number, is_id_prefix
 from .connection import (
     Connection,
     ConnectionOptions,

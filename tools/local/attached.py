@@ -13,11 +13,11 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from attrs import evolve
 
+from ..discovery.remote import Event, RemoteCluster
 from .cluster_access import ClusterAccess, NodeLike
 from .cluster_faults import CLIENTS_PARTITION_SIDE, ClusterFaults
 from .faults import Fault
 from .node import Node
-from .remote import Event, RemoteCluster
 from .shape import Ports, plan_added_node
 
 P = ParamSpec("P")

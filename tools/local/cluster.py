@@ -51,8 +51,8 @@ class LocalCluster(ClusterFaults):
         The result has the same faults, waits and clients as a `LocalCluster`. (Experimental.)
         """
         # Imported lazily, because `http.client` is slow to load.
+        from ..discovery.remote import RemoteCluster
         from .attached import AttachedCluster
-        from .remote import RemoteCluster
 
         return AttachedCluster(RemoteCluster.find(name))
 

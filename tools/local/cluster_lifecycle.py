@@ -15,10 +15,10 @@ from attrs import evolve
 
 from ...node.platforms import sockets
 from ...node.platforms.clocks import monotonic
+from ..discovery.directories import ClusterDirectory, delete_data
 from ..observe.reports import ReportSocket
 from .background_gc import gc_disabled
 from .cluster_access import NOT_RUNNING_MESSAGE, ClusterAccess, NodeLike
-from .directories import ClusterDirectory, delete_data
 from .engine import (
     CommandLine,
     LaunchSpec,

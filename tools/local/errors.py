@@ -2,9 +2,8 @@
 
 import sys
 
-
-class LocalServerError(Exception):
-    """The base class for errors raised by local servers and clusters."""
+from ..discovery.errors import LocalServerError as LocalServerError
+from ..discovery.errors import WaitTimeoutError as WaitTimeoutError
 
 
 class PortInUseError(LocalServerError):
@@ -26,10 +25,6 @@ class NodeDownError(LocalServerError):
 
 class NotSupportedError(LocalServerError):
     """The operation is not supported for this kind of node."""
-
-
-class WaitTimeoutError(LocalServerError):
-    """A wait timed out. The message describes the condition that was still unmet."""
 
 
 def reject_gevent() -> None:

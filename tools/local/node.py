@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol, Self, TypeVar
 from ...node.client.nodes import ClusterNodesLine, myself_line, parse_info_fields, parse_nodes
 from ..common.urls import format_url
 from ..common.wire import Argument, LocalConnection, Reply
-from .directories import LOG_FILE
+from ..discovery.directories import LOG_FILE
 from .engine import NodeProcesses
 from .errors import NodeDownError
 from .faults import Fault

@@ -21,7 +21,7 @@ from ...node.runtime.system.crashes import exit_on_out_of_memory
 from ...node.runtime.system.garbage import tune_garbage_collector
 from ...node.runtime.system.process_title import SERVER_NAME, keep_title_updated
 from ...node.version import REDIS_VERSION
-from .directories import LOG_FILE
+from ..discovery.directories import LOG_FILE
 from .full_disk import FillableDisk
 from .node_server import EmbeddableServer
 from .scripted import ScriptedReply

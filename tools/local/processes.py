@@ -16,7 +16,7 @@ from attrs import asdict
 
 from ...node.platforms import children
 from ..common.wire import CallError, LocalConnection
-from .directories import LOG_FILE
+from ..discovery.directories import LOG_FILE
 from .engine import LaunchSpec
 from .errors import NodeDownError, NodeStartError, NotSupportedError
 from .forks import shared_fork_server

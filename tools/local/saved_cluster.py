@@ -15,7 +15,7 @@ from attrs import asdict, evolve, frozen
 
 from ...gossip.model.nodes_conf import NodesConfError, decode_nodes_conf
 from ...node.platforms import files
-from .directories import node_directories
+from ..discovery.directories import node_directories
 from .errors import LocalServerError
 from .shape import HOST, NODES_CONF_FILE, NodePlan, Ports, check_shape
 

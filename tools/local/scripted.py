@@ -14,7 +14,7 @@ from typing import Final
 from attrs import Factory, define
 
 from ...slots.hashing import SLOT_COUNT, key_slot
-from .directories import ClusterDirectory
+from ..discovery.directories import ClusterDirectory
 from .errors import LocalServerError
 
 _ERROR_MESSAGES: Final = {

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from ...node.config.syntax import quote_arg
 from ...node.platforms import children
 from ..common.wire import Argument, LocalConnection, Reply
-from .directories import ClusterDirectory, delete_data
+from ..discovery.directories import ClusterDirectory, delete_data
 from .errors import LocalServerError, NodeDownError, NodeStartError, reject_gevent
 from .ports import ReservedClusterPorts
 from .replicas import wait_for_replicas

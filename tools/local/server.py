@@ -24,8 +24,8 @@ from ...node.platforms import reservations
 from ...slots.hashing import key_slot
 from ..common.skipped_time import skip_time
 from ..common.urls import format_url
+from ..discovery.directories import LOG_FILE, MARKER_FILE, ClusterDirectory, node_directories
 from .background_gc import gc_disabled
-from .directories import LOG_FILE, MARKER_FILE, ClusterDirectory, node_directories
 from .durations import clock_step_ms
 from .errors import LocalServerError, NodeDownError, NodeStartError, reject_gevent
 from .faults import Fault

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import IO, Final, Self
 
 from ...node.platforms import children
-from .directories import ClusterDirectory
+from ..discovery.directories import ClusterDirectory
 from .errors import LocalServerError
 from .ports import ReservedPort, reserve_port
 from .shape import HOST

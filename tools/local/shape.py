@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
 
-from .directories import LOG_FILE
+from ..discovery.directories import LOG_FILE
 from .errors import LocalServerError
 from .ports import HOST as HOST
 from .ports import Ports as Ports

@@ -16,12 +16,7 @@ from typing import Final
 
 from ...node.platforms import UnsupportedError, detaching
 from ..common.argument_parsing import Parser, format_os_error, program_command
-from ..local.cluster import PROCESSES_MODE, LocalCluster
-from ..local.errors import LocalServerError, PortInUseError
-from ..local.internal_options import InternalOptions
-from ..local.saved_cluster import is_durable, is_self_managed
-from ..local.shape import HOST
-from ..local.state_files import (
+from ..discovery.state_files import (
     DEFAULT_CLUSTER_NAME,
     RunningCluster,
     StateFileError,
@@ -29,6 +24,11 @@ from ..local.state_files import (
     resume_hint,
     write_state,
 )
+from ..local.cluster import PROCESSES_MODE, LocalCluster
+from ..local.errors import LocalServerError, PortInUseError
+from ..local.internal_options import InternalOptions
+from ..local.saved_cluster import is_durable, is_self_managed
+from ..local.shape import HOST
 from . import single
 from .background import run_in_background
 from .machine import node_timeout_for, raise_open_file_limit, resource_warnings

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Sequence
 
 from ..common.argument_parsing import Parser
-from ..local.state_files import (
+from ..discovery.state_files import (
     DEFAULT_CLUSTER_NAME,
     StateFileError,
     resume_hint,

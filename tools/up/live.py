@@ -8,9 +8,9 @@ from ..admin.connection import ConnectionOptions
 from ..admin.topology import Cluster
 from ..common.argument_parsing import program_command
 from ..common.urls import redact_credentials
+from ..discovery.control_address import ControlAddress
+from ..discovery.remote import RemoteCluster
 from ..local.cluster import LocalCluster
-from ..local.control_address import ControlAddress
-from ..local.remote import RemoteCluster
 
 _REFRESH_INTERVAL_S = 0.5
 #: On a busy machine, a node may need a second to answer.

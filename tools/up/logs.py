@@ -15,17 +15,17 @@ from pathlib import Path
 from typing import Final
 
 from ..common.argument_parsing import Parser
-from ..local.directories import LOG_FILE, node_directories
-from ..local.errors import LocalServerError
-from ..local.node_names import ID_PREFIX_CHARS_MIN
-from ..local.remote import RemoteCluster
-from ..local.state_files import (
+from ..discovery.directories import LOG_FILE, node_directories
+from ..discovery.node_names import ID_PREFIX_CHARS_MIN
+from ..discovery.remote import RemoteCluster
+from ..discovery.state_files import (
     RunningCluster,
     StateFileError,
     find_running_cluster,
     is_owner_running,
     state_path,
 )
+from ..local.errors import LocalServerError
 
 _POLL_INTERVAL_S: Final = 0.2
 

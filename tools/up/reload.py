@@ -29,8 +29,8 @@ from ...node.config.syntax import quote_arg
 from ...node.runtime.extensions.files import load_extensions
 from ..common.argument_parsing import Parser
 from ..common.wire import CallError, LocalConnection
+from ..discovery.remote import RemoteCluster
 from ..local.errors import LocalServerError
-from ..local.remote import RemoteCluster
 from ..local.views import wait_while_pending
 
 _WAIT_TIMEOUT_S: Final = 60.0

@@ -13,9 +13,9 @@ from typing import Final
 from ...node.runtime.system.garbage import tune_garbage_collector
 from ..common.argument_parsing import program_command
 from ..common.web import open_browser_if_possible
+from ..discovery.state_files import DEFAULT_CLUSTER_NAME, RunningCluster, write_state
 from ..local.errors import PortInUseError
 from ..local.server import Server
-from ..local.state_files import DEFAULT_CLUSTER_NAME, RunningCluster, write_state
 
 #: The port that Redis clients use by default.
 DEFAULT_PORT: Final = 6379

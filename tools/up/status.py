@@ -16,7 +16,7 @@ from ..admin.durable import DurableShard, ObservedNode, durable_shards
 from ..admin.screen import format_count
 from ..common.argument_parsing import Parser
 from ..common.wire import CallError, LocalConnection
-from ..local.state_files import RunningCluster, StateFileError, running_clusters
+from ..discovery.state_files import RunningCluster, StateFileError, running_clusters
 
 _QUERY_TIMEOUT_S = 2.0
 

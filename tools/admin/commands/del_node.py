@@ -14,7 +14,7 @@ from functools import partial
 from ....slots.plan_drain import plan_drain
 from ....slots.plan_moves import SlotMove
 from ....slots.planner.shape import MIN_VOTERS
-from ...local.node_names import NODE_FORMS
+from ...discovery.node_names import NODE_FORMS
 from ..advice import elects_within_shard
 from ..diagnosis import maybe_read_cluster_plan, open_slots
 from ..failures import AdminError, ReplyError

@@ -15,8 +15,8 @@ import argparse
 from attrs import evolve
 
 from ....node.client.nodes import myself_line
-from ...local.errors import LocalServerError
-from ...local.node_names import NODE_FORMS, addresses_by_number
+from ...discovery.errors import LocalServerError
+from ...discovery.node_names import NODE_FORMS, addresses_by_number
 from ..connection import Connection, parse_address
 from ..diagnosis import is_self_managing
 from ..failures import AdminError, UsageError

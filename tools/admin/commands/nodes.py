@@ -2,7 +2,7 @@
 
 import argparse
 
-from ...local.node_names import addresses_by_number
+from ...discovery.node_names import addresses_by_number
 from ..load_samples import base_node_fields, replication_lag_bytes, sample_all_nodes
 from ..options import add_address_argument, open_cluster
 from ..screen import CommandOutput, CommandResult, Json, colorize_cell, format_count, format_size

@@ -2,7 +2,7 @@
 
 import argparse
 
-from ...local.node_names import NODE_FORMS
+from ...discovery.node_names import NODE_FORMS
 from ..failures import AdminError
 from ..joining import JoinCandidate
 from ..options import (

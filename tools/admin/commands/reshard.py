@@ -21,7 +21,7 @@ from ....slots.plan_fix import FinishMigration, SlotRepair
 from ....slots.plan_moves import SlotMove
 from ....slots.plan_reshard import plan_reshard, plan_reshard_specific_slots
 from ....slots.slotset import SlotSet
-from ...local.node_names import NODE_FORMS
+from ...discovery.node_names import NODE_FORMS
 from ..failures import AdminError, UsageError, join_hint_lines
 from ..move_plans import execute_moves, move_stats_json, planned_moves_json, show_moves
 from ..moving import MoveStatistics, SlotMover

@@ -14,7 +14,7 @@ import argparse
 import re
 from functools import partial
 
-from ...local.node_names import NODE_FORMS
+from ...discovery.node_names import NODE_FORMS
 from ...observe.plans import ClusterPlanReply
 from ..connection import Connection
 from ..failures import AdminError

@@ -13,9 +13,9 @@ from typing import Final
 
 from ....slots.address import Address
 from ...common.interrupts import iterate_interruptibly
-from ...local.errors import LocalServerError
-from ...local.node_names import local_cluster_at
-from ...local.remote import RemoteCluster
+from ...discovery.errors import LocalServerError
+from ...discovery.node_names import local_cluster_at
+from ...discovery.remote import RemoteCluster
 from ...observe.changes import ViewChange, changes_between
 from ...observe.sentences import describe_event
 from ..failures import UnreachableError

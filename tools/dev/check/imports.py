@@ -59,9 +59,7 @@ _PATHS_BY_LAYER: Final = (
     ("node/runtime", "node/__main__"),
     ("tools/common",),
     ("tools/observe",),
-    # These modules find the clusters that are running on this machine.
-    ("tools/local/errors", "tools/local/directories", "tools/local/state_files"),
-    ("tools/local/node_names", "tools/local/control_address", "tools/local/remote"),
+    ("tools/discovery",),
     ("tools/admin",),
     ("tools/local",),
     ("tools/cli", "tools/cache"),

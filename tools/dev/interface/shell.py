@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from ... import chaos
 from ...completion import all_parsers
+from ...discovery.state_files import RunningCluster
 from ...dump import cli as dump
-from ...local.state_files import RunningCluster
 from ...up import cli as up
 from ...up.status import ClusterStatus, NodeStatus
 from .. import REPOSITORY_ROOT

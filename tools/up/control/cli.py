@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 from ...common.argument_parsing import Parser, program_command
 from ...common.interrupts import iterate_interruptibly
 from ...common.wire import CallError
+from ...discovery.remote import RemoteCluster
 from ...local.errors import LocalServerError
 from ...local.fault_kinds import FAULT_KINDS, FaultKind
-from ...local.remote import RemoteCluster
 
 if TYPE_CHECKING:
     from ...local.attached import AttachedCluster

@@ -25,8 +25,8 @@ from ...common.web import (
     send_with_timeout,
     static_file_response,
 )
+from ...discovery.control_address import ControlAddress, publish_address
 from ...local.cluster import LocalCluster
-from ...local.control_address import ControlAddress, publish_address
 from ...local.errors import LocalServerError
 from ...local.shape import HOST
 from ...observe.event_log import Event, EventLog, NewNode

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from ...common.argument_parsing import Parser
 from ...common.web import open_browser_if_possible
-from ...local.control_address import ControlAddress, find_control_address
+from ...discovery.control_address import ControlAddress, find_control_address
 from ...local.errors import LocalServerError
 
 

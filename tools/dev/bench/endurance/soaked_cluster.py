@@ -20,7 +20,7 @@ from .....slots.slotset import SlotSet
 from ....chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure
 from ....chaos.checkers.loss_windows import isolated_write_limit_ms
 from ....common.wire import CallError
-from ....local.directories import LOG_FILE
+from ....discovery.directories import LOG_FILE
 from ....local.errors import LocalServerError
 from ....local.node import Node
 from ....local.resharding import move_slots

@@ -14,7 +14,7 @@ from typing import Final
 
 from .....node.platforms import children
 from ....common.wire import LocalConnection, RespConnection, connect
-from ....local.directories import LOG_FILE
+from ....discovery.directories import LOG_FILE
 from ....local.engine import LaunchSpec
 from ....local.errors import NodeStartError, NotSupportedError
 from ....local.faults import Fault

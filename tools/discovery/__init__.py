@@ -1,0 +1,1 @@
+"""Finds the clusters that are running on this machine, with their files and control ports."""

@@ -1,0 +1,9 @@
+"""The exceptions that this package shares with `tools/local`."""
+
+
+class LocalServerError(Exception):
+    """The base class for errors raised by local servers and clusters."""
+
+
+class WaitTimeoutError(LocalServerError):
+    """A wait timed out. The message describes the condition that was still unmet."""
