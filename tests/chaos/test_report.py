@@ -65,10 +65,10 @@ def test_run_with_missed_step_is_inconclusive_unless_it_violates_a_guarantee(
 ) -> None:
     run_history = failover_history()
     run_history.plan = evolve(run_history.plan, guarantees=Guarantees(lost_writes=tolerance))
-    run_history.faults.append(fault_span("migrate", 10, 20, peers=(1,), has_happened=False))
+    run_history.faults.append(fault_span("migrate", 10, 3000, peers=(1,), has_happened=False))
     verdict = check_history(run_history)
     assert (verdict.exit_code, verdict.has_passed) == (code, False)
-    assert [effect.lost_writes for effect in verdict.fault_effects] == [0, 1]
+    assert [(e.outage_s, e.lost_writes) for e in verdict.fault_effects] == [(0, 0), (1.5, 1)]
     text = text_report(run_history, verdict)
     assert text.startswith(start)
     assert loss in text

@@ -34,10 +34,12 @@ def find_fault_effects(
         next_ms = min(
             (each.start_ms for each in faults if each.start_ms > fault.end_ms), default=inf
         )
+        # A migration can span several other faults, and must not be blamed for their outages.
+        likelier_causes = [each for each in faults if fault.kind == "migrate" != each.kind]
         outage_s = total_duration_s(
             (max(gap.start_ms, fault.start_ms), min(gap.end_ms, next_ms))
             for gap in gaps
-            if gap.start_ms < fault.end_ms + MIN_GAP_MS
+            if _overlaps(gap, fault) and not any(_overlaps(gap, each) for each in likelier_causes)
         )
         violations = [
             is_guarantee_violated(tolerance, is_excused=is_excused)
@@ -46,6 +48,10 @@ def find_fault_effects(
         ]
         effects.append(FaultEffect(fault, round(outage_s, 2), len(violations), sum(violations)))
     return effects
+
+
+def _overlaps(gap: AvailabilityGap, fault: FaultSpan) -> bool:
+    return gap.start_ms < fault.end_ms + MIN_GAP_MS and gap.end_ms > fault.start_ms
 
 
 def _cause_of(loss: LostWrite, faults: Sequence[FaultSpan]) -> FaultSpan | None:
