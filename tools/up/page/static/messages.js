@@ -148,7 +148,7 @@ const EVENT_DESCRIPTIONS = {
             : 'Yes. Replication is asynchronous: a primary replies to the client first and updates its replicas afterward. A write that it acknowledged just before it died may never have reached a replica. WAIT makes a write safer.',
         },
   orphaned: (state, event) => ({
-    text: `${formatNumber(event.slots)} slots have no replica. ${state.nodes.get(event.n).fault === 'wipe' ? 'Their keys are lost' : `Their keys are unavailable until node ${event.n} returns`}.`,
+    text: `${formatNumber(event.slots)} slots have no replica. ${state.nodes.get(event.n).fault === 'wipe' ? 'Their keys are lost' : `No node serves them until node ${event.n} returns`}.`,
   }),
   stepped: (state, event) => ({ text: `Node ${event.n} cannot reach a majority, so it stops serving.` }),
   lost: (state, event) => ({
@@ -161,6 +161,7 @@ const EVENT_DESCRIPTIONS = {
   ready(state, event) {
     const node = state.nodes.get(event.n);
     if (node.primary) return { text: `Node ${event.n} is now in sync and can take over if node ${node.primary} fails.` };
+    if (state.emptiedNodes.includes(event.n)) return { text: `Node ${event.n} serves its slots again, but their keys are lost.` };
     return { text: slotCountOf(state, event.n) ? `Node ${event.n} serves its slots again.` : `Node ${event.n} is back.` };
   },
   joined: (state, event) => ({ text: `Node ${event.n} has joined${event.total ? ` but has no slots yet. ${formatNumber(event.total)} slots are moving to it` : ''}.` }),
