@@ -376,7 +376,7 @@ import os, socket, clustrio
 kept = clustrio.Server({str(tmp_path)!r}).start()
 temporary = clustrio.Server().start()
 client = socket.create_connection((temporary.host, temporary.port), timeout=60)
-client.sendall(b"PING\\r\\n")
+client.sendall(b"MULTI\\r\\n")
 client.recv(99)
 parent, worker = socket.socketpair()
 if os.fork() == 0:
@@ -395,6 +395,41 @@ kept.close()
 clustrio.Server({str(tmp_path)!r}, port=port).start()
 """
     subprocess.run([sys.executable, "-c", program], timeout=90, check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_forked_child_does_not_keep_the_port_of_its_dead_parent(tmp_path: Path) -> None:
+    program = """
+import clustrio, os, sys
+port = clustrio.Server(sys.argv[1]).start().port
+if os.fork() == 0:
+    print(port, flush=True)
+    sys.stdin.read()
+os._exit(0)
+"""
+    command, pipe = [sys.executable, "-c", program, str(tmp_path)], subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe) as parent:
+        assert parent.stdout is not None
+        port = int(parent.stdout.readline())
+        parent.wait()
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((Server.host, port)).close()
+
+
+@pytest.mark.parametrize("request_text", ["MULTI", "WATCH k", "BLPOP k 0", "SUBSCRIBE k", "*2"])
+def test_embedded_server_reset_only_disconnects_busy_clients(
+    server: Server, request_text: str
+) -> None:
+    with (
+        closing(LocalConnection(server.port)) as idle,
+        closing(LocalConnection(server.port)) as busy,
+    ):
+        idle.call("PING")
+        busy_id = busy.call("CLIENT", "ID")
+        busy.socket.sendall(f"{request_text}\r\n".encode())
+        server.reset()
+        assert idle.call("CLIENT", "LIST", "ID", str(busy_id)) == b""
 
 
 def test_embedded_server_reset_leaks_no_aof_writer_thread(server: Server) -> None:

@@ -106,7 +106,7 @@ def test_network_faults_can_change_while_the_server_is_stopped(
     with FAULTS[stopped](server):
         outage = server.disconnect()
         with pytest.raises(NodeDownError, match=r"call (resume|restart)\(\) first"):
-            server.advance_clock(1)
+            server.inject_error("LOADING")
     assert_request_fails(server)
     with FAULTS[stopped](server):
         outage.undo()
@@ -151,6 +151,14 @@ def test_killed_server_stops_its_compression_training_thread() -> None:
         wait_for(training_threads)
         server.kill()
         wait_for(lambda: not training_threads())
+
+
+def test_clock_that_is_advanced_during_a_pause_moves_on_resume(server: Server) -> None:
+    client = long_timeout_client(server)
+    client.set("code", 1, ex=3600)
+    with server.pause():
+        server.advance_clock(3601)
+    assert client.dbsize() == 0
 
 
 def test_a_paused_server_replies_after_it_resumes(server: Server) -> None:

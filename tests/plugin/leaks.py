@@ -38,13 +38,18 @@ _FAULT_ARGUMENTS: Final[dict[str, dict[str, Any]]] = {
     "lose_reply": {"command": "TIME", "times": 99},
     "slow": {"latency_ms": 60_000},
 }
-_STATE_QUERIES: Final = ("CONFIG GET *", "ACL LIST", "FUNCTION LIST", "PUBSUB CHANNELS")
-#: Tests that share the data of a fixture also share these.
+_STATE_QUERIES: Final = (
+    "CONFIG GET *",
+    "ACL LIST",
+    "FUNCTION LIST",
+    "PUBSUB CHANNELS",
+    "INFO keyspace",
+)
+#: These aren't reset while the servers hold the data of a fixture.
 _DATA_QUERIES: Final = (
     f"SCRIPT EXISTS {_SCRIPT_SHA}",
     "ACL LOG",
     "INFO errorstats",
-    "INFO keyspace",
 )
 
 _initial_states: dict[bool, object] = {}
@@ -138,7 +143,8 @@ def check_and_change(servers: Any, loaded_keys: list[str], change: str) -> None:
     assert state == _initial_states.setdefault(bool(loaded_keys), state)
     with servers.client() as client:
         assert client.exists("item") == len(loaded_keys)
-        assert client.set("written", 1)
+        assert client.set("written", 1, nx=True)
+        assert client.append("item", "!") == (5 if loaded_keys else 1)
     if change == "commands":
         _send_harmless_commands(servers)
     elif change == "outage":

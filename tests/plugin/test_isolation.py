@@ -1,7 +1,10 @@
 """No test can affect the next one through the fixtures' servers, whatever their scope."""
 
+import re
+from pathlib import Path
 from typing import Final
 
+import _pytest
 import pytest
 
 from .leaks import changes_of
@@ -37,8 +40,7 @@ def run_changes(
     pytester: pytest.Pytester, kind: str, mode: str | None, fixture: str, changes: list[str]
 ) -> None:
     has_data = fixture == "session-data"
-    # Random requests could delete the shared key.
-    changes = [each for each in [*changes, "nothing"] if not (has_data and each == "commands")]
+    changes = [*changes, "nothing"]
     client = "redis_client" if kind == "server" else f"redis_{kind}"
     scope, keys = fixture.partition("-")[0], ["item"] if has_data else []
     pytester.makepyfile(
@@ -155,3 +157,86 @@ def test_data_that_expired_is_loaded_again(token, redis_client, repeat):
 def test_wider_fixture_is_only_set_up_again_if_its_data_was_lost(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(SHARED_DATA)
     pytester.runpytest_subprocess().assert_outcomes(passed=18)
+
+
+WIDER_FIXTURES: Final = """
+import asyncio, pytest, redis.asyncio
+
+setups = []
+
+@pytest.fixture(
+    scope="module",
+    params=["FLUSHDB", "DEL missing", "SCRIPT LOAD return", "CONFIG SET hz 11", "SETEX k 9999 v"],
+)
+def prepared(request, redis_server_proc):
+    setups.append(request.param)
+    client = redis.from_url(redis_server_proc.url, db=2)
+    client.execute_command(*request.param.split())
+    yield client, client.keys()
+    assert client.ping()
+
+@pytest.mark.parametrize("has_outage", [False, True, False, True])
+def test_keys_are_restored(prepared, redis_client, redis_server, has_outage, subscribers=[]):
+    client, keys = prepared
+    assert len(setups) == len(set(setups))
+    assert client.keys() == keys and all(client.ttl(key) > 0 for key in keys)
+    assert redis_client.incr("n") == client.incr("n") == 1
+    client.delete("k")
+    assert not client.pubsub_channels()
+    subscribers.append(client.pubsub())
+    subscribers[-1].subscribe("news")
+    subscribers[-1].get_message(timeout=60)
+    if has_outage:
+        redis_server.disconnect()
+
+@pytest.fixture(scope="session")
+def call(redis_server_proc):
+    with asyncio.Runner() as runner:
+        client = redis.asyncio.from_url(redis_server_proc.url)
+        yield lambda *args: runner.run(client.execute_command(*args))
+        runner.run(client.aclose())
+
+@pytest.mark.parametrize("repeat", range(3))
+def test_idle_client_stays_connected(call, repeat, ids=set()):
+    ids.add(call("CLIENT", "ID"))
+    assert call("INCR", "n") == len(ids) == 1
+"""
+
+
+def test_wider_fixtures_keep_working_without_weakening_isolation(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(WIDER_FIXTURES)
+    pytester.runpytest_subprocess().assert_outcomes(passed=23)
+
+
+UNRELATED_TESTS: Final = """
+import pytest
+
+@pytest.fixture(scope="module", params=[1, 2])
+def number(request):
+    assert not hasattr(request, "_pyfuncitem")
+    return 1 / (request.param - 1)
+
+def test_number(number):
+    pass
+"""
+PYTEST_INTERNALS: Final = """
+    _arg2fixturedefs _fixture_defs _pyfuncitem _fixturedef _request _fixtureinfo _setupstate
+    _excinfo _report_sections runtestprotocol cached_result finish known_args_namespace FixtureDef
+"""
+
+
+def test_unrelated_tests_need_no_pytest_internals_and_show_none_of_our_frames(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The project's directory comes first in sys.path, so it uses this copy of pytest.
+    pattern = re.compile(rf"\b({'|'.join(PYTEST_INTERNALS.split())})\b")
+    for package in (Path(each.__path__[0]) for each in (pytest, _pytest)):
+        for source in package.rglob("*.py"):
+            copy = pytester.path / source.relative_to(package.parent)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_text(pattern.sub(r"\1_renamed", source.read_text("utf-8")), "utf-8")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    path = pytester.makepyfile(UNRELATED_TESTS)
+    result = pytester.runpytest_subprocess("-p", "clustrio.tools.pytest_cluster.plugin", path)
+    result.assert_outcomes(passed=1, errors=1)
+    result.stdout.no_fnmatch_line("*isolation.py*")

@@ -69,7 +69,7 @@ class LocalCluster(ClusterFaults):
     def reset(self) -> None:
         """Restore the initial state: no data, all nodes running, original roles and slots.
 
-        This also disconnects all clients, and resets scripts, functions, users, the configuration
+        This also disconnects busy clients, and resets scripts, functions, users, the configuration
         and the clock. If clients have done more than read and write data, or a node has failed, the
         nodes are restarted on the same ports with empty directories.
         """
@@ -82,8 +82,9 @@ class LocalCluster(ClusterFaults):
         self.free_disk()
         self.clear_injected_errors()
         self._slots_awaiting_failover.clear()
+        had_faults = bool(self.history)
         self.history.clear()
-        if not self._change_count and self._reset_without_restart():
+        if not self._change_count and self._reset_without_restart(had_faults=had_faults):
             self.reset_at_s = monotonic()
             return
         for _ in range(_MAX_RESET_ATTEMPTS):
@@ -98,10 +99,12 @@ class LocalCluster(ClusterFaults):
             f"{self.topology_snapshot()}{busy_machine_hint()}"
         )
 
-    def _reset_without_restart(self) -> bool:
+    def _reset_without_restart(self, *, had_faults: bool) -> bool:
         for node in self.nodes:
             node.close_connection()
-        if not reset_with_commands(self._direct_ports(), self.password):
+        # After a network fault, the relay may still hold a request of a client that looks idle.
+        ports = self._direct_ports()
+        if not reset_with_commands(ports, self.password, keeps_idle_clients=not had_faults):
             return False
         self._move_clocks(0)
         return is_in_initial_state(self.nodes, self._node_plans)

@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from ...node.commands.client import format_client_info
 from ...node.config import Config
 from ...node.data.database import Database
 from ...node.dispatch.context import NodeContext
 from ...node.dispatch.registry import Command, Flag
-from ...node.dispatch.session import Session
+from ...node.dispatch.session import ClientKind, Session
 from ...node.errors import CommandError
 from ...node.observe.traffic import all_commands_and_subcommands
 from ...node.platforms import users
@@ -36,7 +37,12 @@ from ...node.runtime.system.log import RedisLog
 from ...node.scripting.running import RunningScript
 from .errors import LocalServerError
 from .interception import ScriptedReplies
-from .resetting import SCRIPT_RESET_REQUESTS, STATISTICS_RESET_REQUESTS, is_undone_by_reset
+from .resetting import (
+    SCRIPT_RESET_REQUESTS,
+    STATISTICS_RESET_REQUESTS,
+    client_ids,
+    is_undone_by_reset,
+)
 
 if TYPE_CHECKING:
     from ..observe.reports import EventReporter
@@ -44,8 +50,9 @@ if TYPE_CHECKING:
 #: When the server is being closed or reset, scripts that have run this long are stopped.
 _SCRIPT_STOP_AFTER_MS: Final = 1000
 _TCP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
-#: Bypasses TLS, and still works if gevent replaces the socket class while a server is running.
+#: These bypass TLS, and still work if gevent replaces the socket class while a server is running.
 _SHUT_DOWN: Final = socket.socket.shutdown
+_RECEIVE: Final = socket.socket.recv
 _CALL_COUNT_GETTER: Final = attrgetter("statistics.calls")
 _OTHER_OS_USER_ERROR: Final = (
     "-DENIED This server has no password, so it only accepts connections from the OS user who "
@@ -94,6 +101,24 @@ def _is_from_listener(connection: Connection) -> bool:
     """Return whether a connection came from a listener, rather than from a part of the node."""
     is_named = connection.session.local_address != ":0"
     return is_named and connection.socket.type == socket.SOCK_STREAM
+
+
+def _is_idle(connection: Connection) -> bool:
+    """Return whether a client can stay connected during a reset."""
+    session = connection.session
+    if (
+        session.kind is not ClientKind.NORMAL
+        or session.request_backlog
+        or session.request_stream.exact_parser is not None
+        or not _is_from_listener(connection)
+        or client_ids(format_client_info(session), only_busy=True)
+    ):
+        return False
+    try:
+        _RECEIVE(connection.socket, 1, socket.MSG_PEEK)
+    except OSError as failure:
+        return isinstance(failure, BlockingIOError)
+    return False
 
 
 class NoChdirFiles(DiskFiles):
@@ -293,7 +318,7 @@ class EmbeddableServer(Server):
         ]
 
     def reset_to_initial_state(self) -> bool:
-        """Remove all clients and data, and return whether the initial state was restored.
+        """Remove busy clients and all data, and return whether the initial state was restored.
 
         This is ten times faster than a restart, and is sufficient after most tests.
         """
@@ -307,17 +332,19 @@ class EmbeddableServer(Server):
             return False
         self.set_refusing_clients(False)
         self.script.clear()
-        self.plane.on_connection = None
+        uses_relay, self.plane.on_connection = self.plane.on_connection is not None, None
         for connection in list(self.plane.connections.values()):
-            _shut_down_socket(connection.socket)
-            self.plane.close_connection(connection)
+            if uses_relay or not _is_idle(connection):
+                _shut_down_socket(connection.socket)
+                self.plane.close_connection(connection)
         self.set_clock_offset(0)
         machine.parts[NodeContext].request_stats.started_ms = machine.clock.unfrozen_now_ms
         has_scripts = any(map(_CALL_COUNT_GETTER, self._script_commands))
         script_requests = SCRIPT_RESET_REQUESTS if has_scripts else ()
         session = machine.connect_client("reset:0", "reset:0")
+        session.authenticated = True
         try:
-            # These commands can fail because of a password or `rename-command`.
+            # These commands can fail because of ACL rules or `rename-command`.
             return all(
                 (machine.process_input(session, f"{request}\r\n".encode()) or b"-")[:1] in b"+:"
                 for request in (*script_requests, "FLUSHALL SYNC", *STATISTICS_RESET_REQUESTS)
@@ -349,6 +376,12 @@ class EmbeddableServer(Server):
         clients = (each.socket for each in self.plane.connections.values())
         for each in (*self.listeners, *self._bus_listeners, *clients):
             _shut_down_socket(each)
+
+    def close_inherited_sockets(self) -> None:
+        """Close a forked child's copies, which would keep the ports in use if the parent dies."""
+        clients = (each.socket for each in self.plane.connections.values())
+        for each in (*self.listeners, *self._bus_listeners, *self.tls._listeners, *clients):
+            socket.socket.close(each)
 
     def request_stop(self, exit_code: int = 0) -> None:
         for listener in self.listeners:

@@ -38,11 +38,12 @@ _HARMLESS_COMMANDS: Final = frozenset(
     ft.aggregate ft.info ft.search ft._list
     """.split()  # noqa: SIM905
 )
-#: A reset undoes these commands, but they would affect tests that share data.
+#: A reset undoes these commands, but restoring the keys doesn't.
 _DESTRUCTIVE_COMMANDS: Final = (
     *("flushall", "flushdb", "swapdb", "script|flush"),
     *("function|delete", "function|flush", "function|load", "function|restore"),
 )
+_LOADING_COMMANDS: Final = ("script|load", "function|load", "function|restore")
 #: These fields of INFO count data that a node has deleted by itself, as when a test freezes time.
 _LOST_DATA_FIELDS: Final = ("expired_keys", "expired_subkeys", "evicted_keys")
 #: A node that takes longer to reply is restarted. It may be in CLIENT PAUSE, for example.
@@ -56,8 +57,15 @@ class Changes(NamedTuple):
 
     #: Increases when clients write keys or load scripts.
     data: int
-    #: Differs after any other change, such as CONFIG SET or a restart.
-    other: object
+    #: Increases after any other change by a client, such as CONFIG SET.
+    other: int
+    #: Differs after a change through the Python API, such as a restart.
+    own: object
+    #: Whether clients have left nothing behind that a reset would remove.
+    is_empty: bool
+    #: How to reach the nodes.
+    ports: Sequence[int]
+    password: str | None
 
 
 def is_undone_by_reset(name: str, categories: Collection[str], *, has_keys: bool) -> bool:
@@ -96,9 +104,10 @@ def _executed_commands(call: Call) -> Iterator[tuple[str, int, list[str], bool]]
         yield name, calls[name], categories, is_undone_by_reset(name, categories, has_keys=has_keys)
 
 
-def count_changes(ports: Sequence[int], password: str | None, other: object) -> Changes:
-    """Count the commands that have changed some nodes. `other` stands for the caller's changes."""
+def count_changes(ports: Sequence[int], password: str | None, own: object) -> Changes:
+    """Count the commands that have changed some nodes. `own` stands for the caller's changes."""
     data_count = other_count = 0
+    is_empty = True
     try:
         for port in ports:
             with _connect(port, password) as connection:
@@ -108,14 +117,19 @@ def count_changes(ports: Sequence[int], password: str | None, other: object) -> 
                         other_count += calls
                     elif "write" in categories or name == "script|load":
                         data_count += calls
-                stats = parse_info_fields(call("INFO", "stats").decode())
+                    is_empty &= is_undone and name not in _LOADING_COMMANDS
+                info = call("INFO", "stats", "keyspace").decode()
+                stats = parse_info_fields(info)
                 other_count += sum(int(stats.get(name, 0)) for name in _LOST_DATA_FIELDS)
+                is_empty &= ":keys=" not in info
     except (OSError, CallError):
-        return Changes(0, object())  # This is unequal to any other result.
-    return Changes(data_count, (other_count, other))
+        own, is_empty = object(), False  # The result is unequal to any other.
+    return Changes(data_count, other_count, own, is_empty, ports, password)
 
 
-def reset_with_commands(ports: Sequence[int], password: str | None) -> bool:
+def reset_with_commands(
+    ports: Sequence[int], password: str | None, *, keeps_idle_clients: bool = True
+) -> bool:
     """Remove the clients, data and statistics of some nodes. Return False if they must restart."""
     try:
         with contextlib.ExitStack() as stack:
@@ -123,7 +137,8 @@ def reset_with_commands(ports: Sequence[int], password: str | None) -> bool:
             calls = [each.call for each in connections]
             clients = _call_all(connections, "CLIENT ID", "CLIENT LIST")
             for call, (own_id, client_list) in zip(calls, clients, strict=True):
-                _disconnect_clients(call, own_id, client_list)
+                for each in client_ids(client_list, only_busy=keeps_idle_clients) - {own_id}:
+                    call("CLIENT", "KILL", "ID", each)
             executed = [each for call in calls for each in _executed_commands(call)]
             if not all(is_undone for _, _, _, is_undone in executed):
                 return False
@@ -136,13 +151,22 @@ def reset_with_commands(ports: Sequence[int], password: str | None) -> bool:
     return True
 
 
-def _disconnect_clients(call: Call, own_id: int, client_list: bytes) -> None:
-    """Close all other connections, except those of replication and of sentinels."""
+def client_ids(client_list: bytes, *, only_busy: bool) -> set[int]:
+    """Return the IDs in a reply to CLIENT LIST, except those of replication and of sentinels.
+
+    A busy client could affect the next test: it is blocked, subscribed, in a transaction or in the
+    middle of a request. Idle clients should stay connected, because not all of them reconnect.
+    """
+    ids = set()
     for line in client_list.splitlines():
         client = dict(field.partition(b"=")[::2] for field in line.split())
         is_node = set(client[b"flags"]) & set(b"MS") or client[b"name"].startswith(b"sentinel-")
-        if int(client[b"id"]) != own_id and not is_node:
-            call("CLIENT", "KILL", "ID", client[b"id"])
+        is_busy = set(client[b"flags"]) - set(b"NUreT") or any(
+            int(client.get(name, 0)) for name in (b"watch", b"qbuf", b"omem")
+        )
+        if not is_node and (is_busy or not only_busy):
+            ids.add(int(client[b"id"]))
+    return ids
 
 
 def _delete_data(call: Call, *, has_scripts: bool) -> bool:

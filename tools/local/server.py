@@ -237,11 +237,15 @@ class Server:
             raise NodeDownError("the server is not running: use `with`, or call start()")
         return self._node_thread
 
-    def _require_responsive(self) -> "NodeThread":
-        """Return the node, or raise NodeDownError if it can't run anything at the moment."""
+    def _require_running(self) -> "NodeThread":
         node = self._require_started()
         if not node.thread.is_alive():
             raise NodeDownError("the server was killed or shut down: call restart() first")
+        return node
+
+    def _require_responsive(self) -> "NodeThread":
+        """Return the node, or raise NodeDownError if it can't run anything at the moment."""
+        node = self._require_running()
         if node.is_paused:
             raise NodeDownError("the server is paused: call resume() first")
         return node
@@ -516,9 +520,10 @@ class Server:
         The effect is immediate, as if that much time had passed: keys, hash fields and
         `clustrio.Cache` values expire, blocked clients time out, and idle times and TIME increase.
         The clock then keeps running from the new time. Your program's own clock is not affected.
+        A paused server's clock moves when the server resumes.
         """
         step_ms = clock_step_ms(duration)
-        self._require_responsive().move_clock(self._clock_offset_ms + step_ms)
+        self._require_running().move_clock(self._clock_offset_ms + step_ms)
         self._clock_offset_ms += step_ms
         skip_time(step_ms / 1000)
 
@@ -530,7 +535,7 @@ class Server:
         return count_changes([self.port], self._options.get("requirepass"), own_changes)
 
     def reset(self) -> None:
-        """Restore the server's initial state, keeping its port and disconnecting all clients.
+        """Restore the server's initial state, keeping its port and disconnecting busy clients.
 
         This resets keys, scripts, functions, indexes, users, the configuration and the clock, and
         removes all faults. Raises LocalServerError if the server was created with a `directory`.

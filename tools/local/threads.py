@@ -18,6 +18,7 @@ from typing import TypeVar
 import trio
 
 from ...node.config.syntax import ConfigError, ConfigFileError
+from ...node.platforms import forking
 from ...node.platforms.clocks import monotonic
 from ...node.runtime.clients.idle import ServeWhileIdleClock
 from .background_gc import collecting_in_background
@@ -39,6 +40,15 @@ T = TypeVar("T")
 running_nodes: set["NodeThread"] = set()
 #: Called in the thread of every new node, before it serves clients.
 startup_callbacks: list[Callable[[EmbeddableServer], None]] = []
+
+
+def _discard_inherited_nodes() -> None:
+    """Release the nodes' ports in a forked child, in which their threads don't exist."""
+    while running_nodes:
+        running_nodes.pop()._server.close_inherited_sockets()
+
+
+forking.register_at_fork(after_in_child=_discard_inherited_nodes)
 
 
 def _format_config_error(failure: ConfigError) -> str:
@@ -253,7 +263,7 @@ class NodeThread:
         self.stop_and_join(graceful=False)
 
     def reset_to_initial_state(self) -> bool:
-        """Remove all clients and data. Return False if a full reset requires a restart."""
+        """Remove busy clients and all data. Return False if a full reset requires a restart."""
         self._stop_slow_scripts()
         return self.run_in_thread(EmbeddableServer.reset_to_initial_state)
 

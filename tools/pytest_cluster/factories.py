@@ -79,7 +79,7 @@ def redis_cluster_proc(
         with new_cluster(request.config, arguments) as cluster, Timeline(cluster) as timeline:
             timelines = request.config.stash.setdefault(TIMELINES_KEY, [])
             timelines.append(timeline)
-            Isolation.of(request).manage(request)
+            Isolation.of(request).manage(cluster)
             yield cluster
             timelines.remove(timeline)
 

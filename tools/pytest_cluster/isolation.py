@@ -1,19 +1,26 @@
 """Decide once per test how to restore the shared servers, clusters and sentinels that it uses.
 
-They are reset, unless a fixture with a wider scope has stored data in them. In that case, only
-their faults are removed. That isn't enough if a test has changed more than keys, or if the next
-test doesn't use that fixture. The fixture is then torn down before the reset, and pytest sets it up
-again for the next test that requests it.
+They are reset, unless a fixture with a wider scope has stored something in them. In that case,
+their faults are removed and that fixture's keys are restored. That isn't enough if a test has
+changed more than keys, or if the next test doesn't use that fixture. The fixture is then torn down
+before the reset, and pytest sets it up again for the next test that requests it.
+
+These hooks run in every project that has Clustrio installed, so they only use pytest's public API
+until one of our servers is running.
 """
 
 import contextlib
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import pytest
 
 if TYPE_CHECKING:
     from ..local.resetting import Changes
+    from .fixture_data import FixtureData
+
+#: pytest 8.0 doesn't export this class.
+_Definition: TypeAlias = "pytest.FixtureDef[Any]"
 
 #: These fixtures are also reset if a project overrides them. Factories register their own.
 _DEFAULT_FIXTURE_NAMES: Final = ("redis_server_proc", "redis_cluster_proc", "redis_sentinel_proc")
@@ -34,83 +41,101 @@ class _SharedServers:
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers
-        self._data_fixtures: dict[pytest.FixtureDef[Any], Any] = {}
+        #: Whether a test has used the servers since their faults were last removed.
+        self.may_have_faults = True
+        self._data_fixtures: dict[_Definition, Any] = {}
         self._other_changes: object = None
+        self._saved: list[FixtureData] = []
+        self.connections = contextlib.ExitStack()
         #: Whether the servers may hold more than the fixtures have stored.
         self._has_leftovers = False
 
-    def restore(self, used: set[pytest.FixtureDef[Any]]) -> None:
-        """Remove what earlier tests have left behind, for a test that uses these fixtures."""
-        if self._data_fixtures:
-            from ..local.errors import LocalServerError
+    def heal(self) -> None:
+        """Remove the faults that a test has left behind."""
+        from ..local.errors import LocalServerError
 
-            # The teardown of a fixture needs working servers too. If they don't respond, they count
-            # as changed below.
+        if self.may_have_faults:
+            self.may_have_faults = False
+            # Servers that don't respond are restarted for the next test.
             with contextlib.suppress(LocalServerError):
                 self.servers.heal()
-            if (
-                not self._has_leftovers
-                and all(each.cached_result and each in used for each in self._data_fixtures)
-                and self.servers.count_changes().other == self._other_changes
-            ):
+
+    def restore(self, used: set[_Definition]) -> None:
+        """Remove what earlier tests have left behind, for a test that uses these fixtures."""
+        if self._data_fixtures:
+            self.heal()
+            if not self._has_leftovers and used >= {*self._data_fixtures} and self._restore_keys():
                 return
+        self.connections.close()
         with contextlib.ExitStack() as stack:
             stack.callback(self.servers.reset)
             for definition, request in self._data_fixtures.items():
+                # pytest has no public way to tear a fixture down early.
                 stack.callback(definition.finish, request)
             self._data_fixtures, self._has_leftovers = {}, False
 
-    def discard_unusable_data(self) -> None:
+    def _restore_keys(self) -> bool:
+        """Restore the fixtures' keys. Return False if that fails or isn't sufficient."""
+        from ..common.wire import CallError
+
+        changes = self.servers.count_changes()
+        if (changes.other, changes.own) != self._other_changes:
+            return False
+        try:
+            for each in self._saved:
+                each.restore()
+        except (OSError, CallError):
+            return False
+        return True
+
+    def _save_keys(self, changes: "Changes") -> None:
+        from ..common.wire import CallError
+        from .fixture_data import FixtureData
+
+        self._other_changes = changes.other, changes.own
+        self.connections.close()
+        try:
+            self._saved = [
+                FixtureData(port, changes.password, self.connections) for port in changes.ports
+            ]
+        except (OSError, CallError):
+            self._has_leftovers = True
+
+    def discard_unusable_data(self, active: set[_Definition]) -> None:
         """Tear down the fixtures whose data can't be shared any longer, if there are any."""
         if self._data_fixtures:
-            self.restore(set(self._data_fixtures))
+            self.restore(active)
 
     @contextlib.contextmanager
     def watching(
-        self, definition: pytest.FixtureDef[Any], request: Any, *, has_test_started: bool
+        self, definition: _Definition, request: Any, *, has_test_started: bool
     ) -> Iterator[None]:
         """Remember a fixture if it changes the servers while it is being set up."""
         before = self.servers.count_changes()
         yield
         after = self.servers.count_changes()
-        if after != before:
+        # A fixture that has only deleted something, as with FLUSHDB, isn't affected by a reset.
+        if after != before and (
+            self._data_fixtures or not after.is_empty or after.own != before.own
+        ):
             # Later tests must not see a test's changes, or the fixture's own old data.
             self._has_leftovers |= has_test_started or definition in self._data_fixtures
-            self._other_changes = after.other
             self._data_fixtures[definition] = request
-
-
-def _fixtures_of(request: Any) -> set[pytest.FixtureDef[Any]]:
-    """Return the fixtures that a test declares, and those that it has requested dynamically."""
-    declared = request._arg2fixturedefs.values()
-    return {*request._fixture_defs.values(), *(each for chain in declared for each in chain)}
-
-
-def _without_outdated(
-    used: set[pytest.FixtureDef[Any]], request: Any
-) -> set[pytest.FixtureDef[Any]]:
-    """Remove the fixtures that pytest is about to set up again because a parameter has changed."""
-    callspec = getattr(request._pyfuncitem, "callspec", None)
-    params = callspec.params if callspec else {}
-    outdated = {
-        each
-        for each in used
-        if each.cached_result and each.cached_result[1] is not params.get(each.argname)
-    }
-    while outdated:
-        used = used - outdated
-        names = {each.argname for each in outdated}
-        outdated = {each for each in used if names.intersection(each.argnames)}
-    return used
+            if not self._has_leftovers:
+                self._save_keys(after)
 
 
 class Isolation:
     """The hooks that keep one test from affecting the next."""
 
     def __init__(self) -> None:
-        self._factory_fixtures: set[pytest.FixtureDef[Any]] = set()
+        self._item: pytest.Item | None = None
+        #: The running fixtures that provide servers or have a wider scope, and their parameters.
+        self._active: dict[_Definition, object] = {}
+        #: The servers of a factory's fixture that is being set up.
+        self._new_servers: Servers | None = None
         #: Names aren't unique, because a module can override a fixture that is still running.
-        self._shared: dict[pytest.FixtureDef[Any], _SharedServers] = {}
+        self._shared: dict[_Definition, _SharedServers] = {}
         #: The servers that are ready for the current test.
         self._prepared: list[Servers] = []
         #: Whether the current test or one of its function-scoped fixtures has started to run.
@@ -121,9 +146,9 @@ class Isolation:
         """Return the instance of a request's session."""
         return request.config.stash[ISOLATION_KEY]
 
-    def manage(self, request: Any) -> None:
+    def manage(self, servers: Servers) -> None:
         """Restore the value of the fixture that is being set up, before each test that uses it."""
-        self._factory_fixtures.add(request._fixturedef)
+        self._new_servers = servers
 
     def prepare(self, request: pytest.FixtureRequest, name: str) -> Any:
         """Return the value of a fixture, after restoring it unless that was done for this test."""
@@ -135,31 +160,71 @@ class Isolation:
             servers.reset()
         return servers
 
-    def _restore_used_servers(self, request: Any) -> None:
-        used = _fixtures_of(request) if self._shared else set()
+    def _fixtures_named(self, names: list[str]) -> set[_Definition]:
+        """Return the running fixtures that these names refer to in the current test."""
+        # No public API distinguishes two modules' fixtures that have the same name.
+        visible = getattr(getattr(self._item, "_fixtureinfo", None), "name2fixturedefs", {})
+        return {
+            each
+            for each in self._active
+            if each.argname in names and each in visible.get(each.argname, [each])
+        }
+
+    def _without_outdated(self, used: set[_Definition]) -> set[_Definition]:
+        """Remove the fixtures that pytest is about to set up again with another parameter."""
+        params = getattr(getattr(self._item, "callspec", None), "params", {})
+        outdated = {each for each in used if self._active[each] is not params.get(each.argname)}
+        while outdated:
+            used = used - outdated
+            names = {each.argname for each in outdated}
+            outdated = {each for each in used if names.intersection(each.argnames)}
+        return used
+
+    def _restore_used_servers(self, user: pytest.Item | pytest.FixtureRequest) -> None:
         for definition, shared in list(self._shared.items()):
-            if definition in used and shared.servers not in self._prepared:
-                self._prepared.append(shared.servers)
-                shared.restore(_without_outdated(used, request))
+            if shared.servers not in self._prepared:
+                used = self._fixtures_named(getattr(user, "fixturenames", []))
+                if definition in used:
+                    self._prepared.append(shared.servers)
+                    shared.restore(self._without_outdated(used))
+
+    def _before_teardown(self, definition: _Definition) -> None:
+        """Give a fixture with a wider scope working servers for its teardown.
+
+        Healing after every test would restart killed nodes twice, because the reset does so too.
+        """
+        self._active.pop(definition, None)
+        if (own := self._shared.pop(definition, None)) is None:
+            for shared in self._shared.values():
+                shared.heal()
+        elif own not in self._shared.values():
+            own.connections.close()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_teardown(self) -> None:
+        for shared in self._shared.values():
+            shared.may_have_faults |= shared.servers in self._prepared
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, None, None]:
         """Restore the servers before any of the test's fixtures can use them."""
+        __tracebackhide__ = True
         previous, self._prepared, self._has_test_started = self._prepared, [], False
-        if request := getattr(item, "_request", None):
-            self._restore_used_servers(request)
+        self._item = item
+        self._restore_used_servers(item)
         # No hook runs when `getfixturevalue()` returns a cached fixture, so a later reset would
         # delete data that the test has already requested.
         for shared in {*self._shared.values()}:
             if shared.servers in previous and shared.servers not in self._prepared:
-                shared.discard_unusable_data()
+                shared.discard_unusable_data({*self._active})
         yield
         self._has_test_started = True
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(
-        self, fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
+        self, fixturedef: _Definition, request: pytest.FixtureRequest
     ) -> Generator[None, Any, Any]:
+        __tracebackhide__ = True
         # The test may have requested more servers with `getfixturevalue()`.
         self._restore_used_servers(request)
         self._has_test_started |= request.scope == "function"
@@ -170,17 +235,20 @@ class Isolation:
                     watch = shared.watching(fixturedef, request, has_test_started=started)
                     stack.enter_context(watch)
             value = yield
-        is_from_factory = fixturedef in self._factory_fixtures
+        is_from_factory = value is not None and value is self._new_servers
+        self._new_servers = None
         if is_from_factory or (
-            fixturedef.argname in _DEFAULT_FIXTURE_NAMES and hasattr(value, "count_changes")
+            request.fixturename in _DEFAULT_FIXTURE_NAMES and hasattr(value, "count_changes")
         ):
             known = [each for each in self._shared.values() if each.servers is value]
             self._shared[fixturedef] = known[0] if known else _SharedServers(value)
             self._prepared.append(value)
-            request.addfinalizer(lambda: self._shared.pop(fixturedef))
             if not (is_from_factory or known):
                 # Otherwise, only the first test would see what an overriding fixture has stored.
                 value.reset()
+        if request.scope != "function" or fixturedef in self._shared:
+            self._active[fixturedef] = getattr(request, "param", None)
+            request.addfinalizer(lambda: self._before_teardown(fixturedef))
         return value
 
 

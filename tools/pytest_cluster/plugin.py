@@ -40,12 +40,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.hookimpl(wrapper=True, trylast=True)
-def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, None, None]:
+def pytest_load_initial_conftests(
+    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
+) -> Generator[None, None, None]:
     """Install the import hook and handle `--clustrio`, before any conftest.py is imported."""
+    __tracebackhide__ = True
     finder = NoRewriteFinder()
     sys.meta_path.insert(0, finder)
     early_config.add_cleanup(lambda: sys.meta_path.remove(finder))
-    session_server.start_if_requested(early_config)
+    options = parser.parse_known_args(args)
+    session_server.start_if_requested(early_config, options)
     try:
         return (yield)
     finally:
@@ -61,7 +65,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.stash[ISOLATION_KEY] = Isolation()
     config.pluginmanager.register(config.stash[ISOLATION_KEY])
     lost_replies.add_marker(config)
-    if lost_replies.is_enabled(config):
+    if lost_replies.is_enabled(config.option):
         from .lost_replies.runner import FaultRunner
 
         config.pluginmanager.register(FaultRunner(config))

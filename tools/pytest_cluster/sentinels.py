@@ -43,7 +43,7 @@ def redis_sentinel_proc(
             server=executable or CLUSTRIO_SERVER_COMMAND,
             options=options,
         ) as servers:
-            Isolation.of(request).manage(request)
+            Isolation.of(request).manage(servers)
             yield servers
 
     return servers_fixture

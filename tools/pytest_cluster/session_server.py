@@ -1,5 +1,6 @@
 """`pytest --clustrio`: the equivalent of `clustrio run -- pytest`, with an embedded server."""
 
+import argparse
 import contextlib
 import os
 from typing import Final
@@ -39,16 +40,15 @@ def check_not_patched(config: pytest.Config) -> None:
             raise pytest.UsageError(str(failure)) from None
 
 
-def start_if_requested(config: pytest.Config) -> None:
+def start_if_requested(config: pytest.Config, options: argparse.Namespace) -> None:
     """Start the server before conftest.py or Django's settings can read REDIS_URL or connect."""
-    options = config.known_args_namespace
     port, is_cluster = options.clustrio_port, options.clustrio_cluster
     if options.help or not (options.clustrio or is_cluster or port is not None):
         return
     from ..local.errors import LocalServerError, PortInUseError
     from ..local.suite_server import RUN_URL_ENV_VAR, port_in_use_message, suite_server
 
-    if "PYTEST_XDIST_WORKER" in os.environ and lost_replies.is_enabled(config):
+    if "PYTEST_XDIST_WORKER" in os.environ and lost_replies.is_enabled(options):
         # A worker can only lose the replies of a server in its own process.
         port = 0
     elif RUN_URL_ENV_VAR in os.environ:
@@ -60,7 +60,7 @@ def start_if_requested(config: pytest.Config) -> None:
         _DEFAULT_PORT if port is None else port,
         is_cluster=is_cluster,
         directives={},
-        uses_threads=lost_replies.is_enabled(config),
+        uses_threads=lost_replies.is_enabled(options),
     )
     try:
         variables = stack.enter_context(server)

@@ -103,7 +103,8 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalClu
         return choose(own, name) if get_setting(config, name) else own
 
     server = arguments.executable or get_setting(config, "exec") or None
-    default_mode = THREADS_MODE if server is None and lost_replies.is_enabled(config) else None
+    needs_threads = server is None and lost_replies.is_enabled(config.option)
+    default_mode = THREADS_MODE if needs_threads else None
     return LocalCluster(
         choose(arguments.primaries, "primaries"),
         choose(arguments.replicas, "replicas"),

@@ -1,5 +1,6 @@
 """The options and the marker. The rest of the package is only imported if an option is used."""
 
+import argparse
 from typing import Final
 
 import pytest
@@ -29,14 +30,9 @@ def add_options(parser: pytest.Parser) -> None:
     )
 
 
-def is_enabled(config: pytest.Config) -> bool:
-    """Return whether replies will be lost, which requires nodes that run in this process."""
-    # `--clustrio` starts its server before pytest has filled in `config.option`.
-    return any(
-        getattr(options, name, None)
-        for options in (config.known_args_namespace, config.option)
-        for name in ("redis_faults", "redis_faults_replay")
-    )
+def is_enabled(options: argparse.Namespace) -> bool:
+    """Return whether faults will be injected, which requires nodes that run in this process."""
+    return bool(options.redis_faults or options.redis_faults_replay)
 
 
 def add_marker(config: pytest.Config) -> None:
