@@ -1,4 +1,4 @@
-"""The README and the three main guides work from top to bottom, and print what they show.
+"""The README and the main guides work from top to bottom, and print what they show.
 
 A block that begins with a file name (`# shop.py`) is saved under that name, and the commands of a
 `console` block run in a shell. The lines below a command must appear in its output, in that order.

@@ -54,6 +54,7 @@ GUIDES: Final = (
     "docs/pages/develop/application.md",
     "docs/pages/operate/by-hand.md",
     "docs/pages/testing/chaos.md",
+    "docs/pages/testing/find-bugs.md",
 )
 _TIMEOUT_S: Final = 240.0
 _PROGRAMS_DIRECTORY: Final = os.environ.get("CLUSTRIO_README_PROGRAMS")

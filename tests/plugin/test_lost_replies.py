@@ -52,6 +52,10 @@ def count_if_possible(client):
     with contextlib.suppress(redis.ConnectionError):
         return client.incr("n")
 
+def add_with_scripts(client):
+    sources = [f"return redis.call('INCRBY', KEYS[1], {each})" for each in range(1, 5)]
+    return [client.register_script(each)(["n"]) for each in sources]
+
 def drain(client):
     return list(iter(lambda: client.lmove("jobs", "working"), None))
 
@@ -72,8 +76,8 @@ def run(pytester: pytest.Pytester, tests: str, *options: str) -> pytest.RunResul
 
 
 def findings(result: pytest.RunResult) -> list[tuple[str, ...]]:
-    summary = str(result.stdout).partition("= lost replies =")[2].partition("Findings:")[0]
-    return re.findall(r"(.+) after a lost reply to (\w+) at \S+ in (\w+)", summary)
+    summary = str(result.stdout).partition("= Redis faults =")[2].partition("Observed:")[0]
+    return re.findall(r"(.+) after a lost reply to (\w+) at \S+ in (\S+)", summary)
 
 
 LIBRARY_TESTS: Final = """
@@ -149,7 +153,7 @@ def client():
     yield client
     raise RuntimeError("teardown")
 
-@pytest.mark.accept_lost_reply("incrby", reason="approximate")
+@pytest.mark.accept_redis_finding("incrby", reason="approximate")
 def test_accepted(client):
     assert app.count(client) == 11
 
@@ -166,7 +170,7 @@ class Case(unittest.TestCase):
         self.client.set("balance", 130)
         app.charge(self.client)
 
-    @pytest.mark.accept_lost_reply("SET")
+    @pytest.mark.accept_redis_finding("SET")
     def test_charge(self):
         app.charge(self.client)
         self.assertEqual(self.client.get("balance"), b"70")
@@ -179,7 +183,7 @@ def test_reruns_preserve_data_and_fixtures_and_honor_marker(pytester: pytest.Pyt
     result.stdout.fnmatch_lines(
         [
             "*Case::test_charge --clustrio-port=0 --redis-faults-replay=EXEC:1",
-            "Findings: 1 (and 1 accepted). Faults tried: 2.",
+            "Observed: 1. Suspected: 0. Accepted: 1. Faults tried: 3.",
             "*::test_unrepeatable",
         ]
     )
@@ -189,15 +193,15 @@ TESTS_WITHOUT_RETRIES: Final = """
 @pytest.mark.parametrize("count", [app.count, app.count_if_possible])
 def test_count(redis_server, count):
     client = redis.from_url(redis_server.url)
-    assert [count(client) for _ in range(3)] == [1, 2, 3]
+    assert [count(client) for _ in range(4)] == [1, 2, 3, 4]
 """
 
 
 def test_raised_and_handled_connection_errors_are_not_findings(pytester: pytest.Pytester) -> None:
-    result = run(pytester, TESTS_WITHOUT_RETRIES, "--redis-faults", "--redis-faults-limit=2")
+    result = run(pytester, TESTS_WITHOUT_RETRIES, "--redis-faults")
     assert result.ret == 0
     result.stdout.fnmatch_lines(
-        ["* 2 raised a connection error", "* 2 handled*", "The client never retried*", "*limit: 2"]
+        ["* 2 raised a connection error", "* 3 handled*", "The client never retried*", "*limit: 2"]
     )
 
 
@@ -228,13 +232,8 @@ def test_hung_tasks_and_threads_are_ended(pytester: pytest.Pytester, plugin: str
     result.assert_outcomes(failed=2, warnings=0)
 
 
-def test_run_without_faults_is_reported(pytester: pytest.Pytester) -> None:
-    result = run(pytester, "def test_nothing(): pass", "--redis-faults")
-    result.stdout.fnmatch_lines(["No fault was injected*"])
-
-
 REPEATED_TESTS: Final = """
-@pytest.mark.accept_lost_reply
+@pytest.mark.accept_redis_finding
 def test_accepted(redis_client):
     app.claim(redis_client)
 
@@ -261,17 +260,17 @@ def test_xdist_reports_the_same_findings_as_one_process(
     def summary(result: pytest.RunResult) -> list[str]:
         result.assert_outcomes(passed=15, failed=2)
         assert result.ret == pytest.ExitCode.TESTS_FAILED
-        return str(result.stdout).partition("= lost replies =")[2].splitlines()[1:-1]
+        return str(result.stdout).partition("= Redis faults =")[2].splitlines()[1:-1]
 
     serial = summary(run(pytester, REPEATED_TESTS, "--redis-faults"))
-    assert any("Findings: 2 (and 1 accepted)" in line for line in serial)
+    assert any("Observed: 2. Suspected: 0. Accepted: 1." in line for line in serial)
     assert summary(pytester.runpytest_subprocess("--redis-faults", f"-n{workers}")) == serial
 
 
 PLAIN_TESTS: Final = """
 import socket, sys
 
-@pytest.mark.accept_lost_reply
+@pytest.mark.accept_redis_finding
 def test_plain(redis_client):
     assert app.count(redis_client) == 1
     assert "sendall" not in vars(socket.socket)
@@ -300,6 +299,14 @@ def test_report_explains_stranded_item_and_lists_unretried_lines(pytester: pytes
     assert "is still in the destination list" in text
     assert "At index 0 diff" in text
     assert re.findall(r"Not retried: (\w+) at app.py", text) == ["INCRBY"]
+
+
+def test_only_three_findings_per_cause_are_explained(pytester: pytest.Pytester) -> None:
+    # Each script counts separately, although one line runs them all.
+    tests = "def test_add(redis_client): assert app.add_with_scripts(redis_client) == [1, 3, 6, 10]"
+    result = run(pytester, tests, "--redis-faults", "-rN")
+    assert len(findings(result)) == 4
+    assert str(result.stdout).count("  replay  ") == 3
 
 
 WORKER_TESTS: Final = """

@@ -220,6 +220,7 @@ class ClusterFaults(ClusterLifecycle):
         """
         slowness, node = LinkDelay(latency_ms, jitter_ms, loss), self.node(node)
         pairs = self.links_between(node, self._all_nodes_and_clients if peers is None else peers)
+        self._record_event(f"the links of node {node.number} were slowed down")
         return self._make_undoable_fault(
             self._prepare_fault_target(node), self._add_link_fault(pairs, slowness)
         )

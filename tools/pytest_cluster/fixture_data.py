@@ -80,8 +80,8 @@ class FixtureData:
                 changed = {*saved, *self._call_all(["SELECT", index], ["KEYS", "*"])[1]}
             *_, replica_count = self._call_all(
                 ["SELECT", index],
-                *(["DEL", key] for key in changed if key not in saved),
-                *(["RESTORE", key, *saved[key], "REPLACE"] for key in changed if key in saved),
+                *(("DEL", key) for key in changed if key not in saved),
+                *(("RESTORE", key, *saved[key], "REPLACE") for key in changed if key in saved),
                 ["WAIT", self._replica_count, _REPLICATION_TIMEOUT_MS],
             )
             if replica_count < self._replica_count:

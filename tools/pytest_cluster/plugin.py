@@ -50,6 +50,10 @@ def pytest_load_initial_conftests(
     early_config.add_cleanup(lambda: sys.meta_path.remove(finder))
     options = parser.parse_known_args(args)
     session_server.start_if_requested(early_config, options)
+    if lost_replies.is_enabled(options):
+        from .lost_replies.fake_servers import FakeServers
+
+        FakeServers.of(early_config)
     try:
         return (yield)
     finally:

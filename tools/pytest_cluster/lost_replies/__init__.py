@@ -1,1 +1,1 @@
-"""`pytest --redis-faults`: rerun each passing test with one lost reply at a time."""
+"""`pytest --redis-faults`: audit the requests of each passing test, and rerun it with faults."""

@@ -1,21 +1,35 @@
-"""Save and restore the keys of this process's nodes, so that all reruns see the same data."""
+"""Inspect, save and restore the data of this process's nodes.
+
+Unlike `fixture_data.py`, this doesn't connect to them, so it works whatever a test has done to
+their passwords or their network.
+"""
+
+import contextlib
+from itertools import islice
+from typing import Final
 
 from ....node.commands.serialization import dump
+from ....node.data.database import Database
 from ....node.dispatch.session import Session
+from ....node.errors import CommandError
 from ....node.runtime.system.clock import update_clock
+from ....node.scripting.scripts import ScriptCache
+from ...local.interception import NULL_REPLIES, Request
 from ...local.node_server import EmbeddableServer
 from ...local.threads import NodeThread, running_nodes
+from .rules import KeyState
 
+_SEARCHED_KEYS_MAX: Final = 1000
 #: The remaining TTL in milliseconds (or 0) and the serialized value, by database and key.
-_Keys = dict[tuple[int, bytes], tuple[int, bytes]]
+Keys = dict[tuple[int, bytes], tuple[int, bytes]]
 
 
 class SavedData:
-    """The keys of all nodes at the time of this object's creation."""
+    """The keys of all nodes at the time of this object's creation, unless others are given."""
 
-    def __init__(self) -> None:
+    def __init__(self, keys_by_port: dict[int, Keys] | None = None) -> None:
         # Nodes are identified by their ports, because a reset may restart them.
-        self._keys_by_port = dict(
+        self.keys_by_port = keys_by_port or dict(
             node.run_in_thread(lambda server: (server.config.port, _read_keys(server)))
             for node in _responsive_nodes()
         )
@@ -26,7 +40,7 @@ class SavedData:
             node.run_in_thread(self._restore_node)
 
     def _restore_node(self, server: EmbeddableServer) -> None:
-        machine, saved = server.machine, self._keys_by_port.get(server.config.port)
+        machine, saved = server.machine, self.keys_by_port.get(server.config.port)
         if saved is None or machine.keyspace.database(0).is_replica:
             return
         current, session = _read_keys(server), _new_session(server)
@@ -40,6 +54,42 @@ class SavedData:
                 command = machine.gate.commands_by_original_name[args[0]]
                 machine.gate.run_checked_command(session, command, args)
         server.plane.flush_woken_clients()
+
+
+def reload_scripts(sources_by_port: dict[int, list[bytes]]) -> None:
+    """Undo a NOSCRIPT fault, because later tests may rely on the scripts of a fixture."""
+
+    def load(server: EmbeddableServer) -> None:
+        for source in sources_by_port.get(server.config.port, ()):
+            server.machine.parts[ScriptCache].load(source)
+
+    for node in _responsive_nodes() if sources_by_port else ():
+        node.run_in_thread(load)
+
+
+def key_states(request: Request) -> dict[bytes, KeyState]:
+    """Return the state of a request's keys, without affecting any statistics."""
+    database, states = request.session.db, dict.fromkeys(request.keys, KeyState.MISSING)
+    for key in filter(database.contains_even_if_expired, states):
+        if (expires_at_ms := database.expiry(key)) is None:
+            states[key] = KeyState.PERSISTENT
+        elif expires_at_ms >= database.clock.now_ms:
+            states[key] = KeyState.EXPIRING
+    return states
+
+
+def is_in_a_collection(server: EmbeddableServer, database: Database, item: bytes) -> bool:
+    """Return whether a list, a set or a sorted set contains an item."""
+    session, commands = _new_session(server), server.machine.gate.commands_by_original_name
+    session.db = database
+    for key, _ in list(islice(database.unexpired_items(), _SEARCHED_KEYS_MAX)):
+        for name in (b"LPOS", b"SISMEMBER", b"ZSCORE"):
+            # At most one of the commands matches the key's type.
+            with contextlib.suppress(CommandError):
+                reply = commands[name].function(session, [name, key, item])
+                if reply not in ((b":0\r\n",) if name == b"SISMEMBER" else NULL_REPLIES):
+                    return True
+    return False
 
 
 def serialize(session: Session, key: bytes) -> bytes:
@@ -56,10 +106,10 @@ def _new_session(server: EmbeddableServer) -> Session:
     return clients.new_session(server.machine.gate.update_needs_gate, clients.default_user)
 
 
-def _read_keys(server: EmbeddableServer) -> _Keys:
+def _read_keys(server: EmbeddableServer) -> Keys:
     clock, session = server.machine.clock, _new_session(server)
     update_clock(clock)
-    keys: _Keys = {}
+    keys: Keys = {}
     for database in server.machine.keyspace.existing_databases():
         session.db = database
         for key, _, expires_at_ms in list(database.items()):

@@ -1,4 +1,4 @@
-"""Decide whether a failed rerun is a finding, and explain it."""
+"""Decide whether a failed rerun is a finding, and explain findings and suspicions."""
 
 import linecache
 import re
@@ -10,15 +10,22 @@ from typing import Final
 
 import pytest
 
-from ...local.interception import NULL_REPLIES
+from ...local.interception import NULL_REPLIES, Call
 from ...local.scripted import printable
-from .origins import Origins
-from .recording import Run, Write
+from .origins import Line, Origins
+from .recording import CONFLICT, LOST_REPLY, NOSCRIPT, Fault, Run
+from .rules import KeyState, Suspicion
 
 #: Exceptions that report the fault. Matching by name covers all clients.
 _CONNECTION_ERRORS: Final = re.compile(r"Connection|Timeout|WatchError")
 _CONSUMING_COMMANDS: Final = re.compile(r".*POP.*|GETDEL|XREADGROUP")
 _MOVING_COMMANDS: Final = re.compile(r"B?(LMOVE|RPOPLPUSH)")
+#: How a headline and a finding describe each kind of fault.
+_FAULT_TEXTS: Final = {
+    LOST_REPLY: ("a lost reply to", "The command ran, but the connection broke before its reply."),
+    NOSCRIPT: ("NOSCRIPT for", "The script cache was empty, as after a failover or a restart."),
+    CONFLICT: ("a CONFLICT in", "Another client touched a watched key, so EXEC ran nothing."),
+}
 _WIDTH: Final = 79
 
 
@@ -28,14 +35,18 @@ class Verdict(Enum):
     PASSED = "passed"
     REPORTED = "raised a connection error"
     HANDLED = "handled the error without retrying"
-    NOT_REACHED = "didn't reach the write"
+    NOT_REACHED = "didn't reach the request"
     UNCONFIRMED = "failed, but not reproducibly"
+    CHANGED_COUNT = "only received a different count"
+    NOT_RETRIED = "gave up after a WATCH conflict"
     WRONG_RESULT = "gave a wrong result"
     WRONG_ERROR = "raised a misleading error"
     HANG = "hung"
 
 
 FINDINGS: Final = (Verdict.WRONG_RESULT, Verdict.WRONG_ERROR, Verdict.HANG)
+#: Correct code can fail a test in these ways too, so they are only listed.
+SUSPICIOUS: Final = (Verdict.CHANGED_COUNT, Verdict.NOT_RETRIED)
 
 
 class Cause(Enum):
@@ -79,26 +90,48 @@ class Cause(Enum):
         "that stores its result under an operation ID and returns that result again."
     )
     GAVE_UP = "After a connection error, check whether the write happened, and limit every wait."
+    NOSCRIPT = (
+        "Use register_script(), which loads the script again, or catch NoScriptError and send the "
+        "source with EVAL."
+    )
+    CONFLICT = (
+        "After a WatchError, start again from WATCH. Don't change any other state before EXEC has "
+        "succeeded, because the next attempt must build the same transaction."
+    )
 
 
 def judge(run: Run) -> Verdict:
     """Classify a rerun. Only failures that hide the connection error are findings."""
-    if run.lost is None:
+    if run.fired is None:
         return Verdict.NOT_REACHED
     if run.has_passed:
         return Verdict.PASSED
     # After a successful retry, a timeout has another cause, such as waiting for one's own lock.
-    may_be_reported = run.second_reply is None
+    may_be_reported = run.fired.kind == LOST_REPLY and run.second_reply is None
     if may_be_reported and _has_connection_error(run.thread_errors):
         return Verdict.REPORTED
     if run.hung_at is not None:
         return Verdict.HANG
     if may_be_reported and _has_connection_error(run.errors[:1]):
         return Verdict.REPORTED
-    if not (run.was_resent or run.lost.is_watched_exec):
+    if run.fired.kind == CONFLICT and not run.was_resent:
+        return Verdict.NOT_RETRIED
+    if run.fired.kind == LOST_REPLY and not (run.was_resent or run.fired.is_watched_exec):
         return Verdict.HANDLED
     is_assertion = isinstance(run.errors[0], AssertionError | pytest.fail.Exception)
+    if is_assertion and _has_only_changed_count(run, run.fired):
+        return Verdict.CHANGED_COUNT
     return Verdict.WRONG_RESULT if is_assertion else Verdict.WRONG_ERROR
+
+
+def _has_only_changed_count(run: Run, fault: Fault) -> bool:
+    """Return whether a harmless resend has returned another number, as a second DEL does."""
+    replies = fault.step.reply, run.second_reply or b""
+    return (
+        cause_of(run, fault) is Cause.CHANGED_REPLY
+        and len({re.sub(rb"(?m)^:\d+", b":", each) for each in replies}) == 1
+        and not any(call.name.startswith(("eval", "fcall")) for call in fault.step.calls)
+    )
 
 
 def _has_connection_error(errors: Iterable[BaseException]) -> bool:
@@ -112,48 +145,87 @@ def _has_connection_error(errors: Iterable[BaseException]) -> bool:
     )
 
 
-def cause_of(run: Run, lost: Write) -> Cause:
+def cause_of(run: Run, fault: Fault) -> Cause:
     """Return the most likely kind of bug behind a finding."""
-    if lost.is_watched_exec:
+    if fault.kind != LOST_REPLY:
+        return Cause[fault.kind]
+    if fault.is_watched_exec:
         return Cause.WATCH
-    if _MOVING_COMMANDS.fullmatch(lost.command):
+    if _MOVING_COMMANDS.fullmatch(fault.command):
         return Cause.STRANDED
-    if _CONSUMING_COMMANDS.fullmatch(lost.command):
+    if _CONSUMING_COMMANDS.fullmatch(fault.command):
         return Cause.CONSUMED
     if not run.was_resent:
         return Cause.GAVE_UP
-    if run.was_applied_twice or run.second_reply == lost.reply:
+    if run.was_applied_twice or run.second_reply == fault.step.reply:
         return Cause.DUPLICATE
-    if lost.origin.library and lost.origin.library.function == "do_release":
+    if fault.step.origin.library and fault.step.origin.library.function == "do_release":
         return Cause.RELEASE
-    if lost.origin.library and lost.origin.library.function == "do_acquire":
+    if fault.step.origin.library and fault.step.origin.library.function == "do_acquire":
         return Cause.ACQUIRE
-    is_claim = lost.command.endswith("NX") or b"NX" in map(bytes.upper, lost.calls[0].args)
+    is_claim = fault.command.endswith("NX") or b"NX" in map(bytes.upper, fault.step.calls[0].args)
+    # A script that creates a key, and does nothing the second time, also claims that key.
+    is_claim |= fault.command.startswith("EVAL") and any(
+        state is KeyState.MISSING is not fault.step.after[key]
+        for key, state in fault.step.before.items()
+    )
     return Cause.CLAIM if is_claim else Cause.CHANGED_REPLY
 
 
-def headline(run: Run, lost: Write) -> str:
+def headline(run: Run, fault: Fault) -> str:
     """Return a finding in one line."""
-    place = lost.origin.application or lost.origin.test or lost.origin.library or "another process"
-    return f"{judge(run).name.replace('_', ' ')} after a lost reply to {lost.command} at {place}"
+    origin, verdict = fault.step.origin, judge(run).name.replace("_", " ")
+    place = origin.application or origin.test or origin.library or "another process"
+    return f"{verdict} after {_FAULT_TEXTS[fault.kind][0]} {fault.command} at {place}"
 
 
-def explain(run: Run, lost: Write, origins: Origins) -> list[str]:
+def explain(run: Run, fault: Fault, origins: Origins) -> list[str]:
     """Return the lines that describe a finding, from the code to the fix."""
-    line = lost.origin.application or lost.origin.test
-    commands = "; ".join(" ".join(map(_shorten, call.args)) for call in lost.calls)
-    if len(lost.calls) > 1 and len(commands) > 2 * _WIDTH:
-        commands = "; ".join(f"{call.name.upper()} ..." for call in lost.calls)
+    line = fault.step.origin.application or fault.step.origin.test
+    commands = "; ".join(map(_describe_call, fault.step.calls))
+    if len(fault.step.calls) > 1 and len(commands) > 2 * _WIDTH:
+        commands = "; ".join(f"{call.name.upper()} ..." for call in fault.step.calls)
     commands = textwrap.shorten(commands, 2 * _WIDTH, placeholder=" ...")
     rows = {
-        "code": line and linecache.getline(line.filename, line.number).strip(),
-        "library": lost.origin.library,
-        "command": f"MULTI; {commands}; EXEC" if lost.command == "EXEC" else commands,
-        "fault": "The command ran, but the connection broke before its reply.",
-        "then": _describe_reaction(run, lost),
+        "code": line and line.code,
+        "library": fault.step.origin.library,
+        "command": f"MULTI; {commands}; EXEC" if fault.command == "EXEC" else commands,
+        "fault": _FAULT_TEXTS[fault.kind][1],
+        "then": _describe_reaction(run, fault),
         "result": _describe_result(run, origins),
-        "fix": cause_of(run, lost).value,
+        "fix": cause_of(run, fault).value,
     }
+    return _format_rows(rows.items())
+
+
+def explain_suspicion(suspicion: Suspicion, lines: tuple[Line, Line], test: str) -> list[str]:
+    """Return the lines that describe a suspicion, in the order of its events."""
+    (_, first), (step, second) = suspicion.first, suspicion.second
+    caller = step.origin.application if "-packages" in lines[1].filename else None
+    rows = [
+        ("caller", caller and f"{caller.short_path}:{caller.number}: {caller.code}"),
+        ("first", _describe_call(first)),
+        ("", f"line {lines[0].number}: {lines[0].code}"),
+        ("suppose", suspicion.event),
+        ("second", _describe_call(second)),
+        ("", f"line {lines[1].number}: {lines[1].code}"),
+        ("result", suspicion.result),
+        ("fix", suspicion.fix),
+    ]
+    return [*_format_rows(rows), f"  test     {test}"]
+
+
+def asks_for_transaction(line: Line) -> bool:
+    """Return whether the last pipeline before a line is explicitly a transaction."""
+    source = "".join(linecache.getlines(line.filename)[: line.number])
+    return bool(re.search(r"transaction(=True|\()", source.rpartition("pipeline(")[2]))
+
+
+def _describe_call(call: Call) -> str:
+    return " ".join([*map(_shorten, call.args[:8]), *(["..."] if call.args[8:] else [])])
+
+
+def _format_rows(rows: Iterable[tuple[str, object]]) -> list[str]:
     return [
         textwrap.fill(
             str(text),
@@ -162,19 +234,21 @@ def explain(run: Run, lost: Write, origins: Origins) -> list[str]:
             subsequent_indent=" " * 11,
             break_on_hyphens=False,
         )
-        for name, text in rows.items()
+        for name, text in rows
         if text
     ]
 
 
-def _describe_reaction(run: Run, lost: Write) -> str:
-    if lost.is_watched_exec and not run.was_resent:
+def _describe_reaction(run: Run, fault: Fault) -> str:
+    if fault.kind != LOST_REPLY:
+        return f"Your code {'tried' if run.was_resent else 'did not try'} again."
+    if fault.is_watched_exec and not run.was_resent:
         return "The transaction committed, but redis-py treats this as a WatchError."
     if run.second_reply is None:
         return f"The client {'resent it, and blocked' if run.was_resent else 'did not resend it'}."
     effect = "was applied twice" if run.was_applied_twice else "had no further effect"
     text = f"The client resent it, and it {effect}."
-    first, second = _describe_reply(lost.reply), _describe_reply(run.second_reply)
+    first, second = _describe_reply(fault.step.reply), _describe_reply(run.second_reply)
     if first != second:
         text += f" The lost reply was {first}, but your code received {second}."
     return text

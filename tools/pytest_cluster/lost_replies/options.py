@@ -5,7 +5,7 @@ from typing import Final
 
 import pytest
 
-ACCEPT_MARKER: Final = "accept_lost_reply"
+ACCEPT_MARKER: Final = "accept_redis_finding"
 
 
 def add_options(parser: pytest.Parser) -> None:
@@ -13,8 +13,8 @@ def add_options(parser: pytest.Parser) -> None:
     add(
         "--redis-faults",
         action="store_true",
-        help="rerun each passing test with one lost reply at a time, and report wrong results, "
-        "misleading errors and hangs (experimental)",
+        help="check each passing test for races, missing TTLs and cluster problems, and rerun it "
+        "with lost replies, WATCH conflicts and an empty script cache (experimental)",
     )
     add(
         "--redis-faults-limit",
@@ -26,7 +26,7 @@ def add_options(parser: pytest.Parser) -> None:
     add(
         "--redis-faults-replay",
         metavar="FAULT",
-        help="run a test with the lost reply of one finding, such as EXEC:1 (experimental)",
+        help="run a test with the fault of one finding, such as EXEC:1 (experimental)",
     )
 
 
@@ -38,6 +38,6 @@ def is_enabled(options: argparse.Namespace) -> bool:
 def add_marker(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
-        f"{ACCEPT_MARKER}(*commands, reason=''): accept the test's findings of --redis-faults for "
-        "these commands, or for all commands (experimental)",
+        f"{ACCEPT_MARKER}(*names, reason=''): accept the test's findings of --redis-faults for "
+        "these kinds or commands, or all of its findings (experimental)",
     )

@@ -5,6 +5,9 @@ by its first two arguments, because the relay of a cluster hides the client's ad
 """
 
 import asyncio
+import contextlib
+import itertools
+import linecache
 import os
 import re
 import socket
@@ -24,7 +27,7 @@ import pytest
 
 #: Clients and test runners, which only pass on the commands of the code under test.
 _IGNORED_MODULES: Final = re.compile(
-    r"(redis|valkey|coredis|anyio|trio|outcome|pluggy|_pytest|pytest\w*|__main__"
+    r"(redis|valkey|fakeredis|coredis|anyio|trio|outcome|pluggy|_pytest|pytest\w*|__main__"
     r"|clustrio\.(node|tools\.(common|local|pytest_cluster)))\b"
 )
 #: The parts of the clients that have logic of their own.
@@ -34,6 +37,8 @@ _TEST_PATHS: Final = re.compile(r"(^|/)(tests?/|(test_[^/]*|[^/]*_test|tests|con
 _UNITTEST_FIXTURES: Final = ("setUp", "tearDown", "asyncSetUp", "asyncTearDown", "doCleanups")
 _REQUEST_START: Final = re.compile(rb"\*\d+\r\n\$\d+\r\n([\w.]+)\r\n(?:\$\d+\r\n([^\r]{0,64}))?")
 _STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
+#: Two requests belong to one operation if they share a call among this many innermost frames.
+_OPERATION_DEPTH: Final = 3
 
 #: Frames with their line numbers, starting with the innermost frame.
 Stack = list[tuple[FrameType, int]]
@@ -43,6 +48,16 @@ class _Role(Enum):
     LIBRARY = auto()
     APPLICATION = auto()
     TEST = auto()
+
+
+class _CallId(int):
+    """Marks a frame, as a trace function that does nothing.
+
+    The addresses of frames are reused, and keeping frames alive would delay a test's finalizers.
+    """
+
+    def __call__(self, *args: object) -> None:
+        pass
 
 
 class Line(NamedTuple):
@@ -56,6 +71,10 @@ class Line(NamedTuple):
     def __str__(self) -> str:
         return f"{self.short_path}:{self.number} in {self.function}"
 
+    @property
+    def code(self) -> str:
+        return linecache.getline(self.filename, self.number).strip()
+
 
 class Origin(NamedTuple):
     """The innermost lines of a stack. All are None for a request from another process."""
@@ -68,6 +87,13 @@ class Origin(NamedTuple):
     call_id: int = 0
     #: Whether the test itself sent the command, usually to prepare its data.
     is_test_code: bool = False
+    #: The ID and the line of the innermost calls of the code under test.
+    calls: tuple[tuple[int, Line], ...] = ()
+
+    def shared_call(self, later: "Origin") -> tuple[Line, Line] | None:
+        """Return the lines of two requests in the innermost call that has sent both, if any."""
+        lines = dict(self.calls)
+        return next(((lines[each], line) for each, line in later.calls if each in lines), None)
 
     @property
     def line(self) -> Line | None:
@@ -80,17 +106,16 @@ class Origins:
 
     def __init__(self, root: Path) -> None:
         self._root = f"{root}{os.sep}"
-        self._sent = defaultdict[tuple[bytes, bytes], deque[Origin]](deque)
+        self._sent = defaultdict[tuple[bytes, bytes], deque[tuple[str, Origin]]](deque)
         self._creators = WeakKeyDictionary[asyncio.Task[Any], Stack]()
-        self._kept_stacks: list[Stack] | None = None
+        self._call_ids = map(_CallId, itertools.count(-1, -1))
+        self._kept_frames: set[FrameType] = set()
+        self._roles: dict[tuple[str, str], tuple[_Role | None, str]] = {}
 
-    def watch(self, patch: pytest.MonkeyPatch, *, identifies_calls: bool) -> None:
-        """Record origins until `patch` is undone.
-
-        `identifies_calls` keeps frames alive, so that their IDs are unique. It delays finalizers.
-        """
+    def watch(self, patch: pytest.MonkeyPatch) -> None:
+        """Record origins until `patch` is undone."""
         self._sent.clear()
-        patch.setattr(self, "_kept_stacks", [] if identifies_calls else None)
+        self._kept_frames.clear()
         for name in {"send", "sendall", "sendmsg"}.intersection(dir(socket.socket)):
             patch.setattr(socket.socket, name, self._wrap_send(name))
         create_task = asyncio.BaseEventLoop.create_task
@@ -111,19 +136,19 @@ class Origins:
             if name == "sendmsg":
                 data = list(data)
             if not threading.current_thread().name.startswith("clustrio"):
-                self._record(b"".join(data) if name == "sendmsg" else bytes(data))
+                self._record(sock, b"".join(data) if name == "sendmsg" else bytes(data))
             return send(sock, data, *args)
 
         return record_and_send
 
-    def _record(self, data: bytes) -> None:
+    def _record(self, sock: socket.socket, data: bytes) -> None:
         if starts := _REQUEST_START.findall(data):
-            stack = self._current_stack()
-            if (kept := self._kept_stacks) is not None:
-                kept.append(stack)
-            origin = self.summarize(stack)
+            origin, port = self.summarize(self._current_stack()), ""
+            # The socket may be closed, or may be a Unix socket.
+            with contextlib.suppress(OSError, IndexError):
+                port = str(sock.getsockname()[1])
             for start in starts:
-                self._sent[start].append(origin)
+                self._sent[start].append((port, origin))
 
     def _current_stack(self) -> Stack:
         stack = list(traceback.walk_stack(sys._getframe(2)))
@@ -135,27 +160,50 @@ class Origins:
         end = next((at + 1 for at, frame in enumerate(frames) if frame is outermost), None)
         return stack[:end] + self._creators[task]
 
-    def take(self, args: list[bytes]) -> Origin:
+    def take(self, args: list[bytes], address: str) -> Origin:
         """Return the origin of a request that has arrived."""
         waiting = self._sent.get((args[0], b"".join(args[1:2])[:64].partition(b"\r")[0]))
-        return waiting.popleft() if waiting else Origin()
+        if not waiting:
+            return Origin()
+        # Concurrent clients may send the same request. Only this thread removes entries.
+        port = address.rpartition(":")[2]
+        at = next((at for at in range(min(len(waiting), 100)) if waiting[at][0] == port), 0)
+        origin = waiting[at][1]
+        del waiting[at]
+        return origin
+
+    def _identify(self, frame: FrameType) -> int:
+        if frame.f_trace is None and frame not in self._kept_frames:
+            frame.f_trace = next(self._call_ids)
+        if isinstance(frame.f_trace, _CallId):
+            return frame.f_trace
+        # A debugger or coverage.py is tracing the frame.
+        self._kept_frames.add(frame)
+        return id(frame)
 
     def summarize(self, stack: Iterable[tuple[FrameType, int]]) -> Origin:
         """Return the relevant lines of a stack."""
         lines: dict[_Role, Line] = {}
-        call_id, is_fixture = 0, False
+        calls, is_fixture = [], False
         for frame, number in stack:
             code = frame.f_code
             is_fixture |= code.co_name in _UNITTEST_FIXTURES
-            role, path = self._classify(frame)
-            if role is None or _Role.TEST in lines:
+            if _Role.TEST in lines:
                 continue
+            if (key := (code.co_filename, code.co_name)) not in self._roles:
+                self._roles[key] = self._classify(frame)
+            role, path = self._roles[key]
+            if role is None:
+                continue
+            line = Line(code.co_filename, path, number, code.co_name)
             if role is not _Role.TEST:
-                call_id = id(frame)
+                calls.append((self._identify(frame), line))
             if role is not _Role.LIBRARY or not lines:
-                lines.setdefault(role, Line(code.co_filename, path, number, code.co_name))
+                lines.setdefault(role, line)
         library, application, test = map(lines.get, _Role)
-        return Origin(library, application, test, call_id, is_fixture or not call_id)
+        if is_fixture or not calls:
+            return Origin(library, application, test, is_test_code=True)
+        return Origin(library, application, test, calls[-1][0], calls=(*calls[:_OPERATION_DEPTH],))
 
     def _classify(self, frame: FrameType) -> tuple[_Role | None, str]:
         filename, module = frame.f_code.co_filename, str(frame.f_globals.get("__name__"))

@@ -1,4 +1,4 @@
-"""Record the writes of one run of a test, and lose the reply to one of them."""
+"""Record the requests of one run of a test, and inject one fault."""
 
 import threading
 from collections import Counter
@@ -7,43 +7,66 @@ from typing import Final
 from attrs import Factory, define
 
 from ....node.dispatch.session import Session
-from ...local.interception import Call, Request
-from .data import serialize
+from ....node.dispatch.transaction import ClientWatchState
+from ....node.scripting.scripts import ScriptCache
+from ...local.interception import Request
+from ...local.node_server import EmbeddableServer
+from .data import is_in_a_collection, key_states, serialize
 from .origins import Line, Origin, Origins
+from .rules import LOOKBACK_STEPS, Step, removed_items, stored_items
 
+LOST_REPLY, NOSCRIPT, CONFLICT = "LOST REPLY", "NOSCRIPT", "CONFLICT"
 _IGNORED_COMMANDS: Final = ("flushall", "flushdb", "script|", "function|")
-#: A command, and the lines of the library and the application that send it.
-Site = tuple[str, Line | None, Line | None]
+#: A kind of fault, a command, its script, and the lines of the library and the application.
+Site = tuple[str, str, bytes, Line | None, Line | None]
 
 
 @define
-class Write:
-    """A request that changed data."""
+class Fault:
+    """A fault that can be injected at one step."""
 
-    command: str
-    #: The command and its number among the run's writes, such as `EXEC:2`.
+    kind: str
+    #: A command and its number among the run's writes, such as `EXEC:2`, for a lost reply.
+    #: Otherwise, the kind and the source line, such as `NOSCRIPT:shop.py:12`.
     fault_id: str
-    calls: list[Call]
-    origin: Origin
-    reply: bytes
-    is_watched_exec: bool
+    step: Step
+
+    @property
+    def command(self) -> str:
+        return self.step.name.partition("|")[0].upper()
+
+    @property
+    def is_watched_exec(self) -> bool:
+        return self.step.watched_since is not None
 
     @property
     def site(self) -> Site:
-        return self.command, self.origin.library, self.origin.application
+        # One helper often runs all scripts of a project, and each needs its own lost replies.
+        is_script = self.kind == LOST_REPLY and self.command in ("EVALSHA", "FCALL")
+        script, origin = self.step.calls[0].args[1] if is_script else b"", self.step.origin
+        return self.kind, self.command, script, origin.library, origin.application
 
 
 @define
 class Run:
     """What happened in one run of a test."""
 
-    #: The write whose reply should be lost.
+    #: The fault to inject.
     fault_id: str | None = None
     time_limit_s: float | None = None
-    writes: list[Write] = Factory(list)
+    #: The steps and the possible faults, up to the fault that was injected.
+    steps: list[Step] = Factory(list)
+    faults: dict[str, Fault] = Factory(dict)
     write_counts: Counter[str] = Factory(Counter)
     test_code_write_count: int = 0
-    lost: Write | None = None
+    #: The latest step that has removed each item from a collection.
+    removals: dict[bytes, Step] = Factory(dict)
+    #: For each client, its latest request, and the number of the step that began its WATCH.
+    pending: dict[Session, Step] = Factory(dict)
+    watches: dict[Session, int] = Factory(dict)
+    fired: Fault | None = None
+    #: The sources that NOSCRIPT has removed, by the port of their node.
+    flushed_scripts: dict[int, list[bytes]] = Factory(dict)
     #: The values of the lost write's keys, right after it ran.
     values: list[bytes] = Factory(list)
     was_resent: bool = False
@@ -59,55 +82,137 @@ class Run:
     def has_passed(self) -> bool:
         return not self.errors and self.hung_at is None
 
+    def offer(self, fault: Fault) -> bool:
+        """Record a possible fault, and return whether to inject it."""
+        self.faults.setdefault(fault.fault_id, fault)
+        if fault.fault_id == self.fault_id:
+            self.fired = fault
+        return self.fired is fault
+
 
 class Recorder:
-    """Observes the requests of all nodes. Each node calls it from its own thread."""
+    """The state that the observers of all nodes share."""
 
     def __init__(self, origins: Origins) -> None:
-        self._origins, self._lock = origins, threading.Lock()
-        self._run: Run | None = None
-        self._latest_origins: dict[Session, Origin] = {}
+        self.origins, self.lock = origins, threading.Lock()
+        self.run: Run | None = None
+        #: The writes that arrived while this process wasn't running a test.
+        self.unrecorded_write_count = 0
+
+    def observe(self, server: EmbeddableServer) -> None:
+        server.script.set_observer(_NodeObserver(self, server))
 
     def set_run(self, run: Run | None) -> None:
         """Record all further requests in `run`, or ignore them if it is None."""
-        with self._lock:
-            self._run, self._latest_origins = run, {}
+        with self.lock:
+            self.run = run
+
+
+class _NodeObserver:
+    """Follows the requests of one node, in the node's thread."""
+
+    def __init__(self, recorder: Recorder, server: EmbeddableServer) -> None:
+        self._recorder, self._server = recorder, server
+        self._script_keys: set[bytes] = set()
+
+    def _on_command(self, session: Session, args: list[bytes]) -> None:
+        command = self._server.machine.gate.commands_by_original_name.get(args[0].upper())
+        if session.is_in_script and command is not None and command.key_finder:
+            self._script_keys.update(command.key_finder(args))
 
     def on_request(self, request: Request) -> None:
-        with self._lock:
-            if self._run is not None:
-                origin = self._latest_origins[request.session] = self._origins.take(request.args)
-                self._run.was_resent |= _is_retry(request, origin, self._run.lost)
+        session, config, gate = request.session, self._server.config, self._server.machine.gate
+        self._script_keys = set()
+        with self._recorder.lock:
+            if (run := self._recorder.run) is None:
+                return
+            origin = self._recorder.origins.take(request.args, session.address)
+            database = 0 if config.cluster_enabled else config.port, session.db.index
+            step = Step(request.name, request.calls, origin, database, key_states(request))
+            run.pending[session], step.script_keys = step, self._script_keys
+            if request.is_watched_exec:
+                step.watched_since = run.watches.get(session, 0)
+            elif not session.is_watching:
+                run.watches[session] = len(run.steps)
+            run.was_resent |= _is_retry(step, run.fired)
+            is_queued = session.multi_queue is not None and request.name != "exec"
+            if run.fired or is_queued or origin.is_test_code or origin.line is None:
+                return
+            if gate.monitor_callback is None:
+                gate.set_monitor(self._on_command)
+            step.removal = self._find_removal(run, step, session)
+            self._inject_before(run, step, session, origin.line)
+
+    def _find_removal(self, run: Run, step: Step, session: Session) -> Step | None:
+        for item in (item for call in step.calls for item in stored_items(call)):
+            removal = run.removals.pop(item, None)
+            if removal is not None and step.follows(removal):
+                return None if is_in_a_collection(self._server, session.db, item) else removal
+        return None
+
+    def _inject_before(self, run: Run, step: Step, session: Session, line: Line) -> None:
+        def fires(kind: str) -> bool:
+            return run.offer(Fault(kind, f"{kind}:{line.short_path}:{line.number}", step))
+
+        watch = session.feature_state(ClientWatchState)
+        if step.watched_since is not None and watch is not None and fires(CONFLICT):
+            watch.is_dirty = True
+        elif _relies_on_script_cache(step, run.steps[-LOOKBACK_STEPS:]) and fires(NOSCRIPT):
+            scripts = self._server.machine.parts[ScriptCache]
+            run.flushed_scripts[self._server.config.port] = list(scripts._by_source)
+            scripts.clear()
 
     def should_lose(self, request: Request, reply: bytes, *, has_written: bool) -> bool:
-        with self._lock:
-            run, origin = self._run, self._latest_origins.get(request.session, Origin())
+        with self._recorder.lock:
+            run = self._recorder.run
             if run is None:
+                self._recorder.unrecorded_write_count += has_written
                 return False
-            if run.second_reply is None and _is_retry(request, origin, run.lost):
+            if (step := run.pending.pop(request.session, None)) is None:
+                # The client was already blocked when the test started.
+                step = Step(request.name, request.calls, Origin(), (0, 0), {})
+            if run.second_reply is None and _is_retry(step, run.fired):
                 run.second_reply = reply
                 run.was_applied_twice = has_written and (
                     not request.keys or _values(request) != run.values
                 )
-            if run.lost or not has_written or request.name.startswith(_IGNORED_COMMANDS):
+            if run.fired or (reply.startswith(b"-") and not has_written):
                 return False
-            if origin.is_test_code:
+            step.after, step.number = key_states(request), len(run.steps)
+            step.reply, step.has_written = reply if has_written else reply[:100], has_written
+            run.steps.append(step)
+            if not has_written or request.name.startswith(_IGNORED_COMMANDS):
+                return False
+            if step.origin.is_test_code:
                 run.test_code_write_count += 1
                 return False
+            run.removals |= {
+                item: step for call in step.calls for item in removed_items(call, reply)
+            }
             name = request.name.partition("|")[0].upper()
             run.write_counts[name] += 1
-            fault_id = f"{name}:{run.write_counts[name]}"
-            write = Write(name, fault_id, request.calls, origin, reply, request.is_watched_exec)
-            run.writes.append(write)
-            if fault_id == run.fault_id:
-                run.lost, run.values = write, _values(request)
-            return run.lost is not None
+            if run.offer(Fault(LOST_REPLY, f"{name}:{run.write_counts[name]}", step)):
+                run.values = _values(request)
+            return run.fired is not None
 
 
-def _is_retry(request: Request, origin: Origin, lost: Write | None) -> bool:
-    return (
-        lost is not None and request.calls == lost.calls and origin.call_id == lost.origin.call_id
+def _relies_on_script_cache(step: Step, earlier: list[Step]) -> bool:
+    # A failover right after SCRIPT LOAD or SCRIPT EXISTS would also break the connection.
+    return any(call.name.startswith("evalsha") for call in step.calls) and not any(
+        each.name.startswith("script|") and each.origin.shared_call(step.origin) for each in earlier
     )
+
+
+def _is_retry(step: Step, fault: Fault | None) -> bool:
+    if fault is None or step.origin.call_id != fault.step.origin.call_id:
+        return False
+    if fault.kind == CONFLICT:
+        return (
+            step.name == "exec"
+            and step.origin.line == fault.step.origin.line
+            and step is not fault.step
+        )
+    return step.calls == fault.step.calls and step is not fault.step
 
 
 def _values(request: Request) -> list[bytes]:

@@ -1,6 +1,7 @@
-"""The pytest hooks that rerun tests with lost replies, and report the findings."""
+"""The pytest hooks that audit tests, rerun them with faults, and report the findings."""
 
 import contextlib
+import functools
 import math
 import os
 import re
@@ -14,23 +15,35 @@ from typing import Any, Final
 import pytest
 from _pytest.runner import runtestprotocol
 
+from ....node.platforms.clocks import monotonic
 from ...local import threads
-from ...local.node_server import EmbeddableServer
 from ...local.system_load import timeout_scale_factor
-from .data import SavedData
-from .findings import FINDINGS, Verdict, cause_of, explain, headline, judge
+from .data import Keys, SavedData, reload_scripts
+from .fake_servers import FakeServers
+from .findings import (
+    FINDINGS,
+    SUSPICIOUS,
+    Verdict,
+    asks_for_transaction,
+    cause_of,
+    explain,
+    explain_suspicion,
+    headline,
+    judge,
+)
 from .hangs import stopping_workers_on_failure, time_limit
 from .options import ACCEPT_MARKER
 from .origins import Origins
-from .recording import Recorder, Run, Site, Write
-from .summary import Attempt, Finding, Summary
+from .recording import LOST_REPLY, Fault, Recorder, Run, Site
+from .rules import cluster_problem, find_suspicions
+from .summary import Attempt, Audit, Finding, Summary
 
-#: Among hundreds of reruns, a flaky test easily passes a single confirmation by chance.
-_CONFIRMATION_COUNT: Final = 2
 #: Interrupting a fixture can break later tests, so it is only the last resort.
 _FIXTURE_EXTRA_TIME_S: Final = 30
+#: After this time, no further fault is tried for a test.
+_RERUN_TIME_PER_TEST_S: Final = 30
 #: A fault's ID, followed by the time limit if the finding is a hang.
-_REPLAY_PATTERN: Final = re.compile(r"([^:]+:\d+)(?::(\d+)s)?")
+_REPLAY_PATTERN: Final = re.compile(r"(.+:\d+)(?::(\d+)s)?")
 
 
 class FaultRunner:
@@ -49,15 +62,19 @@ class FaultRunner:
         #: The run that pytest reports, and the current run, which differs during a rerun.
         self._reported_run = self._run = Run()
         self._initial_data = SavedData()
-        self._summary = Summary(config)
+        #: The lines at which a rerun has hung, but not reproducibly.
+        self._sporadic_hangs: set[object] = set()
+        self._summary = Summary(config, self._recorder)
+        self._fakes = FakeServers.of(config)
+        self._fakes.on_start = self._add_initial_data
         config.pluginmanager.register(self._summary)
-        threads.startup_callbacks.append(self._observe)
-        config.add_cleanup(lambda: threads.startup_callbacks.remove(self._observe))
+        threads.startup_callbacks.append(self._recorder.observe)
+        config.add_cleanup(lambda: threads.startup_callbacks.remove(self._recorder.observe))
         for node in list(threads.running_nodes):
-            node.run_in_thread(self._observe)
+            node.run_in_thread(self._recorder.observe)
 
-    def _observe(self, server: EmbeddableServer) -> None:
-        server.script.set_observer(self._recorder)
+    def _add_initial_data(self, port: int, keys: Keys) -> None:
+        self._initial_data.keys_by_port[port] = keys
 
     @property
     def _is_rerun(self) -> bool:
@@ -68,6 +85,7 @@ class FaultRunner:
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Any, Any]:
         """Include the data of fixtures that won't run again in the initial data of the reruns."""
+        __tracebackhide__ = True
         value = yield
         if request.scope != "function" and not self._is_rerun:
             self._initial_data = SavedData()
@@ -80,6 +98,7 @@ class FaultRunner:
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_runtest_setup(self) -> Generator[None, None, None]:
+        __tracebackhide__ = True
         with self._time_limit(_FIXTURE_EXTRA_TIME_S):
             return (yield)
 
@@ -87,8 +106,9 @@ class FaultRunner:
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_runtest_call(self) -> Generator[None, None, None]:
+        __tracebackhide__ = True
         with pytest.MonkeyPatch.context() as patch:
-            self._origins.watch(patch, identifies_calls=self._is_rerun)
+            self._origins.watch(patch)
             self._recorder.set_run(self._run)
             try:
                 with self._time_limit():
@@ -98,9 +118,10 @@ class FaultRunner:
                     # A forked worker didn't catch the error, and would run the remaining tests.
                     os._exit(1)
                 self._recorder.set_run(None)
-        if self._replay and self._run.lost is None:
-            writes = ", ".join(write.fault_id for write in self._run.writes) or "none"
-            pytest.fail(f"{self._run.fault_id} never fired. The test's writes: {writes}", False)
+                reload_scripts(self._run.flushed_scripts)
+        if self._replay and self._run.fired is None:
+            faults = ", ".join(self._run.faults) or "none"
+            pytest.fail(f"{self._run.fault_id} never fired. The test's faults: {faults}", False)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(
@@ -119,10 +140,8 @@ class FaultRunner:
             self._config.get_terminal_writer().write("~", flush=True, light=True)
         self._initial_data.restore()
         run = self._run = Run(fault_id, limit_s)
-        if item.cls is not None:
-            # Like the first run, use a new instance of the test's class.
-            vars(item).pop("_instance", None)
-            item.obj = None
+        self._fakes.begin_run()
+        _renew_instance(item)
         with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings(record=True):
             patch.setattr(threading, "excepthook", lambda e: run.thread_errors.append(e.exc_value))
             patch.setattr(item, "_report_sections", [])
@@ -139,14 +158,33 @@ class FaultRunner:
     ) -> bool | None:
         run = self._reported_run = self._run = Run()
         if self._replay:
-            run.fault_id = self._replay[1].upper()
+            run.fault_id = re.sub(r"^[^:]+", lambda name: name[0].upper(), self._replay[1])
             run.time_limit_s = int(self._replay[2] or 0) or None
         if self._replay or not isinstance(item, pytest.Function):
             return None
+        if item.get_closest_marker("flaky") or hasattr(item.obj, "_flaky_max_runs"):
+            # pytest-rerunfailures and flaky implement this hook too, and only one plugin can.
+            self._summary.skip_test(item, "it is marked as flaky")
+            return None
         self._summary.begin_test(item)
+        self._fakes.begin_run()
         self._initial_data = SavedData()
-        reports = _run_keeping_shared_fixtures(item)
-        if run.writes and all(each.passed and not hasattr(each, "wasxfail") for each in reports):
+        reports, audit = _run_keeping_shared_fixtures(item), Audit()
+        has_failed = any(each.failed for each in reports)
+        if has_failed and self._fakes.used:
+            _renew_instance(item)
+            with self._fakes.suspended():
+                reports = _run_keeping_shared_fixtures(item)
+            if all(each.passed for each in reports):
+                audit["untested"] = f"it only passes with fakeredis itself: {item.nodeid}"
+        elif has_failed and self._config.getoption("reruns", None):
+            _renew_instance(item)
+            self._summary.skip_test(item, "it failed, and was left to --reruns")
+            return None
+        elif all(each.passed and not hasattr(each, "wasxfail") for each in reports):
+            audit = self._audit(item, run)
+        self._summary.add_audit(audit)
+        if audit.get("fault_count"):
             if hasattr(item.ihook, "pytest_timeout_cancel_timer"):
                 # The limit of pytest-timeout is meant for a single run.
                 item.ihook.pytest_timeout_cancel_timer(item=item)
@@ -162,31 +200,67 @@ class FaultRunner:
         )
         if teardown.excinfo is not None:
             reports.append(pytest.TestReport.from_item_and_call(item, teardown))
-        self._summary.end_test(item, reports, run.test_code_write_count)
+        self._summary.end_test(item, reports)
         return True
 
+    def _audit(self, item: pytest.Item, run: Run) -> Audit:
+        """Apply the rules to the requests of a test that has passed."""
+        suspicions: dict[str, Finding] = {}
+        for each in find_suspicions(run.steps):
+            lines = each.first[0].origin.shared_call(each.second[0].origin)
+            assert lines is not None
+            if (title := f"{each.kind} at {lines[1]}") not in suspicions:
+                suspicions[title] = Finding(
+                    headline=title,
+                    details=explain_suspicion(each, lines, item.nodeid),
+                    cause="",
+                    is_accepted=_is_accepted(item, each.kind, each.second[1].name),
+                )
+        cluster_lines, is_explicit = {}, functools.cache(asks_for_transaction)
+        for step in run.steps:
+            is_single_server = step.database[0] != 0
+            for _, line in step.origin.calls[:1] if is_single_server else ():
+                if problem := cluster_problem(step, asks_for_transaction=is_explicit(line)):
+                    cluster_lines[str(step.origin.line)] = problem
+        return Audit(
+            suspicions=list(suspicions.values()),
+            cluster_lines=cluster_lines,
+            request_count=len(run.steps),
+            fault_count=len(run.faults),
+            test_code_write_count=run.test_code_write_count,
+        )
+
     def _explore(self, item: pytest.Function, limit_s: int) -> Iterator[Attempt]:
-        """Lose the reply to each of a test's writes in turn, if the summary still wants that."""
-        limit, writes = self._config.option.redis_faults_limit, self._reported_run.writes
+        """Inject each of a test's possible faults in turn, if the summary still wants that."""
+        # Lost replies come last, because there are enough of them to use up the time.
+        faults = sorted(self._reported_run.faults.values(), key=lambda f: f.kind == LOST_REPLY)
         # A loop in one test must not use up all reruns of a source line.
-        chosen = _first_and_last_of_each_site(writes, max(2, limit // 3))
-        for write in writes:
-            attempt = Attempt(site=str(write.site))
-            if write.fault_id in chosen and self._summary.wants_rerun(attempt["site"]):
-                run = self._rerun(item, limit_s, write.fault_id)
+        limit = self._config.option.redis_faults_limit
+        share = max(2, limit // 3)
+        chosen = _first_and_last_of_each_site(faults, share)
+        deadline_s = monotonic() + _RERUN_TIME_PER_TEST_S * timeout_scale_factor()
+        for fault in faults:
+            attempt = Attempt(
+                site=str(fault.site), limit=limit if fault.kind == LOST_REPLY else min(limit, share)
+            )
+            if fault.fault_id in chosen and self._summary.wants_rerun(attempt):
+                if monotonic() > deadline_s:
+                    yield {**attempt, "untested": f"its reruns took too long: {item.nodeid}"}
+                    return
+                run = self._rerun(item, limit_s, fault.fault_id)
                 verdict = self._confirm(item, run, limit_s)
                 if verdict is None:
-                    yield Attempt(site=attempt["site"], unrepeatable_test=item.nodeid)
+                    yield {**attempt, "untested": f"it fails when it is repeated: {item.nodeid}"}
                     return
                 attempt["verdict"] = verdict.name
-                if (lost := run.lost) is not None:
-                    attempt["lost_site"], attempt["was_resent"] = str(lost.site), run.was_resent
-                    if not lost.is_watched_exec:
-                        attempt["label"] = (
-                            f"{lost.command} at {lost.origin.line or 'another process'}"
-                        )
-                    if verdict in FINDINGS:
-                        attempt["finding"] = self._describe(item, run, lost)
+                if (fired := run.fired) is not None:
+                    attempt["fired_site"] = str(fired.site)
+                    attempt["was_resent"] = run.was_resent and fired.kind == LOST_REPLY
+                    if fired.kind == LOST_REPLY and not fired.is_watched_exec:
+                        place = fired.step.origin.line or "another process"
+                        attempt["label"] = f"{fired.command} at {place}"
+                    if verdict in FINDINGS + SUSPICIOUS:
+                        attempt["finding"] = self._describe(item, run, fired)
             yield attempt
 
     def _confirm(self, item: pytest.Function, run: Run, limit_s: int) -> Verdict | None:
@@ -194,19 +268,26 @@ class FaultRunner:
         verdict = judge(run)
         if verdict is Verdict.NOT_REACHED and not run.has_passed:
             return None
-        for _ in range(_CONFIRMATION_COUNT if verdict in FINDINGS else 0):
+        place = run.hung_at[:2] if run.hung_at and run.hung_at.calls else None
+        if verdict is Verdict.HANG and place in self._sporadic_hangs:
+            return Verdict.UNCONFIRMED
+        # Among hundreds of reruns, a flaky test easily passes a single confirmation by chance. And
+        # what looks like a hang may only be slow, as when the code logs a long traceback.
+        limits_s = limit_s, 2 * limit_s
+        for each_s in limits_s if verdict in FINDINGS + SUSPICIOUS else ():
             if not self._rerun(item, limit_s).has_passed:
                 return None
-            if judge(self._rerun(item, limit_s, run.fault_id)) is not verdict:
+            if judge(self._rerun(item, each_s, run.fault_id)) is not verdict:
+                self._sporadic_hangs |= {place} - {None}
                 return Verdict.UNCONFIRMED
         return verdict
 
     # --- reporting --------------------------------------------------------------------------------
 
-    def _describe(self, item: pytest.Item, run: Run, lost: Write) -> Finding:
+    def _describe(self, item: pytest.Item, run: Run, fired: Fault) -> Finding:
         path = os.path.relpath(item.path, self._config.invocation_params.dir).replace(os.sep, "/")
         test = f"{path}::{item.nodeid.partition('::')[2]}"
-        fault = lost.fault_id + ("" if run.hung_at is None else f":{run.time_limit_s}s")
+        fault = fired.fault_id + ("" if run.hung_at is None else f":{run.time_limit_s}s")
         server_options = [
             f"--{name.replace('_', '-')}{'' if value is True else f'={value}'}"
             for name, value in vars(self._config.option).items()
@@ -215,18 +296,23 @@ class FaultRunner:
             and value is not False
         ]
         command = shlex.join(["pytest", test, *server_options, f"--redis-faults-replay={fault}"])
+        is_repetitive = fired.kind == LOST_REPLY and run.hung_at is None
         return Finding(
-            test=test,
-            headline=headline(run, lost),
-            details=list(explain(run, lost, self._origins)),
-            library=str(lost.origin.library or ""),
-            cause=cause_of(run, lost).name,
-            replay=command,
-            is_accepted=_is_accepted(item, lost),
+            headline=headline(run, fired),
+            details=[*explain(run, fired, self._origins), f"  replay   {command}"],
+            cause=cause_of(run, fired).name if is_repetitive else "",
+            is_accepted=_is_accepted(item, fired.kind, fired.command),
         )
 
     def pytest_report_header(self) -> list[str]:
         return [] if self._replay else ["redis-faults (experimental): each ~ is a rerun"]
+
+
+def _renew_instance(item: pytest.Function) -> None:
+    """Make a test's next run use a new instance of its class, like the first run."""
+    if item.cls is not None:
+        vars(item).pop("_instance", None)
+        item.obj = None
 
 
 def _run_keeping_shared_fixtures(item: pytest.Item) -> list[pytest.TestReport]:
@@ -235,16 +321,16 @@ def _run_keeping_shared_fixtures(item: pytest.Item) -> list[pytest.TestReport]:
     return runtestprotocol(item, log=False, nextitem=parent)
 
 
-def _first_and_last_of_each_site(writes: list[Write], count: int) -> set[str]:
+def _first_and_last_of_each_site(faults: list[Fault], count: int) -> set[str]:
     """Return up to `count` fault IDs per site. Tests tend to check their last writes."""
     ids_by_site = defaultdict[Site, list[str]](list)
-    for write in writes:
-        ids_by_site[write.site].append(write.fault_id)
+    for fault in faults:
+        ids_by_site[fault.site].append(fault.fault_id)
     return {each for ids in ids_by_site.values() for each in (ids[0], *ids[1 - count :])}
 
 
-def _is_accepted(item: pytest.Item, write: Write) -> bool:
+def _is_accepted(item: pytest.Item, *names: str) -> bool:
     return any(
-        not marker.args or write.command in map(str.upper, marker.args)
+        not marker.args or {*map(str.upper, names)} & {*map(str.upper, marker.args)}
         for marker in item.iter_markers(ACCEPT_MARKER)
     )
