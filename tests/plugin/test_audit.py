@@ -140,6 +140,11 @@ async def cluster_script(r):
 async def hash_tags(r):
     return await r.mget("n", "{n}:other") and await r.delete("n", "other")
 """
+CORRECT_EXAMPLES: Final = """
+    under_lock under_lease cache_fill atomic_batches writes_before_reads recorded_removal hash_tags
+    ttl_refresh ttl_in_transaction moved_item item_in_another_collection registered_script
+    watch_loop
+"""
 EXAMPLE_TESTS: Final = """
 import inspect, os, app, pytest, redis.asyncio
 
@@ -179,9 +184,14 @@ def test_only_wrong_examples_are_reported(pytester: pytest.Pytester, client: str
         ("Suspected", "TTL GAP", "ttl_gap"),
     ]
     result.assert_outcomes(failed=2, passed=24)
+    for name in CORRECT_EXAMPLES.split():
+        assert re.search(rf"\[{name}\] ~*PASSED", output)
     inventory = output.partition("4 lines wouldn't work on a cluster")[2].partition("one-slot")[0]
     assert {*re.findall(r"app.py:\d+ in (\w+)", inventory)} == {
-        *re.findall(r"cluster_\w+", EXAMPLES)
+        "cluster_command",
+        "cluster_transaction",
+        "cluster_pipeline",
+        "cluster_script",
     }
     result.stdout.fnmatch_lines(
         [

@@ -164,11 +164,9 @@ def cause_of(run: Run, fault: Fault) -> Cause:
     if fault.step.origin.library and fault.step.origin.library.function == "do_acquire":
         return Cause.ACQUIRE
     is_claim = fault.command.endswith("NX") or b"NX" in map(bytes.upper, fault.step.calls[0].args)
-    # A script that creates a key, and does nothing the second time, also claims that key.
-    is_claim |= fault.command.startswith("EVAL") and any(
-        state is KeyState.MISSING is not fault.step.after[key]
-        for key, state in fault.step.before.items()
-    )
+    # A script that creates its keys, and does nothing the second time, also claims them.
+    is_script = fault.command.startswith("EVAL")
+    is_claim |= is_script and {*fault.step.before.values()} == {KeyState.MISSING}
     return Cause.CLAIM if is_claim else Cause.CHANGED_REPLY
 
 
