@@ -68,7 +68,7 @@ def update(turn: GossipTurn) -> None:
             claimers = filter(None, map(state.find_member, claims))
             is_reported = has_votes or any(lease.is_candidate(state, node) for node in claimers)
             holds_reads = has_expired or is_reported
-        holds_reads |= has_expired and lease.is_renewing_after_stall(turn)
+        holds_reads |= lease.is_renewing_after_stall(turn)
     fence.holds_reads = holds_reads
     if is_fenced != was_fenced:
         fence.fenced_at = now

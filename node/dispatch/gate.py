@@ -10,6 +10,7 @@ subscription, staleness, loading, busy, transaction, pause.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from ..callbacks import do_nothing
@@ -399,15 +400,22 @@ class Gate(GateHooks):
             raise REPLICA_KEYSPACE_ACCESS_DENIED
         return False
 
-    def check_again(self, session: Session, command: Command, args: list[bytes]) -> None:
+    def check_again(
+        self, session: Session, command: Command, args: list[bytes], *, has_written: bool = False
+    ) -> None:
         """Repeat all steps for a request that has waited, or raise CommandError.
 
         Its client has been idle since, so the arity, the login and the features can't have changed.
-        The request keeps its place instead of waiting for a snapshot or for eviction.
+        The request keeps its place instead of waiting for a snapshot or for eviction. It isn't
+        forwarded, because that would restart its timeout and change the meaning of XREAD's `$`.
         """
         session.asking = session.was_asking
         try:
-            self.rerun_checks(tuple(CheckStep), session, command, args)
+            for step in CheckStep:
+                # As with scripts, OOM means that nothing was changed. The check still evicts keys.
+                ignored = (CommandError,) if has_written and step is CheckStep.MEMORY else ()
+                with suppress(*ignored):
+                    self.rerun_checks((step,), session, command, args)
         finally:
             session.asking = False
 
@@ -468,8 +476,7 @@ class Gate(GateHooks):
                     effects.finish_command_and_deliver(database, request, dirty_before)
                     if effects.replication_offset != offset_before:
                         session.last_write_offset = effects.replication_offset
-                if self.after_top_level_command is not None and not effects.nesting_depth:
-                    self.after_top_level_command()
+                self.wake_blocked_clients()
             if self.after_each_command is not None:
                 self.after_each_command(session, command, args)
             self.running_session = outer_session

@@ -12,7 +12,7 @@ checked again and then executed or redirected.
 * While this node may have a successor, all requests for data wait.
 """
 
-from collections.abc import Collection, Iterable, Set
+from collections.abc import Callable, Collection, Iterable, Set
 from enum import IntEnum
 from itertools import count
 from operator import attrgetter
@@ -61,6 +61,8 @@ class RequestHolds:
         #: The waiting sessions and their requests.
         self._waiting_requests: dict[Session, tuple[Command, list[bytes]]] = {}
         self._tickets = count(1)
+        #: Called when a hold may have ended.
+        self.on_change: Callable[[], object] = bool
         self._timers = context.timers
         self._pause_timer = context.timers.add("pauses", self._end_pauses, self._pauses_end_ms)
 
@@ -85,6 +87,7 @@ class RequestHolds:
             self._postpone_if_needed if self.is_active else None,
             None if affects_all_slots else slots,
         )
+        self.on_change()
         for session in sorted(self._waiting_requests, key=attrgetter("hold_ticket")):
             if not self.must_wait(session, *self._waiting_requests[session]):
                 self._clients.unpark(session, NO_REPLY)

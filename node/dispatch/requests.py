@@ -81,9 +81,8 @@ class RequestRunner:
 
     def run_backlog(self, session: Session) -> bytes:
         """Run the requests in the session's backlog, unless the session is waiting."""
-        gate = self._gate
-        if session.hold_ticket and gate.after_top_level_command and not gate.effects.nesting_depth:
-            gate.after_top_level_command()  # Blocked clients that the hold has delayed come first.
+        if session.hold_ticket:
+            self._gate.wake_blocked_clients()  # Those that the same hold has delayed come first.
         return self._finish_turn(session, session.take_output())
 
     @staticmethod

@@ -13,17 +13,17 @@ function resumes in the event loop, where it can access keys.
 
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, Final, Protocol
 
 from attrs import frozen
 
 from ..callbacks import do_nothing
 from ..data.effects import Effects
-from ..dispatch.checks import CheckStep
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
-from ..dispatch.registry import Command
+from ..dispatch.holds import RequestHolds
 from ..dispatch.session import Session, Wait
 from ..errors import CommandError
 from ..resp.encoder import NO_REPLY
@@ -89,12 +89,23 @@ class Executor(Protocol):
 class SuspendedCommands:
     """The suspended commands of one node."""
 
-    def __init__(self, context: NodeContext, clients: Clients, gate: Gate) -> None:
+    def __init__(
+        self, context: NodeContext, clients: Clients, gate: Gate, holds: RequestHolds
+    ) -> None:
         self._context, self._clients, self._gate = context, clients, gate
         self._executor: Executor | None = None
         #: The memory held by each suspended command, and the total. They share a single limit.
         self._held_bytes_by_command: dict[_Coroutine, int] = {}
         self._total_held_bytes = 0
+        self._holds = holds
+        #: Resume the commands whose jobs ended during a pause, or while their keys were moving.
+        self._postponed: list[Callable[[], None]] = []
+        self._ticker = context.timers.add_ticker("extensions", self._retry, lambda: self._postponed)
+
+    def _retry(self) -> None:
+        callbacks, self._postponed = self._postponed, []
+        for callback in callbacks:
+            callback()
 
     def set_executor(self, executor: Executor) -> None:
         """Run future jobs on `executor`, outside the event loop."""
@@ -163,9 +174,16 @@ class SuspendedCommands:
         result: Any,
         failure: BaseException | None,
     ) -> None:
-        self._release_held_bytes(coroutine)
         if session.current_wait is not wait:
             return  # The client has disconnected or been unblocked.
+        assert wait.waiting_request is not None
+        self._gate.advance_clock()
+        if self._holds.must_wait(session, *wait.waiting_request):
+            retry = partial(self._on_job_done, session, wait, coroutine, result, failure)
+            self._postponed.append(retry)
+            self._ticker.update()
+            return
+        self._release_held_bytes(coroutine)
 
         def resume() -> bytes:
             outcome = coroutine.resume(result, failure, self._total_held_bytes)
@@ -174,10 +192,9 @@ class SuspendedCommands:
             self._start_job(session, wait, coroutine, outcome)
             return NO_REPLY
 
-        assert wait.waiting_request is not None
         answer: bytes | CommandError
         try:
-            self._check_may_resume(
+            self._gate.check_again(
                 session, *wait.waiting_request, has_written=coroutine.has_written
             )
             answer = self._gate.run_checked_command(session, *wait.waiting_request, resume)
@@ -188,19 +205,6 @@ class SuspendedCommands:
             answer = CommandError(b"ERR internal error: the command failed, see the server's log")
         if answer:
             self._clients.unpark(session, answer)
-
-    def _check_may_resume(
-        self, session: Session, command: Command, args: list[bytes], *, has_written: bool
-    ) -> None:
-        """Raise CommandError if a suspended command may no longer run."""
-        self._gate.rerun_checks((CheckStep.RIGHTS, CheckStep.ROUTE), session, command, args)
-        try:
-            self._gate.rerun_checks((CheckStep.MEMORY,), session, command, args)
-        except CommandError:
-            # As with scripts, OOM means that nothing was changed. The check still evicts keys.
-            if not has_written:
-                raise
-        self._gate.rerun_checks((CheckStep.DISK, CheckStep.REPLICATION), session, command, args)
 
 
 def _run_job_inline(job: ThreadJob) -> tuple[Any, BaseException | None]:

@@ -67,7 +67,9 @@ class BlockedClients(WaiterTable):
         self._effects.waiter_table = self
         self._clients = clients
         self._gate = gate
-        self._request_holds = holds
+        self._request_holds, holds.on_change = holds, self._retry_postponed_keys
+        #: The ready keys whose first waiter is delayed by a hold.
+        self._postponed_keys: dict[DbKey, None] = {}
         self._is_serving_ready_keys = False
         #: The waiters that also retry when their key is deleted or changes type, which XREADGROUP
         #: reports as an error.
@@ -174,17 +176,20 @@ class BlockedClients(WaiterTable):
         """Retry the waiters of ready keys; called after each command, and on every tick."""
         if not self.ready_keys or self._is_serving_ready_keys:
             return
-        self._is_serving_ready_keys, postponed = True, []
+        self._is_serving_ready_keys = True
         self._context.clock.refresh_time()  # Keys may have expired during a slow command.
         try:
             while self.ready_keys:
                 db_key, _ = self.ready_keys.popitem(last=False)
                 if not self._serve_key_waiters(db_key):
-                    postponed.append(db_key)
+                    self._postponed_keys[db_key] = None
         finally:
             self._is_serving_ready_keys = False
-        if postponed:
-            self.ready_keys.update(dict.fromkeys(postponed))
+
+    def _retry_postponed_keys(self) -> None:
+        if self._postponed_keys:
+            self.ready_keys.update(self._postponed_keys)
+            self._postponed_keys.clear()
             self._ticker.update()
 
     def _serve_key_waiters(self, db_key: DbKey) -> bool:

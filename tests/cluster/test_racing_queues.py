@@ -31,7 +31,8 @@ class _Client:
     """Sends each request between two others, checks the order of the replies, and redirects."""
 
     def __init__(self, ports: list[int], stack: ExitStack) -> None:
-        self._links = {port: redis.Connection("127.0.0.1", port, protocol=2) for port in ports}
+        connect: Any = redis.Connection
+        self._links = {port: connect("127.0.0.1", port, protocol=2) for port in ports}
         for link in self._links.values():
             stack.callback(link.disconnect)
         self._port = ports[0]
@@ -62,6 +63,8 @@ def _jobs_in(reply: Any) -> list[int]:
 
 
 def _move_slot(cluster: LocalCluster, tag: str, kind: str) -> None:
+    source: Any
+    target: Any
     slot, source = key_slot(tag.encode()), cluster.primary_of(tag)
     (target,) = (node for node in cluster.nodes if node is not source)
     source_id, target_id = (node.call("CLUSTER", "MYID") for node in (source, target))

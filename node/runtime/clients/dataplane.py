@@ -586,6 +586,8 @@ class DataPlane(DataPlaneBase):
                 continue
             reads += 1
             if not data:
+                if self._request_loop.thread_io_counts:
+                    self._send_replies()  # A thread can read EOF before the last replies are sent.
                 connection.on_eof()
                 self._close_or_update_events(connection)
                 continue

@@ -84,6 +84,17 @@ def test_other_clients_are_served_while_extension_command_yields(node: MemoryNod
     assert node.take_propagated() == [[b"SET", b"b", b"6"]]
 
 
+def test_yielding_command_does_not_resume_while_writes_are_held(node: MemoryNode) -> None:
+    runner, other = install_manual_job_runner(node), node.connect()
+    node.send_undecoded(["WAIT.SUM", "a", "b"])
+    other.call("CLIENT", "PAUSE", 60_000, "WRITE")
+    runner.jobs.pop()()
+    assert other.call("EXISTS", "b") == 0
+    other.call("CLIENT", "UNPAUSE")
+    node.tick()
+    assert node.take_pushed() == [5]
+
+
 def test_yielding_command_propagates_modified_value_as_restore(node: MemoryNode) -> None:
     runner, replica = install_manual_job_runner(node), MemoryNode()
     assert node.send_undecoded(["WAIT.WRITE", "a", "text"]) == b""

@@ -211,7 +211,7 @@ def test_restarted_replica_without_keys_is_not_elected(simulate: SimulatedCluste
 def test_restarted_node_without_cluster_join_is_only_elected_if_it_was_the_primary(
     simulate: SimulatedClusterFactory, role: str
 ) -> None:
-    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=TIMEOUT_MS)
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=6000)
     primary, *_, outdated = cluster.nodes
     cluster.write_keys(3, "{b}old")
     cluster.run(1)
@@ -220,7 +220,7 @@ def test_restarted_node_without_cluster_join_is_only_elected_if_it_was_the_prima
     _stop(cluster, outdated)
     assert cluster.run_until(lambda: primary.is_primary, 10)
     keys = cluster.write_keys(3, "{b}")
-    cluster.run(6 if role == "primary long ago" else 0.3)
+    cluster.run(7 if role == "primary long ago" else 0.3)
     _stop(cluster, primary)
     for voter in cluster.nodes[1:3]:
         _stop(cluster, voter)

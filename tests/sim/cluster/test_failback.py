@@ -1,5 +1,7 @@
 """A node that has returned takes over again if one machine has too many primaries."""
 
+from typing import Any
+
 import pytest
 
 from clustrio.gossip.elections import failback
@@ -125,7 +127,7 @@ def test_returned_node_remains_a_replica_if_it_must_not_take_over(
 
 def start_either(simulate: SimulatedClusterFactory, kind: str) -> tuple[Cluster, Node]:
     """Return a cluster with or without the planner, and a primary that would fail back."""
-    options = {"cluster_node_timeout": 3000, "enable_debug_command": "yes"}
+    options: dict[str, Any] = {"cluster_node_timeout": 3000, "enable_debug_command": "yes"}
     cluster = start(simulate, "abcbca", **options) if kind == "classic" else simulate(**options)
     cluster.run(3)
     return cluster, cluster.owner_of_key("b")

@@ -4,11 +4,11 @@ primary.
 
 from contextlib import suppress
 
-import hiredis
 import pytest
 
 from clustrio.gossip.elections.replica_lag import ANNOUNCE_INTERVAL_MS
 from clustrio.gossip.model.failover_state import Phase
+from clustrio.node.resp.encoder import pack_bulk_array
 from clustrio.tools.dev.sim.cluster.clients import PORT, SimCoroutine
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 from clustrio.tools.dev.sim.cluster.history import Workload
@@ -216,7 +216,7 @@ def send_pipeline(cluster: Cluster, node: Node, requests: list[str]) -> Socket:
     connection = Socket(cluster._client_process)
     connection.start_connecting((node.ip, PORT))
     cluster.run(0.01)
-    connection.send(b"".join(hiredis.pack_command((*each.split(),)) for each in requests))
+    connection.send(b"".join(pack_bulk_array((*each.encode().split(),)) for each in requests))
     return connection
 
 
