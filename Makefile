@@ -47,7 +47,7 @@ COMPILE := CLUSTRIO_PURE=0 $(BIN)/python setup.py --quiet build_ext --inplace
 # Compares digests rather than timestamps, so that editing a comment doesn't trigger a build.
 IS_COMPILED := CLUSTRIO_PURE=0 $(BIN)/python -W ignore -c \
 	'from clustrio.node.core import IS_COMPILED; raise SystemExit(not IS_COMPILED)' 2>/dev/null
-DIGEST := $(BIN)/python -P node/core/sources.py
+DIGEST := $(BIN)/python -P node/core/inputs.py
 HAS_FAILED = [ -f $(FAILED) ] && [ "$$(cat $(FAILED))" = "$$($(DIGEST))" ]
 # If the core can't be compiled, this fails and leaves the reason in a shell variable.
 CAN_COMPILE := obstacle=$$(CLUSTRIO_PURE=0 $(BIN)/python setup.py --version 2>&1)
@@ -60,7 +60,7 @@ GENERATORS := $(patsubst tools/dev/gen/%.py,%,$(filter-out tools/dev/gen/__init_
 COVERED := gossip slots node/cluster node/durable node/planning node/migration node/replication
 COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/cluster
 # The tests in which the gossip, durable and sentinel simulators must find their own planted bugs.
-PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/gossip/durable/test_hunts.py tests/sentinel/test_sim.py
+PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/gossip/durable/test_hunts.py tests/tools/sentinel/test_sim.py
 # The other packages with which our pytest plugin is tested.
 PLUGIN_TEST_PACKAGES := fakeredis pytest-asyncio pytest-redis rq
 EARLIER := build/earlier
@@ -121,7 +121,7 @@ $(RUNTIME): $(BUILD_TOOLS) pyproject.toml setup.py $(LOCKS)/base.txt $(LOCKS)/al
 	@ln -sfn ../.. $(SOURCE_LINK)
 	@touch $@
 
-# Always runs, because only node/core/sources.py has the list of the core's inputs. The first build
+# Always runs, because only node/core/inputs.py has the list of the core's inputs. The first build
 # can start while the other packages are being installed.
 core: $(if $(wildcard node/core/*.so),$(RUNTIME),$(BUILD_TOOLS))
 	@if $(IS_COMPILED); then :; \
@@ -202,7 +202,7 @@ test-portable: install ## test the code that macOS and Windows use in place of L
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'bulk or not slow' \
 		$(addprefix tests/,cli cluster control local node/runtime platforms runtime security)
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'slow and not nightly' \
-		$(addprefix tests/,local/test_run.py platforms runtime/test_persistence.py test_smoke.py)
+		$(addprefix tests/,tools/local/test_run.py platforms server/test_persistence.py test_smoke.py)
 
 test-nightly: check-platforms test-compressed test-portable test-versions
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours
@@ -220,7 +220,7 @@ test-oldest test-newest: $(UV) core
 		$(PLUGIN_TEST_PACKAGES) $(PINS)
 	@$(UV) pip freeze --python build/$@ | grep -E '^(pytest|redis|trio)=='
 	build/$@/bin/python -m pytest -n $(WORKERS) --dist worksteal -m 'not nightly' \
-		tests/plugin tests/node/runtime tests/test_one_cluster.py $(PYTEST_ARGUMENTS)
+		tests/tools/pytest_cluster tests/node/runtime tests/test_one_cluster.py $(PYTEST_ARGUMENTS)
 
 test-setups: $(TEST_TOOLS) ## run `make up` and `make test` in fresh copies; needs micromamba (SETUPS_ARGUMENTS=--help)
 	$(BIN)/python -m clustrio.tools.dev.release.setups $(SETUPS_ARGUMENTS)

@@ -21,7 +21,7 @@ from setuptools import Extension, find_packages, setup
 from setuptools.command.build_ext import build_ext
 
 SHIPPED_PACKAGES = find_packages(exclude=["tests*", "tools.dev*"])
-CORE_SOURCES_NAMESPACE = runpy.run_path("node/core/sources.py")
+CORE_SOURCES_NAMESPACE = runpy.run_path("node/core/inputs.py")
 PURE_PYTHON_REQUESTED = os.environ.get("CLUSTRIO_PURE")
 # These flags override CFLAGS. Debugging information would double the time to compile.
 OPTIMIZATION_FLAGS = os.environ.get("CLUSTRIO_OPTIMIZATION", "-O2 -g0").split()

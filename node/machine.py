@@ -39,21 +39,21 @@ from .extensions.declaring import modules_info_section
 from .extensions.watching import KeyChangeWatchers
 from .extensions.work import SuspendedCommands
 from .features.blocking import BlockedClients
-from .features.client_eviction import ClientEviction
-from .features.eviction import Eviction
 from .features.hot_key_tracking import HotKeyTracking
 from .features.leases import Leases
 from .features.maintenance import MaintenanceNotifier
-from .features.memory_limit import MemoryLimit
-from .features.miss_ratio import MissRatioEstimator
 from .features.monitors import Monitors
 from .features.notifications import KeyspaceNotifications
-from .features.output_limits import OutputLimits
-from .features.pending_logins import PendingLogins
 from .features.pubsub import PubSub
-from .features.resident_memory import AutoMaxmemory, ResidentMemory
 from .features.tracking import ClientTracking
 from .features.watching import WatchedKeys
+from .memory.client_eviction import ClientEviction
+from .memory.eviction import Eviction
+from .memory.memory_limit import MemoryLimit
+from .memory.miss_ratio import MissRatioEstimator
+from .memory.output_limits import OutputLimits
+from .memory.pending_logins import PendingLogins
+from .memory.resident_memory import AutoMaxmemory, ResidentMemory
 from .migration.key_by_key.transfers import KeyTransfers
 from .observe.data_size import measure_memory_usage
 from .observe.standard_sections import create_info_registry

@@ -13,8 +13,8 @@ from .dispatch.clients import Clients
 from .dispatch.context import NodeContext
 from .dispatch.gate import Gate
 from .dispatch.parts import NodeParts
-from .features.eviction import Eviction
-from .features.miss_ratio import MissRatioEstimator
+from .memory.eviction import Eviction
+from .memory.miss_ratio import MissRatioEstimator
 
 _ACL_SOURCES_CONFLICT_MESSAGE: Final = (
     "Users are defined in an ACL file or by `user` lines in the configuration, but not in both."

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.node.core import sources
+from clustrio.node.core import inputs
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix]
 
-ROOT = sources.DIRECTORY.parents[1]
+ROOT = inputs.DIRECTORY.parents[1]
 
 
 @pytest.mark.skipif(shutil.which("make") is None, reason="make is not installed")
@@ -38,5 +38,5 @@ def test_make_install_compiles_core_only_if_source_digest_is_outdated(
 
 
 def test_core_sources_script_prints_source_digest() -> None:
-    printed = subprocess.check_output([sys.executable, "-P", sources.__file__], text=True)
-    assert printed.strip() == sources.source_digest()
+    printed = subprocess.check_output([sys.executable, "-P", inputs.__file__], text=True)
+    assert printed.strip() == inputs.source_digest()

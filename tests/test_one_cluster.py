@@ -1,6 +1,6 @@
 """Whole clusters for `make test`: redirects, a migration, a failover and a chaos run.
 
-Everything else about clusters is in `tests/cluster`, `tests/local` and `tests/interop`."""
+Everything else about clusters is in `tests/cluster`, `tests/tools/local` and `tests/interop`."""
 
 import pytest
 from attrs import evolve

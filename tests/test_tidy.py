@@ -203,7 +203,10 @@ def test_lint_allows_benchmark_test_to_import_siblings_support_and_benchmarks(
         "from . import b\nfrom .c import d\nfrom ..support.e.f import g\n"
         "from clustrio.tools.dev.bench import h\n"
     )
-    assert _lint_violations(tmp_path, {"tests/bench/test_h.py": MODULE_DOCSTRING + text}) == []
+    assert (
+        _lint_violations(tmp_path, {"tests/tools/dev/bench/test_h.py": MODULE_DOCSTRING + text})
+        == []
+    )
 
 
 def test_lint_allows_os_constants_types_and_pure_functions_in_runtime(tmp_path: Path) -> None:

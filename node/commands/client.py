@@ -9,9 +9,9 @@ from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import ClientFeature, ClientKind, NoReply, Session
 from ..dispatch.transaction import ClientWatchState
 from ..errors import SYNTAX_ERROR, CommandError, subcommand_syntax_error
-from ..features.client_eviction import NoEvict, client_bytes, queued_transaction_bytes
 from ..features.pubsub import Subscriptions
 from ..features.tracking import TrackingState
+from ..memory.client_eviction import NoEvict, client_bytes, queued_transaction_bytes
 from ..replication.rejections import RedirectCapability
 from ..replication.replica import LinkState
 from ..replication.state import Replication

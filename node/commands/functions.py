@@ -6,7 +6,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import RUNS_SCRIPT_TRAITS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError, as_c_string, subcommand_syntax_error
-from ..features.eviction import Eviction
+from ..memory.eviction import Eviction
 from ..resp.encoder import OK, SetReply, Status, bulk
 from ..scripting.functions import ENGINE, LOAD_TIMEOUT_MS, Function, Functions, Library
 from ..scripting.rules import FLAG_NAMES, check_script_can_start

@@ -9,7 +9,7 @@ from ..core.store.keys import lookup_counting_hit_or_miss, reply_encoding
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import CommandError
-from ..features.eviction import Eviction
+from ..memory.eviction import Eviction
 from ..resp.encoder import ONE, integer
 from .container_commands import declare_container_command
 

@@ -9,7 +9,7 @@ from ..dispatch.parts import HandlerFactoryUsingParts, NodeParts
 from ..dispatch.registry import RUNS_SCRIPT_TRAITS, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
-from ..features.eviction import Eviction
+from ..memory.eviction import Eviction
 from ..resp.encoder import OK, array, bulk, integer
 from ..scripting.rules import check_script_can_start
 from ..scripting.scripts import Script, ScriptCache, command_with_declared_flags

@@ -9,7 +9,7 @@ import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from . import plain, sources, waiters
+from . import inputs, plain, waiters
 from .loop import frames, messages, tls_codec, write_through
 from .state import *
 from .store import adaptive, reuse
@@ -40,8 +40,8 @@ elif os.environ.get("CLUSTRIO_PURE") != "1":
 
         # The sources are only present in a Git checkout.
         if (
-            sources.MAIN_PYX_PATH.exists()
-            and vars(compiled).get("SOURCE_DIGEST") != sources.source_digest()
+            inputs.MAIN_PYX_PATH.exists()
+            and vars(compiled).get("SOURCE_DIGEST") != inputs.source_digest()
         ):
             warnings.warn(_STALE_BUILD_WARNING, RuntimeWarning, stacklevel=1)
         else:

@@ -5,7 +5,7 @@ unchanged. For the compiled core, `setup.py` collects these functions in `comman
 the helper functions and constants they use. Names from `errors` are imported there too; names from
 `core` already exist in the compiled core.
 
-The modules in `sources.TRANSLATED_CLASS_MODULE_PATHS` are appended, with the attributes of their
+The modules in `inputs.TRANSLATED_CLASS_MODULE_PATHS` are appended, with the attributes of their
 classes turned into C struct fields. `int` becomes a 64-bit integer, `float` a double, and `bool` a
 C boolean.
 """

@@ -10,7 +10,7 @@ A new dictionary is trained on all data and then applied to all data. A node the
 on dictionaries that a restart or a replica couldn't find again.
 
 Both normally run in the background, after the packer (`packing.py`) has caught up. If memory fills
-up first, the chore is *behind*: writers wait for it (see `features/eviction.py`), and so does
+up first, the chore is *behind*: writers wait for it (see `memory/eviction.py`), and so does
 loading. A script or transaction can't wait, so it does the work itself (`compress_if_over_limit`).
 
 A *full cache* has had to evict keys, so its data doesn't fit in any case. It gives up a few more

@@ -12,7 +12,7 @@ from attrs import frozen
 from ..data.database import Database
 from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
-from ..features.client_eviction import total_client_bytes
+from ..memory.client_eviction import total_client_bytes
 from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..values.memory import value_size

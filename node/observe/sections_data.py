@@ -18,7 +18,7 @@ from ..dispatch.clients import Clients
 from ..dispatch.context import NodeContext
 from ..dispatch.parts import NodeParts
 from ..dispatch.process import Process
-from ..features.memory_limit import MemoryLimit
+from ..memory.memory_limit import MemoryLimit
 from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..scripting.functions import Functions

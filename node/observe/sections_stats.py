@@ -8,10 +8,10 @@ from ..dispatch.acl.denials import DenialReason
 from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.session import Session
-from ..features.client_eviction import ClientEviction
-from ..features.miss_ratio import MEMORY_SIZE_MULTIPLES, MissRatioEstimator
 from ..features.pubsub import PubSub
 from ..features.tracking import ClientTracking
+from ..memory.client_eviction import ClientEviction
+from ..memory.miss_ratio import MEMORY_SIZE_MULTIPLES, MissRatioEstimator
 from ..migration.key_by_key.transfers import KeyTransfers
 from ..persistence.status import Persistence
 from ..replication.state import Replication

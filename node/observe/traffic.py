@@ -14,8 +14,8 @@ from ..dispatch.context import NodeContext
 from ..dispatch.gate import Gate
 from ..dispatch.process import Process
 from ..dispatch.registry import Command
-from ..features.client_eviction import ClientEviction
-from ..features.miss_ratio import MissRatioEstimator
+from ..memory.client_eviction import ClientEviction
+from ..memory.miss_ratio import MissRatioEstimator
 from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..scripting.scripts import ScriptCache

@@ -6,7 +6,7 @@ from ..data.propagation import encode_command
 from ..data.timers import NEVER_MS
 from ..dispatch.context import NodeContext
 from ..dispatch.holds import RequestHolds
-from ..features.output_limits import OutputLimits
+from ..memory.output_limits import OutputLimits
 from .primary import ConnectedReplica, ReplicaState, ReplicationInterface
 from .sizing import StreamSizing
 

@@ -15,7 +15,7 @@ def auto_backlog_bytes(maxmemory_bytes: int, data_bytes: int) -> int:
     """Return the value of `repl-backlog-size auto`, in whole megabytes."""
     size_bytes = max((maxmemory_bytes or data_bytes) // 100, 10 * _MB)
     if maxmemory_bytes:
-        # This fits into the excess that `features/resident_memory.py` tolerates without evicting.
+        # This fits into the excess that `memory/resident_memory.py` tolerates without evicting.
         size_bytes = min(size_bytes, maxmemory_bytes // 50)
     return max(1, size_bytes // _MB) * _MB
 

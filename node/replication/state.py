@@ -22,7 +22,7 @@ from ..dispatch.session import ClientKind, Session
 from ..errors import FORCED_UNBLOCK
 from ..features.blocking import BlockedClients
 from ..features.leases import Leases
-from ..features.output_limits import OutputLimits
+from ..memory.output_limits import OutputLimits
 from ..persistence.aof_positions import StreamPosition
 from ..persistence.snapshot_scheduler import SnapshotScheduler
 from ..persistence.spool import SpillFunction, no_spill

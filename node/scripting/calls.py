@@ -20,7 +20,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import ClientKind, Session
 from ..errors import NO_MEMORY_FOR_REPLY, OUT_OF_MEMORY, CommandError
-from ..features.eviction import Eviction
+from ..memory.eviction import Eviction
 from ..resp.encoder import RESP2
 from ..values.numbers import format_script_number_arg
 from .running import RunningScript

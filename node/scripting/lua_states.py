@@ -8,7 +8,7 @@ from ..dispatch.acl.accounts import Accounts
 from ..dispatch.context import NodeContext
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.gate import Gate
-from ..features.eviction import Eviction
+from ..memory.eviction import Eviction
 from .running import RunningScript
 
 if TYPE_CHECKING:

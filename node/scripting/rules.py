@@ -13,7 +13,7 @@ from ..dispatch.checks import ReplicationRules
 from ..dispatch.registry import Command, Flag
 from ..dispatch.session import Session
 from ..errors import READ_ONLY_REPLICA, CommandError
-from ..features.eviction import Eviction
+from ..memory.eviction import Eviction
 
 #: In the order of FUNCTION LIST.
 FLAG_NAMES: Final = (

@@ -14,7 +14,6 @@ from clustrio.node.data.module_types import Value
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.extensions.declaring import preload_module
-from clustrio.node.features.eviction import Eviction
 from clustrio.node.formats.aof_reader import AofReader
 from clustrio.node.formats.rdb import (
     KeyspaceSink,
@@ -25,6 +24,7 @@ from clustrio.node.formats.rdb import (
     encode_value,
 )
 from clustrio.node.formats.rewriting import CommandLayout
+from clustrio.node.memory.eviction import Eviction
 from clustrio.node.migration.atomic.imports import SlotImport
 from clustrio.node.modules.time_series.series import Series
 from clustrio.node.persistence.replay import CommandReplayer

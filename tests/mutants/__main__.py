@@ -34,7 +34,7 @@ _SOURCE_DIRECTORIES: Final = ("gossip", "node", "slots", "tests", "tools")
 _DEFAULT_TESTS: Final = (
     "tests/gossip", "tests/slots", "tests/node/cluster", "tests/node/migration",
     "tests/node/replication", "tests/node/persistence", "tests/sim/cluster", "tests/node/runtime",
-    "tests/runtime", "tests/crash", "tests/cluster",
+    "tests/server", "tests/crash", "tests/cluster",
 )  # fmt: skip
 _RESULT_CATEGORIES: Final = ("random runs", "another test", "nothing")
 

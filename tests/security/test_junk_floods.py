@@ -18,7 +18,7 @@ import trio
 import trio.testing
 
 from clustrio.node.client.nodes import parse_info_fields
-from clustrio.node.features.pending_logins import PendingLogins
+from clustrio.node.memory.pending_logins import PendingLogins
 from clustrio.node.runtime.clients import tls_handshakes
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import ServerProcess

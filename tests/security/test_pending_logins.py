@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from clustrio import Server
-from clustrio.node.features import pending_logins
+from clustrio.node.memory import pending_logins
 from clustrio.node.runtime.clients import dataplane, login_queue
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.http import port as http_port

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from clustrio import Server
-from clustrio.node.features import pending_logins
+from clustrio.node.memory import pending_logins
 from clustrio.node.runtime.clients import tls_handshakes
 from clustrio.tools.common.wire import RespConnection
 from clustrio.tools.local.ports import reserve_port

@@ -16,13 +16,14 @@ _NAMES: Final = (
     *("gossip/actions", "gossip/ownership", "gossip/serving", "gossip/test_stories.py"),
     *("node/config", "node/core", "node/data", "node/extensions", "node/features"),
     *("node/formats", "node/migration/atomic", "node/persistence", "node/runtime"),
-    *("node/scripting", "node/sources", "node/values"),
+    *("node/memory", "node/scripting", "node/sources", "node/values"),
     *("node/commands/test_acl_databases.py", "node/commands/test_command_table.py"),
     *("node/commands/test_compression_info.py", "node/commands/test_effects.py"),
     *("node/commands/test_scan.py", "node/commands/test_transactions.py"),
-    *("bench", "differential", "local/test_server_faults.py", "sentinel", "sim", "tools"),
+    *("differential", "sim", "tools/dev", "tools/local/test_server_faults.py", "tools/sentinel"),
+    *(f"tools/{path.name}" for path in Path(__file__).parents[1].glob("tools/test_*.py")),
     # These import packages that `make test` doesn't install.
-    *("cache/test_errors.py", "cache/test_values.py", "test_lock_files.py"),
+    *("tools/cache/test_errors.py", "tools/cache/test_values.py", "test_lock_files.py"),
     "test_stable_interface.py",
 )
 BULK_PATHS: Final = frozenset(Path(__file__).parents[1] / name for name in _NAMES)

@@ -1,7 +1,7 @@
 """Real servers for tests: Clustrio and the redis-server it must agree with.
 
 `clustrio.tools.local.server_process` starts the processes; this module adds what tests need. The
-machinery is tested in `tests/runtime/test_servers.py`."""
+machinery is tested in `tests/server/test_servers.py`."""
 
 import os
 import shlex

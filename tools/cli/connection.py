@@ -8,7 +8,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 import hiredis
 from attrs import evolve
@@ -217,7 +217,7 @@ class ClusterConnection:
             self.queued_multi_commands, self._database, self._protocol = None, 0, 2
         elif name in (b"exec", b"discard"):
             self.queued_multi_commands = None
-            results: list[Reply] = reply.value if isinstance(reply.value, list) else []
+            results: list[Any] = reply.value if isinstance(reply.value, list) else []
             for request, result in zip(queued or (), results, strict=False):
                 self._record_connection_state(request[0].lower(), request, result)
         elif name == b"select":

@@ -131,3 +131,199 @@ cdef bint execute_in_python(
         reply = client.take_output_with_reply(reply)  # It may have run CLIENT REPLY.
     loop._advance_clock(ended)
     return loop._reply(client, reply)
+
+
+# --- a client's requests --------------------------------------------------------------------------
+
+
+cdef void prefetch_pipeline(Loop loop, Store store, const char *at, const char *end) noexcept:
+    """Prefetch the keys of the next pipelined requests into the CPU cache."""
+    cdef Slice keys[PREFETCH_KEYS]
+    cdef int count = 0, size
+    while count < PREFETCH_KEYS and at < end:
+        size = loop._parse(&at, end)
+        if size <= 1:
+            break
+        keys[count] = loop.args[3 if size > 3 and is_like_eval(loop.args[0]) else 1]
+        if loop.held_replies is not None:
+            prefetch(loop.held_replies.entry_for(&keys[count]))
+        count += 1
+    if count > 1:
+        store.prefetch_keys(keys, count, 1)
+
+
+cdef size_t run_requests(
+        Loop loop, SessionBase client, const char *data, size_t size, size_t limit) except? 0:
+    """Execute the requests in `data`, and return the number of bytes consumed.
+
+    Each request takes the fastest of three paths that applies: `execute`, `execute_in_python`,
+    or the gate, which performs all checks and reports errors.
+    """
+    cdef const char *at = data
+    cdef const char *end = data + size
+    cdef CommandEntry *found
+    cdef CommandBase command = None
+    cdef int count, number = 0
+    cdef bint may_continue = True
+    cdef Batch batch = new_batch(FROM_CLIENT)
+    cdef ReplyLimits outer = loop._begin_turn(client, limit)
+    loop._use_client(client)
+    while may_continue and at < end and loop.replies.size < loop.replies.bounds.enough:
+        if number % PREFETCH_KEYS == 0:
+            prefetch_pipeline(loop, client.db, at, end)
+            loop._advance_clock(now_ns())
+        batch.request.at, number = at, number + 1
+        count = loop._parse(&at, end)
+        if count <= 0:
+            break
+        batch.request.size = at - batch.request.at
+        client.request_count += 1
+        found = loop._find(count)
+        if client.must_use_gate or found == NULL:  # Inside MULTI, for example.
+            stop_timing(&batch)
+            may_continue = run_gated(loop, client, found, count)
+            continue
+        if batch.command != found.command:
+            client.last_command = command = <CommandBase>found.command
+            loop._advance_clock(start_timing(&batch, found.command))
+        if not may_run_directly(loop, client, found, command, count):
+            stop_timing(&batch)
+            may_continue = (try_redirect(loop, client, command, count)
+                            or run_in_gate(loop, client, count))
+        elif execute(loop, client, found, count, &batch, None) == NOT_RUN:
+            stop_timing(&batch)
+            may_continue = run_declined(loop, client, found, count, batch.started)
+        else:
+            if (client.tracks_reads or not command.first_key) and client.outbox:
+                loop._add_outbox(client)  # Its own message, or the tracking table was full.
+            if loop.has_ready_keys:
+                stop_timing(&batch)
+                serve_ready_keys(loop, client)
+    stop_timing(&batch)
+    loop._end_turn(client, outer)
+    return at - data
+
+
+cdef bint run_declined(
+        Loop loop, SessionBase client, CommandEntry *found, int count, int64_t started) except -1:
+    """Handle a request that `execute` hasn't finished. Return whether to continue."""
+    cdef CommandBase command = <CommandBase>found.command
+    if client.current_wait is not None:  # It has blocked in the core.
+        client.current_wait.waiting_request = command, loop._arguments(count)
+        return False
+    if not (is_tracked(client, command) or (loop.slot_usage is not None and command.first_key)
+            or (count > command.ungated_max_args and found.run != NULL)):
+        return execute_in_python(loop, client, command, count, started)
+    if loop.served is not None and not command.keeps_asking:
+        client.asking = client.was_asking
+    return run_in_gate(loop, client, count)
+
+
+cdef bint run_gated(Loop loop, SessionBase client, CommandEntry *found, int count) except -1:
+    """Handle a request that can't take the fast path. Return whether to continue.
+
+    Quorum ACKs, queued commands and simple EXECs are handled here. All others go to Python.
+    """
+    cdef CommandBase command
+    if client.on_durable_ack is not None and count == 3 and loop._handle_ack(client):
+        return True
+    if client.is_gated_only_by_multi and found != NULL:
+        command = <CommandBase>found.command
+        if queue_request(loop, client, command, count):
+            return True
+        if can_run_exec(loop, client, command, count):
+            client.last_command = command
+            return execute_in_python(loop, client, command, count, now_ns())
+    return run_in_gate(loop, client, count)
+
+
+cdef inline bint may_run_directly(
+        Loop loop, SessionBase client, CommandEntry *found, CommandBase command,
+        int count) except -1:
+    """Return whether the loop can call the command directly, without Python's checks.
+
+    If replies are held, also record which writes the reply depends on.
+    """
+    if loop.held_replies is not None and command.accesses_data and count >= command.min_args:
+        loop.held_replies.track_keys(loop, client, found, count)
+    # This loop evicts keys and tracks reads itself.
+    if not (can_skip_gate(loop, client, command, count, MEMORY_CHECK | TRACKING_CHECK)
+            and (count <= command.ungated_max_args or found.run != NULL
+                 or may_run_script(loop, client, command))
+            and (has_memory_for(loop, client, command) or evict_for_request(loop, client.db))):
+        return False
+    if loop.served is not None and not command.keeps_asking:
+        client.was_asking, client.asking = client.asking, False
+    return True
+
+
+cdef bint may_run_script(Loop loop, SessionBase client, CommandBase command) except -1:
+    """Return whether the request runs a script that needs no checks by the gate."""
+    if not command.runs_script:
+        return False
+    if is_simple_script(loop, command):
+        return True
+    loop.has_called_python = True
+    # Whichever flags the script declares, it passes the checks if a write would.
+    return accepts_writes(loop) and not (client.db.is_replica or loop.budget._is_exceeded())
+
+
+cdef bint is_simple_script(Loop loop, CommandBase command) except -1:
+    """Return whether the request runs a cached script that declares no flags."""
+    if type(command.function) is not EvalCommand:
+        return False
+    if not loop._has_last_script():
+        loop.last_script = copy_to_bytes(&loop.args[1])
+    is_simple = (<EvalCommand>command.function).is_cached_without_flags_in_c(loop.last_script)
+    if not is_simple:
+        loop.last_script = None  # Don't keep arbitrary input alive; it may be huge.
+    return is_simple
+
+
+cdef bint evict_for_request(Loop loop, Store store) except -1:
+    """Evict keys until memory is within the limit. Return False if Python must do it.
+
+    Python takes over if there are several databases, collections that must be freed
+    incrementally, or keys that need events, or if eviction takes too long.
+    """
+    cdef MemoryBudget budget = loop.budget
+    cdef EntryRef victim
+    cdef EffectsBase effects = loop.effects
+    cdef Slice key
+    cdef int count
+    if (budget.eviction_order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
+            or effects.wants_full_effects or loop.clock.are_clients_paused
+            or (effects.wants_events and (
+                effects.wants_all_evictions or effects.readers_by_key or effects.event_prefixes
+                or effects.watched_prefixes or effects.watches_extension_values))
+            or budget._is_fragmented() or HEAP.is_out_of_memory
+            or (store.codec is not None and store.codec.uncompressed_written_bytes
+                > store.codec.uncompressed_written_max_bytes)):
+        return False
+    for count in range(EVICTIONS_PER_REQUEST_MAX):
+        victim = store.choose_victim(
+            budget.eviction_order, budget.only_volatile, budget.eviction_samples)
+        if victim.entry == NULL or victim.entry.shape & OBJECT:
+            return False
+        key.at, key.size = key_of(victim.entry), key_size(victim.entry)
+        if effects.wants_events and loop._is_watched(&key):
+            return False
+        if loop.effects.has_propagation_consumers:
+            add(&loop.changes, b"*2\r\n$3\r\nDEL\r\n", 13)
+            add_bulk(&loop.changes, key.at, key.size)
+        if loop.held_replies is not None:
+            loop.held_replies.all_keys_pass = loop.held_replies.newest + 1
+        store.drop(&victim, True)
+        budget.evicted_count += 1
+        if budget.used_bytes <= budget.limit_bytes:
+            return True
+    return False
+
+
+cdef bint run_in_gate(Loop loop, SessionBase client, int count) except -1:
+    """Let Python check and run a request."""
+    loop.has_called_python = True
+    loop._propagate_changes()
+    reply = loop.owner.run_request(client, loop._arguments(count))
+    loop._advance_clock(now_ns())
+    return loop._reply(client, reply)

@@ -150,21 +150,6 @@ cdef class Loop(Requests):
 
     # --- requests ---------------------------------------------------------------------------------
 
-    cdef void _prefetch_pipeline(self, Store store, const char *at, const char *end) noexcept:
-        """Prefetch the keys of the next pipelined requests into the CPU cache."""
-        cdef Slice keys[PREFETCH_KEYS]
-        cdef int count = 0, size
-        while count < PREFETCH_KEYS and at < end:
-            size = self._parse(&at, end)
-            if size <= 1:
-                break
-            keys[count] = self.args[3 if size > 3 and is_like_eval(self.args[0]) else 1]
-            if self.held_replies is not None:
-                prefetch(self.held_replies.entry_for(&keys[count]))
-            count += 1
-        if count > 1:
-            store.prefetch_keys(keys, count, 1)
-
     def run(self, SessionBase client, bytes data not None, size_t limit=0):
         """Execute requests and return the replies. Set `unconsumed_bytes`.
 
@@ -189,133 +174,11 @@ cdef class Loop(Requests):
             self, SessionBase client, const char *data, size_t size, size_t limit=0) except? 0:
         """Run requests, count them as one pipeline, and return the number of bytes consumed."""
         cdef int64_t earlier_requests = client.request_count
-        cdef size_t done = self._run_requests(client, data, size, limit)
+        cdef size_t done = run_requests(self, client, data, size, limit)
         if client.request_count > earlier_requests:
             self.pipeline_count += 1
             self.pipelined_requests += client.request_count - earlier_requests
         return done
-
-    cdef size_t _run_requests(
-            self, SessionBase client, const char *data, size_t size, size_t limit) except? 0:
-        """Execute the requests in `data`, and return the number of bytes consumed.
-
-        Each request takes the fastest of three paths that applies: `execute`, `execute_in_python`,
-        or the gate, which performs all checks and reports errors.
-        """
-        cdef const char *at = data
-        cdef const char *end = data + size
-        cdef CommandEntry *found
-        cdef CommandBase command = None
-        cdef int count, number = 0
-        cdef bint may_continue = True
-        cdef Batch batch = new_batch(FROM_CLIENT)
-        cdef ReplyLimits outer = self._begin_turn(client, limit)
-        self._use_client(client)
-        while may_continue and at < end and self.replies.size < self.replies.bounds.enough:
-            if number % PREFETCH_KEYS == 0:
-                self._prefetch_pipeline(client.db, at, end)
-                self._advance_clock(now_ns())
-            batch.request.at, number = at, number + 1
-            count = self._parse(&at, end)
-            if count <= 0:
-                break
-            batch.request.size = at - batch.request.at
-            client.request_count += 1
-            found = self._find(count)
-            if client.must_use_gate or found == NULL:  # Inside MULTI, for example.
-                stop_timing(&batch)
-                may_continue = self._run_gated(client, found, count)
-                continue
-            if batch.command != found.command:
-                client.last_command = command = <CommandBase>found.command
-                self._advance_clock(start_timing(&batch, found.command))
-            if not self._may_run(client, found, command, count):
-                stop_timing(&batch)
-                may_continue = (try_redirect(self, client, command, count)
-                                or self._run_in_gate(client, count))
-            elif execute(self, client, found, count, &batch, None) == NOT_RUN:
-                stop_timing(&batch)
-                may_continue = self._run_declined(client, found, count, batch.started)
-            else:
-                if (client.tracks_reads or not command.first_key) and client.outbox:
-                    self._add_outbox(client)  # Its own message, or the tracking table was full.
-                if self.has_ready_keys:
-                    stop_timing(&batch)
-                    serve_ready_keys(self, client)
-        stop_timing(&batch)
-        self._end_turn(client, outer)
-        return at - data
-
-    cdef bint _run_declined(
-            self, SessionBase client, CommandEntry *found, int count, int64_t started) except -1:
-        """Handle a request that `execute` hasn't finished. Return whether to continue."""
-        cdef CommandBase command = <CommandBase>found.command
-        if client.current_wait is not None:  # It has blocked in the core.
-            client.current_wait.waiting_request = command, self._arguments(count)
-            return False
-        if not (is_tracked(client, command) or (self.slot_usage is not None and command.first_key)
-                or (count > command.ungated_max_args and found.run != NULL)):
-            return execute_in_python(self, client, command, count, started)
-        if self.served is not None and not command.keeps_asking:
-            client.asking = client.was_asking
-        return self._run_in_gate(client, count)
-
-    cdef bint _run_gated(self, SessionBase client, CommandEntry *found, int count) except -1:
-        """Handle a request that can't take the fast path. Return whether to continue.
-
-        Quorum ACKs, queued commands and simple EXECs are handled here. All others go to Python.
-        """
-        cdef CommandBase command
-        if client.on_durable_ack is not None and count == 3 and self._handle_ack(client):
-            return True
-        if client.is_gated_only_by_multi and found != NULL:
-            command = <CommandBase>found.command
-            if queue_request(self, client, command, count):
-                return True
-            if can_run_exec(self, client, command, count):
-                client.last_command = command
-                return execute_in_python(self, client, command, count, now_ns())
-        return self._run_in_gate(client, count)
-
-    cdef inline bint _may_run(
-            self, SessionBase client, CommandEntry *found, CommandBase command,
-            int count) except -1:
-        """Return whether the loop can call the command directly, without Python's checks.
-
-        If replies are held, also record which writes the reply depends on.
-        """
-        if self.held_replies is not None and command.accesses_data and count >= command.min_args:
-            self.held_replies.track_keys(self, client, found, count)
-        # This loop evicts keys and tracks reads itself.
-        if not (can_skip_gate(self, client, command, count, MEMORY_CHECK | TRACKING_CHECK)
-                and (count <= command.ungated_max_args or found.run != NULL
-                     or self._may_run_script(client, command))
-                and (has_memory_for(self, client, command) or self._evict(client.db))):
-            return False
-        if self.served is not None and not command.keeps_asking:
-            client.was_asking, client.asking = client.asking, False
-        return True
-
-    cdef bint _may_run_script(self, SessionBase client, CommandBase command) except -1:
-        """Return whether the request runs a script that needs no checks by the gate."""
-        if not command.runs_script:
-            return False
-        if self._is_simple_script(command):
-            return True
-        self.has_called_python = True
-        # Whichever flags the script declares, it passes the checks if a write would.
-        return accepts_writes(self) and not (client.db.is_replica or self.budget._is_exceeded())
-
-    cdef bint _is_simple_script(self, CommandBase command) except -1:
-        """Return whether the request runs a cached script that declares no flags."""
-        if type(command.function) is not EvalCommand:
-            return False
-        if not self._has_last_script():
-            self.last_script = copy_to_bytes(&self.args[1])
-        is_simple = (<EvalCommand>command.function).is_cached_without_flags_in_c(self.last_script)
-        if not is_simple:
-            self.last_script = None  # Don't keep arbitrary input alive; it may be huge.
-        return is_simple
 
     cdef inline int _buffer_change(
             self, SessionBase client, Outcome outcome, const char *request, size_t size) except -1:
@@ -358,45 +221,6 @@ cdef class Loop(Requests):
             self.encoder, null = client.encoder, client.encoder.null
             self.null, self.null_size = PyBytes_AS_STRING(null), PyBytes_GET_SIZE(null)
         return 0
-
-    cdef bint _evict(self, Store store) except -1:
-        """Evict keys until memory is within the limit. Return False if Python must do it.
-
-        Python takes over if there are several databases, collections that must be freed
-        incrementally, or keys that need events, or if eviction takes too long.
-        """
-        cdef MemoryBudget budget = self.budget
-        cdef EntryRef victim
-        cdef EffectsBase effects = self.effects
-        cdef Slice key
-        cdef int count
-        if (budget.eviction_order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
-                or effects.wants_full_effects or self.clock.are_clients_paused
-                or (effects.wants_events and (
-                    effects.wants_all_evictions or effects.readers_by_key or effects.event_prefixes
-                    or effects.watched_prefixes or effects.watches_extension_values))
-                or budget._is_fragmented() or HEAP.is_out_of_memory
-                or (store.codec is not None and store.codec.uncompressed_written_bytes
-                    > store.codec.uncompressed_written_max_bytes)):
-            return False
-        for count in range(EVICTIONS_PER_REQUEST_MAX):
-            victim = store.choose_victim(
-                budget.eviction_order, budget.only_volatile, budget.eviction_samples)
-            if victim.entry == NULL or victim.entry.shape & OBJECT:
-                return False
-            key.at, key.size = key_of(victim.entry), key_size(victim.entry)
-            if effects.wants_events and self._is_watched(&key):
-                return False
-            if self.effects.has_propagation_consumers:
-                add(&self.changes, b"*2\r\n$3\r\nDEL\r\n", 13)
-                add_bulk(&self.changes, key.at, key.size)
-            if self.held_replies is not None:
-                self.held_replies.all_keys_pass = self.held_replies.newest + 1
-            store.drop(&victim, True)
-            budget.evicted_count += 1
-            if budget.used_bytes <= budget.limit_bytes:
-                return True
-        return False
 
     cdef int _propagate_changes(self) except -1:
         """Propagate buffered changes. Call this before running Python code or sending replies."""
@@ -469,14 +293,6 @@ cdef class Loop(Requests):
                 self._add_outbox(client)
         # A command that has just blocked has no reply yet, but `text` may contain push messages.
         return client.connection_state < DRAINING and client.current_wait is None
-
-    cdef bint _run_in_gate(self, SessionBase client, int count) except -1:
-        """Let Python check and run a request."""
-        self.has_called_python = True
-        self._propagate_changes()
-        reply = self.owner.run_request(client, self._arguments(count))
-        self._advance_clock(now_ns())
-        return self._reply(client, reply)
 
     # --- replay -----------------------------------------------------------------------------------
 

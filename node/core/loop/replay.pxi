@@ -56,7 +56,7 @@ cdef class Replay:
                 and (loop.budget._is_exceeded() or not has_memory_to_thaw(store))):
             return False  # No chore can run, so Python has to compress after each command.
         if not self.prefetched_count:
-            loop._prefetch_pipeline(store, self.at, self.end)
+            prefetch_pipeline(loop, store, self.at, self.end)
             self.prefetched_count = PREFETCH_KEYS
         self.prefetched_count -= 1
         cdef int count = loop._parse(&after, self.end)

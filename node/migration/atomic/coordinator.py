@@ -27,9 +27,9 @@ from ...dispatch.gate import Gate
 from ...dispatch.holds import RequestHolds
 from ...dispatch.session import Session
 from ...errors import CommandError
-from ...features.eviction import Eviction
 from ...features.maintenance import MaintenanceNotifier
 from ...formats.rdb import RdbDialect
+from ...memory.eviction import Eviction
 from ...persistence.status import Persistence
 from ...protocol_events import MigrationStepped
 from ...resp.encoder import OK

@@ -19,7 +19,6 @@ from ...dispatch.gate import Gate
 from ...dispatch.registry import Command, Flag, Trait
 from ...dispatch.session import Session
 from ...errors import DB_OUT_OF_RANGE, OUT_OF_MEMORY, SYNTAX_ERROR, CommandError, unknown_command
-from ...features.eviction import Eviction
 from ...formats.rdb import (
     CorruptSnapshotError,
     decode_value_untrusted,
@@ -28,6 +27,7 @@ from ...formats.rdb import (
 )
 from ...formats.rdb.payload import decode_key_untrusted, payload_from_body
 from ...formats.rewriting import commands_to_replace_key
+from ...memory.eviction import Eviction
 from ...values.numbers import parse_integer
 from .exports import (
     COMMAND_MARKER,

@@ -42,10 +42,10 @@ from ...core.loop.loop import PendingWork, UnfinishedInput, UnsentOutput
 from ...data.timers import CHECK_INTERVAL_MS
 from ...dispatch.request_stats import RequestStats
 from ...dispatch.session import CLOSED, DRAINING, ClientKind, Session
-from ...features.client_eviction import ClientEviction
-from ...features.output_limits import OutputLimits
-from ...features.pending_logins import PendingLogins
 from ...machine import Machine
+from ...memory.client_eviction import ClientEviction
+from ...memory.output_limits import OutputLimits
+from ...memory.pending_logins import PendingLogins
 from ...observe.traffic import TrafficStats
 from ...platforms import clocks, polling, signals, sockets
 from ...platforms.polling import ERROR_OR_HANGUP, READABLE, WRITABLE

@@ -6,7 +6,7 @@ turns in a chore. They then only get idle time and a small share of a busy node'
 that are short enough not to delay other clients.
 
 Nobody is rejected for lack of time, because a client with valid credentials looks like any other
-until its request has been read. `features/pending_logins.py` limits their memory.
+until its request has been read. `memory/pending_logins.py` limits their memory.
 """
 
 import re
@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import Final
 
 from ...dispatch.session import DRAINING, Session, Wait
-from ...features.pending_logins import PendingLogins, PortPendingLogins
 from ...machine import Machine
+from ...memory.pending_logins import PendingLogins, PortPendingLogins
 from ...platforms.polling import READABLE
 from ...resp.encoder import NO_REPLY
 from .connection import Connection

@@ -20,7 +20,7 @@ from functools import cached_property, partial
 from math import inf
 from typing import Final
 
-from ...features.pending_logins import (
+from ...memory.pending_logins import (
     IDLE_TLS_CONNECTION_BYTES,
     REPLACEABLE_AFTER_MS,
     TLS_HANDSHAKE_BYTES,

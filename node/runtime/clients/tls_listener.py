@@ -13,7 +13,7 @@ import trio
 
 from ...config.syntax import ConfigError
 from ...dispatch.request_stats import RequestStats
-from ...features.pending_logins import PendingLogins, pending_tls_limit
+from ...memory.pending_logins import PendingLogins, pending_tls_limit
 from ...platforms import sockets
 from ...platforms.polling import READABLE
 from ..system.certificates import TlsFiles

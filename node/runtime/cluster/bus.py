@@ -27,8 +27,8 @@ from ....gossip.protocol.messages import BadPacket, IgnoredMessage, Message, Mes
 from ....gossip.protocol.signing import MAGIC, SignatureError, accepts_link, should_sign_links
 from ....gossip.protocol.wire import decode_untrusted, encode
 from ...cluster.cluster import Cluster
-from ...features.pending_logins import TLS_HANDSHAKE_BYTES, PendingLogins
 from ...machine import Machine
+from ...memory.pending_logins import TLS_HANDSHAKE_BYTES, PendingLogins
 from ...platforms import sockets
 from ..clients.dataplane import DataPlane
 from ..clients.listeners import AcceptErrorLogger, unmap_ipv4

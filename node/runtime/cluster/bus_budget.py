@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from ...features.pending_logins import LOGIN_BUFFER_BUDGET_BYTES
+from ...memory.pending_logins import LOGIN_BUFFER_BUDGET_BYTES
 
 #: The number of links that may process input in one iteration of trio's scheduler.
 _CONCURRENT_LINKS_MAX: Final = 2

@@ -19,8 +19,6 @@ from ...client.node_login import UnknownUserError
 from ...dispatch.parts import NodeParts
 from ...dispatch.session import Session
 from ...errors import NO_AUTH, WRONG_PASSWORD
-from ...features.client_eviction import ClientEviction
-from ...features.pending_logins import UNAUTHENTICATED_REPLIES_MAX_BYTES
 from ...http import requests
 from ...http.conversation import HttpError, HttpRequestStream, Request, Response, encode_response
 from ...http.dispatch import HttpDispatch
@@ -34,6 +32,8 @@ from ...http.responses import (
     value_and_ttl_commands,
 )
 from ...machine import Machine
+from ...memory.client_eviction import ClientEviction
+from ...memory.pending_logins import UNAUTHENTICATED_REPLIES_MAX_BYTES
 from ...replication.readiness import not_ready_reason
 from ...replication.shutdown import Shutdown
 from ..clients.containment import FATAL_ON_ERROR, Task, contain_client_bugs

@@ -6,8 +6,8 @@ from typing import Final
 import trio
 
 from ...dispatch.session import Session
-from ...features.pending_logins import PendingLogins
 from ...http.responses import http_error_from_reply
+from ...memory.pending_logins import PendingLogins
 from ...platforms import sockets
 from ...platforms.polling import READABLE
 from ..clients.containment import ClientTasks

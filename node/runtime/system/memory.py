@@ -1,4 +1,4 @@
-"""Measure the process's resident memory for `features/resident_memory.py`."""
+"""Measure the process's resident memory for `memory/resident_memory.py`."""
 
 from collections.abc import Callable
 from contextlib import closing
@@ -8,8 +8,8 @@ import trio
 
 from ...core import can_get_memory
 from ...data.timers import CHECK_INTERVAL_MS, NEVER_MS
-from ...features.resident_memory import ResidentMemory
 from ...machine import Machine
+from ...memory.resident_memory import ResidentMemory
 from ...platforms import clocks, process, threads
 
 _BURST_SAMPLE_INTERVAL_MS: Final = 100

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.process import CpuTimes
 from clustrio.node.dispatch.request_stats import Certificate, RequestStats
-from clustrio.node.features.client_eviction import IDLE_CLIENT_BYTES, client_bytes
+from clustrio.node.memory.client_eviction import IDLE_CLIENT_BYTES, client_bytes
 from clustrio.node.observe.registry import InfoRegistry
 from clustrio.node.observe.traffic import TrafficStats
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from clustrio.node.features.client_eviction import IDLE_CLIENT_BYTES
 from clustrio.node.features.tracking import ClientTracking
+from clustrio.node.memory.client_eviction import IDLE_CLIENT_BYTES
 
 from ...support.memory_node import (
     DecodedReply,

@@ -19,7 +19,7 @@ from clustrio.node.config.declarations import (
     AllDirectives,
 )
 from clustrio.node.config.directive import AnyDirective, InvalidConfigValueError, Trait
-from clustrio.node.core.sources import without_comments
+from clustrio.node.core.inputs import without_comments
 from clustrio.tools.dev.docs import reference
 from clustrio.tools.dev.gen import conf_example
 

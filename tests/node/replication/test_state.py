@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.node.dispatch.holds import PauseMode, RequestHolds
 from clustrio.node.dispatch.session import ClientKind
-from clustrio.node.features.output_limits import OutputLimits
+from clustrio.node.memory.output_limits import OutputLimits
 from clustrio.node.persistence.aof_positions import StreamPosition
 from clustrio.node.replication.primary import ReplicaState
 from clustrio.node.replication.psync import NO_REPLID

@@ -35,7 +35,7 @@ _PATHS_BY_LAYER: Final = (
     ("node/data",),
     ("node/formats",),
     ("node/dispatch",),
-    ("node/client", "node/features", "node/scripting"),
+    ("node/client", "node/features", "node/memory", "node/scripting"),
     ("node/sources",),
     ("node/persistence",),
     ("node/replication",),
@@ -96,7 +96,7 @@ IMPURE_MODULES: Final[Mapping[str, str]] = {
     "uuid": "a seeded generator, handed in",
 }
 #: These files read the environment and the disk once, to choose the compiled or pure-Python core.
-_CORE_SELECTION_FILES: Final = ("node/core/__init__.py", "node/core/sources.py")
+_CORE_SELECTION_FILES: Final = ("node/core/__init__.py", "node/core/inputs.py")
 #: Allowed because it never blocks, and several nodes can run in threads of one process.
 _THREAD_LOCAL_IMPORT: Final = "threading.local"
 #: Allowed because it only works on memory.

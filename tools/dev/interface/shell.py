@@ -76,7 +76,7 @@ def _argument_entries(name: str, parser: argparse.ArgumentParser) -> Iterator[En
 def documented_admin_schemas() -> dict[str, JsonSchema]:
     """Parse the table of JSON fields in the reference of `clustrio cluster`.
 
-    These subcommands need a cluster, so `tests/admin/test_json_schemas.py` verifies the table.
+    These subcommands need a cluster, so `tests/tools/admin/test_json_schemas.py` checks the table.
     """
     schemas: dict[str, JsonSchema] = {}
     table = _ADMIN_REFERENCE_PATH.read_text(encoding="utf-8").partition("### JSON fields")[2]

@@ -1,0 +1,1 @@
+"""The limits on the memory of the data, the clients and the process."""

@@ -1,0 +1,79 @@
+"""Tests that `check` reports root causes and fixes."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+
+from ...support.admin_commands import run_admin
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    """A cluster whose first primary was killed and replaced by its replica."""
+    with LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY_OPTIONS) as cluster:
+        cluster.wait_for_failover(cluster.kill(1), 120)
+        yield cluster
+
+
+def test_check_reports_dead_primary_as_single_problem(cluster: LocalCluster) -> None:
+    lost, successor, alive = (cluster.nodes[number].address for number in (0, 3, 1))
+    found = run_admin("check", alive, "--json").assert_exit_code(1).document["problems"]
+    assert [(problem["kind"], problem["nodes"]) for problem in found] == [("unreachable", [lost])]
+    assert f"primaries left without a replica: {successor}" in found[0]["text"]
+    shown = run_admin("check", alive).assert_exit_code(1).out
+    assert "3 primaries and 2 replicas, 16,384 of 16,384 slots covered" in shown
+    assert f"next: start {lost} again" in shown
+
+
+def test_cluster_info_falls_back_to_next_address_if_first_is_down(cluster: LocalCluster) -> None:
+    lost, alive = cluster.nodes[0].address, cluster.nodes[1].address
+    assert alive in run_admin("info", lost, alive).assert_exit_code(1).out
+
+
+def test_replaced_dead_primary_blocks_neither_rebalance_nor_fix(cluster: LocalCluster) -> None:
+    seed = cluster.node(2).address
+    run_admin("rebalance", seed, "--use-empty-primaries", "--dry-run").assert_exit_code()
+    cluster.open_slot(0, to=2)
+    assert "1 slot repaired" in run_admin("fix", seed, "--yes").out
+
+
+def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: LocalCluster) -> None:
+    nodes = [node for number, node in enumerate(cluster.nodes) if number]
+    seed_address = nodes[0].address
+    for node in nodes:
+        # On a busy machine, LocalCluster may have chosen a longer timeout.
+        node.call("CONFIG", "SET", "cluster-node-timeout", 5000)
+    assert run_admin("check", seed_address, "--json").assert_exit_code(1).document["warnings"] == []
+    nodes[0].call("CONFIG", "SET", "cluster-node-timeout", 7000)
+    (found,) = run_admin("check", seed_address, "--json").assert_exit_code(1).document["warnings"]
+    assert (found["kind"], found["nodes"]) == ("slow-failover", [seed_address])
+    nodes[0].call("CONFIG", "SET", "cluster-node-timeout", 15_000)
+    for node in nodes:
+        node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    shown = run_admin("check", seed_address).assert_exit_code(1).out
+    assert "keys are unavailable for 15 s or longer, because cluster-node-timeout" in shown
+    assert f"clustrio cluster set-timeout {seed_address} 5000" in shown
+    assert shown.count("can fail over automatically: cluster-replica-no-failover is yes") == 2
+
+
+def test_check_suggests_takeover_only_if_automatic_failover_is_impossible() -> None:
+    # Rule out elections from the start, so that the nodes keep their roles even on a busy machine.
+    options = {"cluster-fast-failover": "no"}
+    with LocalCluster(
+        3, 1, node_timeout_ms=600_000, options=options, _internal=NO_RELAY_OPTIONS
+    ) as cluster:
+        first, second, third, *_ = cluster.nodes
+        first.kill()
+        shown = run_admin("check", third.address).assert_exit_code(1).out
+        assert "next: wait for the automatic failover" in shown
+        assert "--takeover" not in shown
+        second.kill()
+        shown = run_admin("check", third.address).assert_exit_code(1).out
+        assert "--takeover" in shown, shown
+        assert "no-majority" in shown
+        assert "has taken over" not in shown

@@ -1,0 +1,197 @@
+"""Cached functions see the caller's Django transaction, and never publish uncommitted data."""
+
+import threading
+import unittest
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+from attrs import frozen
+from django.db import transaction
+from django.test import TestCase
+from django.utils import timezone, translation
+
+from clustrio import ABSENT, Cache
+from clustrio.tools.cache import transactions
+
+from ...support.waiting import wait_for
+from .django_project import configure_django, new_model
+
+pytestmark = pytest.mark.slow
+SERVERS = ["clustrio", pytest.param("redis", marks=pytest.mark.redis_server)]
+
+
+@frozen
+class Shop:
+    model: Any
+    price: Any
+    #: The cache of another process.
+    other_cache: Cache
+
+    def cached_price(self, id: int) -> object:
+        return self.other_cache.blocking.get(self.price.key(id))
+
+
+@pytest.fixture
+def shop(
+    url: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Shop]:
+    # A busy machine must not look like a transaction that takes too long.
+    monkeypatch.setattr(transactions, "_COMMIT_WAIT_TIMEOUT_S", 600)
+    name = "".join(filter(str.isalnum, request.node.name))
+    model = new_model(name)
+    with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
+
+        @cache.of(name + ":{id}", ttl="1h", absent_if=model.DoesNotExist, early_refresh=0)
+        def price(id: int) -> int:
+            return int(model.objects.get(id=id).price)
+
+        yield Shop(model, price, other)
+
+
+@contextmanager
+def rolled_back() -> Iterator[None]:
+    with transaction.atomic():
+        yield
+        transaction.set_rollback(True)
+
+
+def test_value_loaded_in_django_transaction_is_cached_only_after_commit(shop: Shop) -> None:
+    def is_stored_by_the_commit(id: int) -> bool:
+        with transaction.atomic():
+            shop.model.objects.create(id=id, price=30)
+            assert shop.price(id) == 30
+            assert shop.cached_price(id) is None
+        return shop.cached_price(id) == 30
+
+    # On a busy machine, a lease may expire before it's renewed.
+    assert any(map(is_stored_by_the_commit, range(10)))
+
+
+def test_long_django_transaction_does_not_block_other_cache_callers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    configure_django()
+    monkeypatch.setattr(transactions, "_COMMIT_WAIT_TIMEOUT_S", 0)
+    with Cache("memory:", timeout="1m") as cache, ThreadPoolExecutor(1) as pool:
+
+        @cache.of(ttl="1h")
+        def thread() -> int:
+            return threading.get_ident()
+
+        with rolled_back():
+            assert thread() == threading.get_ident()
+            assert pool.submit(thread).result() != threading.get_ident()
+
+
+@pytest.mark.parametrize("early_refresh", [0, 1])
+def test_slow_django_commit_reloads_in_background_only_with_early_refresh(
+    monkeypatch: pytest.MonkeyPatch, early_refresh: int
+) -> None:
+    configure_django()
+    monkeypatch.setattr(transactions, "_COMMIT_WAIT_TIMEOUT_S", 0)
+    refreshes = []
+    with Cache("memory:", timeout="1m") as cache:
+
+        @cache.of(ttl="1h", early_refresh=early_refresh)
+        def value() -> int:
+            return 5
+
+        async def refresh(*args: object) -> None:
+            refreshes.append(args)
+
+        monkeypatch.setattr(value._async_cached_function, "_refresh", refresh)
+        with transaction.atomic():
+            value()
+            # Another request gives the event loop time to give up on the commit.
+            cache.blocking.get("other")
+        cache.blocking.get("other")
+    assert len(refreshes) == early_refresh
+
+
+def test_values_loaded_in_rolled_back_django_transaction_are_not_cached(shop: Shop) -> None:
+    with rolled_back():
+        shop.model.objects.create(id=5, price=30)
+        assert shop.price(5) == 30
+        assert shop.price.get_many([5, 6]) == {5: 30, 6: ABSENT}
+    assert shop.cached_price(5) is None
+    assert shop.price.get_many([5]) == {5: ABSENT}
+
+
+def test_value_loaded_in_rolled_back_django_savepoint_is_not_cached(shop: Shop) -> None:
+    shop.model.objects.create(id=5, price=30)
+    with transaction.atomic(), rolled_back():
+        shop.model.objects.update(price=25)
+        assert shop.price(5) == 25
+    assert shop.price(5) == 30
+
+
+def test_value_invalidated_before_django_commit_is_not_cached(shop: Shop) -> None:
+    shop.model.objects.create(id=5, price=30)
+    with transaction.atomic():
+        assert shop.price(5) == 30
+        shop.other_cache.blocking.invalidate(shop.price.key(5))
+    assert shop.cached_price(5) is None
+
+
+def test_cached_function_shows_uncommitted_change_only_to_own_transaction(shop: Shop) -> None:
+    shop.price.invalidate_on_commit(shop.model)
+    product = shop.model.objects.create(id=5, price=30)
+    wait_for(lambda: shop.price(5) == shop.cached_price(5) == 30)
+    with transaction.atomic():
+        product.price = 25
+        product.save()
+        assert (shop.price(5), shop.cached_price(5)) == (25, 30)
+    assert shop.price(5) == 25
+    product.delete()
+    assert shop.price.get_many([5]) == {5: ABSENT}
+
+
+def test_write_through_in_rolled_back_django_transaction_is_not_cached(shop: Shop) -> None:
+    def save(changes: Mapping[int, int]) -> None:
+        for id, price in changes.items():
+            shop.model.objects.filter(id=id).update(price=price)
+
+    shop.price.writer()(save)
+    shop.model.objects.create(id=5, price=30)
+    with rolled_back():
+        shop.price.set(5, 25)
+        assert (shop.price(5), shop.cached_price(5)) == (25, None)
+    assert shop.price(5) == 30
+
+
+def test_cached_values_do_not_leak_between_django_testcase_methods(shop: Shop) -> None:
+    shop.price.invalidate_on_commit(shop.model)
+
+    class Prices(TestCase):  # type: ignore[misc]
+        def test_first(self) -> None:
+            with self.captureOnCommitCallbacks(execute=True):
+                product = shop.model.objects.create(id=5, price=30)
+                assert shop.price(5) == 30
+            product.price = 25
+            product.save()
+            assert shop.price(5) == 25
+
+        def test_second(self) -> None:
+            assert shop.price.get_many([5]) == {5: ABSENT}
+
+    result = unittest.defaultTestLoader.loadTestsFromTestCase(Prices).run(unittest.TestResult())
+    assert (result.testsRun, result.errors, result.failures) == (2, [], [])
+    assert shop.cached_price(5) is None
+
+
+def test_cache_refresh_keeps_callers_django_language_and_time_zone() -> None:
+    configure_django()
+    seen = []
+    with Cache("memory:", timeout="1m") as cache:
+
+        @cache.of(ttl=0, stale="1h", soft_timeout="1m", hard_timeout="2m")
+        def greeting() -> None:
+            seen.append((translation.get_language(), timezone.get_current_timezone_name()))
+
+        with translation.override("de"), timezone.override(timezone.get_fixed_timezone(540)):
+            greeting()
+            greeting()
+    assert seen == [("de", "+0900")] * 2

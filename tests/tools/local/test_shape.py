@@ -1,0 +1,63 @@
+"""Tests for planning a local cluster: slot ranges, seeded node IDs, nodes.conf and node options."""
+
+import pytest
+
+from clustrio.gossip.model.nodes_conf import decode_nodes_conf
+from clustrio.gossip.protocol.messages import NodeFlag
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.shape import check_shape, initial_nodes_conf, node_directives, slot_ranges
+
+from ...support.node_plans import make_node_plans
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 7, 1000])
+def test_slot_ranges_cover_every_slot_once_and_evenly(count: int) -> None:
+    ranges = slot_ranges(count)
+    assert [slot for each in ranges for slot in each] == list(range(16_384))
+    assert len({len(each) for each in ranges}) <= 2
+
+
+def test_local_cluster_node_ids_are_determined_by_seed() -> None:
+    assert make_node_plans(seed=5) == make_node_plans(seed=5)
+    ids = {plan.node_id for seed in (5, 6) for plan in make_node_plans(seed=seed)}
+    assert len(ids) == 12
+
+
+def test_generated_nodes_conf_files_agree_except_for_myself_flag() -> None:
+    all_plans = make_node_plans(replicas=2)
+    for plan in all_plans:
+        stored = decode_nodes_conf(initial_nodes_conf(all_plans, plan.index))
+        assert stored.myself.node_id == plan.node_id
+        assert [node.node_id for node in stored.nodes] == [each.node_id for each in all_plans]
+        for node, each in zip(stored.nodes, all_plans, strict=True):
+            assert (node.port, node.cport) == (2000 + each.index, 12000 + each.index)
+            if each.is_replica:
+                assert node.flags & NodeFlag.REPLICA
+                assert node.replica_of == all_plans[each.index % 3].node_id
+                assert node.shard_id == all_plans[each.index % 3].shard_id
+                assert not any(node.slots)
+            else:
+                assert node.flags & NodeFlag.PRIMARY
+                assert int.from_bytes(node.slots, "little").bit_count() == len(each.slots)
+    epochs = [plan.config_epoch for plan in all_plans if not plan.is_replica]
+    assert sorted(epochs) == [1, 2, 3]
+
+
+def test_node_options_without_presets_contain_only_essential_directives() -> None:
+    options = dict(node_directives(make_node_plans()[0], 700, [], presets=False))
+    assert options.pop("appendonly") == "no"
+    own = {name for name in options if not name.startswith("cluster-")}
+    assert own == {"port", "bind", "dir", "logfile"}
+
+
+def test_user_supplied_node_options_override_presets() -> None:
+    options = node_directives(make_node_plans()[0], 700, [("save", "60 1")])
+    assert dict(options)["save"] == "60 1"
+    assert dict(options)["cluster-node-timeout"] == "700"
+    assert dict(options)["cluster-announce-port"] == "2000"
+
+
+@pytest.mark.parametrize(("primaries", "replicas"), [(0, 0), (1001, 0), (3, -1)])
+def test_invalid_primary_or_replica_count_is_rejected(primaries: int, replicas: int) -> None:
+    with pytest.raises(LocalServerError):
+        check_shape(primaries, replicas)

@@ -1,0 +1,1 @@
+"""Tests of the control port and the page of `clustrio up`."""
