@@ -439,12 +439,12 @@ class Gate(GateHooks):
         waiting_request = wait_before and wait_before.waiting_request
         earlier_wait = wait_before if waiting_request and waiting_request[1] is args else None
         dirty_before, offset_before = effects.dirty, effects.replication_offset
-        database, is_no_touch = session.db.index, NoTouch in session.features
+        clock, database, is_no_touch = context.clock, session.db.index, NoTouch in session.features
         outer_session, self.running_session = self.running_session, session
         if is_no_touch:
             context.keyspace.pause_access_tracking(Trait.IGNORES_NO_TOUCH not in command.traits)
         if is_replayed:
-            context.clock.is_replaying = True
+            clock.is_replaying = True
         elif command.accesses_data:
             session.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
         reply, started = NO_REPLY, context.timer_ns()
@@ -457,7 +457,7 @@ class Gate(GateHooks):
         finally:
             elapsed = context.timer_ns() - started
             if is_replayed:
-                context.clock.is_replaying, reply = False, NO_REPLY
+                clock.is_replaying, reply = False, NO_REPLY
             if is_no_touch:
                 context.keyspace.pause_access_tracking(False)
             if earlier_wait is not None:

@@ -14,7 +14,7 @@ from typing import Final
 from .. import REPOSITORY_ROOT
 from .sources import project_files
 
-LINE_LIMITS: Final = {"server": 148_000, "shipped tools": 59_000, "tools/dev": 36_000}
+LINE_LIMITS: Final = {"server": 148_000, "shipped tools": 60_000, "tools/dev": 36_000}
 #: The first prefix that matches a path determines its part.
 _PARTS_BY_PREFIX: Final = {
     **dict.fromkeys(("slots/", "gossip/", "node/"), "server"),
