@@ -34,10 +34,12 @@ def test_importing_public_exceptions_loads_only_error_modules() -> None:
         check=True,
         timeout=60,
     ).stdout.split()
-    assert [name for name in loaded if name.startswith("clustrio.")] == [
+    assert [name for name in sorted(loaded) if name.startswith("clustrio.")] == [
         "clustrio.tools",
         "clustrio.tools.cache",
         "clustrio.tools.cache.errors",
+        "clustrio.tools.discovery",
+        "clustrio.tools.discovery.errors",
         "clustrio.tools.local",
         "clustrio.tools.local.errors",
     ]

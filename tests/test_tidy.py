@@ -200,7 +200,7 @@ def test_lint_allows_benchmark_test_to_import_siblings_support_and_benchmarks(
     tmp_path: Path,
 ) -> None:
     text = (
-        "from . import b\nfrom .c import d\nfrom ..support.e.f import g\n"
+        "from . import b\nfrom .c import d\nfrom ....support.e.f import g\n"
         "from clustrio.tools.dev.bench import h\n"
     )
     assert (

@@ -179,3 +179,19 @@ def test_reply_of_a_woken_client_does_not_overtake_its_earlier_replies(
             plane.serve_until(monotonic_ns() + 10**9)
     for each in (*clients, busy):
         each.socket.close()
+
+
+def test_client_that_stops_sending_still_gets_its_last_reply(plane: DataPlane) -> None:
+    *clients, busy = (CheckingClient(plane, b"%d" % number) for number in range(9))
+    busy.queue_request(b"SET", b"long", b"x" * 150_000, reply=OK)
+    for client in clients:
+        client.queue_request(b"ECHO", b"last", reply=bulk(b"last"))
+        client.send(100)
+        client.socket.shutdown(socket.SHUT_WR)
+    while waiting := [each for each in (*clients, busy) if each.expected]:
+        busy.send(200_000)
+        plane.serve_until(monotonic_ns() + 10**9)
+        for each in waiting:
+            each.receive_and_verify()
+    for each in *clients, busy:
+        each.socket.close()
