@@ -243,7 +243,7 @@ async def hold_lock(
     lease = _LockLease(open_cache, lock_keys(name, open_cache.options.prefix), lease_ms)
     timeout_s = math.inf if timeout_ms is None else timeout_ms / 1000
     # A request that is never sent must not leave a release to retry.
-    open_cache.store.failed_shards(lease.keys[0]).raise_if_failed(lease.keys[0])
+    await open_cache.store.failed_shards(lease.keys[0]).raise_if_failed(lease.keys[0])
     # Start the renewal task now, so that there is no setup delay once the lock is granted.
     open_cache.start_background_task(lease.renew)
     try:

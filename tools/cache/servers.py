@@ -178,7 +178,7 @@ class ServerConnections:
 
         After a timeout, calls for the same shard raise UnavailableError until it has recovered.
         """
-        self.failed_shards.raise_if_failed(key)
+        await self.failed_shards.raise_if_failed(key, shield=shield)
         use = use or (_WAIT_LINK_NAME if replicas else "")
         try:
             link, replies = await self._send_with_retries(key, commands, use, shield=shield)
@@ -372,7 +372,7 @@ class ServerConnections:
 
     async def quorum_read(self, key: bytes, count: int, *commands: Command) -> list[list[Reply]]:
         """Send commands to all nodes of the key's shard, and return the first `count` answers."""
-        self.failed_shards.raise_if_failed(key, _READ_QUORUM)
+        await self.failed_shards.raise_if_failed(key, _READ_QUORUM)
         try:
             return await self._read_from_nodes(key, count, commands)
         except anyio.get_cancelled_exc_class():
@@ -384,7 +384,7 @@ class ServerConnections:
     ) -> list[list[Reply]]:
         slot, found = key_slot(key), dict[ServerLink, list[Reply]]()
         if len(self._topology.nodes_of_slot(slot)) < count:
-            self.failed_shards.raise_if_failed(key)
+            await self.failed_shards.raise_if_failed(key)
             link, (reply,) = await self._send_with_retries(key, [["CLUSTER", "SLOTS"]])
             self._topology.update_from_cluster_slots(reply, link.address[0])
         if len(nodes := self._topology.nodes_of_slot(slot)) < count:

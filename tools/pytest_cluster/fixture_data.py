@@ -28,10 +28,14 @@ class FixtureData:
         self._fixture_clients = client_ids(clients, only_busy=True)
         #: The TTL in milliseconds (or 0) and the serialized value, by database and key.
         self._databases: dict[int, dict[bytes, tuple[int, bytes]]] = {}
+        #: Tracking doesn't report changes to consumer groups, so streams are always restored.
+        self._stream_keys: set[bytes] = set()
         for index in self._used_databases():
             _, keys = self._call_all(["SELECT", index], ["KEYS", "*"])
             ttls = self._call_all(*(["PTTL", key] for key in keys))
             values = self._call_all(*(["DUMP", key] for key in keys))
+            types = zip(keys, self._call_all(*(["TYPE", key] for key in keys)), strict=True)
+            self._stream_keys.update(key for key, kind in types if kind == b"stream")
             self._databases[index] = {
                 key: (0 if ttl == -1 else max(ttl, 1), value)
                 for key, ttl, value in zip(keys, ttls, values, strict=True)
@@ -73,7 +77,7 @@ class FixtureData:
         for each in client_ids(clients, only_busy=True) - self._fixture_clients - {self._id}:
             self._call_all(["CLIENT", "KILL", "ID", each])
         indexes = self._used_databases()
-        changed, self._changed_keys = self._changed_keys, set()
+        changed, self._changed_keys = self._changed_keys | self._stream_keys, set()
         for index in indexes if changed or not was_tracking else ():
             saved = self._databases.get(index, {})
             if not was_tracking:

@@ -278,6 +278,28 @@ async def test_retry_on_healthy_shard_avoids_frozen_node() -> None:
                 assert await cache.get("a") == 1
 
 
+async def test_call_to_failed_shard_lets_other_tasks_run() -> None:
+    async with Cache("redis://127.0.0.1:1", timeout="10ms") as cache:
+        await cache.get("k")
+        with trio.testing.assert_checkpoints():
+            await cache.get("k")
+        with trio.testing.assert_checkpoints(), pytest.raises(UnavailableError):
+            await cache.lock("job").__aenter__()
+
+
+def test_hits_resume_in_loop_that_only_runs_during_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Server() as server, asyncio.Runner() as runner:
+        cache, real_time, paused_s = Cache(server.url), runner.get_loop().time, 0
+        monkeypatch.setattr(runner.get_loop(), "time", lambda: real_time() + paused_s)
+        runner.run(cache.set("k", 1))
+        server.disconnect()
+        assert runner.run(cache.get("k")) is None
+        server.heal()
+        while runner.run(cache.get("k")) is None:
+            paused_s += 3
+            assert paused_s < 600
+
+
 FORK_DURING_OUTAGE = """
 import os, sys, clustrio
 

@@ -189,6 +189,15 @@ def test_keys_are_restored(prepared, redis_client, redis_server, has_outage, sub
     if has_outage:
         redis_server.disconnect()
 
+@pytest.fixture(scope="module")
+def stream(redis_server_proc):
+    redis_server_proc.client().xadd("jobs", {"id": 1})
+    redis_server_proc.client().xgroup_create("jobs", "workers", 0)
+
+@pytest.mark.parametrize("repeat", range(2))
+def test_consumer_groups_are_restored(stream, redis_client, repeat):
+    assert redis_client.xreadgroup("workers", "ann", {"jobs": ">"})
+
 @pytest.fixture(scope="session")
 def call(redis_server_proc):
     with asyncio.Runner() as runner:
@@ -205,7 +214,7 @@ def test_idle_client_stays_connected(call, repeat, ids=set()):
 
 def test_wider_fixtures_keep_working_without_weakening_isolation(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(WIDER_FIXTURES)
-    pytester.runpytest_subprocess().assert_outcomes(passed=23)
+    pytester.runpytest_subprocess().assert_outcomes(passed=25)
 
 
 UNRELATED_TESTS: Final = """
