@@ -275,6 +275,8 @@ def isolated_primary() -> tuple[World, SimNode]:
     # Disable failover on its replica, so that it stays a primary.
     world.sims["D"].configure(replica_no_failover=True)
     world.run(4 * TIMEOUT_MS)
+    # A voter whose connection attempt is lost in the partition would give its promise too late.
+    world.run_until(lambda: world.sims["B"].view_of("A").outbound_link is None)
     return world, sim
 
 

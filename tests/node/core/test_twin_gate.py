@@ -253,11 +253,10 @@ def test_generated_requests_cover_all_core_commands_with_keys() -> None:
     assert {rule.full_name for rule in _RULES} == _CORE_COMMANDS
 
 
-@pytest.mark.ci_cases("compiled-*", "python-cluster-*")
+@pytest.mark.skipif(not IS_COMPILED, reason="only the compiled loop skips the gate")
 @pytest.mark.timeout(1800)  # The long cases take minutes with the sanitizers.
 @pytest.mark.parametrize("rounds", [2500, pytest.param(25_000, marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("mode", ["cluster", "standalone"])
-@pytest.mark.usefixtures("each_loop")
 def test_requests_that_skip_the_gate_behave_as_if_they_had_not(
     mode: str, rounds: int, seed: int
 ) -> None:
