@@ -90,7 +90,6 @@ _OTHER_STATES = [
     ("classic", "no majority", 3800),
     ("classic", "hung replica", 1500),
     ("managed", "healthy", 1000),
-    ("managed", "dead replica", 1500),
     ("durable", "healthy", 3500),
     ("durable", "dead replica", 3500),
 ]
@@ -100,7 +99,8 @@ _OTHER_STATES = [
     ("kind", "state", "budget"),
     [
         ("classic", "dead replica", 1000),
-        *(pytest.param(*each, marks=pytest.mark.slow) for each in _OTHER_STATES),
+        ("managed", "dead replica", 1500),
+        *(pytest.param(*each, marks=pytest.mark.nightly) for each in _OTHER_STATES),
     ],
 )
 def test_idle_node_stays_within_its_budget_of_calls(

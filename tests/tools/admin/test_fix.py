@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from clustrio.tools.common.wire import CallError
+from clustrio.tools.discovery.errors import LocalServerError
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
 
@@ -152,7 +152,7 @@ def test_half_moved_slot_stays_open_on_target_if_source_refuses_to_resume(
     try:
         run_admin("fix", third.address, "--yes").assert_exit_code(1)
         assert SLOT in other.myself().importing
-        with pytest.raises(CallError, match="NOPERM"):
+        with pytest.raises(LocalServerError, match="NOPERM"):
             cluster.migrate(SLOT, other)
         assert SLOT in other.myself().importing
     finally:

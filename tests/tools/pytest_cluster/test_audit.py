@@ -313,7 +313,10 @@ def test_fakeredis_suite_is_tested_and_suspicions_do_not_fail_it(pytester: pytes
 FIXED_PORT_TEST: Final = "import app, redis\ndef test_store(): app.store(redis.Redis(port={}))"
 
 
-def test_xdist_suite_with_a_fixed_port_is_told_what_to_change(pytester: pytest.Pytester) -> None:
+def test_xdist_suite_with_a_fixed_port_is_told_what_to_change(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("PYTEST_XDIST_WORKER", raising=False)  # This test may run in a worker.
     reserved = reserve_port()
     reserved.release()
     pytester.makepyfile(app=APPLICATION, test_app=FIXED_PORT_TEST.format(reserved.port))
