@@ -98,7 +98,7 @@ class UnhealthyReturns:
         node.disk.repair()
 
     def _too_little_memory(self, tag: str, node: Node) -> None:
-        limit = node.server_state_machine.config.maxmemory
+        _, limit = node.call("CONFIG", "GET", "maxmemory")
         node.call("CONFIG", "SET", "maxmemory", 1)
         self._forbid_promotion(tag, node, "its data exceeds its maxmemory")
         node.call("CONFIG", "SET", "maxmemory", limit)
