@@ -1,6 +1,6 @@
 """Creates the Lua states: one for scripts, one for function libraries."""
 
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from ..core import Loop
@@ -33,7 +33,6 @@ class LuaStateFactory:
         self._context = context
         self.request_loop = loop
         self._script_call_dependencies = (context, gate, accounts, switches, memory, running)
-        self._script_calls: ScriptCommandRunner | None = None
 
     def make(self, *, for_functions: bool) -> "Interpreter":
         """Create a Lua state."""
@@ -50,13 +49,9 @@ class LuaStateFactory:
             for_functions=for_functions,
         )
 
-    @property
+    @cached_property
     def python_function_calls(self) -> "ScriptCommandRunner":
         """The command runner for functions that are written in Python."""
-        if self._script_calls is None:
-            from .calls import ScriptCommandRunner
+        from .calls import ScriptCommandRunner
 
-            self._script_calls = ScriptCommandRunner(
-                *self._script_call_dependencies, lambda size_bytes: True
-            )
-        return self._script_calls
+        return ScriptCommandRunner(*self._script_call_dependencies, lambda size_bytes: True)

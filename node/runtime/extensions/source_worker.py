@@ -19,6 +19,7 @@ from io import TextIOWrapper
 from typing import Any, Final
 
 import hiredis
+from attrs import define, field
 
 from ...client.channel import Argument, Channel, Command, PipelineReplies
 from ...config import Config
@@ -87,21 +88,14 @@ def _error_text(failure: Exception, location: str, *, shows_errors: bool) -> str
     return f"{name}: {failure}"
 
 
+@define
 class MissingKeyLoader:
     """Loads the keys that arrive on one connection."""
 
-    def __init__(
-        self,
-        node: NodeConnection,
-        sources: Sequence[AnySourceFunction],
-        await_result: ResultAwaiter,
-        *,
-        shows_errors: bool = False,
-    ) -> None:
-        self._node_connection = node
-        self._reveals_error_messages = shows_errors
-        self._source_functions = sources
-        self._await_result = await_result
+    _node_connection: NodeConnection
+    _source_functions: Sequence[AnySourceFunction]
+    _await_result: ResultAwaiter
+    _shows_errors: bool = False
 
     def run(self) -> None:
         """Load keys until the node closes the connection."""
@@ -129,31 +123,22 @@ class MissingKeyLoader:
             value, ttl_ms = source.encode_with_ttl(result)
         except Exception as failure:
             traceback.print_exc()
-            reason = _error_text(
-                failure, f" in {source.__name__}", shows_errors=self._reveals_error_messages
-            )
+            reason = _error_text(failure, f" in {source.__name__}", shows_errors=self._shows_errors)
             return ("SOURCE", "FAIL", key, token, FAILURE_TTL_MS, reason)
         return ("SOURCE", "FILL", key, token, ttl_ms, value)
 
 
+@define
 class WriteBehindWorker:
     """Writes the changes of one source to the database, in batches."""
 
-    def __init__(
-        self,
-        node: NodeConnection,
-        source: AnySourceFunction,
-        await_result: ResultAwaiter,
-        *,
-        shows_errors: bool = False,
-    ) -> None:
-        self._node_connection = node
-        self._reveals_error_messages = shows_errors
-        self._source_function = source
-        self._await_result = await_result
-        #: The current backoff for each key whose change the database has rejected, in milliseconds.
-        self._backoff_ms_by_key: dict[bytes, int] = {}
-        self._failure_count = 0
+    _node_connection: NodeConnection
+    _source_function: AnySourceFunction
+    _await_result: ResultAwaiter
+    _shows_errors: bool = False
+    #: The current backoff for each key whose change the database has rejected, in milliseconds.
+    _backoff_ms_by_key: dict[bytes, int] = field(factory=dict, init=False)
+    _failure_count: int = field(default=0, init=False)
 
     def run(self) -> None:
         """Write changes until the node closes the connection."""
@@ -215,7 +200,7 @@ class WriteBehindWorker:
             ((key, _),) = changes
             pause_ms = self._backoff_ms_by_key.get(key, max(source.write_delay_ms, FAILURE_TTL_MS))
             self._backoff_ms_by_key[key] = min(2 * pause_ms, _BACKOFF_MAX_MS)
-            reason = _error_text(failure, "", shows_errors=self._reveals_error_messages)
+            reason = _error_text(failure, "", shows_errors=self._shows_errors)
             self._node_connection.call("SOURCE", "REFUSED", pause_ms, reason, key)
             return
         saved: list[bytes | int] = []
