@@ -64,6 +64,7 @@ def test_replica_stands_if_failed_primary_leaves_something_to_inherit(
     ({"data.current_primary_silence_ms": None}, NoElectionReason.AWAITING_MEMBER),
     (failed("b"), NoElectionReason.NO_MAJORITY),
     ({"elections.former_voters": {(A,): NOW}}, NoElectionReason.NO_MAJORITY),
+    ({"elections.former_voters": {(A, B): NOW}}, NoElectionReason.NO_MAJORITY),
     ({"elections.retry_at": NOW + 1}, NoElectionReason.RETRY_LATER),
 )
 def test_replica_reports_once_why_it_does_not_stand(
@@ -337,3 +338,10 @@ def test_only_spare_replica_of_healthy_primary_moves_to_orphan(
     turn = Turn("a1", {"c.orphaned_at": 0, "a.replied_to_us_at": NOW}, changes)
     replica_migration.on_tick(turn)
     assert turn.a1.replica_of == expected
+
+
+def test_candidate_syncs_its_epoch_before_it_requests_votes() -> None:
+    turn = Turn("a1", SCHEDULED)
+    election.on_tick(turn)
+    assert turn.receivers(FailoverAuthRequest)
+    assert turn.must_fsync

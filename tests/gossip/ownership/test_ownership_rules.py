@@ -279,3 +279,16 @@ def test_election_is_canceled_only_with_grant_that_rules_out_its_winner(
     unannounced_winners.on_tick(turn)
     assert turn.a.config_epoch == (6 if expected else 1)
     assert bool(turn.emitted(outputs.StartHistoryBranch)) == expected
+
+
+@pytest.mark.parametrize(("sender", "answer"), [("a", "yes"), ("a1", "no")])
+def test_voter_only_endorses_the_poll_of_a_primary(sender: str, answer: str) -> None:
+    turn = Turn("b")
+    polls._reply(turn, getattr(turn, sender), turn.header_from(sender), 7, 0)
+    assert turn.payloads() == [f"poll {answer} 7"]
+
+
+def test_released_slots_cannot_be_given_to_a_replica() -> None:
+    turn = Turn("b")
+    result = slot_ownership.give_slots(turn, commands.GiveSlots(slots=0b100, target_id=A1))
+    assert isinstance(result, commands.Refused)

@@ -92,6 +92,7 @@ def test_orderly_shutdown_and_promises_prove_that_data_is_newest(
     ({"ownership.unconfirmed_claims": {B: UnconfirmedClaim(0)}}, "writes"),
     ({"ownership.unconfirmed_claims": {A1: UnconfirmedClaim(0)}}, "everything"),
     (EXPIRED, "everything"),
+    ({**EXPIRED, "ownership.unconfirmed_claims": {B: UnconfirmedClaim(NOW)}}, "everything"),
     ({**EXPIRED, "a.slot_mask": 0}, "nothing"),
     ({**EXPIRED, "config.allows_reads_when_down": True}, "writes"),
     ({**EXPIRED, "config.allows_fast_failover": False}, "writes"),
