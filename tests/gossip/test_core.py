@@ -88,9 +88,8 @@ def test_bus_link_that_never_connects_is_closed_and_retried() -> None:
     world.cut("B")
     world.run(3_000)
     orders: list[LinkAction] = []
-    for _ in range(30):
-        world.run(100)
-        orders += world.sims["A"].core.tick(world.now).link_actions
+    for now in range(world.now, world.now + 3_000, 100):
+        orders += world.sims["A"].core.tick(now).link_actions
     closed = {order.link_id for order in orders if isinstance(order, CloseLink)}
     opened = {order.link_id for order in orders if isinstance(order, Connect)}
     assert closed

@@ -125,6 +125,8 @@ def test_promise_request_id_wraps_after_255_and_clears_old_promises() -> None:
     # B gave this promise more than 200 partitions ago.
     sim.view_of("B").promise_id_granted_to_us = 1
     world.heal()
+    # Keep the request pending. Otherwise, it can be granted between two checks.
+    world.drop = lambda _, __, message: bool(message.header and message.header.granted_promise_id)
     world.run_until(lambda: sim.core.state.elections.promise_request.pending_id != 0)
     assert sim.core.state.elections.promise_request.pending_id == 1
     assert not sim.view_of("B").promise_id_granted_to_us

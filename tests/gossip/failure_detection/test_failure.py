@@ -4,12 +4,14 @@ import attrs
 import pytest
 
 from clustrio.gossip.failure_detection import failure
+from clustrio.gossip.failure_detection.failure import repeats_shared_suspicion
 from clustrio.gossip.model import events
 from clustrio.gossip.model.failover_state import FailureReport
 from clustrio.gossip.model.inputs import MessageReceived, PartialMessageReceived, WallClockChanged
 from clustrio.gossip.model.reasons import LinkCloseReason
 from clustrio.gossip.protocol.messages import Fail, Message, MessageFlag, NodeFlag, Ping, Pong
 
+from ...support.gossip_rules import Changes, Turn, cases
 from ...support.gossip_world import SimNode, World, header, id_of
 
 NODE_TIMEOUT_MS = 2_000
@@ -166,3 +168,21 @@ def test_stale_fail_flag_of_promoted_replica_causes_no_second_election() -> None
     world.run(4 * NODE_TIMEOUT_MS)
     assert not world.events(events.VotesAsked)
     assert winner.myself.is_primary
+
+
+@cases(
+    ({}, True),
+    ({"b.flags": NodeFlag.PRIMARY}, False),
+    ({"b.flags": NodeFlag.PRIMARY | NodeFlag.FAIL}, False),
+    ({"b.is_fast_failure": True}, False),
+    ({"config.node_timeout_ms": 999}, False),
+)
+@pytest.mark.parametrize("is_fast", [False, True])
+def test_report_only_skips_the_quorum_check_if_it_already_counts(
+    changes: Changes, expected: bool, is_fast: bool
+) -> None:
+    flags = NodeFlag.PRIMARY | NodeFlag.PFAIL
+    turn = Turn("a1", {"b.flags": flags}, changes)
+    turn.state.failures.reports[turn.b] = {turn.c.node_id: FailureReport(turn.now - 1000, is_fast)}
+    assert repeats_shared_suspicion(turn, turn.b, turn.c, flags) == (expected and not is_fast)
+    assert not repeats_shared_suspicion(turn, turn.b, turn.a, flags)

@@ -169,6 +169,8 @@ def test_reservation_does_not_raise_the_epoch_while_another_shard_fails_over() -
     assert reserve_epoch(world, "B") == epoch_reservations.FAILOVER_IN_PROGRESS_ERROR
     assert world.sims["B"].core.state.current_epoch < 50
     world.run(NODE_TIMEOUT_MS)
+    # A continued reservation doesn't ping a voter whose previous reply is still on its way.
+    world.run_until(lambda: len(world.sims["B"].core.state.failures.awaiting_pong) == 1)
     assert reserve_epoch(world, "B") == commands.Done(50)
 
 

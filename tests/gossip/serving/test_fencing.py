@@ -27,6 +27,8 @@ def measure_writable_ms(world: World, duration_ms: int) -> int:
     """Write to A every 10 ms, and return for how many milliseconds it accepted the writes."""
     primary, accepted_ms = world.sims["A"], 0
     for _ in range(duration_ms // 10):
+        if primary.is_responsive and world.now > primary.core.may_serve_until:
+            primary.tick()  # A server does this before it serves a request.
         if primary.may_write(0):
             primary.own_offset += 1
             accepted_ms += 10

@@ -86,8 +86,7 @@ _OTHER_STATES = [
     ("classic", "open slot", 1000),
     ("classic", "unclaimed slot", 1000),
     ("classic", "dead shard", 1000),
-    # These nodes serve no clients, and the last primary reconnects every 400 ms.
-    ("classic", "no majority", 3800),
+    ("classic", "no majority", 1000),
     ("classic", "hung replica", 1500),
     ("managed", "healthy", 1000),
     ("durable", "healthy", 3500),
@@ -147,6 +146,18 @@ def test_quiet_primary_holds_writes_once_its_lease_ends(simulate: SimulatedClust
     cluster.isolate(primary)
     cluster.run(0.91)
     assert primary.gossip_state.availability.phase.name == "FENCED"
+
+
+@pytest.mark.parametrize("delay_s", [0, 4])
+def test_isolated_replica_reports_cluster_down_soon_after_the_node_timeout(
+    simulate: SimulatedClusterFactory, delay_s: int
+) -> None:
+    """A replica rarely pings other shards, and only host checks would ping them earlier."""
+    cluster = quiet_cluster(simulate, 1, 0, 0, cluster_fast_failover="no")
+    replica = next(node for node in cluster.nodes if node.primary)
+    cluster.run(delay_s)
+    cluster.isolate(replica)
+    assert cluster.run_until(lambda: not replica.gossip_state.is_ok, seconds=16.3)
 
 
 def test_quiet_replica_replaces_a_dead_machine_as_fast_as_usual(

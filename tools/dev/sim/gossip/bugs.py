@@ -154,7 +154,12 @@ def wait_for_gossip_quorum(replace: PatchFunction) -> None:
 
 def no_backoff(replace: PatchFunction) -> None:
     """Reconnect to a dead peer on every tick."""
-    replace(links.record_connect_failure, links.start_failure_timer)
+
+    def retry_immediately(turn: GossipTurn, node: Node) -> None:
+        links.start_failure_timer(turn, node)
+        turn.wake_at(turn.now)
+
+    replace(links.record_connect_failure, retry_immediately)
 
 
 def never_suspect_unpinged_peer(replace: PatchFunction) -> None:
