@@ -84,8 +84,15 @@ def _test_mutants(
             idle_workspaces.put(workspace)
 
     with TemporaryDirectory() as directory, ThreadPoolExecutor(options.jobs) as pool:
+        catches = [previous_catches.get(bug.name) for bug in bugs]
+        tests = sorted({catch.test for catch in catches if catch and catch.test})
+        print(f"Running {len(tests)} tests without any bug", flush=True)
+        checks = []
         for number in range(min(options.jobs, len(bugs))):
-            idle_workspaces.put(Workspace(Path(directory, str(number)), passing))
+            idle_workspaces.put(workspace := Workspace(Path(directory, str(number)), passing))
+            checks.append(pool.submit(workspace.check_baselines, tests[number :: options.jobs]))
+        for check in checks:
+            check.result()
         try:
             for future in as_completed([pool.submit(hunt, bug) for bug in bugs]):
                 yield future.result()

@@ -75,6 +75,11 @@ class Workspace:
             self._check_baseline(bug, result.catch)
         return result
 
+    def check_baselines(self, tests: Sequence[str]) -> None:
+        """Run tests without a bug in one process. If any fails, each is later checked alone."""
+        if tests and not self._run_python_module("pytest", "-x", *tests).returncode:
+            self._known_passing.update((BugDetection(test=test), None) for test in tests)
+
     @contextmanager
     def _apply_bug(self, bug: PlantedBug) -> Iterator[None]:
         mutated = {self._root / name: text for name, text in bug.mutated_files(self._root).items()}
