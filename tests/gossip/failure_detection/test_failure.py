@@ -176,13 +176,16 @@ def test_stale_fail_flag_of_promoted_replica_causes_no_second_election() -> None
     ({"b.flags": NodeFlag.PRIMARY | NodeFlag.FAIL}, False),
     ({"b.is_fast_failure": True}, False),
     ({"config.node_timeout_ms": 999}, False),
+    ({"last_event_at": 1}, False),
 )
 @pytest.mark.parametrize("is_fast", [False, True])
 def test_report_only_skips_the_quorum_check_if_it_already_counts(
     changes: Changes, expected: bool, is_fast: bool
 ) -> None:
     flags = NodeFlag.PRIMARY | NodeFlag.PFAIL
-    turn = Turn("a1", {"b.flags": flags}, changes)
+    turn = Turn(
+        "a1", {"b.flags": flags, "failures.quorum_checked_at": 1, "last_event_at": 0}, changes
+    )
     turn.state.failures.reports[turn.b] = {turn.c.node_id: FailureReport(turn.now - 1000, is_fast)}
     assert repeats_shared_suspicion(turn, turn.b, turn.c, flags) == (expected and not is_fast)
     assert not repeats_shared_suspicion(turn, turn.b, turn.a, flags)
