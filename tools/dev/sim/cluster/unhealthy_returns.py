@@ -60,7 +60,9 @@ class UnhealthyReturns:
     def play(self, tag: str, primary: Node) -> None:
         """Replace a primary, and let it return with a random defect."""
         defects = [self._too_little_memory, self._hang_again]
-        if self._settings.has_aof or primary.server_state_machine.config.save:
+        has_files = self._settings.has_aof or primary.server_state_machine.config.save
+        # With `appendfsync always`, a node exits as soon as its disk is full.
+        if has_files and not self._settings.syncs_every_write:
             defects.append(self._full_disk)
         if self._try_replace(tag, primary, hangs=False):
             self._rng.choice(defects)(tag, primary)
