@@ -9,8 +9,9 @@ import msgspec
 import pytest
 import trio
 
-from clustrio import ABSENT, Absent, Cache
+from clustrio import ABSENT, Absent, Cache, Server
 from clustrio.node.client.channel import Command
+from clustrio.node.features import leases
 from clustrio.tools.cache.entries import WRITE_TOKEN_BYTES, EntryBody, EntryKind, pack_entry
 from clustrio.tools.cache.errors import (
     CacheError,
@@ -448,3 +449,19 @@ async def test_exception_in_cache_context_manager_body_is_not_wrapped(url: str) 
     with pytest.raises(ZeroDivisionError):
         async with open_cache(url):
             _ = 1 // 0
+
+
+async def test_hot_key_ttl_only_keeps_local_copies_of_hot_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Count the reads of a whole hour, so that the speed of the machine doesn't matter.
+    monkeypatch.setattr(leases, "_HOT_KEY_WINDOW_MS", 3_600_000)
+    with Server() as server:
+        async with Cache(server.url, timeout="1m") as cache:
+            value = cache.of("hot:{id}", ttl="1h", hot_key_ttl="1h")(identity)
+            for _ in range(20):
+                assert await value(1) == 1
+            assert value.stats.local_hits == 0
+            with trio.fail_after(60):
+                while not value.stats.local_hits:
+                    assert await value(1) == 1
