@@ -82,6 +82,17 @@ def test_chart_restarts_pods_for_config_but_not_for_shape_or_users() -> None:
 
 
 @needs_helm
+def test_chart_pods_wait_for_kube_proxy_and_with_tls_for_dns_caches() -> None:
+    plain, tls, uncached = (
+        render_chart(*values)["StatefulSet/cache"]["spec"]["template"]["spec"]
+        for values in ([], ["tls.existingSecret=a"], ["tls.existingSecret=a,tls.dnsCacheSeconds=0"])
+    )
+    assert "sleep" in plain["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+    assert "sleep 30 " in tls["initContainers"][0]["command"][-1]
+    assert "initContainers" not in plain | uncached
+
+
+@needs_helm
 def test_chart_spares_value_adds_pods() -> None:
     assert render_chart("spares=1")["StatefulSet/cache"]["spec"]["replicas"] == 7
 

@@ -62,7 +62,8 @@ users:
 # because the Secret would be regenerated every time.
 existingSecret: ""
 
-# Set one of these to encrypt all traffic. TLS can't be turned on or off after installation.
+# Set existingSecret or issuerRef to encrypt all traffic. TLS can't be turned on or off after
+# installation.
 tls:
   # Name of a Secret with the keys tls.crt, tls.key and ca.crt. The certificate must allow server
   # and client authentication, for RELEASE.NAMESPACE.svc and *.RELEASE-nodes.NAMESPACE.svc.DOMAIN.
@@ -71,6 +72,9 @@ tls:
   issuerRef: {}
   # Additional names for the certificate from issuerRef, such as that of a load balancer.
   extraDnsNames: []
+  # How long your DNS servers and clients cache a pod's address. With TLS, clients reach the pods by
+  # name, so a new pod waits this long before it starts its node.
+  dnsCacheSeconds: 30
 # The DNS domain of the Kubernetes cluster. With TLS, it is part of the names that nodes announce.
 clusterDomain: cluster.local
 

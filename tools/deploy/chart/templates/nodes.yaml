@@ -19,6 +19,7 @@ spec:
     metadata:
       labels: {{ merge (include "clustrio.nodeSelectorLabels" . | fromYaml) .Values.podLabels | toJson }}
       annotations:
+        kubectl.kubernetes.io/default-container: node
         clustrio/directives: {{ include "clustrio.serverConfig" . | sha256sum | quote }}
         {{- range $name, $value := .Values.podAnnotations }}
         {{ quote $name }}: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
@@ -50,6 +51,15 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 20 }}
           {{- end }}
+      {{- if and $tls .Values.tls.dnsCacheSeconds }}
+      # A new pod has a new IP address. If it became a primary while its old DNS record was still
+      # cached, clients couldn't reach its shard. A container that merely restarts doesn't wait.
+      initContainers:
+        - name: wait-for-dns
+          {{- include "clustrio.commonContainerSpec" . | nindent 10 }}
+          command: [sh, -c, "trap exit TERM; sleep {{ int .Values.tls.dnsCacheSeconds }} & wait"]
+          resources: {{ toJson .Values.resources }}
+      {{- end }}
       containers:
         - name: node
           {{- include "clustrio.commonContainerSpec" . | nindent 10 }}
@@ -94,6 +104,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 12
+          # The Service keeps sending new connections to a terminating pod until kube-proxy has
+          # updated its rules.
+          lifecycle:
+            preStop: {exec: {command: [sleep, "5"]}}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
