@@ -2,10 +2,12 @@
 
 import base64
 import json
+import os
+import signal
 import subprocess
 import threading
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from ipaddress import ip_address
 from itertools import count
@@ -29,7 +31,7 @@ SANDBOX_SCRIPTS: Final = Path(__file__).parent / "sandbox"
 #: The Secret with the variables for the object store.
 STORE_SECRET: Final = "store"
 BACKUP_URL: Final = "s3://backups/cache"
-_TIMEOUT_OPTION: Final = "--timeout=300s"
+_TIMEOUT_OPTION: Final = "--timeout=500s"
 #: The node forms its own cluster on another port first, because an unconfigured node would join
 #: ours.
 _FOREIGN_NODE_SCRIPT: Final = """
@@ -89,6 +91,7 @@ class Release:
         self.ca_file.write_bytes(b"".join(each.cert_pem.bytes() for each in self.authorities))
         self._tls = TlsSettings(str(self.ca_file), server_name=self.host)
         self._exits = ExitStack()
+        self._install_args: list[str] = []
         #: The pods as the API describes them, by name.
         self._pod_objects: dict[str, Any] = {}
         self._restarts: dict[str, int] = {}
@@ -122,8 +125,19 @@ class Release:
             files = self.issue_certificate(self.authorities[0], self.authorities[:1])
             self.create("secret generic", secret, files)
         args = [f"--set={name}={value}" for name, value in values.items()]
-        self._helm("install", str(CHART), *args, *options, _TIMEOUT_OPTION).assert_exit_code()
+        self._install_args = [str(CHART), *args, _TIMEOUT_OPTION]
+        self._helm("install", *self._install_args, *options).assert_exit_code()
         self.read_credentials()
+
+    def destroy_data(self) -> None:
+        """Uninstall the release and delete its volumes, but keep its Secrets."""
+        self._helm("uninstall").assert_exit_code()
+        self._kubectl("delete", "pods,pvc", self._selector)
+
+    def install_from_backup(self) -> None:
+        """Repeat the installation after `destroy_data`, with `restore.from`."""
+        args = [*self._install_args, f"--set=restore.from={BACKUP_URL}", "--wait"]
+        self._helm("install", *args).assert_exit_code()
 
     def uninstall(self, *, with_volumes: bool = True) -> None:
         self._helm("uninstall", "--ignore-not-found").assert_exit_code()
@@ -308,15 +322,35 @@ class Release:
 
     # ---- the machines of the sandbox ----
 
+    def kill(self, number: int) -> None:
+        """Send SIGKILL to the processes in the container of a node."""
+        (status,) = _node_statuses(self._pod_objects[f"{self._name}-{number}"])
+        container_id, has_killed = status["containerID"].rpartition("/")[2], False
+        for path in Path("/proc").glob("[0-9]*"):
+            with suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
+                if container_id in (path / "cgroup").read_text():
+                    os.kill(int(path.name), signal.SIGKILL)
+                    has_killed = True
+        assert has_killed, f"pod {number} isn't running"
+
+    def power(self, state: str, machine: str) -> None:
+        subprocess.run(["bash", SANDBOX_SCRIPTS / "power.sh", state, machine], check=True)
+
+    def delete_dead_machine(self, machine: str) -> None:
+        """Delete the Node once it is unreachable, as a cloud does, and wait for its pods to go."""
+        self._kubectl("wait", f"node/{machine}", "--for=condition=Ready=Unknown", _TIMEOUT_OPTION)
+        self._kubectl("delete", f"node/{machine}")
+        wait_for(lambda: all(pod.machine != machine for pod in self.pods().values()))
+
     @contextmanager
     def machine_powered_off(self, machine: str) -> Iterator[None]:
         numbers = [pod.number for pod in self.pods().values() if pod.machine == machine]
         count_before = self.crash_count()
-        subprocess.run(["bash", SANDBOX_SCRIPTS / "power.sh", "off", machine], check=True)
+        self.power("off", machine)
         try:
             yield
         finally:
-            subprocess.run(["bash", SANDBOX_SCRIPTS / "power.sh", "on", machine], check=True)
+            self.power("on", machine)
         wait_for(lambda: self.crash_count() >= count_before + len(numbers))
         self._expected_crash_count += len(numbers)
 

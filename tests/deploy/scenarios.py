@@ -6,7 +6,7 @@ Each starts with a cluster that is filled with keys.
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Final, TypeAlias
 
 from clustrio.slots.hashing import key_slot
@@ -14,6 +14,7 @@ from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.dev.workloads.backup import FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY
 
 from ..support.waiting import wait_for
+from .application import running_application
 from .chart_scenarios import (
     pod_additions,
     restore_from,
@@ -25,6 +26,7 @@ from .chart_scenarios import (
 )
 from .deployment import Pod, Setup
 from .kubernetes import Release
+from .production_scenarios import PRODUCTION_SCENARIOS
 from .trial import POLL_INTERVAL_S, ClusterUnderTest, run_in_thread
 
 Scenario: TypeAlias = Callable[[ClusterUnderTest], None]
@@ -36,7 +38,8 @@ _FLOOD_VALUE: Final = "x" * 10_000
 def install(trial: ClusterUnderTest, setup: Setup) -> None:
     trial.deployment.install(setup)
     trial.time("ready after the last start", time.time() - trial.last_pod_started_at, 10)
-    trial.time("in shape after the last start", trial.settle() - trial.last_pod_started_at, 10)
+    with running_application(trial) if setup.has_tls else nullcontext():
+        trial.time("in shape after the last start", trial.settle() - trial.last_pod_started_at, 10)
     zones = {shard.pods[0].zone for shard in trial.shards()}
     trial.count("zones without a primary", 3 - len(zones))
     shared = [len(shard.pods) - len({pod.zone for pod in shard.pods}) for shard in trial.shards()]
@@ -403,12 +406,21 @@ SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
     # With two copies, the witness of one shard may be the primary of the other.
     "durable-3x2": (Setup(replicas=2, is_durable=True), (lose_two_volumes, lose_shard)),
     "tls": (Setup(has_tls=True), _TLS_SCENARIOS),
+    "production": (Setup(has_tls=True), PRODUCTION_SCENARIOS),
 }
 #: These scenarios need dedicated machines, the sandbox's object store, or the cluster's DNS.
-SANDBOX_ONLY_SCENARIOS: Final = (drain, backup, address_reuse, crash, *_TLS_SCENARIOS)
+SANDBOX_ONLY_SCENARIOS: Final = (
+    drain,
+    backup,
+    address_reuse,
+    crash,
+    *_TLS_SCENARIOS,
+    *PRODUCTION_SCENARIOS,
+)
 KUBERNETES_ONLY_SCENARIOS: Final = (
     invalid_upgrade,
     reinstall,
     write_past_maxmemory,
     *_TLS_SCENARIOS,
+    *PRODUCTION_SCENARIOS,
 )

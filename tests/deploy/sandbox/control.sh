@@ -32,18 +32,19 @@ install -m 600 /dev/stdin "$KUBECONFIG" <<END
  users: [{name: admin, user: {token: "$token"}}],
  contexts: [{name: here, context: {cluster: here, user: admin}}]}
 END
-# As usual, answers are cached, and their addresses are shuffled.
+# As in many clusters, answers are cached for 30 s, and their addresses are shuffled.
 cat >"$SANDBOX/Corefile" <<END
 .:53 {
     kubernetes cluster.local {
         kubeconfig $KUBECONFIG here
+        ttl 30
     }
     cache 30
     loadbalance
 }
 END
 # With TLS, nodes announce DNS names, which the client must resolve. Only the sandbox sees this mount.
-echo "nameserver 10.77.0.1" >"$SANDBOX/resolv.conf"
+printf "nameserver 10.77.0.1\nsearch cluster.local\noptions ndots:3\n" >"$SANDBOX/resolv.conf"
 mount --bind "$SANDBOX/resolv.conf" /etc/resolv.conf
 
 echo "starting Kubernetes"
@@ -61,6 +62,17 @@ daemon kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --se
     --flex-volume-plugin-dir "$SANDBOX/plugins"
 daemon kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0
 daemon coredns -conf Corefile
+# The clients run here, so this network namespace gets a kube-proxy, which needs a Node. The zeros
+# keep it from changing the conntrack settings, some of which apply to the whole host.
+kubectl create --validate=false -f - >/dev/null <<END
+---
+{apiVersion: v1, kind: Node, metadata: {name: clients}, spec: {unschedulable: true},
+ status: {addresses: [{type: InternalIP, address: 10.77.0.1}]}}
+END
+ip route add 10.79.0.0/24 dev switch
+daemon kube-proxy --kubeconfig kubeconfig --hostname-override clients --proxy-mode iptables \
+    --conntrack-max-per-core 0 --conntrack-tcp-timeout-established 0 \
+    --conntrack-tcp-timeout-close-wait 0 --oom-score-adj 0
 for number in 1 2 3; do bash "$here/power.sh" on "node$number"; done
 
 # Volumes that every machine can reach, so pods can change zones. Each is used once.
@@ -72,5 +84,6 @@ for number in $(seq 400); do
 done | kubectl create --validate=false -f - >/dev/null
 for number in 1 2 3; do await kubectl wait --for=condition=Ready "node/node$number"; done
 await kubectl get serviceaccount default
+await kubectl --server https://10.79.0.1 --request-timeout 1s get --raw /readyz
 echo "Kubernetes is ready after $SECONDS s"
 "$@"

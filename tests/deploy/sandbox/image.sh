@@ -66,8 +66,13 @@ if ! exists localhost/pause:test; then
     build config --entrypoint '["sleep", "infinity"]' "$box"
     build commit --quiet --rm "$box" localhost/pause:test >/dev/null
 fi
-for name in clustrio pause; do
-    rm -f "$images/$name.tar"
-    build push --quiet "localhost/$name:test" "docker-archive:$images/$name.tar:localhost/$name:test"
+# The server of this image can't start, but its tools work, so it gets past the chart's hook.
+box=$(build from --pull-never localhost/clustrio:test)
+build run --user 0 "$box" ln -sf /bin/false /opt/clustrio/bin/clustrio-server
+build commit --quiet --rm "$box" localhost/clustrio:broken >/dev/null
+
+rm -f "$images"/*.tar
+for name in clustrio:test clustrio:broken pause:test; do
+    build push --quiet "localhost/$name" "docker-archive:$images/${name/:/-}.tar:localhost/$name"
 done
 build rmi --prune >/dev/null
