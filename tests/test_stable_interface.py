@@ -54,5 +54,13 @@ def test_renamed_parameter_differs_from_snapshot(monkeypatch: pytest.MonkeyPatch
 
 def test_snapshot_omits_experimental_features_and_internal_members(entries: list[Entry]) -> None:
     text = stability.snapshot_text(entries)
-    unstable = ("durable", "join", "source_unsaved", "SOURCE", "cluster shape", "Cluster.relay")
+    unstable = (
+        "durable",
+        "--join",
+        "join=",
+        "source_unsaved",
+        "SOURCE",
+        "cluster shape",
+        "Cluster.relay",
+    )
     assert [word for word in unstable if word in text] == []

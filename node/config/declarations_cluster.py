@@ -325,28 +325,27 @@ class ClusterDirectives(DirectiveSection):
         "cluster, repair it, and maintain the number of shards and replicas. This changes the "
         "defaults of cluster-enabled, maxmemory, maxmemory-clients, shutdown-on-sigterm, "
         "repl-diskless-sync-delay, cluster-replicas-vote and cluster-allow-replica-migration. "
-        "(Experimental. Not available in Redis.)",
+        "(Not available in Redis.)",
         _IMMUTABLE | Trait.ACCEPTS_CURRENT_VALUE,
     )
     cluster_shards = integer(
         3,
         "With cluster-join, the number of shards of a new cluster. Use CLUSTER SHAPE to change it "
-        "later. (Experimental. Not available in Redis.)",
+        "later. (Not available in Redis.)",
         minimum=1,
         maximum=SHARDS_MAX,
     )
     cluster_replicas = integer(
         1,
-        "With cluster-join, the number of replicas in each shard of a new cluster. (Experimental. "
-        "Not available in Redis.)",
+        "With cluster-join, the number of replicas in each shard of a new cluster. "
+        "(Not available in Redis.)",
         maximum=REPLICAS_MAX,
     )
     cluster_machine = string(
         "",
         "The machine on which this node runs. The default is its IP address or, with cluster-join, "
         "the host name. Primaries are spread across zones and machines after a failover, and with "
-        "cluster-join, so are the nodes of a shard. "
-        "(Experimental. Not available in Redis.)",
+        "cluster-join, so are the nodes of a shard. (Not available in Redis.)",
     )
     cluster_replace_after = integer(
         300,

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from .. import REPOSITORY_ROOT
-from ..interface import Entry, Status, python, server, shell
+from ..interface import Entry, Status, chart, python, server, shell
 from . import replace_between_markers, write_or_check
 
 SNAPSHOT_PATH: Final = REPOSITORY_ROOT / "tests" / "data" / "stable-interface.txt"
@@ -37,6 +37,7 @@ def collect_entries() -> list[Entry]:
         *server.command_entries(),
         *server.metric_entries(),
         *server.format_entries(),
+        *chart.chart_entries(),
     }
     return sorted(entries, key=lambda entry: (entry.kind, entry.name, entry.member, entry.detail))
 
@@ -90,6 +91,7 @@ def updated_page(entries: Sequence[Entry]) -> str:
             if not name.startswith("cluster")
         ),
         "server": _bullets([("Directives", stable["directive"]), ("Commands", stable["command"])]),
+        "chart": _bullets([("Values", stable["chart"])]),
         "metrics": _bullets(
             (
                 f"`{prefix}`",
