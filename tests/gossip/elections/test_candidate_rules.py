@@ -103,6 +103,7 @@ def test_data_is_too_old_after_long_silence_or_restart(changes: Changes, expecte
     ({"elections.candidacy.starts_at": NOW - 2 * TIMEOUT_MS}, True),
     ({"elections.candidacy.starts_at": NOW - 2 * TIMEOUT_MS - 1}, False),
     ({"elections.candidacy.starts_at": 0, "data.history_tip": NO_TIP}, True),
+    ({"elections.candidacy.starts_at": 0, **REPLACED}, True),
     ({"elections.candidacy.starts_at": 0, "config.waits_for_all_shard_nodes": True}, True),
 )
 def test_replica_leaves_one_election_to_sibling_with_newer_data(
