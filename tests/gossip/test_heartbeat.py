@@ -14,7 +14,10 @@ from clustrio.gossip.model.liveness import parse_gossip_section
 from clustrio.gossip.model.state import ClusterState, Link, Node
 from clustrio.gossip.model.turn import NEVER, GossipTurn
 from clustrio.gossip.protocol.messages import GossipEntry, Heartbeat, Meet, NodeFlag, Ping
+from clustrio.gossip.routine import Routine
+from clustrio.slots.history import NO_TIP
 
+from ..support.gossip_rules import Turn
 from ..support.gossip_world import World, id_of
 
 
@@ -220,3 +223,13 @@ def test_thirty_nodes_ping_rarely_except_within_their_shard() -> None:
         assert len(pings) <= 9 * 15
         times = [since, *(at for at, to in pings if to == peer.name), world.now]
         assert max(later - earlier for earlier, later in pairwise(times)) <= 1_000
+
+
+def test_repeated_heartbeats_get_the_new_tip_of_a_replica_that_reports_no_offset() -> None:
+    """A replica's offset stays 0 from the start of a full sync until it is in sync."""
+    empty = Turn("a1", {"data.replication_offset": 0, "data.history_tip": NO_TIP})
+    routine = Routine(empty.state, empty.now)
+    routine._refresh_offset_and_tip(empty)
+    old_tip = routine._tip
+    routine._refresh_offset_and_tip(Turn("a1", {"data.replication_offset": 0}))
+    assert routine._tip != old_tip
