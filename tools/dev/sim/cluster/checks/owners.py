@@ -133,6 +133,7 @@ class SlotOwnerChecks:
         if (
             rival is not None
             and rival.moved_at is None
+            and not rival.may_hold_lease(node)
             and rival.rejected_by_majority_at is not None
             and node.gossip_state.myself.config_epoch < owner.epoch
             and self._has_lost_voter_majority(node, slot)
@@ -414,6 +415,9 @@ class SlotOwnerChecks:
         ):
             # Two replicas were elected in turn, or a successor claims its predecessor's gain.
             cause = LossCause.FAILOVER
+        elif old.exit_loss_cause is LossCause.NO_AOF:
+            # The owner lost its data during a handover, and its successor takes the slot back.
+            cause = LossCause.NO_AOF
         if cause not in (None, LossCause.LOST_DISK, LossCause.TAKEOVER):
             # A node may fail to receive a write, but has no reason to drop one.
             missing -= self._ledger.writes_seen_since_load[node, tag]

@@ -37,6 +37,11 @@ class RivalClaimant:
             self.outvoted_at = node.world.now
             node.world.call_at(node.world.now + lease_s, record_writes)
 
+    def may_hold_lease(self, node: Node) -> bool:
+        """Return whether a reply from before the election could still renew the node's lease."""
+        is_outvoted = self.outvoted_at is not None and node.process is self.process
+        return is_outvoted and self.writes_at_lease_end is None
+
     def check_lease(self, node: Node, token: bytes, reporter: ViolationReporter) -> None:
         """Check that a write wasn't accepted more than one lease after the successor's election.
 
