@@ -62,7 +62,7 @@ COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migrati
 # The tests in which the gossip, durable and sentinel simulators must find their own planted bugs.
 PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/gossip/durable/test_hunts.py tests/tools/sentinel/test_sim.py
 # The other packages with which our pytest plugin is tested.
-PLUGIN_TEST_PACKAGES := fakeredis pytest-asyncio pytest-redis rq
+PLUGIN_TEST_PACKAGES := fakeredis freezegun pytest-asyncio pytest-redis rq
 EARLIER := build/earlier
 EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-check install
 MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio

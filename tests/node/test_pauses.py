@@ -16,9 +16,10 @@ from ..support.memory_node import MemoryNode, decode_replies, is_blocked, take_o
 
 
 def _count_calls(function: Callable[..., object], *args: object) -> int:
-    with cProfile.Profile(builtins=False) as profile:
+    with cProfile.Profile() as profile:
         function(*args)
-    return sum(each.callcount for each in profile.getstats())
+    # Built-in functions have a name instead of code. Python 3.15 ignores `builtins=False`.
+    return sum(each.callcount for each in profile.getstats() if not isinstance(each.code, str))
 
 
 def _node_with_scheduler() -> MemoryNode:
