@@ -9,6 +9,8 @@ import pytest
 from clustrio import Server
 from clustrio.tools.local.ports import reserve_port
 
+from .test_lost_replies import needs_default_retries
+
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.slow
 
@@ -291,6 +293,7 @@ def pytest_runtest_protocol(item):
 """
 
 
+@needs_default_retries
 def test_fakeredis_suite_is_tested_and_suspicions_do_not_fail_it(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(app=APPLICATION, test_app=FAKEREDIS_TESTS, conftest=FAKEREDIS_CONFTEST)
     result = pytester.runpytest_subprocess("--redis-faults")

@@ -5,9 +5,13 @@ import shlex
 from typing import Final
 
 import pytest
+import redis
 
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.slow
+needs_default_retries = pytest.mark.skipif(
+    redis.__version__.startswith("5."), reason="redis-py 5 doesn't resend commands by default"
+)
 
 APPLICATION: Final = """
 import contextlib, time, uuid
@@ -105,6 +109,7 @@ def test_enqueue(redis_client):
 
 
 @pytest.mark.posix  # RQ requires fork.
+@needs_default_retries
 def test_finds_and_replays_library_bugs_but_not_corrected_code(pytester: pytest.Pytester) -> None:
     result = run(pytester, LIBRARY_TESTS, "--redis-faults")
     assert findings(result) == [
@@ -136,6 +141,7 @@ class TestInClass:
 """
 
 
+@needs_default_retries
 def test_finds_source_lines_of_cluster_and_asyncio_clients(pytester: pytest.Pytester) -> None:
     options = "--redis-cluster-replicas=0", "--redis-cluster-node-timeout=60000"
     result = run(pytester, CLUSTER_TESTS, "--redis-faults", *options)
@@ -177,6 +183,7 @@ class Case(unittest.TestCase):
 """
 
 
+@needs_default_retries
 def test_reruns_preserve_data_and_fixtures_and_honor_marker(pytester: pytest.Pytester) -> None:
     result = run(pytester, STATEFUL_TESTS, "--redis-faults", "--clustrio-port=0")
     result.assert_outcomes(passed=3, failed=1, errors=1)
@@ -254,6 +261,7 @@ class TestRepeatedly:
 
 
 @pytest.mark.parametrize("workers", [2, pytest.param(4, marks=pytest.mark.nightly)])
+@needs_default_retries
 def test_xdist_reports_the_same_findings_as_one_process(
     pytester: pytest.Pytester, workers: int
 ) -> None:
@@ -293,6 +301,7 @@ def test_count(redis_server):
 """
 
 
+@needs_default_retries
 def test_report_explains_stranded_item_and_lists_unretried_lines(pytester: pytest.Pytester) -> None:
     result = run(pytester, QUEUE_TESTS, "--redis-faults")
     text = " ".join(str(result.stdout).split())
@@ -301,6 +310,7 @@ def test_report_explains_stranded_item_and_lists_unretried_lines(pytester: pytes
     assert re.findall(r"Not retried: (\w+) at app.py", text) == ["INCRBY"]
 
 
+@needs_default_retries
 def test_only_three_findings_per_cause_are_explained(pytester: pytest.Pytester) -> None:
     # Each script counts separately, although one line runs them all.
     tests = "def test_add(redis_client): assert app.add_with_scripts(redis_client) == [1, 3, 6, 10]"
