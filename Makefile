@@ -200,7 +200,7 @@ test-sanitized: install ## test a build of the core that checks every memory acc
 
 test-portable: install ## test the code that macOS and Windows use in place of Linux's features
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'bulk or not slow' \
-		$(addprefix tests/,cli cluster control local node/runtime platforms runtime security)
+		$(addprefix tests/,cluster node/runtime platforms security server tools/cli tools/local tools/up/control)
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'slow and not nightly' \
 		$(addprefix tests/,tools/local/test_run.py platforms server/test_persistence.py test_smoke.py)
 

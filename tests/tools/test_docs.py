@@ -4,6 +4,7 @@ import re
 import tomllib
 from collections import defaultdict
 from pathlib import Path
+from pkgutil import resolve_name
 
 import attrs
 import pytest
@@ -14,7 +15,7 @@ from clustrio.tools.cli.command_syntax import full_command_name
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.docs import classes, commands
 from clustrio.tools.dev.docs.__main__ import write_pages
-from clustrio.tools.dev.docs.collect import format_parameters_as_list
+from clustrio.tools.dev.docs.collect import copy_documented_modules, format_parameters_as_list
 from clustrio.tools.dev.docs.examples import read_examples, record_transcript
 from clustrio.tools.dev.docs.status import Navigation, page_statuses
 from clustrio.tools.dev.gen import differences
@@ -127,6 +128,15 @@ def test_extension_api_reference_omits_internal_methods() -> None:
     assert "::: clustrio.extension.command\n" in text
     assert '"!^commit$"' in text
     assert '"!^sibling$"' not in text
+
+
+@pytest.mark.slow
+def test_api_reference_has_the_source_of_every_documented_class(tmp_path: Path) -> None:
+    copy_documented_modules(tmp_path)
+    names = re.findall(r"::: (\S+)", "\n".join(dict(classes.pages()).values()))
+    modules = {each.__module__ for each in map(resolve_name, names) if isinstance(each, type)}
+    assert modules
+    assert [m for m in modules if not (tmp_path / f"{m.replace('.', '/')}.py").exists()] == []
 
 
 def test_project_description_is_identical_in_readme_package_and_docs() -> None:
