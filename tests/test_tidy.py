@@ -300,6 +300,13 @@ def test_size_check_fails_only_if_handwritten_code_exceeds_a_budget(tmp_path: Pa
     assert size.main(tmp_path) == 1
 
 
+@pytest.mark.parametrize("excess", [0, 1])
+def test_size_check_limits_the_words_of_all_markdown_files(tmp_path: Path, excess: int) -> None:
+    (tmp_path / "README.md").write_text("word " * size.MARKDOWN_WORD_LIMIT)
+    (tmp_path / "CHANGELOG.md").write_text("word\n" * excess)
+    assert size.main(tmp_path) == excess
+
+
 def test_tour_check_reports_missing_names_and_files(tmp_path: Path) -> None:
     page = tmp_path / TOUR_PATH
     page.parent.mkdir(parents=True)

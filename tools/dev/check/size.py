@@ -1,9 +1,9 @@
-"""Checks that the code stays within its size budget.
+"""Checks that the code and the documentation stay within their size budgets.
 
     python -m clustrio.tools.dev.check.size
 
-It counts every line of the source files, including comments. Tests, documentation, lock files and
-generated files aren't counted. See "Keeping it small" in CONTRIBUTING.md before you raise a limit.
+It counts the words of all Markdown files, and every line of the source files except for tests and
+generated code. See "Keeping it small" in CONTRIBUTING.md before you raise a limit.
 """
 
 import sys
@@ -14,7 +14,8 @@ from typing import Final
 from .. import REPOSITORY_ROOT
 from .sources import project_files
 
-LINE_LIMITS: Final = {"server": 148_000, "shipped tools": 60_000, "tools/dev": 36_000}
+LINE_LIMITS: Final = {"server": 147_710, "shipped tools": 59_100, "tools/dev": 36_000}
+MARKDOWN_WORD_LIMIT: Final = 121_600
 #: The first prefix that matches a path determines its part.
 _PARTS_BY_PREFIX: Final = {
     **dict.fromkeys(("slots/", "gossip/", "node/"), "server"),
@@ -39,9 +40,12 @@ def count_lines(root: Path) -> Counter[str]:
 def main(root: Path = REPOSITORY_ROOT) -> int:
     """Print the size of each part, and return 1 if any exceeds its limit."""
     counts = count_lines(root)
-    for part, limit in LINE_LIMITS.items():
-        print(f"size: {part:<13} {counts[part]:>7,} of {limit:>7,} lines")
-    exceeded = [part for part, limit in LINE_LIMITS.items() if counts[part] > limit]
+    sizes = [(part, counts[part], limit, "lines") for part, limit in LINE_LIMITS.items()]
+    pages = [path.read_bytes() for path in project_files(root) if path.suffix == ".md"]
+    sizes.append(("Markdown", sum(len(p.split()) for p in pages), MARKDOWN_WORD_LIMIT, "words"))
+    for part, count, limit, unit in sizes:
+        print(f"size: {part:<13} {count:>7,} of {limit:>7,} {unit}")
+    exceeded = [part for part, count, limit, _ in sizes if count > limit]
     if exceeded:
         print(f'Over budget: {", ".join(exceeded)}. See "Keeping it small" in CONTRIBUTING.md.')
     return 1 if exceeded else 0
