@@ -10,7 +10,6 @@ from .....slots.slotset import SlotSet
 from ....common.wire import CallError
 from ....local.errors import LocalServerError
 from ....local.node import Node
-from ....local.resharding import move_slots
 from ....local.views import failover_pending_reason, wait_while_pending
 from ..report import print_progress
 from ..servers import CLUSTRIO, REDIS
@@ -140,11 +139,12 @@ class Operator:
 
     def _move(self, source: Node, target: Node, slots: SlotSet) -> None:
         started_s, target_id = time.monotonic(), target.node_id
+        (bounds,) = slots.ranges()
         if self._server == REDIS:
-            (bounds,) = slots.ranges()
             self._retry(lambda: target.call("CLUSTER", "MIGRATION", "IMPORT", *bounds))
         else:
-            self._retry(lambda: move_slots(source, target, slots, "atomic"))
+            request = ("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id)
+            self._retry(lambda: source.call(*request))
         self._wait(
             "all nodes list the new owner",
             lambda: any(
