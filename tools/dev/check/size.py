@@ -39,8 +39,7 @@ def count_lines(root: Path) -> Counter[str]:
 
 def main(root: Path = REPOSITORY_ROOT) -> int:
     """Print the size of each part, and return 1 if any exceeds its limit."""
-    counts = count_lines(root)
-    sizes = [(part, counts[part], limit, "lines") for part, limit in LINE_LIMITS.items()]
+    sizes = [(part, count, LINE_LIMITS[part], "lines") for part, count in count_lines(root).items()]
     pages = [path.read_bytes() for path in project_files(root) if path.suffix == ".md"]
     sizes.append(("Markdown", sum(len(p.split()) for p in pages), MARKDOWN_WORD_LIMIT, "words"))
     for part, count, limit, unit in sizes:

@@ -23,7 +23,6 @@ from ....common.wire import CallError
 from ....discovery.directories import LOG_FILE
 from ....local.errors import LocalServerError
 from ....local.node import Node
-from ....local.resharding import move_slots
 from ....local.server_process import CLUSTRIO_SERVER_COMMAND
 from ....local.views import (
     failover_pending_reason,
@@ -34,7 +33,7 @@ from ....local.views import (
 from ..production.cluster import ADMIN_LOGIN, RoutedCluster, client_tls_context, replication_offset
 from ..production.dataset import fill, read_command, run_for_keys, version_in
 from ..production.generator import GeneratorProcess, Traffic
-from ..production.operations import fail_over
+from ..production.operations import fail_over, start_migration
 from ..production.recording import WRONG_REPLY, Recording
 from ..servers import CLUSTRIO
 from .load import UNEXPECTED_ERRORS, FailingPrimary, Load, Tally
@@ -336,7 +335,9 @@ class SoakedCluster:
         return source, target, SlotSet.of(owned[start : start + slot_count])
 
     def _migrate_atomically(self) -> None:
-        move_slots(*self._plan_migration(_ATOMIC_MIGRATION_SLOTS), "atomic")
+        source, target, slots = self._plan_migration(_ATOMIC_MIGRATION_SLOTS)
+        start_migration(source, target, slots)
+        wait_while_pending(f"{target} owns the slots", lambda: slots - target.myself().slots)
 
     def _migrate_key_by_key(self) -> None:
         source, target, slots = self._plan_migration(_KEY_BY_KEY_MIGRATION_SLOTS)
@@ -362,8 +363,7 @@ class SoakedCluster:
         source, target, slots = self._plan_migration(_ATOMIC_MIGRATION_SLOTS)
 
         def start() -> None:
-            bounds = [end for pair in slots.ranges() for end in pair]
-            source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target.node_id)
+            start_migration(source, target, slots)
             time.sleep(self._rng.uniform(0, 0.05))
 
         node = self._rng.choice([source, target])

@@ -139,12 +139,11 @@ class Operator:
 
     def _move(self, source: Node, target: Node, slots: SlotSet) -> None:
         started_s, target_id = time.monotonic(), target.node_id
-        (bounds,) = slots.ranges()
         if self._server == REDIS:
+            (bounds,) = slots.ranges()
             self._retry(lambda: target.call("CLUSTER", "MIGRATION", "IMPORT", *bounds))
         else:
-            request = ("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id)
-            self._retry(lambda: source.call(*request))
+            self._retry(lambda: start_migration(source, target, slots))
         self._wait(
             "all nodes list the new owner",
             lambda: any(
@@ -229,6 +228,12 @@ class Operator:
 
     def lose_machine(self) -> None:
         self._shards[1].remove(self._fail_primary(self._shards[1], self._cluster.lose_machine))
+
+
+def start_migration(source: Node, target: Node, slots: SlotSet) -> None:
+    """Start an atomic migration on Clustrio or Valkey."""
+    bounds = [end for pair in slots.ranges() for end in pair]
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target.node_id)
 
 
 def fail_over(replica: Node, timeout_s: float = _FAILOVER_TIMEOUT_S) -> None:
