@@ -3,7 +3,7 @@
 A block that begins with a file name (`# shop.py`) is saved under that name, and the commands of a
 `console` block run in a shell. The lines below a command must appear in its output, in that order.
 In those lines, `...`, node IDs and measurements match anything. Free ports replace the guide's.
-Each command must succeed, unless the lines below it report failed tests.
+Each command must succeed, unless the lines below it report failed tests or a redirect.
 """
 
 import os
@@ -25,14 +25,15 @@ from .test_readmes import GUIDES, ROOT, blocks_of, commands_of, run_in_shell
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix, pytest.mark.timeout(600)]
 
+_GOALS_PAGE: Final = ROOT / "docs/pages/how/goals.md"
 _FILE_NAME: Final = re.compile(r"# ([\w-]+\.\w+)\n")
 _PORT: Final = re.compile(r"\b700\d\b")
 _VARYING_OUTPUT: Final = re.compile(r"\.\.\.|\b[0-9a-f]{8,}\b|(?<![\d.])\d+\.\d+(?![\d.])")
-_FAILED_TESTS: Final = re.compile(r"\d+ failed in ")
+_FAILURE: Final = re.compile(r"\d+ failed in |MOVED \d+$")
 #: Matches admin commands that use no shell syntax.
 _ADMIN_COMMAND: Final = re.compile(r"clustrio cluster [\w .:-]+")
 #: Readers repeat these commands until the cluster has settled.
-_RETRYABLE_COMMAND: Final = re.compile(r"clustrio cluster (check|nodes|info) ")
+_RETRYABLE_COMMAND: Final = re.compile(r"clustrio (cluster (check|nodes|info) |cli CLUSTER NODES)")
 
 
 def contains_lines_in_order(shown: list[str], output: str) -> bool:
@@ -67,7 +68,7 @@ class GuideRunner:
                 for part in re.split(r"^\$ ", block.code.replace("\\\n", ""), flags=re.M)[1:]:
                     line, *shown = part.splitlines()
                     (command,) = commands_of(f"$ {line}")
-                    self._run(command, shown)
+                    self.run(command, shown)
             else:
                 name = _FILE_NAME.match(block.code)
                 assert name, f"{block}: in a guide, a block begins with the name of its file"
@@ -79,13 +80,13 @@ class GuideRunner:
         text = _PORT.sub(lambda found: self._ports[found[0]], text)
         return text.replace("/path/to/clustrio", str(ROOT))
 
-    def _run(self, command: str, shown: list[str]) -> None:
+    def run(self, command: str, shown: list[str]) -> None:
         command = self._substitute_ports_and_paths(command)
         if _RETRYABLE_COMMAND.match(command):
             expected = [*map(self._substitute_ports_and_paths, shown)]
             wait_for(lambda: contains_lines_in_order(expected, self._output(command)))
             return
-        if any(map(_FAILED_TESTS.match, shown)):
+        if any(map(_FAILURE.match, shown)):
             command += "; test $? = 1"
         output = self._output(command)
         if command.startswith("clustrio up "):
@@ -147,6 +148,39 @@ def reader(tmp_path: Path) -> Iterator[GuideRunner]:
 @pytest.mark.parametrize("page", GUIDES)
 def test_guide_commands_run_and_print_documented_output(page: str, reader: GuideRunner) -> None:
     reader.follow(page)
+
+
+def _design_goal_commands(*programs: str) -> list[tuple[str, list[str]]]:
+    """Return these programs' commands. The last one in a row must print what its result quotes."""
+    found = []
+    page = _GOALS_PAGE.read_text(encoding="utf-8")
+    for cell, result in re.findall(r"^\| .+ \| (.+)<br>.+ \| (.+) \|$", page, re.MULTILINE):
+        for command in re.findall(r"`(.+?)`", cell):
+            shown = re.findall(r"^Prints `(.+?)`", result) if cell.endswith(f"{command}`") else []
+            if command.startswith(programs):
+                found.append((command, shown))
+    assert found
+    return found
+
+
+def test_design_goals_commands_work_on_a_local_cluster(reader: GuideRunner) -> None:
+    reader.run("clustrio up --detach", [])
+    for command, shown in _design_goal_commands("clustrio", "python"):
+        reader.run(command, shown)
+
+
+def test_design_goals_name_existing_tests_benchmarks_and_files(tmp_path: Path) -> None:
+    """The tests of the documentation site check the anchors."""
+    for command, _ in _design_goal_commands("pytest"):
+        name, _, keyword = command.removeprefix("pytest ").partition(" -k ")
+        paths = [ROOT / name] if name.endswith(".py") else (ROOT / name).glob("test_*.py")
+        source = "".join(path.read_text(encoding="utf-8") for path in paths)
+        assert re.search(rf"def test_\w*{keyword}", source), command
+    usage = run_in_shell("python -m clustrio.tools.dev.bench --help", tmp_path)
+    for command, _ in _design_goal_commands("make"):
+        assert f"\n  {command.removeprefix('make bench BENCH_ARGUMENTS=')} " in usage
+    links = re.findall(r"\]\(([^)#]+)", _GOALS_PAGE.read_text(encoding="utf-8"))
+    assert [link for link in links if not (_GOALS_PAGE.parent / link).exists()] == []
 
 
 def test_guide_output_matcher_requires_documented_lines_in_order() -> None:

@@ -50,7 +50,7 @@ from .harness import (
 )
 from .measure import require_program
 from .results import Sample, SectionResults
-from .section import BENCHMARK_PAGE, Case, Publication, Section, Sentence, Setup, Table
+from .section import BENCHMARK_PAGE, GOALS_PAGE, Case, Publication, Section, Sentence, Setup, Table
 from .servers import CLUSTRIO, REDIS, VALKEY
 
 ROLLING_UPGRADE: Final = "Rolling upgrade"
@@ -282,8 +282,12 @@ def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
         "accept writes again after {median} s (median), and after {worst} s",
         {"median": format_seconds(statistics.median(zone_s)), "worst": format_seconds(max(zone_s))},
     )
-    crash = {"own": format_seconds(results.median(CRASH, CLUSTRIO, "outage_s"))}
-    yield Sentence("docs/pages/develop/application.md", "process crashes | About {own} s,", crash)
+    times = {
+        name: format_seconds(results.median(fault, CLUSTRIO, "outage_s"))
+        for name, fault in (("crash", CRASH), ("dead", DEAD_MACHINE), ("hung", HUNG_PROCESS))
+    }
+    yield Sentence("docs/pages/develop/application.md", "process crashes | About {crash} s,", times)
+    yield Sentence(GOALS_PAGE, "Crash: {crash} s. Dead machine: {dead} s. **Hang: {hung} s", times)
 
 
 def _table(results: SectionResults, client: str) -> Table:
@@ -305,6 +309,10 @@ def _table(results: SectionResults, client: str) -> Table:
 def _publish(results: SectionResults) -> Iterator[Publication]:
     for client in _CLIENT_OPTIONS:
         yield _table(results, client)
+    per_year = {row[0]: row[-1] for row in _table(results, "recommended").rows}
+    plurals = ("crashes", "dead machines", "hung processes", "rolling upgrades", "reshards")
+    for event, plural in zip((*FAULTS, ROLLING_UPGRADE, RESHARD), plurals, strict=True):
+        yield Sentence(GOALS_PAGE, f"{{count}} {plural}", {"count": per_year[event]})
     yield Sentence(
         "docs/pages/develop/application.md",
         "took {recommended} s with these settings, and {default} s with the defaults",

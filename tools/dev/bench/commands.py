@@ -156,8 +156,7 @@ def _publish_pure_core(results: SectionResults) -> Iterator[Publication]:
     bounds = {"a": f"{min(alone):.1f}", "b": f"{max(alone):.1f}"}
     bounds |= {"c": f"{min(pipelined):.0f}", "d": f"{max(pipelined):.0f}"}
     template = "{a} to {b} times the CPU, or {c} to {d} times with pipelining"
-    for path in ("README.md", "docs/pages/install.md"):
-        yield Sentence(path, template, bounds)
+    yield Sentence("docs/pages/install.md", template, bounds)
 
 
 def _io_threads_table(results: SectionResults) -> Table:

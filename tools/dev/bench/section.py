@@ -10,6 +10,7 @@ from .report import render_table
 from .results import Sample, SectionResults
 
 BENCHMARK_PAGE: Final = "tools/dev/bench/README.md"
+GOALS_PAGE: Final = "docs/pages/how/goals.md"
 _PLACEHOLDER: Final = re.compile(r"\{(\w+)\}")
 _NUMBER_PATTERN: Final = r"\d(?:[\d,.]*\d)?"
 

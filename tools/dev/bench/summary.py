@@ -50,6 +50,7 @@ _ROWS: Final = (
         lambda rate: f"{round(rate, -3):,.0f}",
         ("SET -P 1", "SET -P 16"),
     ),
+    _Row("Production run: total downtime", "production", "downtime_s", "{:.0f} s".format),
     _Row(
         "Production run: CPU per request between events",
         "production",
@@ -68,7 +69,6 @@ _ROWS: Final = (
         "peak_memory_mb",
         lambda megabytes: f"{megabytes / 1024:.1f} GB",
     ),
-    _Row("Production run: adding a shard", "production", "add_duration_s", "{:.0f} s".format),
     _failover_row(DEAD_MACHINE),
     _failover_row(HUNG_PROCESS),
     _Row(

@@ -7,8 +7,8 @@ from typing import Final
 
 from .measure import CACHE_OPTIONS, QUICK_SCALE, pinned_servers, sample_workload
 from .results import SectionResults
-from .section import Case, Publication, Section, Setup, Table
-from .servers import ALL_SERVERS
+from .section import GOALS_PAGE, Case, Publication, Section, Sentence, Setup, Table
+from .servers import ALL_SERVERS, CLUSTRIO
 from .workloads import VALUE_BYTES, Workload
 
 _GET_COMMAND: Final = ("GET", "key:__rand_int__")
@@ -51,6 +51,12 @@ def _table(
 def _publish(results: SectionResults) -> Iterator[Publication]:
     yield _table("throughput", results, _requests_per_second)
     yield _table("throughput-cpu", results, _cpu_utilization)
+    rates = {
+        str(depth): _requests_per_second(results, f"SET -P {depth}", CLUSTRIO)
+        for depth in _REQUESTS_BY_PIPELINE_DEPTH
+    }
+    template = "{128} `SET`s with pipelines of 128. **Only {16} with 16, and {1} without"
+    yield Sentence(GOALS_PAGE, template, rates)
 
 
 THROUGHPUT: Final = Section("throughput", "requests per second of one node", 3, _cases, _publish)

@@ -18,7 +18,7 @@ from clustrio.tools.dev.bench.production.recording import (
 from clustrio.tools.dev.bench.production.run import summarize
 from clustrio.tools.dev.bench.production.section import PRODUCTION, find_violations
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
-from clustrio.tools.dev.bench.section import BENCHMARK_PAGE
+from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, GOALS_PAGE
 from clustrio.tools.dev.gen.benchmarks import updated_pages
 
 pytestmark = pytest.mark.posix
@@ -123,5 +123,6 @@ def test_results_fill_the_tables_and_the_chart() -> None:
     assert "| Replace the machine | Valkey 9.1 |" in page
     for row in ("p99 latency of the worst second", "Run time of their", "Wait of their"):
         assert f"| {row}" in page
+    assert "caused 0 failed requests" in pages.pop(REPOSITORY_ROOT / GOALS_PAGE)
     (chart,) = pages.values()
     assert "3. Lose a machine" in ElementTree.fromstring(chart).itertext()

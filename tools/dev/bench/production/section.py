@@ -12,7 +12,7 @@ from ...workloads.production import DEFAULT_NODE_TIMEOUT_MS, TUNED_NODE_TIMEOUT_
 from ..measure import require_program
 from ..report import format_number, print_progress
 from ..results import Sample, SectionResults
-from ..section import Case, Chart, Publication, Section, Setup, Table
+from ..section import GOALS_PAGE, Case, Chart, Publication, Section, Sentence, Setup, Table
 from ..servers import CLUSTRIO, REDIS, VALKEY
 from .chart import draw_chart
 from .operations import EVENTS
@@ -92,9 +92,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     totals = {results.label(s): results.cases[s][0].metrics for s in (REDIS, VALKEY, CLUSTRIO)}
     rows = [["Measurement", *totals]]
     for metric, label in _TOTAL_LABELS.items():
-        # The recorded results may be older than a metric.
-        if all(metric in each for each in totals.values()):
-            rows.append([label, *(format_number(each[metric]) for each in totals.values())])
+        rows.append([label, *(format_number(each[metric]) for each in totals.values())])
     yield Table("production", rows)
     rows = [["Event", "Server", *_EVENT_LABELS.values()]]
     for event in EVENTS:
@@ -102,6 +100,13 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
             cells = [format_number(metrics[f"{event.name}_{each}"]) for each in _EVENT_LABELS]
             rows.append([event.label, server, *cells])
     yield Table("production-events", rows)
+    numbers = {metric: format_number(value) for metric, value in totals["Clustrio"].items()}
+    for template in (
+        "{quiet_p99_ms} ms between events. **The worst second has {quiet_worst_p99_ms} ms",
+        "and a rolling restart {restart_p99_ms} ms",
+        "caused {add_errors} failed requests. **For {add_downtime_s} s",
+    ):
+        yield Sentence(GOALS_PAGE, template, numbers)
     yield Chart("tools/dev/bench/production/chart.svg", draw_chart(results))
 
 
