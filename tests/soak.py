@@ -105,7 +105,7 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
                 args = arguments_of(job, seed)
                 job_started_s = time.monotonic()
                 code, output = run_job(args, deadline_s)
-                if code is None:
+                if code is None and not _failed_seeds(output.splitlines()):
                     print("time is up")
                     break
                 done += 1
@@ -125,11 +125,15 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
     return failed
 
 
+def _failed_seeds(lines: Sequence[str]) -> list[str]:
+    """Return a simulator's reports of failed seeds, which count even if it didn't finish."""
+    return [line for line in lines if line.startswith("seed ")]
+
+
 def _failure_summary(output: str) -> list[str]:
     """Return the end of a job's output, after the failed seeds that a simulator printed earlier."""
     lines = output.splitlines()
-    seeds = [line for line in lines[:-_FAILURE_OUTPUT_LINES] if line.startswith("seed ")]
-    return [*seeds, *lines[-_FAILURE_OUTPUT_LINES:]]
+    return [*_failed_seeds(lines[:-_FAILURE_OUTPUT_LINES]), *lines[-_FAILURE_OUTPUT_LINES:]]
 
 
 def _format_elapsed(started_s: float) -> str:

@@ -2,6 +2,8 @@
 deadline.
 """
 
+from unittest.mock import Mock
+
 import pytest
 
 from .soak import JOBS, arguments_of, soak
@@ -31,6 +33,16 @@ def test_soak_reports_failed_job_with_command_to_reproduce_it(
 def test_soak_fails_if_no_job_finishes_before_deadline() -> None:
     with pytest.raises(SystemExit, match="No job finished"):
         soak(0.001, 7, {"endless": "-c 'import time; time.sleep(600)'"})
+
+
+def test_soak_reports_seeds_that_failed_before_job_was_interrupted(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    failure = "seed 7003: UNSAFE at 900 ms: lost write"
+    run_job = Mock(side_effect=[(0, ""), (None, f"{failure}\n9 of 300 runs"), KeyboardInterrupt])
+    monkeypatch.setattr(f"{soak.__module__}.run_job", run_job)
+    assert soak(60, 7) == 1
+    assert failure in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("name", JOBS)
