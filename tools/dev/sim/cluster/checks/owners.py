@@ -46,6 +46,8 @@ class _Owner:
     process: Process
     #: Why the owner may be missing writes once it has restarted.
     exit_loss_cause: LossCause | None = None
+    #: Whether the owner had released the slot for a handover when it last exited.
+    was_released: bool = False
     rivals: dict[str, RivalClaimant] = Factory(dict)
 
 
@@ -152,9 +154,10 @@ class SlotOwnerChecks:
         for slot, owner in self._owners.items():
             if owner.node_id == node.node_id:
                 owner.exit_loss_cause = owner.exit_loss_cause or cause
-            for tag, share in (
-                self._shares_of(slot).items() if owner.process is node.process else ()
-            ):
+            if owner.process is not node.process:
+                continue
+            owner.was_released = bool(node.gossip_state.slot_record.released_slots >> slot & 1)
+            for tag, share in self._shares_of(slot).items():
                 if node.gossip_state.myself.slot_mask:
                     # It may have become the owner since the last inspection.
                     self._give_up_never_checks.record_serving_shard(node, tag)
@@ -415,7 +418,7 @@ class SlotOwnerChecks:
         ):
             # Two replicas were elected in turn, or a successor claims its predecessor's gain.
             cause = LossCause.FAILOVER
-        elif old.exit_loss_cause is LossCause.NO_AOF:
+        elif old.exit_loss_cause is LossCause.NO_AOF and old.was_released:
             # The owner lost its data during a handover, and its successor takes the slot back.
             cause = LossCause.NO_AOF
         if cause not in (None, LossCause.LOST_DISK, LossCause.TAKEOVER):
