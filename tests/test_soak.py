@@ -2,8 +2,6 @@
 deadline.
 """
 
-from unittest.mock import Mock
-
 import pytest
 
 from .soak import JOBS, arguments_of, soak
@@ -39,7 +37,13 @@ def test_soak_reports_seeds_that_failed_before_job_was_interrupted(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     failure = "seed 7003: UNSAFE at 900 ms: lost write"
-    run_job = Mock(side_effect=[(0, ""), (None, f"{failure}\n9 of 300 runs"), KeyboardInterrupt])
+    results = [(0, ""), (None, f"{failure}\n9 of 300 runs")]
+
+    def run_job(*_: object) -> tuple[int | None, str]:
+        if not results:
+            raise KeyboardInterrupt
+        return results.pop(0)
+
     monkeypatch.setattr(f"{soak.__module__}.run_job", run_job)
     assert soak(60, 7) == 1
     assert failure in capsys.readouterr().out
