@@ -6,8 +6,10 @@ from itertools import pairwise
 import pytest
 
 from clustrio.gossip.actions.packets import gossip_section
+from clustrio.gossip.failure_detection import host_checks
 from clustrio.gossip.failure_detection.failure import on_pong
 from clustrio.gossip.heartbeat import MEMBER_CHECKS_PER_PING_INTERVAL, on_tick, ping_interval_ms
+from clustrio.gossip.membership.links import connect_if_due
 from clustrio.gossip.model.commands import AddSlots, MeetNode, Replicate
 from clustrio.gossip.model.config import TICK_MS
 from clustrio.gossip.model.liveness import parse_gossip_section
@@ -17,7 +19,7 @@ from clustrio.gossip.protocol.messages import GossipEntry, Heartbeat, Meet, Node
 from clustrio.gossip.routine import Routine
 from clustrio.slots.history import NO_TIP
 
-from ..support.gossip_rules import Turn
+from ..support.gossip_rules import NOW, TIMEOUT_MS, Turn
 from ..support.gossip_world import World, id_of
 
 
@@ -233,3 +235,20 @@ def test_repeated_heartbeats_get_the_new_tip_of_a_replica_that_reports_no_offset
     old_tip = routine._tip
     routine._refresh_offset_and_tip(Turn("a1", {"data.replication_offset": 0}))
     assert routine._tip != old_tip
+
+
+@pytest.mark.parametrize("waited_ms", [0, TICK_MS - 1, TICK_MS])
+def test_primary_checks_a_silent_replica_once_its_reply_is_late(waited_ms: int) -> None:
+    """Until then, the routine skips all ticks, so they mustn't have any effect."""
+    turn = Turn("a", {"config.allows_fast_failover": True, "a1.data_received_at": NOW - 600})
+    turn.state.start_awaiting_pong(turn.a1, NOW - waited_ms)
+    host_checks.on_tick(turn)
+    assert bool(turn.link_actions) == (waited_ms == TICK_MS)
+
+
+def test_tick_is_requested_for_when_a_silent_node_loses_its_longer_connect_timeout() -> None:
+    connecting = {"b.outbound_link.is_up": False, "b.outbound_link.created_at": NOW - 1_200}
+    last_heard = {"b.inbound_link.data_received_at": NOW + 200 - TIMEOUT_MS}
+    turn = Turn("a", connecting, last_heard, {"b.consecutive_slow_links": 1})
+    connect_if_due(turn, turn.b)
+    assert turn.next_tick_at == NOW + 201
