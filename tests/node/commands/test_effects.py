@@ -32,6 +32,7 @@ def _replicated_stream_state(node: MemoryNode, key: bytes) -> DecodedReply:
         return stream_info
     for name in (b"pids-tracked", b"iids-tracked", b"iids-added"):
         stream_info.pop(name, None)  # Names of entries that were trimmed at once are not sent on.
+    stream_info.pop(b"iids-duplicates", None)  # A duplicate changes nothing, so it isn't sent on.
     for group in stream_info[b"groups"]:
         group[b"pending"] = _pending_without_delivery_stats(group[b"pending"])
         for consumer in group[b"consumers"]:
@@ -74,6 +75,8 @@ def test_replica_matches_primary_after_random_commands(
             writer.call("XADD", "s", "*", "wakes", "you")
             node.advance(1)
             node.tick()
+            if node.session.current_wait is not None:  # A write may be waiting to be saved.
+                node.machine.clients.unpark(node.session, b"+OK\r\n")
             node.take_pushed()
         for args in node.take_propagated():
             reply = replica.send(args)[0]

@@ -95,7 +95,7 @@ class Subject:
         if self.pair is not None and is_reference:
             routing = self.pair.b.cluster.routing
             routing.slot_permissions[:] = bytes(SLOT_COUNT)
-            vars(routing)["on_change"] = lambda slots: None
+            vars(routing)["_refresh_permissions"] = lambda slots: None
         assert node.call("ACL", "SETUSER", "app", "on", "nopass", "+@all", "~*") == "OK"
         assert node.call("FUNCTION", "LOAD", _LIBRARY) == b"test"
         self.machine.gate.commands_by_original_name[b"LOLWUT"].function = self.change

@@ -98,6 +98,7 @@ def test_target_and_its_replica_equal_source_after_random_writes(
         pair.send_chunk()
     pair.send_all_chunks()
     assert not pair.export.has_unsent_changes
+    replica.machine.keyspace.is_replica = True  # A primary would drop the keys that have expired.
     replay = replica.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
     for batch in pair.b.take_batches():
         for command in batch.commands:
