@@ -195,11 +195,6 @@ class Handshake:
         self._pending_steps = [HandshakeStep.PING]
         return encode_command((b"PING",))
 
-    @property
-    def current_step(self) -> HandshakeStep:
-        """The step that the next reply belongs to."""
-        return self._pending_steps[0]
-
     def on_line(self, line: bytes) -> bytes | PartialResync | FullResync:
         """Process a reply. Return the data to send next (possibly empty), or the final result."""
         if not line:

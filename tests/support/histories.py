@@ -27,7 +27,7 @@ def handshake_with_history_reply(reply: bytes, history: History | None) -> tuple
     sent = handshake.on_line(b"+PONG")
     assert isinstance(sent, bytes)
     assert sent.endswith(encode_request("REPLCONF", "history", f"{OLD_REPLID.decode()}:700"))
-    while handshake.current_step is not HandshakeStep.HISTORY:
+    while handshake._pending_steps[0] is not HandshakeStep.HISTORY:
         handshake.on_line(b"+OK")
     return handshake, handshake.on_line(reply)
 

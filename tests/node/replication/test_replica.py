@@ -49,7 +49,7 @@ def test_replica_handshake_sends_ping_auth_replconf_and_psync() -> None:
     assert handshake.on_line(b"+OK") == b""
     assert handshake.on_line(b"-ERR no such thing") == b""
     assert handshake.on_line(b"+OK") == encode_request("PSYNC", REPLID.decode(), "42")
-    assert handshake.current_step is HandshakeStep.PSYNC
+    assert handshake._pending_steps[0] is HandshakeStep.PSYNC
     assert handshake.on_line(b"+CONTINUE " + REPLID) == PartialResync(REPLID)
     assert len(handshake.ignored_errors) == 1
 
@@ -244,7 +244,7 @@ def test_replica_handshake_verifies_node_id_of_primary(
     )
     handshake.build_first_command()
     handshake.on_line(b"+PONG")
-    while handshake.current_step is not HandshakeStep.PRIMARY_ID:
+    while handshake._pending_steps[0] is not HandshakeStep.PRIMARY_ID:
         assert handshake.on_line(b"+OK") == b""
     if is_unverified is None:
         with pytest.raises(LinkError, match="is not the primary"):
