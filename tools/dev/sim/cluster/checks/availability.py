@@ -164,7 +164,9 @@ class AvailabilityChecks:
         is_complete = len(group) == len(self._cluster.nodes)
         if not is_complete and any(_is_moving(node, slot) for node in group):
             yield Wait("a migration")
-        owners = [state.owner_of(slot)]
+        # A node may have missed the last claim of an owner that has since died.
+        views = (node.gossip_state.owner_of(slot) for node in group)
+        owners = [max(views, key=lambda owner: -1 if owner is None else owner.config_epoch)]
         if group[0].server_state_machine.config.cluster_require_full_coverage:
             owners += state.slot_owners.values() if state.assigned_slots == ALL_SLOTS else [None]
         for owner in owners:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from enum import Enum
 from typing import Final, NamedTuple
 
+from ......gossip.model.slot_record import marked_slots
 from ......node.persistence.status import AofState
 from ......node.protocol_events import (
     KeysMigrated,
@@ -240,6 +241,9 @@ class WriteLedger:
     def _check_last_copy_not_erased(self, node: Node, tag: str, dropped: set[bytes]) -> None:
         """Check that a node hasn't erased the last copy of writes that its shard has lost."""
         erased = {each for each in dropped if node in self._keepers.get(each, ())}
+        if marked_slots(node.gossip_state.slot_record.importing_from) >> TRACKED_SLOTS[tag] & 1:
+            # MIGRATE with REPLACE also overwrites writes that were already lost for another cause.
+            erased = {e for e in erased if self.writes[e].key not in self.keys_on_both_sides}
         if erased:
             erased -= stored_writes.tokens_in_set_aside_files(self.disk_by_node_id.values())
         if erased and self.has_disk_fault(node) and not self._settings.has_aof:
