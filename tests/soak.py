@@ -28,7 +28,8 @@ from clustrio.tools.chaos.verdict import EXIT_INCONCLUSIVE
 ROOT: Final = Path(__file__).parents[1]
 _PYTHON: Final = (Path(sys.executable).relative_to(ROOT).as_posix()
                   if Path(sys.executable).is_relative_to(ROOT) else sys.executable)  # fmt: skip
-_PYTEST: Final = "-m pytest -n 4 --seed {seed} --hypothesis-seed {seed}"
+#: Stops at the first failure, which wouldn't be reported if the job later ran out of time.
+_PYTEST: Final = "-m pytest -x -n 4 --seed {seed} --hypothesis-seed {seed}"
 #: The jobs that start every round, so that even a short run gives each simulator new seeds.
 _FIRST_JOBS: Final = {
     f"sim {name}": f"-m clustrio.tools sim {name} --runs {runs} --seed {{seed}}00000"
@@ -61,8 +62,8 @@ def arguments_of(job: str, seed: int) -> list[str]:
 
 
 def run_job(args: Sequence[str], deadline_s: float) -> tuple[int | None, str]:
-    """Run a job until it exits or the deadline passes. Return its exit code (None on a timeout) and
-    its output.
+    """Run a job until it exits, the deadline passes or the user presses Ctrl-C. Return its exit
+    code (None if it didn't finish) and its output.
     """
     with TemporaryFile("w+") as output:
         process = subprocess.Popen(
@@ -76,7 +77,7 @@ def run_job(args: Sequence[str], deadline_s: float) -> tuple[int | None, str]:
         code: int | None = None
         try:
             code = process.wait(max(0.0, deadline_s - time.monotonic()))
-        except subprocess.TimeoutExpired:
+        except (subprocess.TimeoutExpired, KeyboardInterrupt):
             pass
         finally:
             # The job's subprocesses are in its process group, so this stops them too.
@@ -105,9 +106,11 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
                 args = arguments_of(job, seed)
                 job_started_s = time.monotonic()
                 code, output = run_job(args, deadline_s)
-                if code is None and not _failed_seeds(output.splitlines()):
-                    print("time is up")
-                    break
+                if code is None:
+                    deadline_s = 0
+                    if not _failed_seeds(output.splitlines()):
+                        print("time is up")
+                        break
                 done += 1
                 result = "ok" if code == 0 else "FAILED"
                 # A random plan may migrate slots from a node that it has just killed.
@@ -118,6 +121,8 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
                     failed += 1
                     print(*_failure_summary(output), sep="\n")
                     print(f"repeat it with: {_PYTHON} {shlex.join(args)}", flush=True)
+                if code is None:
+                    break
             seed += 1
     print(f"\n{_format_elapsed(started_s)}  {done} jobs ran, {failed} failed")
     if not done:

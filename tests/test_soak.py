@@ -38,13 +38,7 @@ def test_soak_reports_seeds_that_failed_before_job_was_interrupted(
 ) -> None:
     failure = "seed 7003: UNSAFE at 900 ms: lost write"
     results = [(0, ""), (None, f"{failure}\n9 of 300 runs")]
-
-    def run_job(*_: object) -> tuple[int | None, str]:
-        if not results:
-            raise KeyboardInterrupt
-        return results.pop(0)
-
-    monkeypatch.setattr(f"{soak.__module__}.run_job", run_job)
+    monkeypatch.setattr(f"{soak.__module__}.run_job", lambda *_: results.pop(0))
     assert soak(60, 7) == 1
     assert failure in capsys.readouterr().out
 
