@@ -243,7 +243,9 @@ class WriteLedger:
         erased = {each for each in dropped if node in self._keepers.get(each, ())}
         if marked_slots(node.gossip_state.slot_record.importing_from) >> TRACKED_SLOTS[tag] & 1:
             # MIGRATE with REPLACE also overwrites writes that were already lost for another cause.
-            erased = {e for e in erased if self.writes[e].key not in self.keys_on_both_sides}
+            keys = stored_writes.slot_contents(node, tag)
+            replaced = {key for key in self.keys_on_both_sides if key.encode() in keys}
+            erased = {each for each in erased if self.writes[each].key not in replaced}
         if erased:
             erased -= stored_writes.tokens_in_set_aside_files(self.disk_by_node_id.values())
         if erased and self.has_disk_fault(node) and not self._settings.has_aof:
