@@ -15,6 +15,8 @@ def end_election(turn: GossipTurn, reason: reasons.ElectionEndReason) -> None:
         turn.emit(events.ElectionEnded(reason))
     if reason is not reasons.ElectionEndReason.NO_VOTES:
         state.elections.retry_at = None
+    if reason is not reasons.ElectionEndReason.TIMED_OUT:
+        state.elections.first_candidate = None
     state.elections.candidacy = None
 
 

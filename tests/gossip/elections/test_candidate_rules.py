@@ -3,6 +3,7 @@
 import pytest
 
 from clustrio.gossip.actions import succession
+from clustrio.gossip.actions.failover_attempts import end_election
 from clustrio.gossip.elections import election, failback, manual_failover, replica_migration
 from clustrio.gossip.model import events, outputs
 from clustrio.gossip.model.failover_state import Election, ManualFailover, ShardNodeDataReport
@@ -19,7 +20,7 @@ SCHEDULED: Changes = {**failed("a"), "elections.candidacy": Election(NOW, 0, 0, 
 STANDING: Changes = {
     **SCHEDULED,
     "elections.candidacy.epoch": 5,
-    "myself.votes_requested_at": NOW - 2 * STEP_MS,
+    "elections.candidacy.votes_requested_at": NOW - 2 * STEP_MS,
 }
 RESTARTED: Changes = {"data.primary_link_down_or_idle_ms": None}
 REPLACED: Changes = {
@@ -132,19 +133,31 @@ def test_rank_compares_offsets_if_in_sync_and_otherwise_histories(
 
 
 @pytest.mark.parametrize(
-    ("age_ms", "a1_offset", "first"),
-    [(TIMEOUT_MS, 100, "a2"), (2 * TIMEOUT_MS, 100, "a1"), (TIMEOUT_MS, 101, "a1")],
+    ("myself", "candidates", "offset", "end", "rank"),
+    [
+        ("a1", "a2", 100, ElectionEndReason.TIMED_OUT, 2),
+        ("a1", "a2 a1", 100, ElectionEndReason.TIMED_OUT, 2),
+        ("a1", "a1 a2", 100, ElectionEndReason.TIMED_OUT, 0),
+        ("a1", "b1 a2", 100, ElectionEndReason.TIMED_OUT, 2),
+        ("a1", "a2", 101, ElectionEndReason.TIMED_OUT, 0),
+        ("a1", "a2", 100, ElectionEndReason.PRIMARY_RETURNED, 0),
+        # No replica moves ahead, because its sibling may have missed its request.
+        ("a2", "a2", 100, ElectionEndReason.TIMED_OUT, 1),
+        ("a2", "a1", 100, ElectionEndReason.TIMED_OUT, 1),
+    ],
 )
-def test_siblings_agree_that_a_tie_goes_to_the_one_that_may_hold_votes(
-    age_ms: int, a1_offset: int, first: str
+def test_replica_waits_for_an_equal_sibling_that_may_hold_votes(
+    myself: str, candidates: str, offset: int, end: ElectionEndReason, rank: int
 ) -> None:
-    a1 = Turn("a1", {"data.replication_offset": a1_offset})
-    a2 = Turn("a2", {"a1.replication_offset": a1_offset})
-    election._request_votes(a2, Election(NOW, 1, 0, is_manual=False), a2.a)
-    election.on_rival_candidate(a1, a1.a2, FailoverAuthRequest(a2.build_header()))
-    for name, turn in ("a1", a1), ("a2", a2):
-        turn.now += age_ms
-        assert election.replica_rank(turn, turn.a) == (name != first)
+    turn = Turn(myself, {"data.replication_offset": offset})
+    for name in candidates.split():
+        if name == myself:
+            election._request_votes(turn, Election(NOW, 0, 0, is_manual=False), turn.a)
+        else:
+            request = FailoverAuthRequest(Turn(name).build_header())
+            election.on_rival_candidate(turn, getattr(turn, name), request)
+    end_election(turn, end)
+    assert election.replica_rank(turn, turn.a) == rank
 
 
 @cases(
@@ -183,7 +196,7 @@ def test_scheduled_election_waits_for_sibling_that_asked_first(
 @cases(
     ({}, None),
     (RIVAL, ElectionEndReason.SPLIT),
-    ({**RIVAL, "myself.votes_requested_at": NOW - 2 * STEP_MS + 1}, None),
+    ({**RIVAL, "elections.candidacy.votes_requested_at": NOW - 2 * STEP_MS + 1}, None),
     ({**RIVAL, "elections.candidacy.early_retries": election.MAX_EARLY_RETRIES}, None),
     ({**RIVAL, **NEW_EPOCH}, ElectionEndReason.OVERTAKEN),
     ({"elections.candidacy.is_overtaken_by_other_shard": True}, ElectionEndReason.OVERTAKEN),
@@ -191,8 +204,8 @@ def test_scheduled_election_waits_for_sibling_that_asked_first(
     ({**NEW_EPOCH, "a2.highest_reported_current_epoch": 5}, None),
     ({"current_epoch": 6, **failed("b")}, ElectionEndReason.OVERTAKEN),
     ({"b.config_epoch": 5, **failed("a2")}, ElectionEndReason.OVERTAKEN),
-    ({"myself.votes_requested_at": NOW - 2 * TIMEOUT_MS}, None),
-    ({"myself.votes_requested_at": 0}, ElectionEndReason.NO_VOTES),
+    ({"elections.candidacy.votes_requested_at": NOW - 2 * TIMEOUT_MS}, None),
+    ({"elections.candidacy.votes_requested_at": 0}, ElectionEndReason.NO_VOTES),
 )
 def test_election_ends_early_unless_sibling_may_be_winning(
     changes: Changes, expected: ElectionEndReason | None

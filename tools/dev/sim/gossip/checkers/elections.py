@@ -59,15 +59,13 @@ class ElectionChecker(Checker):
 
     def check_election_rank(self, process: "Process", event: ElectionScheduled) -> None:
         """Check that the replica ranks behind all siblings with more data, with ties
-        broken by ID unless it may still hold votes.
+        broken by ID.
         """
         manual = process.core.state.manual_failover
         if manual is not None and manual.can_start_election:
             return
-        age_ms = process.clock.monotonic(self.world.queue.now) - process.myself.votes_requested_at
-        may_hold_votes = age_ms < 2 * process.core.config.node_timeout_ms
         rank = sum(
-            (node.replication_offset, "" if may_hold_votes else process.node_id)
+            (node.replication_offset, process.node_id)
             > (process.replication_offset(), node.node_id)
             for node in self.eligible_sibling_replicas(process)
         )
