@@ -227,6 +227,19 @@ def test_blpop_reply_is_held_for_write_even_after_pipelined_ping_reply(
     assert b"element" in blocked.read_available()
 
 
+def test_reply_that_ends_a_wait_is_held_even_if_the_command_does_not_run_again(
+    plane: DataPlane, clients: list[SocketPairClient], log: FakeDurableLog
+) -> None:
+    """MIGRATE ends its wait like CLIENT UNBLOCK, but has deleted keys in the meantime."""
+    writer, blocked, _ = clients
+    client_id = int(send_and_run_pass(plane, blocked, "CLIENT ID", "BLMPOP 0 1 key LEFT")[1:])
+    assert send_and_run_pass(plane, writer, "SET other 1", f"CLIENT UNBLOCK {client_id}") == b""
+    plane.flush_woken_clients()
+    assert blocked.read_available() == b""
+    plane.release_held_replies(log.end_offset)
+    assert blocked.read_available() == b"*-1\r\n"
+
+
 @pytest.mark.slow
 def test_reply_is_held_unless_command_is_known_to_reveal_no_data(
     plane: DataPlane, log: FakeDurableLog

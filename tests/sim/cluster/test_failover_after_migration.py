@@ -472,12 +472,16 @@ def test_replica_that_missed_migrating_mark_is_not_elected_for_slot_that_sibling
     simulate: SimulatedClusterFactory,
 ) -> None:
     options = {"repl_diskless_sync_delay": 0, "cluster_node_timeout": 1000, "appendonly": "no"}
-    cluster = simulate.classic(2, 0, 0, **options)
-    source, target, _, successor, sibling = cluster.nodes
+    cluster = simulate.classic(0, 2, 0, 0, 0, cluster_allow_replica_migration="no", **options)
+    target, source = cluster.nodes[0], cluster.owner_of_key("b")
+    successor, sibling = source.replicas
     keys = open_slot_while_second_replica_lags(source, target)
     # The successor only claims the slot once the target has replied.
     cluster.hold_packets(target, successor, 1.5, is_bus=True)
     source.restart()
+    assert cluster.run_until(lambda: successor.gossip_state.elections.candidacy, 1)
+    # The sibling would give up as soon as the source follows the successor.
+    cluster.hold_packets(successor, source, 1, is_bus=True)
     assert cluster.run_until(lambda: successor.is_primary, 1)
     assert not cluster.run_until(lambda: sibling.is_primary, 3)
     assert sibling.primary is successor
