@@ -161,6 +161,19 @@ def test_replica_waits_for_an_equal_sibling_that_may_hold_votes(
 
 
 @cases(
+    ({}, 3),
+    ({"b1.replication_offset": 99}, 0),
+    ({"b1.replication_offset": 99, **failed("b1")}, 0),
+)
+def test_replica_does_not_wait_for_first_candidate_if_older_data_could_win(
+    changes: Changes, expected: int
+) -> None:
+    turn = Turn("a1", {"b1.replica_of": A}, changes)
+    turn.state.elections.first_candidate = turn.a2
+    assert election.replica_rank(turn, turn.a) == expected
+
+
+@cases(
     ({}, 1),
     (failed("a2"), 0),
     ({"a2.replication_offset": 101}, 1 + 2 * STEP_MS),
