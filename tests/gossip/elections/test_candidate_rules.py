@@ -140,7 +140,8 @@ def test_rank_compares_offsets_if_in_sync_and_otherwise_histories(
         ("a1", "a1 a2", 100, ElectionEndReason.TIMED_OUT, 0),
         ("a1", "b1 a2", 100, ElectionEndReason.TIMED_OUT, 2),
         ("a1", "a2", 101, ElectionEndReason.TIMED_OUT, 0),
-        ("a1", "a2", 100, ElectionEndReason.PRIMARY_RETURNED, 0),
+        ("a1", "a2", 100, ElectionEndReason.NO_VOTES, 0),
+        ("a1", "a2", 100, ElectionEndReason.ROLE_CHANGED, 0),
         # No replica moves ahead, because its sibling may have missed its request.
         ("a2", "a2", 100, ElectionEndReason.TIMED_OUT, 1),
         ("a2", "a1", 100, ElectionEndReason.TIMED_OUT, 1),
@@ -149,7 +150,7 @@ def test_rank_compares_offsets_if_in_sync_and_otherwise_histories(
 def test_replica_waits_for_an_equal_sibling_that_may_hold_votes(
     myself: str, candidates: str, offset: int, end: ElectionEndReason, rank: int
 ) -> None:
-    turn = Turn(myself, {"data.replication_offset": offset})
+    turn = Turn(myself, failed("a"), {"data.replication_offset": offset})
     for name in candidates.split():
         if name == myself:
             election._request_votes(turn, Election(NOW, 0, 0, is_manual=False), turn.a)
@@ -158,6 +159,16 @@ def test_replica_waits_for_an_equal_sibling_that_may_hold_votes(
             election.on_rival_candidate(turn, getattr(turn, name), request)
     end_election(turn, end)
     assert election.replica_rank(turn, turn.a) == rank
+
+
+@cases(({}, False), ({"a.flags": NodeFlag.PRIMARY | NodeFlag.PFAIL}, True))
+def test_first_candidate_is_remembered_until_primary_returns(
+    changes: Changes, expected: bool
+) -> None:
+    turn = Turn("a1", changes)
+    turn.state.elections.first_candidate = turn.a2
+    election.on_tick(turn)
+    assert (turn.state.elections.first_candidate is turn.a2) == expected
 
 
 @cases(
