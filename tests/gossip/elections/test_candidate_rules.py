@@ -10,7 +10,14 @@ from clustrio.gossip.model.failover_state import Election, ManualFailover, Shard
 from clustrio.gossip.model.nodes_conf import FAILBACK_VAR
 from clustrio.gossip.model.reasons import ElectionEndReason, NoElectionReason, RoleChangeReason
 from clustrio.gossip.model.slot_record import SlotRecord
-from clustrio.gossip.protocol.messages import FailoverAuthRequest, NodeFlag, Ping, Placement, Pong
+from clustrio.gossip.protocol.messages import (
+    FailoverAuthAck,
+    FailoverAuthRequest,
+    NodeFlag,
+    Ping,
+    Placement,
+    Pong,
+)
 from clustrio.slots.history import NO_TIP, BranchTip
 
 from ...support.gossip_rules import NOW, TIMEOUT_MS, A, B, C, Changes, Turn, cases, failed, promoted
@@ -158,6 +165,17 @@ def test_replica_waits_for_an_equal_sibling_that_may_hold_votes(
             request = FailoverAuthRequest(Turn(name).build_header())
             election.on_rival_candidate(turn, getattr(turn, name), request)
     end_election(turn, end)
+    assert election.replica_rank(turn, turn.a) == rank
+
+
+@pytest.mark.parametrize(("vote_epoch", "rank"), [(5, 0), (4, 2)])
+def test_replica_that_holds_a_vote_does_not_wait_for_first_candidate(
+    vote_epoch: int, rank: int
+) -> None:
+    turn = Turn("a1", STANDING)
+    turn.state.elections.first_candidate = turn.a2
+    vote = FailoverAuthAck(Turn("b", {"current_epoch": vote_epoch}).build_header())
+    election.on_vote(turn, turn.b, vote)
     assert election.replica_rank(turn, turn.a) == rank
 
 
