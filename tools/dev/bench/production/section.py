@@ -103,7 +103,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     numbers = {metric: format_number(value) for metric, value in totals["Clustrio"].items()}
     for template in (
         "{quiet_p99_ms} ms between events. **The worst second has {quiet_worst_p99_ms} ms",
-        "restart {restart_p99_ms} ms, a crash {crash_p99_ms} ms and a dead machine {lose_p99_ms}",
+        "{restart_p99_ms} ms in a rolling restart, {crash_p99_ms} ms in a crash, and {lose_p99_ms}",
         "caused {add_errors} failed requests. **For {add_downtime_s} s",
     ):
         yield Sentence(GOALS_PAGE, template, numbers)
