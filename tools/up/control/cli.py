@@ -139,6 +139,13 @@ def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace)
         arguments["duration"] = float(options.duration)
         values["duration"] += " s"
     getattr(cluster, name)(*[node] if node else [], **arguments)
+    if name == "heal":
+        for each_node in [node] if node else cluster.nodes:
+            if not each_node.is_running:
+                raise LocalServerError(
+                    f"node {each_node.number} has exited unexpectedly; to start it again, "
+                    f"run: {_command_line('restart', each_node.number, options)}"
+                )
     times = values.get("times", 1)
     everything = "all clients" if name == "disconnect" else "all nodes"
     labels = {
@@ -147,10 +154,7 @@ def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace)
     }
     text = _RESULTS[name].format_map(values | labels)
     if name not in (*_CAN_WAIT_FOR_OK, "wipe", "inject_error", "lose_reply", "advance_clock"):
-        text += f"; to undo this, run: {program_command()} heal"
-        text += (f" {node.number}" if node else "") + (
-            f" --name {options.name}" if options.name else ""
-        )
+        text += f"; to undo this, run: {_command_line('heal', node and node.number, options)}"
     numbers = {"seq": cluster.control.last_sequence_number, "node": node and node.number}
     print(json.dumps(numbers) if options.json else text, flush=True)
     if values.get("wait"):
@@ -158,6 +162,13 @@ def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace)
             cluster.wait_for_ok()
         else:
             cluster.wait_for_failover(node)
+
+
+def _command_line(verb: str, number: int | None, options: argparse.Namespace) -> str:
+    """Return a command to suggest, for one node or all nodes of the same cluster."""
+    node = f" {number}" if number else ""
+    name = f" --name {options.name}" if options.name else ""
+    return f"{program_command()} {verb}{node}{name}"
 
 
 def _target(cluster: "AttachedCluster", text: str) -> int | str:

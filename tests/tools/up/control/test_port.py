@@ -338,6 +338,20 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
             cluster.control.post("/call/reset", {})
 
 
+def test_heal_fails_if_a_node_has_exited_without_an_injected_fault(
+    local: LocalCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node = local.node("replica:1")
+    local.engine.kill(node.index)
+    for target in ([], [str(node.number)]):
+        assert clustrio(["heal", *target, "--name", "tested"]) == 1
+        output = capsys.readouterr()
+        assert not output.out
+        assert f"restart {node.number} --name tested" in output.err
+    assert clustrio(["restart", str(node.number), "--name", "tested", "--wait"]) == 0
+    assert clustrio(["heal", "--name", "tested"]) == 0
+
+
 @pytest.mark.parametrize(
     ("method", "arguments", "message"),
     [
