@@ -21,6 +21,7 @@ from ...local.fault_kinds import FAULT_KINDS, FaultKind
 
 if TYPE_CHECKING:
     from ...local.attached import AttachedCluster
+    from ...local.node import Node
 
 _KINDS: Final = {
     **FAULT_KINDS,
@@ -144,7 +145,7 @@ def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace)
             if not each_node.is_running:
                 raise LocalServerError(
                     f"node {each_node.number} has exited unexpectedly; to start it again, "
-                    f"run: {_command_line('restart', each_node.number, options)}"
+                    f"run: {_command_line('restart', each_node, options)}"
                 )
     times = values.get("times", 1)
     everything = "all clients" if name == "disconnect" else "all nodes"
@@ -154,7 +155,7 @@ def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace)
     }
     text = _RESULTS[name].format_map(values | labels)
     if name not in (*_CAN_WAIT_FOR_OK, "wipe", "inject_error", "lose_reply", "advance_clock"):
-        text += f"; to undo this, run: {_command_line('heal', node and node.number, options)}"
+        text += f"; to undo this, run: {_command_line('heal', node, options)}"
     numbers = {"seq": cluster.control.last_sequence_number, "node": node and node.number}
     print(json.dumps(numbers) if options.json else text, flush=True)
     if values.get("wait"):
@@ -164,11 +165,11 @@ def _execute(cluster: "AttachedCluster", name: str, options: argparse.Namespace)
             cluster.wait_for_failover(node)
 
 
-def _command_line(verb: str, number: int | None, options: argparse.Namespace) -> str:
+def _command_line(verb: str, node: "Node | None", options: argparse.Namespace) -> str:
     """Return a command to suggest, for one node or all nodes of the same cluster."""
-    node = f" {number}" if number else ""
+    number = f" {node.number}" if node else ""
     name = f" --name {options.name}" if options.name else ""
-    return f"{program_command()} {verb}{node}{name}"
+    return f"{program_command()} {verb}{number}{name}"
 
 
 def _target(cluster: "AttachedCluster", text: str) -> int | str:
