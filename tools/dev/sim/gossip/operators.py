@@ -15,6 +15,8 @@ from .world import PORT, World
 
 MAX_RESHARD_STEP_DELAY_MS: Final = 400
 ABANDON_RESHARD_PROBABILITY: Final = 0.04
+#: The result of a reshard step that is blocked, and has to be repeated.
+_RETRY: Final = object()
 
 
 class Operators:
@@ -152,9 +154,9 @@ class Operators:
         if self.rng.random() < ABANDON_RESHARD_PROBABILITY:
             self.world.interrupted_migration_slots.add(slot)
             return
-        steps[0]()
+        remaining = steps if steps[0]() is _RETRY else steps[1:]
         when = self.world.queue.now + self.rng.randrange(MAX_RESHARD_STEP_DELAY_MS)
-        self.world.queue.push(when, self._run_next_reshard_step, steps[1:], migration)
+        self.world.queue.push(when, self._run_next_reshard_step, remaining, migration)
 
     def _assign_slot(self, source: Process, target: Process, slot: int) -> None:
         """Assign the slot on both nodes. If the source goes first, the slot is briefly unowned."""
@@ -225,14 +227,16 @@ class Operators:
             self._run_command(primaries[0], commands.BumpEpoch())
         return bool(orphans)
 
-    def _move_keys(self, source: Process, target: Process, slot: int) -> None:
+    def _move_keys(self, source: Process, target: Process, slot: int) -> object:
         """Move all keys in one step. MIGRATE only deletes a key once the target has it."""
         if not source.is_responsive or not target.is_responsive:
-            return
+            return None
         if source.core.state.migrating_to.get(slot) != target.node_id:
-            return
+            return None
         if slot not in target.core.state.importing_from:
-            return
+            return None
+        if source.is_write_paused() or target.is_write_paused():
+            return _RETRY
         now, writes = self.world.queue.now, source.data.writes_by_slot.get(slot, set())
         if writes:
             target.data.append(DataChange(now, slot, tuple(sorted(writes))))
@@ -241,6 +245,7 @@ class Operators:
                 # The target is responsible for this write from now on.
                 self.world.acknowledged_writes[number].acknowledged_at = now
                 self.world.acknowledged_writes[number].node_index = target.index
+        return None
 
 
 def _has_current_address_of_peer(process: Process, other: Process) -> bool:
