@@ -46,7 +46,7 @@ def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
 
 
 @pytest.mark.ci_cases(
-    "96", "565", "900", "2134", "589", "480", "920053", "300458", "301808", "400044"
+    "96", "565", "900", "2134", "589", "480", "920053", "300458", "301808", "400044", "2616200083"
 )
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", read_seeds(), ids=lambda seed: str(seed.number))
