@@ -1,6 +1,7 @@
 """Matches replication links and addresses with the members of a cluster."""
 
 from ...gossip.model.state import ClusterView, Node
+from ...slots.address import Address
 from ..replication.primary import ConnectedReplica
 
 
@@ -34,3 +35,20 @@ def find_member_at(state: ClusterView, host: str, port: int) -> Node | None:
     ]
     # A new node may have taken over the address of a dead one.
     return max(members, key=lambda each: each.pong_received_at or 0, default=None)
+
+
+def is_silent_and_replaced(state: ClusterView, address: Address) -> bool:
+    """Return whether the member at an address is failing, and its shard has another primary.
+
+    Only then is it safe to stop waiting for a reply. A hung primary that hasn't been replaced can
+    still resume, and execute the request.
+    """
+    node = find_member_at(state, *address)
+    if node is None or not node.is_failing or node.slot_mask:
+        return False
+    primaries = (each for each in state.nodes.values() if each.is_primary)
+    return any(
+        primary.shard_id == node.shard_id
+        and (node.is_replica or primary.config_epoch > node.config_epoch)
+        for primary in primaries
+    )

@@ -319,8 +319,15 @@ class SlotMover:
                         raise
                 else:
                     failures += 1
-                    if failure.error_code != "IOERR" or failures > _MAX_RETRIES:
+                    if failure.error_code != "IOERR":
                         raise
+                    if failures > _MAX_RETRIES:
+                        raise AdminError(
+                            f"{source.name} can't send the keys of slot {slot} to {target.name}: "
+                            f"{failure.reply}",
+                            f"once {target.name} is back or has been replaced, finish the slot: "
+                            f"{self.cluster.hint_command_line('fix')}",
+                        ) from None
                 time.sleep(_POLL_INTERVAL_S)
                 continue
             failures = 0
