@@ -104,6 +104,8 @@ class ClusterRequest:
         self._commands = commands
         self._is_idempotent = is_idempotent
         self._redirect_count = 0
+        #: The node that sent the latest replies.
+        self.answered_by: Address | None = None
         self.next_step: Send | Done | ConnectionLost = Send(topology.owner(slot), commands)
 
     def on_replies(self, replies: list[Reply], *, is_last: bool = False) -> None:
@@ -111,6 +113,7 @@ class ClusterRequest:
         retrying.
         """
         sent = self._current_send_step()
+        self.answered_by = sent.address
         if sent.is_asking:
             replies = replies[1:] if self._is_transaction else replies[1::2]
         errors = [str(reply) for reply in replies if isinstance(reply, hiredis.ReplyError)]

@@ -72,6 +72,16 @@ class Topology:
         return next((nodes for slots, nodes in self._slot_ranges if slot in slots), [])
 
     @property
+    def nodes(self) -> Sequence[Address]:
+        """All known nodes, in order of preference."""
+        return self._nodes
+
+    @property
+    def primaries(self) -> set[Address]:
+        """The nodes that own slots, according to the slot map or to a later redirect."""
+        return {nodes[0] for _, nodes in self._slot_ranges} | {*self._moved_slot_owners.values()}
+
+    @property
     def first_slot_per_primary(self) -> list[int]:
         """The first slot of each primary, as of the last `update_from_cluster_slots`."""
         first: dict[Address, int] = {}

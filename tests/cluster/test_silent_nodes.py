@@ -1,0 +1,177 @@
+"""Everything that holds a connection to a primary recovers after that primary has fallen silent.
+
+Unlike a crashed process, a dead machine and a hung process don't close their connections. Each
+feature is a context manager that starts using a primary, and on exit asserts that it has recovered.
+The fault and the failover happen in between.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import partial
+from typing import Final
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from clustrio import LocalCluster
+from clustrio.node.platforms.sockets import CAN_DROP_PACKETS
+from clustrio.tools.local.node import Node
+
+from ..support.proxies import running_proxy
+from ..support.raw import RawClient, array, bulk
+from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CAN_DROP_PACKETS, reason="needs Linux")]
+
+#: A key of the first primary, which is the one that falls silent.
+KEY: Final = "b"
+#: Generous, but too short for anything that waits for a node timeout or for the proxy's timeout.
+CLIENT_TIMEOUT_S: Final = 60
+
+Feature = Callable[[LocalCluster], AbstractContextManager[None]]
+StandaloneClient = Callable[[LocalCluster, int], AbstractContextManager[None]]
+
+
+def blocked_client_count(node: Node) -> int:
+    return int(node.info("clients")["blocked_clients"])
+
+
+# --- standalone clients ---------------------------------------------------------------------------
+
+
+@contextmanager
+def impatient_client(cluster: LocalCluster, port: int) -> Iterator[None]:
+    def is_served() -> bool:
+        with suppress(redis.TimeoutError, redis.ConnectionError):
+            return bool(client.set(KEY, "value"))
+        return False
+
+    with redis.Redis(port=port, socket_timeout=0.3, retry=Retry(NoBackoff(), 0)) as client:
+        # The second request loads the slot map.
+        wait_for(lambda: is_served() and is_served())
+        yield
+        wait_for(is_served)
+
+
+@contextmanager
+def patient_client(cluster: LocalCluster, port: int) -> Iterator[None]:
+    """A client that is idle during the failover, and then waits for its reply."""
+    with RawClient("127.0.0.1", port, CLIENT_TIMEOUT_S) as client:
+        for _ in range(2):
+            client.call("SET", KEY, "value")
+        cluster.primary_of(KEY).wait_for_replicas()
+        yield
+        assert client.call("GET", KEY) == bulk("value")
+
+
+@contextmanager
+def blocked_worker(cluster: LocalCluster, port: int) -> Iterator[None]:
+    with RawClient("127.0.0.1", port, CLIENT_TIMEOUT_S) as worker:
+        worker.send("BLPOP", KEY, 0)
+        wait_for(partial(blocked_client_count, cluster.primary_of(KEY)))
+        yield
+        # The silent node may have popped an element, so the request must not be sent again.
+        with pytest.raises(ConnectionError):
+            worker.read()
+    with RawClient("127.0.0.1", port, CLIENT_TIMEOUT_S) as worker:
+        cluster.primary_of(KEY).call("RPUSH", KEY, "job")
+        assert worker.call("BLPOP", KEY, 0) == array(bulk(KEY), bulk("job"))
+
+
+@contextmanager
+def blocked_reader(cluster: LocalCluster, port: int) -> Iterator[None]:
+    with RawClient("127.0.0.1", port, CLIENT_TIMEOUT_S) as reader:
+        reader.send("XREAD", "BLOCK", 0, "STREAMS", KEY, 0)
+        wait_for(partial(blocked_client_count, cluster.primary_of(KEY)))
+        yield
+        cluster.primary_of(KEY).call("XADD", KEY, "1-1", "field", "value")
+        assert reader.read().items[0].items[0] == bulk(KEY)
+
+
+@contextmanager
+def subscriber(cluster: LocalCluster, port: int) -> Iterator[None]:
+    with RawClient("127.0.0.1", port, CLIENT_TIMEOUT_S) as client:
+        client.call("SUBSCRIBE", "news")
+        yield
+        with pytest.raises(ConnectionError):
+            client.read()
+    with RawClient("127.0.0.1", port, CLIENT_TIMEOUT_S) as client:
+        client.call("SUBSCRIBE", "news")
+        cluster.primary_of(KEY).call("PUBLISH", "news", "text")
+        assert client.read().items[2] == bulk("text")
+
+
+def forwarded(client: StandaloneClient, cluster: LocalCluster) -> AbstractContextManager[None]:
+    return client(cluster, cluster.node(2).port)
+
+
+@contextmanager
+def proxied(client: StandaloneClient, cluster: LocalCluster) -> Iterator[None]:
+    timeout = ("--connect-timeout", 2 * CLIENT_TIMEOUT_S)
+    with running_proxy(*timeout, cluster.node(1).address) as port, client(cluster, port):
+        yield
+
+
+# --- the tests ------------------------------------------------------------------------------------
+
+_CLIENTS: Final = (impatient_client, patient_client, blocked_worker, blocked_reader)
+FEATURES: Final[dict[str, Feature]] = {
+    **{f"forwarded {each.__name__}": partial(forwarded, each) for each in _CLIENTS},
+    **{f"proxied {each.__name__}": partial(proxied, each) for each in (*_CLIENTS, subscriber)},
+}
+
+
+def new_cluster(replicas: int, node_timeout_ms: int) -> LocalCluster:
+    return LocalCluster(
+        3,
+        replicas,
+        mode="processes",
+        like_redis=False,
+        node_timeout_ms=node_timeout_ms,
+        options={"cluster-forward": "yes"},
+    )
+
+
+@pytest.mark.ci_cases(
+    "forwarded impatient_client-hung",
+    "forwarded blocked_worker-dead",
+    "proxied blocked_worker-hung",
+    "proxied subscriber-dead",
+)
+@pytest.mark.parametrize("fault", ["dead", "hung"])
+@pytest.mark.parametrize("feature", FEATURES)
+def test_feature_recovers_after_silent_primary_is_replaced(feature: str, fault: str) -> None:
+    # A hung process is only replaced after the node timeout.
+    node_timeout_ms = LONG_NODE_TIMEOUT_MS if fault == "dead" else 2000
+    with new_cluster(1, node_timeout_ms) as cluster, FEATURES[feature](cluster):
+        primary = cluster.primary_of(KEY)
+        silence = cluster.isolate(primary, clients=True) if fault == "dead" else primary.pause()
+        cluster.wait_for_failover(silence, CLIENT_TIMEOUT_S)
+
+
+@pytest.mark.ci_cases("forwarded")
+@pytest.mark.parametrize("path", ["forwarded", "proxied"])
+def test_silent_primary_without_successor_only_delays_blocked_workers(path: str) -> None:
+    """Closing a worker's link would discard an element that the primary has popped for it."""
+    worker_count = 20
+    with new_cluster(0, 1000) as cluster, ExitStack() as stack:
+        primary, other = cluster.primary_of(KEY), cluster.node(2)
+        port = other.port
+        if path == "proxied":
+            port = stack.enter_context(running_proxy("--connect-timeout", 1, other.address))
+        connections_before = int(primary.info("clients")["connected_clients"])
+        workers = [stack.enter_context(RawClient("127.0.0.1", port)) for _ in range(worker_count)]
+        for worker in workers:
+            worker.send("BLPOP", KEY, 0)
+        wait_for(lambda: blocked_client_count(primary) == worker_count)
+        with cluster.partition(primary, "clients", one_way=True):
+            primary.call("RPUSH", KEY, *range(worker_count))
+            # This reply only arrives after every timeout for requests that can't block.
+            with cluster.isolate(primary, clients=True), RawClient("127.0.0.1", port) as reader:
+                assert reader.call("LLEN", KEY).text.startswith(b"LOADING")
+        jobs = [int(worker.read().items[1].text) for worker in workers]
+        assert sorted(jobs) == [*range(worker_count)]
+        added = connections_before + worker_count + 1
+        wait_for(lambda: int(primary.info("clients")["connected_clients"]) <= added)
