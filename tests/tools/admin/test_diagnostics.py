@@ -77,3 +77,11 @@ def test_check_suggests_takeover_only_if_automatic_failover_is_impossible() -> N
         assert "--takeover" in shown, shown
         assert "no-majority" in shown
         assert "has taken over" not in shown
+
+
+def test_nodes_counts_a_slot_once_while_a_replaced_primary_still_claims_it() -> None:
+    with LocalCluster(3, 1, node_timeout_ms=60_000) as cluster:
+        cluster.isolate(1)
+        cluster.failover(4, "TAKEOVER")
+        shown = run_admin("nodes", cluster.node(4).address).out
+    assert shown.startswith("the cluster serves all 16,384 slots\n")
