@@ -2,13 +2,25 @@
 
 import socket
 import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import trio
+
+_KEEPALIVE_PROBES: Final = 3
+
+if sys.platform == "darwin":
+    _TCP_KEEPIDLE_OPTION: Final = socket.TCP_KEEPALIVE
+else:
+    # OpenBSD and old versions of Windows only have system-wide keepalive settings.
+    _TCP_KEEPIDLE_OPTION: Final[int | None] = getattr(socket, "TCP_KEEPIDLE", None)
 
 if sys.platform == "win32":
     import ctypes
     import struct
     from contextlib import ExitStack
     from ipaddress import ip_address
-    from typing import Final
 
     _winsock: Final = ctypes.WinDLL("ws2_32")
     _SIO_TCP_INITIAL_RTO: Final = 0x98000011
@@ -62,3 +74,17 @@ else:
     def connect(host: str, port: int, timeout_s: float) -> socket.socket:
         """Return a connected socket with a timeout, like `socket.create_connection`."""
         return socket.create_connection((host, port), timeout_s)
+
+
+def set_tcp_options(connection: "socket.socket | trio.socket.SocketType", keepalive_s: int) -> None:
+    """Enable TCP_NODELAY, and detect a dead peer after about twice `keepalive_s` of silence."""
+    with suppress(OSError):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, keepalive_s > 0)
+        if not keepalive_s or _TCP_KEEPIDLE_OPTION is None:
+            return
+        connection.setsockopt(socket.IPPROTO_TCP, _TCP_KEEPIDLE_OPTION, keepalive_s)
+        if hasattr(socket, "TCP_KEEPINTVL"):
+            interval_s = max(1, keepalive_s // _KEEPALIVE_PROBES)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)

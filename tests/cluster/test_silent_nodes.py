@@ -16,14 +16,14 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from clustrio import LocalCluster
-from clustrio.node.platforms.sockets import CAN_DROP_PACKETS
+from clustrio.node.platforms.sockets import can_drop_packets
 from clustrio.tools.local.node import Node
 
 from ..support.proxies import running_proxy
 from ..support.raw import RawClient, array, bulk
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CAN_DROP_PACKETS, reason="needs Linux")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_drop_packets(), reason="needs Linux")]
 
 #: A key of the first primary, which is the one that falls silent.
 KEY: Final = "b"

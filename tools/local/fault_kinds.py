@@ -54,9 +54,8 @@ FAULT_KINDS: Final[Mapping[str, FaultKind]] = {
     ),
     "disconnect": FaultKind("close and refuse a node's connections, or those of all clients"),
     "isolate": FaultKind(
-        "partition a node from the other nodes",
-        _NO_PEERS,
-        {"clients": False, "rejects": False, "one_way": False},
+        "cut a node off from the other nodes or from clients",
+        settings={"clients": False, "rejects": False, "one_way": False},
     ),
     "partition": FaultKind("cut the links between two groups", _NO_PEERS, {"one_way": False}),
     "ring": FaultKind(

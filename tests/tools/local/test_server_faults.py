@@ -32,6 +32,7 @@ from clustrio.tools.local.threads import NodeThread
 HOUR_MS: Final = 3_600_000
 FAULTS: Final[dict[str, Callable[[Server], Any]]] = {
     "disconnect": Server.disconnect,
+    "isolate": Server.isolate,
     "pause": Server.pause,
     "kill": Server.kill,
     "slow": lambda server: server.slow(HOUR_MS),
@@ -57,7 +58,7 @@ def long_timeout_client(server: Server) -> redis.Redis:
 
 def assert_request_fails(server: Server) -> None:
     with pytest.raises(redis.RedisError):
-        server.client(retry=None, socket_timeout=0.05).get("key")
+        server.client(retry=None, socket_timeout=0.05, socket_connect_timeout=0.05).get("key")
 
 
 def test_server_down_fault_drops_and_refuses_clients_but_keeps_data(server: Server) -> None:
@@ -87,7 +88,7 @@ def test_server_fault_is_undone_when_with_block_raises(server: Server, fault: st
 
 
 @pytest.mark.parametrize("inner", FAULTS)
-@pytest.mark.parametrize("outer", ["disconnect", "slow"])
+@pytest.mark.parametrize("outer", ["disconnect", "isolate", "slow"])
 def test_network_fault_stays_active_after_nested_fault_is_undone(
     server: Server, outer: str, inner: str
 ) -> None:
