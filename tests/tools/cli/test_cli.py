@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,11 +18,15 @@ from prompt_toolkit.application import create_app_session
 from prompt_toolkit.input import create_pipe_input
 from prompt_toolkit.output import DummyOutput
 
+from clustrio import Server
+from clustrio.node.platforms import USES_LINUX_FEATURES
 from clustrio.slots.address import Address
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.connection import ConnectionOptions
+from clustrio.tools.cli import connection
 from clustrio.tools.cli.cli import main
 from clustrio.tools.cli.connection import ClusterConnection
+from clustrio.tools.common import wire
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.ports import reserve_port
@@ -260,6 +265,43 @@ def test_cli_waits_for_dead_node_and_retries_command(cluster: LocalCluster) -> N
         client.close()
     assert messages[0] == f"{second.address} is not responding; waiting for a replica to take over"
     assert messages[-1].endswith(f"is served by {second.address}")
+
+
+@pytest.mark.parametrize("is_redirected", [True, False], ids=["redirect", "prompt"])
+@pytest.mark.parametrize("fault", ["dead machine", "paused process"])
+def test_cli_names_the_silent_node_that_it_waits_for(
+    monkeypatch: pytest.MonkeyPatch, fault: str, is_redirected: bool
+) -> None:
+    monkeypatch.setattr(connection, "_WAIT_NOTICE_AFTER_S", 0.2)
+    with LocalCluster(2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS) as cluster:
+        first, silent = cluster.nodes
+
+        def say(text: str) -> None:
+            if "waiting" in text and silent.address in text:
+                cluster.heal()
+
+        start = first if is_redirected else silent
+        options = ConnectionOptions(timeout_s=1)
+        client = ClusterConnection(Address(start.host, start.port), options, notify=say)
+        with closing(client):
+            client.connect()
+            if fault == "dead machine":
+                cluster.isolate(silent, clients=True)
+            else:
+                cluster.pause(silent)
+            assert client.call_on_own_behalf("SET", SECOND_SHARD_KEY, "1").text == b"OK"
+
+
+@pytest.mark.skipif(not USES_LINUX_FEATURES, reason="needs dropped packets")
+def test_cli_stops_listening_once_the_machine_is_dead(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wire, "_KEEPALIVE_S", 1)
+    with Server() as server:
+        client = ClusterConnection(Address(server.host, server.port), ConnectionOptions())
+        with closing(client):
+            client.call_on_own_behalf("SUBSCRIBE", "news")
+            server.isolate()
+            with pytest.raises(TimeoutError):
+                client.read()
 
 
 def test_cli_restores_resp3_after_reconnecting(cluster: LocalCluster) -> None:
