@@ -99,6 +99,8 @@ class NodeViewSpan:
     slot_map_hash: str = ""
     #: The nodes that it considers failed.
     failed: tuple[int, ...] = ()
+    #: Whether it holds back all reads and writes, because it may have been replaced.
+    holds_requests: bool = False
 
 
 @frozen

@@ -14,6 +14,7 @@ from attrs import evolve
 
 from ...node.client.nodes import FAIL, ClusterNodesLine, myself_line, parse_info_fields, parse_nodes
 from ...slots.address import Address
+from ...slots.hashing import hash_tag_for_slot
 from ..observe.poller import Poller
 from .history import NodeViewSpan
 from .recorder import HistoryRecorder
@@ -60,6 +61,7 @@ class NodeObserver:
         self._node_index_by_address = index_of
         # A view must not extend across a restart.
         self._poller = Poller(_REPLY_TIMEOUT_S, reconnects_silently=False)
+        self._read_poller = Poller(POLL_INTERVAL_S)
         self._view: NodeViewSpan | None = None
 
     async def run(self) -> None:
@@ -73,6 +75,7 @@ class NodeObserver:
         finally:
             self.record_current_view()
             self._poller.close()
+            self._read_poller.close()
 
     def on_view(self, view: NodeViewSpan, sent_ms: float) -> None:
         """Extend the current view, or start a new one."""
@@ -91,15 +94,21 @@ class NodeObserver:
 
     async def _poll(self) -> NodeViewSpan:
         replies = await self._poller.poll(
-            self._address, [["CLUSTER", "NODES"], ["CLUSTER", "INFO"]]
+            self._address, [["CLUSTER", "NODES"], ["CLUSTER", "INFO"], ["INFO", "clients"]]
         )
         now_ms = self._recorder.now_ms()
         match replies:
-            case [bytes(nodes), bytes(info)]:
+            case [bytes(nodes), bytes(info), clients]:
                 lines = parse_nodes(nodes.decode())
-                return build_view(
+                view = build_view(
                     self._node, now_ms, lines, info.decode(), self._node_index_by_address
                 )
+                if view.slots and "paused_reason:out_of_contact" in str(clients):
+                    # The node holds back writes, but only a request shows whether reads wait too.
+                    read = ["EXISTS", hash_tag_for_slot(view.slots[0][0])]
+                    is_answered = await self._read_poller.poll(self._address, [read])
+                    return evolve(view, holds_requests=not is_answered)
+                return view
             case _:
                 # It does not answer, or cannot report its view, for example while loading.
                 return NodeViewSpan(self._node, now_ms, now_ms, "")

@@ -9,6 +9,7 @@ from ..common.timeline.page import render_legend, render_page, render_table
 from .history import History
 from .report import (
     FAULT_TABLE_HEADER,
+    STATS_TABLE_HEADER,
     describe_setup,
     fault_rows,
     headline,
@@ -60,7 +61,7 @@ def html_report(history: History, verdict: Verdict) -> str:
 <details><summary>Detailed timeline</summary>
 <div class="scroll">{draw_timeline(history, ZOOMED_TIMELINE_WIDTH)}</div></details>
 {_findings_section(verdict)}
-<h2>Results</h2>{render_table(stats_rows(verdict.stats))}
+<h2>Results</h2>{render_table(stats_rows(verdict.stats, plan.guarantees), STATS_TABLE_HEADER)}
 {"<h2>Notes</h2>" + notes if notes else ""}"""
     return render_page(f"{plan.name} on {history.server}", verdict_line(verdict), body)
 

@@ -8,12 +8,14 @@ import attrs
 
 from .checkers.availability import MIN_GAP_MS, AvailabilityGap
 from .history import FaultSpan, History, node_name, plan_to_dict
-from .plan import Plan
+from .plan import Guarantees, Plan
 from .targets import CLIENTS_PSEUDO_NODE_INDEX
 from .verdict import RunStats, Verdict
 
 LISTED_FINDINGS_MAX: Final = 12
 FAULT_TABLE_HEADER: Final = ("at", "fault", "outage", "lost writes", "prevented by")
+STATS_TABLE_HEADER: Final = ("metric", "result", "plan allows", "meaning")
+_TOLERANCE_LABELS: Final = {"none": "none", "expected": "if explained", "any": "any"}
 
 
 def format_node_names(nodes: Iterable[int]) -> str:
@@ -152,34 +154,49 @@ def _outage_periods(gaps: Iterable[AvailabilityGap]) -> list[tuple[float, float]
     return outages
 
 
-def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
-    """Return the name, value and explanation of each metric."""
+def _describe_limits(*limits: tuple[str, float | None]) -> str:
+    """Format the limits that a plan sets, each of which comes with its template."""
+    return (
+        ", ".join(text.format(limit) for text, limit in limits if limit is not None) or "no limit"
+    )
+
+
+def stats_rows(stats: RunStats, limits: Guarantees) -> list[tuple[str, str, str, str]]:
+    """Return a row for each metric, with the columns of STATS_TABLE_HEADER."""
+    lost = _TOLERANCE_LABELS[limits.lost_writes]
     converged = "never" if stats.converged_s is None else f"{stats.converged_s:.2f} s"
     linearizable_keys = stats.checked_keys - stats.not_linearizable_keys - stats.inconclusive_keys
     return [
-        ("requests", f"{stats.operations:,}",
+        ("requests", f"{stats.operations:,}", "any errors",
          f"{stats.refused_operations:,} refused, "
          f"{stats.unknown_outcomes:,} with an unknown outcome"),
-        ("lost writes", f"{stats.lost_writes:,} of {stats.acknowledged_writes:,}",
+        ("lost writes", f"{stats.lost_writes:,} of {stats.acknowledged_writes:,}", lost,
          "acknowledged, but missing at the end; "
          f"{stats.lost_unexplained:,} not explained by asynchronous replication"),
-        ("lost after WAIT", f"{stats.lost_after_wait:,}",
+        ("lost after WAIT", f"{stats.lost_after_wait:,}", lost,
          "lost even though a replica had acknowledged them"),
-        ("stale reads", f"{stats.stale_reads:,}",
+        ("stale reads", f"{stats.stale_reads:,}", _TOLERANCE_LABELS[limits.stale_reads],
          "missed an earlier acknowledged write; "
          f"{stats.stale_unexplained:,} unexplained"),
-        ("dirty reads", f"{stats.dirty_reads:,}", "returned a write that was later lost"),
+        ("dirty reads", f"{stats.dirty_reads:,}", _TOLERANCE_LABELS[limits.dirty_reads],
+         "returned a write that was later lost"),
         ("consistent keys", f"{linearizable_keys:,} of {stats.checked_keys:,}",
-         "the history of the key is linearizable"),
+         "only all" if limits.linearizable else "any",
+         "have a linearizable history, which a lost write or a stale read can break"),
         ("unavailable", f"{stats.unavailable_s:.2f} s",
+         _describe_limits(("{:g} s per outage", limits.unavailable_s)),
          f"in total for the worst shard; {stats.unavailable_mean_s:.2f} s on "
          f"average, {stats.longest_gap_s:.2f} s longest outage"),
         ("failovers", str(stats.primary_changes),
+         _describe_limits(("up to {}", limits.failovers_max), ("{:g} s each", limits.failover_s)),
          f"{format_seconds_list(stats.failover_s)} s from a fault to a write on the new primary"
          if stats.failover_s else "changes of a shard's primary"),
-        ("split brain", f"{stats.split_brain_s:.2f} s", "two nodes claimed and served a slot"),
-        ("agreement", converged, "after the last fault, until all nodes saw the same cluster"),
-        ("test machine", f"{stats.stalled_s:.2f} s",
+        ("split brain", f"{stats.split_brain_s:.2f} s",
+         _describe_limits(("up to {:g} s", limits.split_brain_s)),
+         "two nodes served a slot, as when a primary hasn't heard of its successor"),
+        ("agreement", converged, f"up to {limits.converge_s:g} s",
+         "after the last fault, until all nodes saw the same cluster"),
+        ("test machine", f"{stats.stalled_s:.2f} s", "no limit",
          "the test clients were stalled; ignore gaps up to this length"),
     ]  # fmt: skip
 
@@ -198,7 +215,7 @@ def text_report(history: History, verdict: Verdict) -> str:
         _align_columns([FAULT_TABLE_HEADER, *faults]) if faults else [],
         [*violations, *(f"  {note}" for note in history.notes)],
         [title, describe_setup(history)],
-        _align_columns(stats_rows(verdict.stats)),
+        _align_columns([STATS_TABLE_HEADER, *stats_rows(verdict.stats, plan.guarantees)]),
     ]
     return "\n\n".join("\n".join(lines) for lines in paragraphs if lines)
 

@@ -33,8 +33,6 @@ from .user_program import UserProgram
 
 #: The load starts before the first fault, and continues after the last one.
 LOAD_AFTER_RECOVERY_S: Final = 1.0
-#: Nodes only take part in a fast failover once they have been running for this long.
-_FAST_FAILOVER_WARM_UP_S: Final = 5.0
 _POLL_S: Final = 0.02
 
 ProgressCallback = Callable[[str], None]
@@ -83,7 +81,7 @@ def run_plan(
             plan = with_node_timeout(plan, cluster.node_timeout_ms)
         if plan.faults and plan.has_fast_failover and server is None:
             progress("waiting until the nodes are ready for a fast failover")
-            time.sleep(max(0, _FAST_FAILOVER_WARM_UP_S - min(each.at_s for each in plan.faults)))
+            cluster.wait_for_fast_failover_ready()
         name = server if isinstance(server, str) else " ".join(server or ())
         label = f"{name} + clustrio" if mix else name or "clustrio"
         try:

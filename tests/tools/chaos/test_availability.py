@@ -116,6 +116,14 @@ def test_split_brain_requires_two_healthy_primaries_serving_same_slots(
     assert find_split_brains(make_history(views=[one, other])) == found
 
 
+@pytest.mark.parametrize(("answered_ms", "count"), [(500, 0), (1500, 1)])
+def test_primary_that_holds_requests_is_only_a_split_brain_if_it_answers_one(
+    answered_ms: float, count: int
+) -> None:
+    views = [evolve(view_span(0, 1000, 2000), holds_requests=True), view_span(3, 1200, 3000)]
+    assert len(find_split_brains(make_history([probe_op(answered_ms)], views=views))) == count
+
+
 @pytest.mark.parametrize(
     ("spans", "seconds"),
     [([], 0), ([(0, 1000)], 1), ([(0, 1000), (500, 2000)], 2), ([(3000, 4000), (0, 500)], 1.5)],

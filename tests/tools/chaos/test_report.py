@@ -48,12 +48,29 @@ def test_chaos_text_report_shows_plan_faults_lost_writes_and_verdict() -> None:
     text = text_report(run_history, check_history(run_history))
     assert "by-hand on clustrio" in text
     assert "kill n1" in text
-    assert re.search(r"lost writes +1 of 26 +acknowledged", text)
+    assert re.search(r"lost writes +1 of 26 +if explained +acknowledged", text)
     assert text.startswith("PASSED: all guarantees held\n")
     assert re.search(r"1.0 s +kill n1 +1.5 s +1 \(allowed\) +cluster-durable yes, append", text)
     assert "fast failover" in text
     run_history.plan = evolve(run_history.plan, like_redis=True)
     assert "fails over like Redis" in text_report(run_history, check_history(run_history))
+
+
+@pytest.mark.parametrize(
+    ("guarantees", "row"),
+    [
+        (Guarantees(), r"split brain +0.00 s +no limit"),
+        (Guarantees(split_brain_s=0.5), r"split brain +0.00 s +up to 0.5 s"),
+        (Guarantees(), r"consistent keys +0 of 0 +any .* lost write"),
+        (Guarantees(linearizable=True), r"consistent keys +0 of 0 +only all"),
+        (Guarantees(unavailable_s=6), r"unavailable +[\d.]+ s +6 s per outage"),
+        (Guarantees(failovers_max=1, failover_s=3), r"failovers +1 +up to 1, 3 s each"),
+    ],
+)
+def test_report_row_shows_what_the_plan_allows(guarantees: Guarantees, row: str) -> None:
+    run_history = failover_history()
+    run_history.plan = evolve(run_history.plan, guarantees=guarantees)
+    assert re.search(row, text_report(run_history, check_history(run_history)))
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from clustrio.gossip.model.config import Config
+from clustrio.node.platforms import USES_LINUX_FEATURES
 from clustrio.slots.address import Address
 from clustrio.tools.chaos.cli import load_plan, main
 from clustrio.tools.chaos.history import (
@@ -152,3 +154,19 @@ def test_chaos_run_uses_fast_failover_by_default() -> None:
     plan = make_short_plan(load_plan("smoke"), 8, FaultPlan("kill", 1, 6, ("primary:1",)))
     plan = evolve(plan, like_redis=Plan("").like_redis, node_timeout_ms=15_000)
     assert check_history(run_plan(plan)).stats.primary_changes == 1
+
+
+@pytest.mark.skipif(not USES_LINUX_FEATURES, reason="needs dropped packets")
+@pytest.mark.ci_cases("nothing")
+@pytest.mark.parametrize("answers", ["nothing", "reads", "everything"])
+def test_replaced_primary_is_only_a_split_brain_while_it_answers_requests(
+    monkeypatch: pytest.MonkeyPatch, answers: str
+) -> None:
+    plan = make_short_plan(load_plan("smoke"), 4, FaultPlan("isolate", 0.5, 3.5, ("primary:1",)))
+    options = {"cluster-allow-reads-when-down": "yes" if answers == "reads" else "no"}
+    plan = evolve(plan, like_redis=False, node_timeout_ms=4000, options=options)
+    if answers == "everything":
+        monkeypatch.setattr(Config, "fences_writes", False)  # Disables the lease.
+    stats = check_history(run_plan(plan, mode="threads")).stats
+    assert stats.primary_changes >= 1
+    assert (stats.split_brain_s > 0.5) == (answers != "nothing")

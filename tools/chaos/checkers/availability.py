@@ -157,9 +157,20 @@ def _has_common_slots(one: NodeViewSpan, other: NodeViewSpan) -> bool:
     return any(a <= d and c <= b for a, b in one.slots for c, d in other.slots)
 
 
+def _is_serving(view: NodeViewSpan, history: History) -> bool:
+    """Return whether a primary serves its slots. An answer to a client outweighs the polls."""
+    if view.role != "primary" or not view.is_ok:
+        return False
+    return not view.holds_requests or any(
+        view.start_ms <= each.start_ms and each.end_ms <= view.end_ms
+        for each in history.operations
+        if each.node == view.node and each.outcome == OUTCOME_OK
+    )
+
+
 def find_split_brains(history: History) -> list[tuple[float, float, int, int]]:
     """Return the start, end and nodes of each period in which two nodes served a slot."""
-    serving = [view for view in history.views if view.role == "primary" and view.is_ok]
+    serving = [view for view in history.views if _is_serving(view, history)]
     found = []
     for one, other in combinations(serving, 2):
         start_ms = max(one.start_ms, other.start_ms)
