@@ -244,13 +244,13 @@ class EventLog:
     def _node_named_in_field(self, fields: ReportFields, name: str = "node_id") -> KnownNode | None:
         return self._nodes.get(self._node_number_by_id.get(str(fields[name]), 0))
 
-    def _on_connection_refused(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
-        by.next_suspicion_is_refusal = True
+    def _on_node_unreachable(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
+        by.next_suspicion_is_early = True
         return []
 
     def _on_node_suspected(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
         node = self._node_named_in_field(fields)
-        was_refused, by.next_suspicion_is_refusal = by.next_suspicion_is_refusal, False
+        is_early, by.next_suspicion_is_early = by.next_suspicion_is_early, False
         if (
             node is None
             or not by.slots
@@ -264,13 +264,13 @@ class EventLog:
         if node.is_failed:
             return []
         if node.silent_since is None:
-            node.silent_since = t if was_refused else t - self.node_timeout_ms
+            node.silent_since = t if is_early else t - self.node_timeout_ms
         count, needed = len(node.suspected_by), self._quorum()
         events = [
             _make_event(t, "suspected", n=node.number, by=by.number, count=count, needed=needed)
         ]
-        if was_refused:
-            events[0]["refuses"] = True
+        if is_early:
+            events[0]["unreachable"] = True
         available_voters = [
             voter for voter in self._voters() if voter.is_responsive and voter is not node
         ]
@@ -555,7 +555,7 @@ def _make_slot_move_event(
 
 #: Handlers for the gossip core events that affect the event stream.
 _REPORT_HANDLERS: Final = {
-    "NodeUnreachable": EventLog._on_connection_refused,
+    "NodeUnreachable": EventLog._on_node_unreachable,
     "NodeSuspected": EventLog._on_node_suspected,
     "NodeRecovered": EventLog._on_node_recovered,
     "NodeFailed": EventLog._on_node_failed,

@@ -37,8 +37,8 @@ class KnownNode:
     is_removed: bool = False
     silent_since: float | None = None
     suspected_by: set[int] = Factory(set)
-    #: Whether the next suspicion that this node reports was caused by a refused connection.
-    next_suspicion_is_refusal: bool = False
+    #: Whether the next suspicion that this node reports is of an unreachable node, not a timeout.
+    next_suspicion_is_early: bool = False
     is_failed: bool = False
     #: The node that first reported the failure. It isn't necessarily in `suspected_by`.
     first_marked_failed_by: int | None = None

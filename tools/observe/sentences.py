@@ -63,7 +63,7 @@ def _template_formatter(text: str) -> Callable[[Event], str]:
 
 
 def _describe_suspicion(event: Event) -> str:
-    why = ", whose port refuses connections" if event.get("refuses") else ""
+    why = ", which is unreachable" if event.get("unreachable") else ""
     counts = f"{event['count']} of {event['needed']} required reports"
     return f"node {event['by']} suspects node {event['n']}{why} ({counts})"
 

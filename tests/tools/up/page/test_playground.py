@@ -38,15 +38,15 @@ def test_playground_promotes_replica_of_killed_primary() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("fault", "refuses"), [("kill", True), ("pause", False), ("isolate", False)]
+    ("fault", "is_early"), [("kill", True), ("pause", False), ("isolate", True)]
 )
-def test_playground_detects_only_crashes_before_node_timeout(fault: str, refuses: bool) -> None:
-    playground = Playground(seed=7)
+def test_playground_only_waits_for_node_timeout_if_node_hangs(fault: str, is_early: bool) -> None:
+    playground = Playground(seed=7, timeout_ms=3000)
     playground.apply_action(fault, 1, {})
-    playground.run(3000)
+    playground.run(5000)
     first = next(event for event in playground.take_events() if event["what"] == "suspected")
-    assert first.get("refuses", False) == refuses
-    assert (float(str(first["t"])) < 1000) == refuses
+    assert first.get("unreachable", False) == is_early
+    assert (float(str(first["t"])) < 2000) == is_early
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ function describeDecision(state, node, candidate) {
     return [votes.length > 1 ? `Node ${by} votes for it, too.` : `Node ${by} votes for node ${candidate.n}.`, `It needs ${formatCount(needed - votes.length, 'more vote')}.`];
   }
   const [count, by] = [node.failureReports.length, node.failureReports.at(-1).by];
-  if (node.failedAt) return [`They agree: node ${node.n} has failed.`, node.refuses ? 'The other primaries keep serving their keys.' : 'Until another node takes over, all requests are refused.'];
+  if (node.failedAt) return [`They agree: node ${node.n} has failed.`, node.unreachable ? 'The other primaries keep serving their keys.' : 'Until another node takes over, all requests are refused.'];
   if (count === 1) return [`Node ${by} suspects that node ${node.n} has failed.`, `${suspicionReason(state, node)} One report is not enough.`];
   return [`Node ${by} suspects it, too.`, `${formatPrimaryCount(count)} suspect node ${node.n}; ${node.needed} must agree.`];
 }

@@ -32,8 +32,9 @@ export const formatShareOfKeys = slots => (formatShare(slots) === 'all' ? 'all k
 
 export const formatNodeTimeout = state => (state.nodeTimeout === 1000 ? 'a second' : `${Math.round(state.nodeTimeout / 100) / 10}\u00a0seconds`);
 
-// Why a node is suspected.
-export const suspicionReason = (state, node) => (node.refuses ? 'Its port refuses connections.' : `It has been silent for ${formatNodeTimeout(state)}.`);
+// Why a node is suspected. The nodes don't report how it is unreachable, but the fault implies that.
+const UNREACHABLE_REASONS = { kill: 'Its port refuses connections.', isolate: 'Not even its machine answers.' };
+export const suspicionReason = (state, node) => (node.unreachable ? (UNREACHABLE_REASONS[node.fault] ?? 'It is unreachable.') : `It has been silent for ${formatNodeTimeout(state)}.`);
 
 export const FAULT_LABELS = {
   kill: { verb: 'killed', state: 'killed', repair: 'Restart #', healedMessage: 'You restarted node #.' },
@@ -94,19 +95,19 @@ const EVENT_DESCRIPTIONS = {
     const reporters = sortNumbers(state.nodes.get(event.n).failureReports.map(report => report.by));
     const line = {
       mergeKey: `doubt${event.n}`,
-      text: `${capitalize(formatNodeList(reporters))} suspect${reporters.length > 1 ? '' : 's'} that node ${event.n} has failed. ${suspicionReason(state, event)}`,
+      text: `${capitalize(formatNodeList(reporters))} suspect${reporters.length > 1 ? '' : 's'} that node ${event.n} has failed. ${suspicionReason(state, state.nodes.get(event.n))}`,
     };
-    if (event.refuses) {
+    if (event.unreachable) {
       return {
         ...line,
         question: 'Why so soon?',
-        answer: `When a process dies, its machine closes its connections and refuses new ones, so there is nothing to wait for. Freeze a node to see the difference: a frozen node just stops responding, so the others wait ${formatNodeTimeout(state)} for it.`,
+        answer: `When a process dies, its machine closes its connections and refuses new ones. A machine that is dead or cut off does not even acknowledge packets. Either way, the node is not just slow. Freeze a node to see the difference: its machine still answers, so the others wait ${formatNodeTimeout(state)} for it.`,
       };
     }
     return {
       ...line,
       question: `Why wait ${formatNodeTimeout(state)}?`,
-      answer: 'A silent node may just be slow. The node timeout sets how long to wait. A shorter timeout detects failures sooner, but raises more false alarms. Only a refused connection shows that the process is gone.',
+      answer: 'A silent node may just be slow. The node timeout sets how long to wait. A shorter timeout detects failures sooner, but raises more false alarms. The others only act sooner if its machine refuses connections, or stops answering too.',
     };
   },
   cleared: (state, event) => (event.left ? null : { mergeKey: `clear${event.n}`, text: `All primaries can reach node ${event.n} again.` }),

@@ -105,8 +105,8 @@ const EVENT_HANDLERS = {
     for (const other of state.nodes.values()) other.isFailoverBlocked = false;
   },
   suspected(state, event, node) {
-    node.refuses = Boolean(event.refuses);
-    node.silentSince ??= event.refuses ? event.t : event.t - state.nodeTimeout;
+    node.unreachable = Boolean(event.unreachable);
+    node.silentSince ??= event.unreachable ? event.t : event.t - state.nodeTimeout;
     if (!node.failureReports.some(report => report.by === event.by)) node.failureReports.push({ by: event.by, t: event.t });
     node.needed = event.needed;
   },
@@ -170,8 +170,8 @@ function logEvent(state, event, incident) {
   const line = incident && describeEvent(state, event);
   if (!line) return;
   const id = line.mergeKey ?? event.seq;
-  // Show each question only once. A refused connection and a timeout have different questions.
-  const topic = event.refuses ? 'refuses' : (event.verb ?? event.what);
+  // Show each question only once. An unreachable node and a timeout have different questions.
+  const topic = event.unreachable ? 'unreachable' : (event.verb ?? event.what);
   if ((state.shownQuestions.get(topic) ?? id) !== id) delete line.question;
   else if (line.question) state.shownQuestions.set(topic, id);
   const existing = line.mergeKey && incident.lines.find(other => other.mergeKey === line.mergeKey);

@@ -59,7 +59,7 @@ const LESSONS = [
     unit: 'until all keys are available again',
     format: formatSeconds,
     buttons: [
-      ['It freezes', 'A silent node may just be slow, so the others wait for the whole timeout after their next ping. A shorter timeout would raise false alarms.', clusterOptions([[500, 'pause', 1, {}]], { timeout: 5000 })],
+      ['It freezes', 'Its machine still answers, so the node may just be slow, and the others wait for the whole timeout. If the machine were dead or cut off, they would replace the node within two seconds.', clusterOptions([[500, 'pause', 1, {}]], { timeout: 5000 })],
       ['It crashes', 'Its machine closes its connections and refuses new ones. The process is gone, so there is no need to wait for the timeout. The election is the same.', clusterOptions(KILL_NODE_1, { timeout: 5000 })],
     ],
   },
