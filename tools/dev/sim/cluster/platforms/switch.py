@@ -17,12 +17,12 @@ from types import ModuleType
 from typing import Final, NoReturn
 
 from ......node import platforms
-from . import clocks, entropy, files, polling, process, signals, sockets, threads
+from . import clocks, connecting, entropy, files, polling, process, signals, sockets, threads
 
 #: The simulated modules, by the name of the real module.
 SIMULATED_MODULES: Final = {
     f"{platforms.__name__}.{module.__name__.rpartition('.')[2]}": module
-    for module in (clocks, entropy, files, polling, process, signals, sockets, threads)
+    for module in (clocks, connecting, entropy, files, polling, process, signals, sockets, threads)
 }
 
 
