@@ -105,7 +105,7 @@ class NodeObserver:
                 )
                 if view.slots and "paused_reason:out_of_contact" in str(clients):
                     # The node holds back writes, but only a request shows whether reads wait too.
-                    read = ["EXISTS", hash_tag_for_slot(view.slots[0][0])]
+                    read = [b"EXISTS", hash_tag_for_slot(view.slots[0][0])]
                     is_answered = await self._read_poller.poll(self._address, [read])
                     return evolve(view, holds_requests=not is_answered)
                 return view
