@@ -212,7 +212,9 @@ def _maybe_route_open_slot(
     is_readonly: bool,
 ) -> RoutingDecision | None:
     """Return the decision for a migrating or importing slot, or None to route normally."""
-    if (view.is_replica and not is_readonly) or slot in view.slots_with_new_mark:
+    # A replica's ASK for a write could create a key on the target that the primary still serves.
+    is_replica_read = is_readonly and not (request.is_write or request.has_queued_write)
+    if (view.is_replica and not is_replica_read) or slot in view.slots_with_new_mark:
         return None
     target = view.table.migrating.get(slot) if owner == (view.primary_id or view.my_id) else None
     if target is None and slot not in view.table.importing:

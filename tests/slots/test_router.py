@@ -110,14 +110,7 @@ REPLICA_DECISIONS: dict[tuple[str, str, bool, bool], tuple[RoutingDecision, ...]
     (PEER, "", True, True): (MOVED,) * 6,
     (PRIMARY, "migrating", False, False): (MOVED_TO_PRIMARY,) * 6,
     (PRIMARY, "migrating", True, False): (SERVE, ASK, SERVE, TRY_AGAIN, ASK, ASK),
-    (PRIMARY, "migrating", True, True): (
-        MOVED_TO_PRIMARY,
-        ASK,
-        MOVED_TO_PRIMARY,
-        TRY_AGAIN,
-        ASK,
-        ASK,
-    ),
+    (PRIMARY, "migrating", True, True): (MOVED_TO_PRIMARY,) * 6,
     (PEER, "importing", True, False): (MOVED,) * 6,
 }
 
@@ -208,7 +201,7 @@ def test_routing_in_down_cluster_honors_allow_when_down_options(
         (ME, "migrating", False, SERVE),
         (PEER, "importing", False, SERVE),
         (PEER, "", False, MOVED),
-        (PRIMARY, "migrating", True, ASK),
+        (PRIMARY, "migrating", True, MOVED_TO_PRIMARY),
     ],
 )
 def test_migrate_is_served_by_migrating_and_importing_primaries(
