@@ -83,6 +83,8 @@ class ShardBus:
         self._cluster = cluster
         #: The nodes that have offered to be this shard's witness.
         self.nodes_offering_to_witness: set[NodeId] = set()
+        #: Whether a primary of this member's latest term, or of a later one, has sent a heartbeat.
+        self.has_heard_from_primary = False
 
     def send(self, receiver: NodeId, message: BusMessage, shard_id: str = "") -> None:
         """Send a message about `shard_id` (by default, our own shard). Delivery isn't
@@ -129,6 +131,9 @@ class ShardBus:
             shard.promised_term if is_ours else self._storage.witness_state(shard_id).promised_term
         )
         newest_term = max(getattr(message, "term", 0), getattr(message, "promised_term", 0))
+        if is_ours and isinstance(message, Heartbeat):
+            saved = self._storage.hard_state
+            self.has_heard_from_primary |= saved is None or message.term >= saved.promised_term
         if isinstance(message, AttachRequest | AttachReply):
             log.verbose(f"Ignoring a message from node {sender} that needs a replication link")
         elif newest_term > promised_term + MAX_EPOCH_INCREASE:

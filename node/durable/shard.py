@@ -177,9 +177,9 @@ class Shard:
                 # acknowledged writes.
                 self._persist_log_incomplete_flag()
             log.warning(
-                "Durable shard: cannot load the AOF (see above). If it is corrupt, move "
-                f"{directory} elsewhere and restart this node to sync from its primary. If you "
-                "repair the AOF instead, the node does not vote until it has caught up."
+                "Durable shard: cannot load the AOF (see above). If the shard has a primary, move "
+                f"{directory} elsewhere and restart this node to sync. Otherwise, repair the AOF, "
+                "restart this node, and run 'clustrio check' to see how to resume the shard."
             )
         elif (
             positions

@@ -15,6 +15,7 @@ from attrs import asdict, evolve, frozen
 
 from ...gossip.model.nodes_conf import NodesConfError, decode_nodes_conf
 from ...node.platforms import files
+from ...node.runtime.system.config_files import replace_file
 from ..discovery.directories import node_directories
 from .errors import LocalServerError
 from .shape import HOST, NODES_CONF_FILE, NodePlan, Ports, check_shape
@@ -110,7 +111,7 @@ def _read_shape_file(directory: Path) -> ClusterShape | None:
 def save_shape(directory: Path, shape: ClusterShape) -> None:
     """Save the shape for the next start. Call this once all nodes have their files."""
     metadata = asdict(shape)
-    (directory / _SHAPE_FILE).write_text(json.dumps(metadata) + "\n", encoding="utf-8")
+    replace_file(str(directory / _SHAPE_FILE), json.dumps(metadata).encode() + b"\n")
 
 
 def is_durable(directory: Path) -> bool:
@@ -158,10 +159,7 @@ def restore_node_plans(plans: Sequence[NodePlan]) -> list[NodePlan]:
     for plan, text in zip(known, texts, strict=True):
         moved = replace_ports(text, ports)
         if moved != text:
-            path = plan.directory / NODES_CONF_FILE
-            temp_path = path.with_suffix(".new")
-            temp_path.write_bytes(moved)
-            temp_path.replace(path)
+            replace_file(str(plan.directory / NODES_CONF_FILE), moved)
     return known
 
 

@@ -1,5 +1,6 @@
 """Load a server's data: incrementally at startup, or in a single blocking call later."""
 
+import os
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Final
@@ -7,6 +8,7 @@ from typing import Final
 import trio
 
 from ...cluster_mode import Cluster
+from ...config import Config
 from ...dispatch.context import NodeContext
 from ...formats.manifest import Manifest, ManifestError
 from ...formats.rdb.writer import SHARD_RECORDS_AUX_FIELD
@@ -252,12 +254,19 @@ class DataLoader:
         self._machine.parts[NodeContext].compression.discard_dictionary()
 
 
+def has_data_files(config: Config) -> bool:
+    """Return whether a snapshot or an AOF exists, even if the configuration doesn't use it."""
+    manifest = os.path.join(config.appenddirname, f"{config.appendfilename}.manifest")
+    return any(map(files.exists, (config.dbfilename, config.appendfilename, manifest)))
+
+
 def _has_other_copy(cluster: Cluster) -> bool:
     """Return whether this node could sync with another one if it started empty."""
     if cluster.my_primary_id is None:
         return _would_yield_if_empty(cluster) or _do_others_serve_all_slots(cluster)
     if cluster.durable_shard.is_durable_mode_on:
-        return True  # A member that has lost its log can't be elected.
+        # Only an elected primary is certain to have every write that this member helped to commit.
+        return cluster.durable_shard.bus.has_heard_from_primary
     primary = cluster.core.view.find_member(cluster.my_primary_id)
     return bool(primary and primary.data_report and primary.data_report.is_current)
 

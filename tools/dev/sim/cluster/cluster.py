@@ -78,11 +78,17 @@ class Node(Host):
         self._clock_stopped_at: float | None = None
         #: Whether the latest process has loaded its files, and when it was started.
         self.is_loaded, self.started_at = False, self.world.now
+        self._first_log_index = len(self.world.log)
         self.process = TrioProcess(self, self._main)
 
     def log_action(self, action: str) -> None:
         """Log what is being done to this node."""
         self.world.log_line(self.name, f"== {action}")
+
+    def has_logged(self, text: str) -> bool:
+        """Return whether the latest process has logged a text."""
+        lines = self.world.log[self._first_log_index :]
+        return any(text in line and f" {self.name} " in line for line in lines)
 
     # --- faults and operator actions --------------------------------------------------------------
 

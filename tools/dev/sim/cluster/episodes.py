@@ -23,6 +23,7 @@ from .faults import FAULT_DESCRIPTIONS, FaultInjector
 from .lasting_faults import LastingFaults
 from .load import ClientLoad
 from .operators import OperatorStep, SlotMigrationOperator
+from .repairs import resume_durable_shards
 from .swarm import ClusterKind, Settings
 from .system.world import FirewallAction
 from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
@@ -170,11 +171,12 @@ class FaultEpisodeRunner:
             and not owners.are_owners_undisputed
         ):
             return False
-        self.resume_planner()
+        self.follow_advice()
         return cluster.is_settled
 
-    def resume_planner(self) -> None:
-        """Declare the shape again if a manual change has paused the planner."""
+    def follow_advice(self) -> None:
+        """Resume the shards that need an operator, and a planner that a manual change paused."""
+        resume_durable_shards(self._cluster, self.faults.refused_nodes)
         for node in self._cluster.nodes:
             if "ten minutes" in node.plan_state_and_reason[1]:
                 node.call("CLUSTER", "SHAPE", *self.faults.shape)

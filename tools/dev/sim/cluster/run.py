@@ -225,7 +225,7 @@ class Run(Cluster):
     def _stays_settled(self, episodes: FaultEpisodeRunner) -> bool:
         if not episodes.faults.have_all_ended or episodes.migration_operator.is_migrating:
             return False
-        episodes.resume_planner()
+        episodes.follow_advice()
         episodes.give_up_on_lost_disks()
         if not self.is_settled or self.run_until(lambda: not self.is_settled, 0.5):
             return False

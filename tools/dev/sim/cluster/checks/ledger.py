@@ -365,8 +365,12 @@ class WriteLedger:
     def _check_loaded_writes(self, node: Node) -> None:
         for tag in TRACKED_TAGS:
             self._writes_at_last_inspection[node, tag] = set()
+        kept = set[bytes]()
+        if node.disk.damaged_files and node.has_logged("so it starts empty"):
+            # The node syncs with its shard instead, but must have set aside every synced write.
+            kept = stored_writes.tokens_in_set_aside_files([node.disk])
         for tag, stored in self._expected_on_disk.pop(node.disk, {}).items():
-            if missing := stored - stored_writes.tokens_in_memory(node, tag):
+            if missing := stored - stored_writes.tokens_in_memory(node, tag) - kept:
                 text = f"{node} restarted without {self.describe_oldest_write(missing)}"
                 self._reporter.fail_job("lost write", text)
 
