@@ -4,6 +4,7 @@ Until a peer has proved that it has the secret, at most 40 bytes are read from i
 a nonce and, if this node opened the connection, this node's proof.
 """
 
+import ssl
 from contextlib import suppress
 from typing import Final
 
@@ -86,6 +87,11 @@ class BusAuthenticator:
             raise SignatureError(ONLY_PEER_HAS_SECRET_REASON)
         signer.set_secrets(self._config.cluster_secrets)
         return signer
+
+    def log_tls_failure(self, peer: str, failure: BaseException) -> None:
+        """Log a failure to connect if TLS is the cause, such as an expired certificate."""
+        if isinstance(cause := failure.__cause__, ssl.SSLError):
+            self.log_rejection(peer, f"the TLS handshake failed: {cause}")
 
     def log_rejection(self, peer: str, reason: str) -> None:
         """Log why a link was closed, with rate limiting because peers keep reconnecting."""

@@ -35,6 +35,9 @@ def test_cluster_state_round_trips_through_nodes_conf() -> None:
         state = load_state(read, sim.config, random.Random(1), 0, 0)
         check_all(state)
         restarted = GossipCore(sim.config, random.Random(1), sim, 0, stored=read)
+        # A restarted node discovers its own address again, because it may have changed.
+        assert restarted.state.myself.ip == ""
+        restarted.state.myself.ip = sim.core.state.myself.ip
         assert without_times(restarted.to_stored_cluster()) == without_times(stored)
 
 

@@ -6,6 +6,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from clustrio.tools.local.ports import BUS_PORT_OFFSET, ReservedPort, reserve_po
 from ...support import servers
 from ...support.raw import RawClient
 from ...support.servers import ServerProcess, client_of, start_clustrio
+from ...support.tls import Certificates
 from ...support.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -109,6 +111,14 @@ def test_cluster_meet_works_over_tls(options: list[str], secret: str) -> None:
             b":%d\r\n" % port.port
         )
         assert first.call("GET", "{06S}").text.endswith(b":%d" % two.port)
+
+
+def test_failed_handshake_on_the_bus_is_logged_as_a_warning(tmp_path: Path) -> None:
+    Certificates(tmp_path).issue("node", expires=datetime.now(UTC) - timedelta(days=1))
+    options = _tls_cluster_options(tmp_path)
+    with running_nodes(options, "yes", "yes") as ((server, _, first), (_, port, _)):
+        first.call("CLUSTER", "MEET", "127.0.0.1", str(port.port))
+        wait_for(lambda: re.search("# .*TLS handshake failed: .*has expired", server.log()))
 
 
 def test_node_sends_heartbeats_over_tls_during_long_script(options: list[str]) -> None:
